@@ -100,7 +100,7 @@ pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Re
         inside.abandon();
     }
     if let Ok(netns) = netns {
-        connections::let_finish(netns.as_fd());
+        connections::let_close(netns.as_fd());
     }
     detach(client, &attached);
     result

@@ -76,8 +76,8 @@ pub use linux::namespace::weft_netns::{Origin, WeftNetns};
 pub use linux::namespace::worker::NetnsWorker;
 pub use linux::netlink::connection_counters::{ConnectionCounters, CountedConnection, Volume};
 pub use linux::netlink::sock_diag::{
-    EndedFlows, Listener, TcpFlow, tcp_flows, tcp_flows_here, tcp_is_finishing, tcp_listeners,
-    tcp_served,
+    EndedFlows, Listener, TcpFlow, tcp_flows, tcp_flows_here, tcp_is_finishing, tcp_is_open,
+    tcp_listeners, tcp_served,
 };
 pub use linux::netlink::watch::{KernelEvent, Watch, watch};
 pub use linux::nftables::nft;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use nix::sys::signal::Signal;
-use weft_lab::{Host, Lab};
+use weft_lab::{Container, Host, Lab};
 
 /// A bare namespace named by the host.
 fn bare(host: &Host, name: &str) -> String {
@@ -223,6 +223,26 @@ fn killing_weft_run_ends_its_command_and_endpoint() {
             .to_string()
             .contains(&ip)
     });
+}
+
+#[test]
+fn clients_learn_of_the_end_of_a_worker_that_outlives_its_command() {
+    let lab = Lab::new("worker");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let client = host.serve("client", &[]);
+    // Like PostgreSQL's backends, the worker ends shortly after it notices that its parent is gone.
+    let script = format!(
+        "({} serve & worker=$!; tail --pid $$ -s 0.05 -f /dev/null; sleep 0.3; kill $worker) & wait",
+        Host::binary("lab-tool")
+    );
+    let server = Container::start(&host, "server", &[], &["sh", "-c", &script]);
+    let address = format!("{}:80", server.ip());
+    let mut waiting = client.spawn_tool(&host, "waiting", &["linger", &address]);
+    waiting.wait_for(" who", Duration::from_secs(10));
+    server.stop();
+    let code = waiting.wait(Duration::from_secs(5));
+    assert_eq!(code, 0, "{}", waiting.stderr());
 }
 
 fn is_dead(pid: u32) -> bool {

@@ -220,6 +220,15 @@ pub fn tcp_is_finishing(netns: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(!ends.is_empty())
 }
 
+/// Whether the namespace has connections that a program has not closed, or that are [finishing](tcp_is_finishing).
+///
+/// # Errors
+/// The namespace can't be entered, or the kernel's answer can't be read.
+pub fn tcp_is_open(netns: BorrowedFd<'_>) -> io::Result<bool> {
+    let states = [ESTABLISHED, CLOSE_WAIT, FIN_WAIT1, LAST_ACK, CLOSING];
+    Ok(!inside(netns, || local_ends(&states))??.is_empty())
+}
+
 /// Returns the local addresses of the connections in these states.
 fn local_ends(states: &[u8]) -> io::Result<Vec<SocketAddr>> {
     let socket = RawSocket::open(SockProtocol::NetlinkSockDiag)?;
