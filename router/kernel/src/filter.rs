@@ -15,6 +15,7 @@
 //! | `base_crowd` | prerouting, dstnat - 20 | limits the number of open connections of each container (`filter/connection_limit.rs`) |
 //! | `base_lookups`, `base_answers` | from `base_plain`; output, raw | DNS over UDP to weft's name server is not tracked; queries to the host's resolvers are redirected to it (`filter/lookups.rs`) |
 //! | `base_dns` | prerouting, dstnat - 10 | the same redirection for DNS over TCP |
+//! | `base_errors`, `base_related` | output, mangle; from `base_forward` | ICMP errors reach other hosts, but not clients of virtual IPs (`filter/icmp_errors.rs`) |
 //! | `base_mss` | from `base_forward` | clamps the TCP segment size to the routes of both directions, and to IPv6 paths with less than the minimum MTU |
 //! | `base_input` | input, filter | accepts only DNS, echo requests and replies |
 //! | `base_forward` | forward, filter | no transit between peers; from peers only traffic to this host's containers; containers reach each other only within a network |
@@ -43,6 +44,7 @@
 mod connection_limit;
 pub(crate) mod fastpath;
 mod host;
+mod icmp_errors;
 mod lookups;
 mod netns;
 mod packet;

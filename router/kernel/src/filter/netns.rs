@@ -16,6 +16,7 @@ use weft_model::reach::networks_apart;
 use weft_model::view::View;
 
 use super::fastpath::{Backend, FastMemory};
+use super::icmp_errors::icmp_errors;
 use super::lookups::lookups;
 use super::policy::PolicyRules;
 use super::{CLAMP, set, vxlan};
@@ -33,6 +34,7 @@ pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>
     tracking_exemptions(&mut out, view, memory);
     raw_chains(&mut out, view, local);
     mss_chain(&mut out, view, local);
+    icmp_errors(&mut out, view, local);
     input_chains(&mut out, view);
     forward_chains(&mut out, view, local);
     out
@@ -298,7 +300,7 @@ fn forward_chains(out: &mut String, view: &View, local: &LocalFacts) {
   tcp flags syn jump base_mss
   ct state established,related meta l4proto {{ tcp, udp }} accept
   ct state established ct direction reply accept
-  ct state related accept
+  ct state related goto base_related
   ct state invalid meta l4proto != {{ 1, 58 }} counter drop
 {}  iifname \"{VETH_PREFIX}*\" jump base_from_leg
   iifname {carriers} jump base_from_peer

@@ -1,6 +1,7 @@
 //! Choice of the carrier: plain VXLAN between hosts that both trust the network between them, encrypted UDP everywhere
 //! else.
 
+mod errors;
 mod fast;
 mod forged;
 mod ipv6;
