@@ -8,15 +8,13 @@ const RABBITMQ: App = App {
         command: "export HOME=$PWD RABBITMQ_NODENAME=rabbit@rabbit-$n RABBITMQ_MNESIA_BASE=$PWD RABBITMQ_LOG_BASE=$PWD \
                     RABBITMQ_CONFIG_FILE=$PWD/rabbitmq.conf RABBITMQ_ENABLED_PLUGINS_FILE=$PWD/plugins \
                     RABBITMQ_PID_FILE=$PWD/pid
-                  # A broker that returns at once can hang in Erlang's global name server.
-                  [ ! -e pid ] || sleep 8
                   printf shared >cookie && install -m 400 cookie .erlang.cookie
                   cat >rabbitmq.conf <<EOF
 cluster_formation.peer_discovery_backend = classic_config
 cluster_formation.classic_config.nodes.1 = rabbit@rabbit-1
 cluster_formation.classic_config.nodes.2 = rabbit@rabbit-2
 cluster_formation.classic_config.nodes.3 = rabbit@rabbit-3
-cluster_partition_handling = autoheal
+cluster_partition_handling = pause_minority
 net_ticktime = 10
 loopback_users = none
 load_definitions = $PWD/definitions.json
@@ -43,8 +41,8 @@ EOF
     },
 };
 
-/// Each broker passes a message to a new queue of the first one. After a split, some brokers stop and wait for another one,
-/// so they don't survive a second fault before this works.
+/// Each broker passes a message to a new queue of the first one. After a split, the isolated broker restarts, so the
+/// cluster doesn't survive a second fault before this works.
 const ONE_CLUSTER: &str = "queue=check-$(date +%s%N)
     amqp-declare-queue --server rabbit-1 --queue $queue
     for n in 1 2 3; do
