@@ -2,10 +2,20 @@
 
 use std::time::Duration;
 
-use weft_lab::Lab;
+use weft_lab::{Host, Lab};
 
 /// Number of requests per kind. Set `WEFT_REUSES` for a measurement.
 const QUESTIONS: &str = "3000";
+/// More would not be chance: about one datagram in 50,000 collides.
+const MOST_COLLISIONS: u64 = 3;
+
+/// Number of packets that the kernel dropped because two processors chose the same source port at the same moment.
+fn port_collisions(host: &Host) -> u64 {
+    let statistics = host.weft(&["exec", "--", "conntrack", "-S"]).ok();
+    let words = statistics.split_whitespace();
+    let counts = words.filter_map(|word| word.strip_prefix("insert_failed="));
+    counts.map(|count| count.parse::<u64>().unwrap()).sum()
+}
 
 /// The backends' hosts see one client port through three hosts, while they still remember its last connection.
 #[test]
@@ -37,10 +47,18 @@ fn a_client_port_reused_for_another_host_is_answered() {
         for proto in ["tcp", "udp"] {
             let to: Vec<&str> = to.iter().map(String::as_str).collect();
             let ask = [&["reuse", proto, &client, &count], &to[..]].concat();
+            let collisions = port_collisions(&hosts[0]);
             let mut asking = outside.spawn_tool(&format!("{proto}-{client}"), &ask);
             asking.wait_for("answered", Duration::from_secs(600));
             let said = asking.stdout();
-            assert!(said.contains(" failed 0 "), "{proto} from {client}: {said}");
+            // TCP repeats a dropped packet, but UDP does not.
+            let excused = match proto {
+                "udp" => (port_collisions(&hosts[0]) - collisions).min(MOST_COLLISIONS),
+                _ => 0,
+            };
+            let has_failed = |count| said.contains(&format!(" failed {count} "));
+            let is_good = (0..=excused).any(has_failed);
+            assert!(is_good, "{proto} from {client}: {said}");
         }
     }
 }
