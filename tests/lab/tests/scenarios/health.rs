@@ -66,6 +66,13 @@ fn names(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
+/// Waits until exactly these backends answer. A backend's state changes a moment before the kernel's rules follow.
+fn only_these_answer(lab: &Lab, client: &Container, vip: &str, backends: &[&str]) {
+    lab.wait(&format!("answers from {backends:?}"), 5, || {
+        who_answers(client, vip) == names(backends)
+    });
+}
+
 #[test]
 fn failing_backends_get_no_connections() {
     let lab = Lab::profiled("health");
@@ -81,16 +88,16 @@ fn failing_backends_get_no_connections() {
             .iter()
             .all(|h| state(h, "a") == "ready" && state(h, "b") == "failing")
     });
-    assert_eq!(who_answers(&client, vip), names(&["a"]));
+    only_these_answer(&lab, &client, vip, &["a"]);
     let text = h1.weft(&["service", "inspect", "web"]).ok();
     assert!(text.contains("(status 503"), "{text}");
 
     b.heal();
     lab.wait("it passes", 10, || state(&h1, "b") == "ready");
-    assert_eq!(who_answers(&client, vip), names(&["a", "b"]));
+    only_these_answer(&lab, &client, vip, &["a", "b"]);
     a.sicken();
     lab.wait("the other one fails", 10, || state(&h1, "a") == "failing");
-    assert_eq!(who_answers(&client, vip), names(&["b"]));
+    only_these_answer(&lab, &client, vip, &["b"]);
 
     b.sicken();
     lab.wait(
@@ -102,7 +109,7 @@ fn failing_backends_get_no_connections() {
             warnings.any(|warning| warning["code"] == "no-backend-ready")
         },
     );
-    assert_eq!(who_answers(&client, vip), names(&["a", "b"]));
+    only_these_answer(&lab, &client, vip, &["a", "b"]);
 
     // Without a check every backend counts as ready.
     h1.weft(&["service", "update", "web", "--no-health"]).ok();
@@ -131,7 +138,7 @@ fn a_new_backend_gets_no_request_before_it_is_ready() {
     let mut listens = late.spawn_tool(&h2, "listens", &["web", "late", "80", "/nowhere"]);
     listens.wait_for("ready", std::time::Duration::from_secs(10));
     lab.wait("it is ready", 10, || state(&h1, "late") == "ready");
-    assert_eq!(who_answers(&client, vip), names(&["a", "late"]));
+    only_these_answer(&lab, &client, vip, &["a", "late"]);
 }
 
 #[test]

@@ -126,16 +126,7 @@ fn a_backend_reaches_itself_through_its_own_vip() {
     let s = scene("hairpin");
     for backend in &s.boxes {
         for to in [format!("{}:80", s.vip), format!("[{}]:80", s.vip6)] {
-            let mut seen = BTreeSet::new();
-            s.lab.wait(
-                "a backend gets answers of both, itself included",
-                30,
-                || {
-                    let out = backend.ask("tcp", &to);
-                    seen.insert(word(&out.ok(), 0));
-                    seen.len() == 2
-                },
-            );
+            both_answer(&s.lab, "a backend", None, || backend.ask("tcp", &to));
         }
     }
 }
