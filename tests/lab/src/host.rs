@@ -9,7 +9,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::capture::Capture;
-use crate::command::{Out, Spawned, lock, run_command};
+use crate::command::{Out, Spawned, lock, run_command, wait_until};
 use crate::container::Container;
 use crate::faults::Faults;
 use crate::lab::{Subnet, join};
@@ -374,6 +374,16 @@ impl Host {
     /// The same with further flags for `weft run`.
     pub fn serve_with(&self, name: &str, flags: &[&str]) -> Container {
         Container::serve(self, name, flags)
+    }
+
+    /// The same in a network. Waits until the host knows the network, because another host may have just created it.
+    pub fn serve_in(&self, network: &str, name: &str) -> Container {
+        wait_until(&format!("{} knows {network}", self.name()), 20, || {
+            let rows = self.weft(&["network", "ls", "--json"]).json();
+            let mut rows = rows.as_array().into_iter().flatten();
+            rows.any(|row| row["name"] == network)
+        });
+        self.serve_with(name, &["--network", network])
     }
 
     /// Captures packets at the router's end of its cable.

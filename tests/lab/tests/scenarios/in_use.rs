@@ -101,7 +101,7 @@ fn existing_connections_survive_the_founding_of_a_cluster() {
     );
     all_go_on();
     host.weft(&["network", "create", "blue"]).ok();
-    let in_blue = host.serve_with("web", &["--network", "blue"]);
+    let in_blue = host.serve_in("blue", "web");
     assert!(in_blue.pings("10.42.0.5"), "containers reach pods");
     all_go_on();
     drop(in_blue);

@@ -39,7 +39,7 @@ fn groups_reach_their_members_in_the_same_network_on_all_hosts() {
     h1.weft(&["network", "create", "blue"]).ok();
     let (a, b) = (h1.serve("a", &[]), h1.serve("b", &[]));
     let (c, other) = (h2.serve("c", &[]), h2.serve("other", &[]));
-    let blue = h2.serve_with("blue", &["--network", "blue"]);
+    let blue = h2.serve_in("blue", "blue");
     for group in [
         "239.1.2.3:5000",
         "224.0.0.251:5353",
@@ -244,7 +244,7 @@ fn containers_reach_each_other_at_link_local_addresses() {
     let [h1, h2] = lab.pair();
     let (a, b, c) = (h1.serve("a", &[]), h2.serve("b", &[]), h1.serve("c", &[]));
     h1.weft(&["network", "create", "blue"]).ok();
-    let blue = h1.serve_with("blue", &["--network", "blue"]);
+    let blue = h1.serve_in("blue", "blue");
     let link_local = |container: &Container| {
         let addrs = container
             .run(&["ip", "-o", "-6", "addr", "show", "dev", "eth0"])

@@ -71,10 +71,7 @@ fn a_container_finds_the_names_of_all_its_networks_and_its_engine_s() {
     let [h1, h2] = lab.pair();
     h1.weft(&["network", "create", "blue"]).ok();
     let web = h2.serve("web", &[]);
-    lab.wait("the other host knows the network", 20, || {
-        h2.weft(&["network", "ls"]).stdout.contains("blue")
-    });
-    let db = h2.serve_with("db", &["--network", "blue"]);
+    let db = h2.serve_in("blue", "db");
     let boxed = Boxed::new(&h1, "box");
     assert_eq!(boxed.asks(&["web"]), ENGINES, "before weft knows of it");
     boxed.attach(&["--name", "box"]);

@@ -12,10 +12,6 @@ fn network(host: &Host, name: &str) -> Option<Value> {
     networks(host).into_iter().find(|row| row["name"] == name)
 }
 
-fn serve_in(host: &Host, network: &str, name: &str) -> Container {
-    host.serve_with(name, &["--network", network])
-}
-
 fn known_by_all(lab: &Lab, hosts: &[Host], name: &str) {
     lab.wait(&format!("all know network {name}"), 20, || {
         hosts.iter().all(|host| network(host, name).is_some())
@@ -51,7 +47,7 @@ fn networks_are_separated_except_for_services() {
         (Some(4094), Some(0))
     );
     known_by_all(&lab, &hosts, "blue");
-    let (b1, b3) = (serve_in(h1, "blue", "b1"), serve_in(h3, "blue", "b3"));
+    let (b1, b3) = (h1.serve_in("blue", "b1"), h3.serve_in("blue", "b3"));
     let (d1, d2) = (h1.serve("d1", &[]), h2.serve("d2", &[]));
     assert!(inside(&made, &b1) && inside(&made, &b3) && !inside(&made, &d1));
     lab.wait("blue talks across hosts", 20, || {
@@ -131,7 +127,7 @@ fn networks_are_separated_except_for_services() {
     known_by_all(&lab, &hosts, "blue");
     lab.wait("blue still talks", 20, || b1.pings(&b3.ip().to_string()));
     assert!(!d1.pings(&b1.ip().to_string()));
-    let late = serve_in(h1, "blue", "late");
+    let late = h1.serve_in("blue", "late");
     assert!(inside(&made, &late));
 }
 
@@ -143,7 +139,7 @@ fn nothing_enters_or_leaves_an_internal_network() {
     let made = h2.weft(&["network", "create", "back", "--internal", "--json"]);
     assert_eq!(made.json()["internal"], true);
     known_by_all(&lab, &[h1.clone(), h2.clone()], "back");
-    let (db, job) = (serve_in(&h1, "back", "db"), serve_in(&h2, "back", "job"));
+    let (db, job) = (h1.serve_in("back", "db"), h2.serve_in("back", "job"));
     let web = h2.serve("web", &[]);
     for to in [job.ip().to_string(), job.ip6().to_string(), "db".to_owned()] {
         lab.wait("its containers reach each other", 20, || db.pings(&to));
@@ -220,7 +216,7 @@ fn networks_are_created_filled_and_removed() {
     );
     known_by_all(&lab, &hosts, "tiny");
     let mut boxes: Vec<Container> = (0..5)
-        .map(|n| serve_in(&hosts[n % 2], "tiny", &format!("t{n}")))
+        .map(|n| hosts[n % 2].serve_in("tiny", &format!("t{n}")))
         .collect();
     let full = |host: &Host| {
         host.weft(&["status"])
@@ -229,7 +225,7 @@ fn networks_are_created_filled_and_removed() {
     };
     lab.wait("people are warned", 20, || full(h1) && full(h2));
     assert!(h1.weft(&["network", "ls"]).ok().contains("5 of 6"));
-    boxes.push(serve_in(h2, "tiny", "t5"));
+    boxes.push(h2.serve_in("tiny", "t5"));
     let text = h1
         .weft(&["run", "--network", "tiny", "--", "true"])
         .fails_with(1);

@@ -28,7 +28,7 @@ fn a_rule_opens_an_internal_network_for_one_pair_and_port() {
     let lab = Lab::profiled("policy-rule");
     let [h1, h2] = lab.pair();
     h1.weft(&["network", "create", "back", "--internal"]).ok();
-    let db = h1.serve_with("db", &["--network", "back"]);
+    let db = h1.serve_in("back", "db");
     let (web, job) = (h2.serve("web", &[]), h2.serve("job", &[]));
     let repair = refused_by(&h2, "web", &format!("{}:80", db.ip()));
     assert_eq!(repair, "weft policy allow web db:80");
@@ -217,7 +217,7 @@ fn a_rule_allows_a_name_outside_of_the_cluster_whatever_its_address() {
     h1.weft(&["network", "create", "back", "--internal"]).ok();
     h1.weft(&["policy", "enforce", "default"]).ok();
     let (shop, web) = (h1.serve("shop", &[]), h1.serve("web", &[]));
-    let agent = h2.serve_with("agent", &["--network", "back"]);
+    let agent = h2.serve_in("back", "agent");
     let api = "api.example.com";
     assert!(!reaches(&shop, api));
     for client in ["shop", "agent"] {

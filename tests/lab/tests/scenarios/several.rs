@@ -52,8 +52,8 @@ fn a_container_in_several_networks_is_reached_in_each() {
         known.contains("blue") && known.contains("green")
     });
     let plain = h2.serve("plain", &[]);
-    let blue = h2.serve_with("blue", &["--network", "blue"]);
-    let sea = h2.serve_with("sea", &["--network", "blue"]);
+    let blue = h2.serve_in("blue", "blue");
+    let sea = h2.serve_in("blue", "sea");
     h1.weft(&["service", "create", "blue", "--port", "80"]).ok();
 
     let container = Bare::new(&h1, "both");

@@ -128,7 +128,7 @@ fn why_names_unknown_names_and_separate_networks() {
     scene.broken(("client", "old:80"), "name-unknown", "cluster");
 
     h1.weft(&["network", "create", "blue"]).ok();
-    let _vault = scene.h2.serve_with("vault", &["--network", "blue"]);
+    let _vault = scene.h2.serve_in("blue", "vault");
     let way = ("client", "vault:80");
     let repair = scene.broken(way, "other-network", "vault on h2");
     assert_eq!(repair, "weft service create vault --port 80");

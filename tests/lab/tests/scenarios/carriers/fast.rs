@@ -226,10 +226,7 @@ fn it_leads_to_no_other_network(name: &str, carrier: Carrier) {
     h1.weft(&["network", "create", "blue"]).ok();
     let a = h1.serve("a", &[]);
     let near = h2.serve("near", &[]);
-    lab.wait("both know the network", 20, || {
-        h2.weft(&["network", "ls"]).ok().contains("blue")
-    });
-    let far = h2.serve_with("far", &["--network", "blue"]);
+    let far = h2.serve_in("blue", "far");
     wait_laid(&lab, &hosts, carrier);
     assert!(a.pings(&near.ip().to_string()));
     for to in [far.ip().to_string(), far.ip6().to_string()] {

@@ -86,12 +86,8 @@ fn a_container_in_two_networks_by_netavark_is_reached_in_both() {
     let (lab, [h1, h2], podman) = scene("netavark2");
     make_network(&podman, "weft");
     make_network(&podman, "blue");
-    lab.wait("the other host has the new network, too", 20, || {
-        let networks = h2.weft(&["network", "ls", "--json"]).json();
-        networks.to_string().contains("\"blue\"")
-    });
     let plain = h2.serve("plain", &[]);
-    let blue = h2.serve_with("blue", &["--network", "blue"]);
+    let blue = h2.serve_in("blue", "blue");
     podman.serve("both", &["--network", "weft", "--network", "blue"]);
     lab.wait("each finds it by its name", 20, || {
         let finds = |by: &Container| gets(by, "both").starts_with("both ");
