@@ -66,11 +66,12 @@ fn names(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Waits until exactly these backends answer. A backend's state changes a moment before the kernel's rules follow.
+/// Asserts that exactly these backends answer. Waits first, because the kernel's rules follow a moment after the state.
 fn only_these_answer(lab: &Lab, client: &Container, vip: &str, backends: &[&str]) {
     lab.wait(&format!("answers from {backends:?}"), 5, || {
         who_answers(client, vip) == names(backends)
     });
+    assert_eq!(who_answers(client, vip), names(backends));
 }
 
 #[test]

@@ -76,7 +76,7 @@ fn the_narrowest_path_carries_connections_and_ipv6() {
     lab.wait("both know", 30, || {
         a.pings(&b.ip().to_string()) && mtu(h1) == inner(1200) && mtu(h2) == inner(1200)
     });
-    ipv6_passes(&lab, [&a, &b], 5);
+    assert_no_ipv6_loss(&lab, [&a, &b]);
 }
 
 #[test]
@@ -105,17 +105,19 @@ fn long_frames_are_not_used_where_they_only_seem_to_work() {
     });
 }
 
-/// Waits until twenty of the largest packets that IPv6 allows without path MTU discovery pass in a row, from each side.
-/// `weft peers` shows a new carrier or MTU a moment before the kernel's routes use it.
-fn ipv6_passes(lab: &Lab, [a, b]: [&Container; 2], secs: u64) {
-    let passes = |from: &Container, to: &Container| {
-        let to = to.ip6().to_string();
-        let out = from.run(&["ping", "-c20", "-i0.05", "-W3", "-Mdo", "-s1232", &to]);
-        out.is_ok() && out.stdout.contains(" 20 received")
-    };
-    lab.wait("twenty packets of 1280 bytes without loss", secs, || {
-        passes(a, b) && passes(b, a)
-    });
+/// Whether `count` of the largest packets that IPv6 allows without path MTU discovery all get a reply, from each side.
+fn passes_ipv6([a, b]: [&Container; 2], count: u32) -> bool {
+    [(a, b), (b, a)].iter().all(|(from, to)| {
+        let (pings, to) = (format!("-c{count}"), to.ip6().to_string());
+        let out = from.run(&["ping", &pings, "-i0.05", "-W3", "-Mdo", "-s1232", &to]);
+        out.is_ok() && out.stdout.contains(&format!(" {count} received"))
+    })
+}
+
+/// Waits for the first packet, because `weft peers` shows a new carrier or MTU a moment before the kernel's routes use it.
+fn assert_no_ipv6_loss(lab: &Lab, ends: [&Container; 2]) {
+    lab.wait("a packet of 1280 bytes", 5, || passes_ipv6(ends, 1));
+    assert!(passes_ipv6(ends, 20));
 }
 
 /// Maximum segment size of the container's connections, according to its kernel.
@@ -136,7 +138,7 @@ fn ipv6_works_on_paths_below_its_minimum_mtu() {
     lab.wait("both know the path", 60, || {
         a.fetches(&b, 1_000_000) && mtu(h1) == inner(1280) && mtu(h2) == inner(1280)
     });
-    ipv6_passes(&lab, [&a, &b], 5);
+    assert_no_ipv6_loss(&lab, [&a, &b]);
     // TCP segments are not fragmented: with their headers of 60 bytes they fit the path.
     let to = SocketAddr::new(b.ip6().into(), 80).to_string();
     let mut held = a.spawn_tool(h1, "hold", &["hold", &to]);
@@ -172,7 +174,7 @@ fn ipv6_works_on_such_paths_through_a_relay() {
     lab.wait("around the cut", 20, || {
         a.pings(&b.ip().to_string()) && h1.peer(h2.name())["relay"].is_string()
     });
-    ipv6_passes(&lab, [&a, &b], 30);
+    lab.wait("in halves", 30, || passes_ipv6([&a, &b], 20));
 }
 
 #[test]
@@ -192,5 +194,5 @@ fn paths_too_small_for_vxlan_use_udp() {
     });
     let why = hosts[0].only_peer()["carrier_why"].to_string();
     assert!(why.contains("bytes, and IPv6 needs 1280"), "{why}");
-    ipv6_passes(&lab, [&a, &b], 5);
+    assert_no_ipv6_loss(&lab, [&a, &b]);
 }

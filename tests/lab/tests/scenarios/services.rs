@@ -126,7 +126,13 @@ fn a_backend_reaches_itself_through_its_own_vip() {
     let s = scene("hairpin");
     for backend in &s.boxes {
         for to in [format!("{}:80", s.vip), format!("[{}]:80", s.vip6)] {
-            both_answer(&s.lab, "a backend", None, || backend.ask("tcp", &to));
+            let ask = || backend.ask("tcp", &to);
+            s.lab.wait("the first answer", 5, || ask().is_ok());
+            let mut seen = BTreeSet::new();
+            s.lab.wait("answers of both, itself included", 30, || {
+                seen.insert(word(&ask().ok(), 0));
+                seen.len() == 2
+            });
         }
     }
 }
