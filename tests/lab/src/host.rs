@@ -379,11 +379,16 @@ impl Host {
     /// The same in a network. Waits until the host knows the network, because another host may have just created it.
     pub fn serve_in(&self, network: &str, name: &str) -> Container {
         wait_until(&format!("{} knows {network}", self.name()), 20, || {
-            let rows = self.weft(&["network", "ls", "--json"]).json();
-            let mut rows = rows.as_array().into_iter().flatten();
-            rows.any(|row| row["name"] == network)
+            self.network(network).is_some()
         });
         self.serve_with(name, &["--network", network])
+    }
+
+    /// A network's row in `weft network ls`, if the host knows it.
+    pub fn network(&self, name: &str) -> Option<Value> {
+        let rows = self.weft(&["network", "ls", "--json"]).json();
+        let mut rows = rows.as_array().into_iter().flatten();
+        rows.find(|row| row["name"] == name).cloned()
     }
 
     /// Captures packets at the router's end of its cable.

@@ -3,18 +3,9 @@
 use serde_json::{Value, json};
 use weft_lab::{Container, Host, Lab};
 
-fn networks(host: &Host) -> Vec<Value> {
-    let rows = host.weft(&["network", "ls", "--json"]).json();
-    rows.as_array().cloned().unwrap_or_default()
-}
-
-fn network(host: &Host, name: &str) -> Option<Value> {
-    networks(host).into_iter().find(|row| row["name"] == name)
-}
-
 fn known_by_all(lab: &Lab, hosts: &[Host], name: &str) {
     lab.wait(&format!("all know network {name}"), 20, || {
-        hosts.iter().all(|host| network(host, name).is_some())
+        hosts.iter().all(|host| host.network(name).is_some())
     });
 }
 
@@ -244,13 +235,11 @@ fn networks_are_created_filled_and_removed() {
     assert!(text.contains("can't be removed"), "{text}");
     drop(boxes);
     lab.wait("nothing is in it any more", 20, || {
-        network(h1, "tiny").is_some_and(|row| row["used"] == 0)
+        h1.network("tiny").is_some_and(|row| row["used"] == 0)
     });
     lab.wait("the warning is over", 20, || !full(h1) && !full(h2));
     h1.weft(&["network", "rm", "tiny"]).ok();
-    lab.wait("it is gone everywhere", 20, || {
-        network(h2, "tiny").is_none()
-    });
+    lab.wait("it is gone everywhere", 20, || h2.network("tiny").is_none());
     let text = h2
         .weft(&["run", "--network", "tiny", "--", "true"])
         .fails_with(1);
@@ -294,7 +283,7 @@ fn a_runtime_attaches_to_a_network_by_its_configuration() {
         .ok();
     let (_, out) = add("blue", "c2");
     let ip = out.json()["ips"][0]["address"].as_str().unwrap().to_owned();
-    let row = network(&host, "blue").unwrap();
+    let row = host.network("blue").unwrap();
     let net: ipnet::Ipv4Net = row["net"].as_str().unwrap().parse().unwrap();
     assert!(
         net.contains(&ip.parse::<ipnet::Ipv4Net>().unwrap().addr()),
