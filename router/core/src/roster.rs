@@ -37,7 +37,6 @@ use weft_model::{ClusterId, NodeId, NodeName, WallMicros};
 pub use crate::rights::Rights;
 pub use branch::Fork;
 pub use error::RosterError;
-pub(crate) use intake::MAX_LINKS;
 pub(crate) use link::reencode;
 use link::{Admission, Approval, Body, Link, Revocation};
 pub use link::{MAX_LINK, Tip};
@@ -126,6 +125,7 @@ pub struct Roster {
     /// This node's records from this index on are not durable yet. They must not be sent: if they were lost in a crash,
     /// other records would get their indices, and the chain would be forked.
     unsynced: Option<(NodeId, u32)>,
+    has_older_members: bool,
 }
 
 impl Roster {
@@ -656,6 +656,7 @@ impl Roster {
             digest: 0,
             intake: BTreeMap::new(),
             unsynced: None,
+has_older_members: false,
         }
     }
 
@@ -694,7 +695,10 @@ impl Roster {
 
     fn issue(&mut self, identity: &Identity, body: Body) -> Result<Issued, RosterError> {
         let me = identity.id();
-        let last = self.chains.get(&me).and_then(|c| c.last()).map(|l| l.hash);
+        if self.chain_len(&me) >= self.max_own_links() {
+return Err(RosterError::Full);
+}
+let last = self.chains.get(&me).and_then(|c| c.last()).map(|l| l.hash);
         let previous = last.or_else(|| {
             let (issuer, index) = self.verdict.admitted.get(&me)?.admitted_by;
             self.link(&issuer, index).map(|l| l.hash)

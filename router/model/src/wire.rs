@@ -71,8 +71,8 @@ pub const MAX_RELAYED: usize = MAX_DATAGRAM - RELAY_OVERHEAD;
 pub const MAX_BODY: usize = MAX_CONTROL - 13;
 /// Longest input of [`decode`]. The decoded numbers and texts may have no more bytes either.
 pub const MAX_DECODE: usize = 64 * 1024;
-/// Longest input of [`decode_long`]: more than the roster and the addresses of 4,094 members.
-pub const MAX_LONG: usize = 1 << 20;
+/// Longest input of [`decode_long`]: more than the roster of 4,094 hosts that joined and were removed.
+pub const MAX_LONG: usize = 16 << 20;
 /// Most bytes of decoded numbers and texts in it. A small number counts as the largest of its type.
 const MAX_LONG_SUM: usize = 4 * MAX_LONG;
 

@@ -10,7 +10,6 @@ use super::entry::admission::MAX_ROSTER;
 use crate::ipam::subtract;
 use crate::mutation;
 use crate::mutation::Mutation;
-use crate::roster::MAX_LINKS;
 use weft_model::objects::{Abilities, Liveness, size_of};
 use weft_model::waits::{Limit, Usage, Wait};
 use weft_model::warning::Node;
@@ -26,7 +25,7 @@ impl Cluster {
             Usage::new(
                 Limit::RosterRecords,
                 roster.chain_len(&self.me.id()) as usize,
-                MAX_LINKS as usize,
+                roster.max_own_links() as usize,
             ),
             Usage::new(Limit::Peers, peers, PeerNumber::MAX.0.into()),
             Usage {

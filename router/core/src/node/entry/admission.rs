@@ -20,7 +20,7 @@ use crate::session::join::{
     JoinEvent, JoinHandle, JoinRequest, JoinResponder, MAX_WELCOME, Verdict,
 };
 use crate::store::{Batch, Stored};
-use weft_model::objects::{Kind, Object, TokenUses, reached_at};
+use weft_model::objects::{Abilities, Kind, Object, TokenUses, reached_at};
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
 use weft_model::{NodeId, Now};
@@ -28,7 +28,9 @@ use weft_model::{NodeId, Now};
 /// Most members whose addresses a welcome contains.
 const SEEDS: usize = 64;
 /// Largest roster, in bytes, that a welcome has room for. The rest is for seeds, and for nodes that join in the meantime.
-pub(in crate::node) const MAX_ROSTER: usize = MAX_WELCOME - (64 << 10);
+pub(in crate::node) const MAX_ROSTER: usize = MAX_WELCOME - (1 << 20);
+/// The same for a joining host with weft 0.3.0 or older.
+const RELEASED_MAX_ROSTER: usize = 960 << 10;
 
 /// Handshakes of joining nodes, and everything that shows whether they may join.
 pub(in crate::node) struct Admissions {
@@ -98,6 +100,10 @@ impl Cluster {
                        cluster has room again";
             return self.answer_join(now, request.handle, Verdict::Refused(why.to_owned()));
         }
+if self.roster().size() > RELEASED_MAX_ROSTER && !request.abilities.has(Abilities::CLEANUP) {
+let why = "the cluster has had more hosts than this version of weft can read; install 0.4.0 or later";
+return self.answer_join(now, request.handle, Verdict::Refused(why.to_owned()));
+}
         if !self.rights().has(Rights::INVITE) {
             let why =
                 "this member has no right to admit others; use an invitation from another one";

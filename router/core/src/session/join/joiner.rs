@@ -266,7 +266,7 @@ impl Joiner {
             name: self.config.name.clone(),
             generation: self.config.generation,
             capabilities: Capabilities::new(self.config.cipher),
-            extra: Vec::new(),
+            extra: extra::ours(),
         };
         let terms = Terms {
             identity: &self.identity,

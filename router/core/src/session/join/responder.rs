@@ -24,6 +24,7 @@ use crate::session::registry::JOIN_BIT;
 use crate::session::transport::Transport;
 use crate::token::{TokenBody, read_body, secret_of};
 use crate::vm::VmGeneration;
+use weft_model::objects::Abilities;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, DatagramType, FrameKind, MAX_DATAGRAM};
@@ -51,6 +52,7 @@ pub struct JoinRequest {
     /// Wanted name.
     pub name: NodeName,
     pub generation: Generation,
+    pub abilities: Abilities,
     /// Its token: signed by `token.issuer`, and not expired. Whether the issuer is a member is not checked.
     pub token: TokenBody,
 }
@@ -310,7 +312,7 @@ impl JoinResponder {
             id: payload.node,
             noise_key,
             name: payload.name,
-            generation: payload.generation,
+            generation: payload.generation,abilities: extra::abilities(&payload.extra),
             token,
         };
         self.note(now, key, request, secret, waiting, out)?;
