@@ -25,7 +25,9 @@ pub enum RosterError {
     /// The issuer admitted too many nodes within an hour, or has too many records. It may try again later.
     #[error("{0} has admitted too many nodes; try again in an hour")]
     TooMany(NodeId),
-    #[error("this host has signed as many roster records as all members accept; upgrade weft on older hosts, or use another host")]
+    #[error(
+        "this host has signed as many roster records as all members accept; upgrade weft on older hosts, or use another host"
+    )]
     Full,
     /// This node lacks the right, or is no member.
     #[error("this node has no right to do that")]

@@ -24,7 +24,11 @@ impl Roster {
 
     /// Most records that this node may sign.
     pub(crate) fn max_own_links(&self) -> u32 {
-        if self.has_older_members { RELEASED_MAX_LINKS } else { MAX_LINKS }
+        if self.has_older_members {
+            RELEASED_MAX_LINKS
+        } else {
+            MAX_LINKS
+        }
     }
 
     /// Checks whether this record may continue its issuer's chain.

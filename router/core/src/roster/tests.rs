@@ -1,4 +1,5 @@
 mod branches;
+mod long;
 
 use super::intake::HOUR_MICROS;
 use super::*;
