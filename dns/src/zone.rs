@@ -201,11 +201,14 @@ impl Zone {
     }
 
     fn overlay_ip(&self, client: IpAddr) -> Option<Ipv4Addr> {
-        let plan = &self.view.plan;
-        match client.to_canonical() {
-            IpAddr::V4(ip) => Some(ip).filter(|ip| plan.range.contains(ip)),
-            IpAddr::V6(ip) => plan.v4_of(ip),
-        }
+        let client = client.to_canonical();
+        let lan = || {
+            self.index
+                .own_lans
+                .iter()
+                .find_map(|(subnet, ip)| subnet.contains(&client).then_some(*ip))
+        };
+        self.view.overlay_ip(client).or_else(lan)
     }
 
     /// Returns those of these endpoints that are containers of this host.
@@ -246,6 +249,9 @@ impl Zone {
             .map(|l| String::from_utf8_lossy(l).to_ascii_lowercase())
             .collect();
         let parts: Vec<&str> = labels.iter().map(String::as_str).collect();
+        if let Some(found) = self.outside_name(client_kind, &parts) {
+            return self.records(found, kind, seed, None);
+        }
         match parts.as_slice() {
             [] => Answer::Forward,
             [.., "localhost"] => localhost(kind),
@@ -262,6 +268,17 @@ impl Zone {
                 None => Answer::Forward,
             },
         }
+    }
+
+    /// Resolves the DNS name of an outside target for every client, so that none bypasses the gateway.
+    fn outside_name(&self, client_kind: &ClientKind, labels: &[&str]) -> Option<Addresses> {
+        if labels.len() < 2 || self.index.targets.is_empty() {
+            return None;
+        }
+        let mut found = Vec::from_iter(self.index.targets.get(&labels.join("."))?);
+        prefer(&mut found, |e| client_kind.sees(&e.network));
+        prefer(&mut found, |e| self.index.sees(client_kind, e));
+        Some(Addresses::of_endpoints(&found))
     }
 
     fn inside(&self, client_kind: &ClientKind, below: &[&str], kind: Kind, seed: u64) -> Answer {
@@ -385,7 +402,19 @@ impl Zone {
     /// Containers of a name that new connections should go to.
     fn used(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
         let seen = self.index.seen(&self.view, client_kind, name);
-        self.index.used(&self.view, client_kind, seen)
+        let mut used = self.index.used(&self.view, client_kind, seen);
+        if used.is_empty() {
+            // The gateways of an outside target are down.
+            used.extend(
+                self.index
+                    .targets
+                    .get(name)
+                    .into_iter()
+                    .flatten()
+                    .filter(|e| client_kind.sees(&e.network)),
+            );
+        }
+        used
     }
 
     fn every(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {

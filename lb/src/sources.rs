@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 use ipnet::IpNet;
 use weft_model::host::LocalFacts;
 use weft_model::objects::{Published, Service, Span};
-use weft_model::reach;
 use weft_model::view::View;
+use weft_model::{PeerNumber, reach};
 
 /// Ports of a container on this host that accept packets from outside clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,8 @@ pub struct Sources {
     pub published: BTreeMap<Published, Vec<IpNet>>,
     /// Ports of this host's containers.
     pub targets: BTreeMap<Target, Vec<IpNet>>,
+    /// Subnets that reach the containers without a published port, each with its gateway.
+    pub lans: Vec<(PeerNumber, IpNet)>,
 }
 
 pub(crate) fn of(
@@ -54,6 +56,7 @@ pub(crate) fn of(
         union(shared.flat_map(|(_, services)| services).copied())
     };
     Sources {
+        lans: view.lans_of_peers(),
         published: served
             .filter_map(|(place, (service, _))| Some((place, union([service])?)))
             .collect(),

@@ -8,6 +8,7 @@ pub(crate) mod drain;
 mod endpoint_args;
 mod environment;
 mod events;
+mod external;
 mod flows;
 pub(crate) mod help;
 mod hidden_token;

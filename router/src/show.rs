@@ -364,6 +364,7 @@ fn labels(all: &Labels) -> String {
     // These have their own column or command.
     let all = all.iter().filter(|(key, _)| {
         ![PUBLISH_LABEL, HEALTH_LABEL, ENGINE_HEALTH_LABEL].contains(&key.as_str())
+            && !key.starts_with("weft.outside.")
     });
     let others = all.clone().filter(|(key, _)| !is_interpreted(key));
     let mut shown =

@@ -10,9 +10,11 @@ kernel_packages=(nft:nftables ip:iproute2 ethtool:ethtool ping:iputils-ping sysc
 host_packages=("${kernel_packages[@]}" curl:curl dig:dnsutils tcpdump:tcpdump nsenter:util-linux busybox-static)
 engine_packages=("${host_packages[@]}" mmdebstrap:mmdebstrap)
 server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
+wireguard_packages=(wg-quick:wireguard-tools wireguard-go:wireguard-go)
 lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins
     musl-gcc:musl-tools ufw:ufw firewalld:firewalld prometheus:prometheus nfcapd:nfdump haproxy:haproxy redis-server:redis-server
+    "${wireguard_packages[@]}" bird:bird2 dnsmasq:dnsmasq-base zbarimg:zbar-tools
 )
 declare -A app_packages=(
     [discovery]='serf avahi-daemon avahi-utils dbus libjgroups-java default-jre-headless cyclonedds-tools'
@@ -105,7 +107,7 @@ step_seeds() {
 }
 
 step_released() {
-    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released || return
+    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" "${wireguard_packages[@]}" && tests/released || return
     scenarios released:: --test-threads "$lab_threads"
 }
 

@@ -11,6 +11,7 @@ use weft_model::view::View;
 use weft_model::{Label, NetworkName, NodeId};
 
 use super::ClientKind;
+use ipnet::IpNet;
 
 /// Index of a view, whose services and `weft dns add` names are sorted by name already.
 ///
@@ -27,6 +28,10 @@ pub(super) struct Index {
     pub(super) own_host: Option<Ipv4Addr>,
     alive: BTreeSet<NodeId>,
     pub(super) own_pods: BTreeSet<Ipv4Addr>,
+    /// Subnets of this host's LANs, each with the address of its endpoint.
+    pub(super) own_lans: Vec<(IpNet, Ipv4Addr)>,
+    /// Outside targets by each of their names, also while their gateways are down.
+    pub(super) targets: HashMap<String, Vec<Endpoint>>,
     /// Networks from which policy rules allow connections to a container.
     opened: BTreeMap<Ipv4Addr, BTreeSet<NetworkName>>,
     /// Names outside of the cluster that policy rules have.
@@ -66,6 +71,11 @@ impl Index {
             own_host,
             alive: alive.map(|m| m.id).collect(),
             own_pods: view.own_pods().collect(),
+            own_lans: view
+                .own_externals()
+                .flat_map(|e| e.subnets().into_iter().map(|subnet| (subnet, e.ip)))
+                .collect(),
+            targets: targets(view),
             opened: opened(view),
             outside: view
                 .rules
@@ -120,6 +130,21 @@ impl Index {
     pub(super) fn is_host(&self, ip: Ipv4Addr) -> bool {
         self.hosts.contains(&ip)
     }
+}
+
+fn targets(view: &View) -> HashMap<String, Vec<Endpoint>> {
+    let mut targets: HashMap<String, Vec<Endpoint>> = HashMap::new();
+    for target in view.outside_targets() {
+        for name in target
+            .names
+            .iter()
+            .map(Label::to_string)
+            .chain(target.outside_name().map(String::from))
+        {
+            targets.entry(name).or_default().push(target.clone());
+        }
+    }
+    targets
 }
 
 fn opened(view: &View) -> BTreeMap<Ipv4Addr, BTreeSet<NetworkName>> {

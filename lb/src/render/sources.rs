@@ -2,7 +2,7 @@
 //! listed. Without restricted ports there is no chain.
 
 use ipnet::IpNet;
-use weft_model::layout::{HOST_VETH, carriers_text};
+use weft_model::layout::{HOST_VETH, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, Table, anonymous};
 use weft_model::rules;
 
@@ -51,6 +51,13 @@ pub(super) fn at_backends(plan: &LbPlan, table: &mut Table) {
         format!("ip saddr {} return", plan.plan.range),
         format!("ip6 saddr {} return", plan.plan.range6()),
     ];
+    rules.extend(plan.sources.lans.iter().map(|(peer, subnet)| {
+        format!(
+            "ct mark and {PEER_MARK_MASK:#x} == {:#x} {} saddr {subnet} return",
+            peer.0,
+            Family::of(subnet.addr()).ip
+        )
+    }));
     for (target, sources) in &plan.sources.targets {
         for family in Family::BOTH {
             let ports = to_ports(Some(family.address(&plan.plan, target.ip)), target.span);

@@ -31,6 +31,7 @@ mod socket;
 mod system;
 mod thread;
 mod thread_mode;
+pub mod wireguard;
 
 pub use carrier::{Carrier, CarrierConfig, MAX_QUEUES};
 pub use counters::{Counters, Dropped, PeerTraffic};

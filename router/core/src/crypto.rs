@@ -154,7 +154,7 @@ impl Signing {
 }
 
 /// The public half of an X25519 key.
-pub(crate) fn x25519_public(secret: &[u8; 32]) -> [u8; 32] {
+pub fn x25519_public(secret: &[u8; 32]) -> [u8; 32] {
     memo::public(secret, || {
         PublicKey::from(&StaticSecret::from(*secret)).to_bytes()
     })

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::crypto::{Random, Signing, x25519_public};
+use crate::crypto::{Random, Signing, hkdf_sha256, x25519_public};
 use weft_model::{NodeId, Secret};
 
 /// A node's private keys. They are created once and kept on disk.
@@ -56,6 +56,11 @@ impl Identity {
     /// Signs `message`. It must begin with a tag for its purpose, so that the signature is valid for that purpose only.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.signing.sign(message)
+    }
+
+    /// The private key for WireGuard devices. It is derived, so that it lasts as long as the node, and is in every backup.
+    pub fn wireguard_secret(&self) -> Secret<32> {
+        hkdf_sha256(self.noise_secret().expose(), b"weft wireguard 1", &[])
     }
 
     pub(crate) fn noise_secret(&self) -> &Secret<32> {

@@ -656,7 +656,7 @@ impl Roster {
             digest: 0,
             intake: BTreeMap::new(),
             unsynced: None,
-has_older_members: false,
+            has_older_members: false,
         }
     }
 
@@ -696,9 +696,9 @@ has_older_members: false,
     fn issue(&mut self, identity: &Identity, body: Body) -> Result<Issued, RosterError> {
         let me = identity.id();
         if self.chain_len(&me) >= self.max_own_links() {
-return Err(RosterError::Full);
-}
-let last = self.chains.get(&me).and_then(|c| c.last()).map(|l| l.hash);
+            return Err(RosterError::Full);
+        }
+        let last = self.chains.get(&me).and_then(|c| c.last()).map(|l| l.hash);
         let previous = last.or_else(|| {
             let (issuer, index) = self.verdict.admitted.get(&me)?.admitted_by;
             self.link(&issuer, index).map(|l| l.hash)

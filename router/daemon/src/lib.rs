@@ -66,6 +66,7 @@ struct Daemon {
     labels: Reported,
     /// Warning that systemd-resolved can't be configured.
     resolved: Reported,
+    externals: Arc<weft_host::external::Externals>,
     setup: Setup,
 }
 

@@ -19,7 +19,8 @@ pub fn path(run_dir: &Path) -> PathBuf {
 
 /// Initializes logging to a file in the run directory, or to standard error without one.
 pub fn init(run_dir: Option<&Path>, filter: &str, json: bool) -> anyhow::Result<()> {
-    let filter = EnvFilter::try_new(filter).map_err(|_| {
+    // boringtun logs an error whenever a device goes to sleep.
+    let filter = EnvFilter::try_new(format!("boringtun=off,{filter}")).map_err(|_| {
         anyhow::anyhow!("\"{filter}\" is not a valid log filter; examples: info, weft=debug,info")
     })?;
     let builder = tracing_subscriber::fmt()

@@ -58,6 +58,7 @@ impl Daemon {
             containers: self.containers.clone(),
             names_inside: self.names_inside.clone(),
             event_log: self.event_log.clone(),
+            externals: self.externals.clone(),
             relays: self.publisher().relays().await,
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ipnet::IpNet;
 use weft_model::objects::{Endpoint, EndpointKind, Member, Service};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
@@ -12,6 +13,8 @@ pub struct Addresses<'a> {
     pub view: &'a View,
     endpoints: BTreeMap<IpAddr, &'a Endpoint>,
     services: BTreeMap<IpAddr, &'a Service>,
+    /// This host's come first.
+    lans: Vec<(IpNet, &'a Endpoint)>,
 }
 
 impl<'a> Addresses<'a> {
@@ -25,12 +28,24 @@ impl<'a> Addresses<'a> {
             view,
             endpoints: endpoints.collect(),
             services: services.collect(),
+            lans: view
+                .own_externals()
+                .chain(&view.endpoints)
+                .flat_map(|e| e.subnets().into_iter().map(move |net| (net, e)))
+                .collect(),
         }
     }
 
     /// Like [`endpoint_at`].
     pub fn endpoint(&self, ip: IpAddr) -> Option<&'a Endpoint> {
         self.endpoints.get(&ip).copied()
+    }
+
+    /// Returns the LAN with this machine.
+    pub fn lan(&self, ip: IpAddr) -> Option<&'a Endpoint> {
+        self.lans
+            .iter()
+            .find_map(|(subnet, lan)| subnet.contains(&ip).then_some(*lan))
     }
 
     /// Like [`service_at`].

@@ -1,7 +1,7 @@
 //! The parts of the daemon that change this host: containers, services, published ports, policy and the kernel's state.
 //!
 //! ```text
-//! docker > attach, services > docker_api, publish, multicast, policy > containers, reconcile > core_thread > store > warning > config > system
+//! docker, external > attach, services > docker_api, publish, multicast, policy > containers, reconcile > core_thread > store > warning > config > system
 //! ```
 //!
 //! Each part gets only the handles that it uses. weft-daemon creates and connects them.
@@ -16,6 +16,7 @@ pub mod docker_api;
 pub mod engine;
 pub mod error;
 pub mod esp;
+pub mod external;
 pub mod host_names;
 pub mod lost;
 pub mod members;

@@ -101,9 +101,20 @@ pub fn plan_netns(view: &View, local: &LocalFacts) -> NetnsPlan {
     for veth in &local.veths {
         plan.container_veth(&veth_name(&veth.id), veth.ip);
     }
+    for target in view.own_externals().filter(|e| e.is_outside()) {
+        plan.route_to_host(target.ip);
+    }
+    let mut sysctls = netns_sysctls(local.ipv6);
+    // External endpoints have no sockets here that count their traffic.
+    let counters = ["acct", "timestamp"]
+        .into_iter()
+        .filter(|_| !local.externals.is_empty());
+    sysctls.extend(
+        counters.map(|name| (format!("net/netfilter/nf_conntrack_{name}"), "1".to_owned())),
+    );
     NetnsPlan {
         kernel: plan.kernel,
-        sysctls: netns_sysctls(local.ipv6),
+        sysctls,
     }
 }
 
@@ -204,25 +215,31 @@ impl Planner<'_> {
 
     fn host_veth(&mut self, host_ip: Option<Ipv4Addr>) {
         self.gateway(HOST_VETH_FAR, 0);
-        let any4: IpNet = Ipv4Net::default().into();
-        self.host_routes(
-            any4,
-            HOST_GATEWAY4.into(),
-            host_ip.map(|ip| Ipv4Net::from(ip).into()),
-        );
-        if self.ipv6 {
-            let any6: IpNet = Ipv6Net::default().into();
-            let host6 = host_ip.map(|ip| Ipv6Net::from(self.addresses.v6(ip)).into());
-            self.host_routes(any6, HOST_GATEWAY6.into(), host6);
+        self.host_route(Ipv4Net::default().into());
+        self.host_route(Ipv6Net::default().into());
+        if let Some(ip) = host_ip {
+            self.route_to_host(ip);
         }
     }
 
-    fn host_routes(&mut self, any: IpNet, gateway: IpAddr, host: Option<IpNet>) {
+    fn route_to_host(&mut self, ip: Ipv4Addr) {
+        self.host_route(Ipv4Net::from(ip).into());
+        self.host_route(Ipv6Net::from(self.addresses.v6(ip)).into());
+    }
+
+    fn host_route(&mut self, to: IpNet) {
+        let gateway = match to {
+            IpNet::V4(_) => HOST_GATEWAY4.into(),
+            IpNet::V6(_) if self.ipv6 => HOST_GATEWAY6.into(),
+            IpNet::V6(_) => return,
+        };
         self.neighbour(HOST_VETH_FAR, gateway, HOST_VETH_MAC);
-        let via = Via::Gateway(gateway, HOST_VETH_FAR.into());
-        for to in std::iter::once(any).chain(host) {
-            self.route(MAIN_TABLE, to, METRIC_ROUTE, plain_route(via.clone()));
-        }
+        self.route(
+            MAIN_TABLE,
+            to,
+            METRIC_ROUTE,
+            plain_route(Via::Gateway(gateway, HOST_VETH_FAR.into())),
+        );
     }
 
     fn families(&self) -> &'static [Family] {

@@ -54,6 +54,8 @@ pub struct Publishing {
 pub struct LocalFacts {
     /// All attachments, including those in preparation: the filter must know an address before its veth is up.
     pub veths: Vec<LocalVeth>,
+    /// External endpoints of this host. WireGuard devices are among `veths`, but their interfaces are TAPs, which no fast path supports.
+    pub externals: BTreeSet<EndpointId>,
     /// Bandwidth limits of the attachments that have any.
     pub limits: BTreeMap<EndpointId, Limits>,
     /// Overlay address of the host, once it has one.
@@ -109,9 +111,10 @@ impl LocalFacts {
         LocalFacts {
             limits: limits.filter(|(_, limits)| !limits.is_none()).collect(),
             veths: mine()
-                .filter(|e| e.kind == EndpointKind::Container)
+                .filter(|e| e.kind == EndpointKind::Container && !e.is_outside() && !e.is_lan())
                 .map(|e| LocalVeth { id: e.id, ip: e.ip })
                 .collect(),
+            externals: view.own_externals().map(|e| e.id).collect(),
             host_ip: host.map(|e| e.ip),
             host_ports: host.map(host_ports).unwrap_or_default(),
             host_addrs: view

@@ -27,6 +27,10 @@ pub const VXLAN_VNI: u32 = 6783;
 pub const VXLAN_OVERHEAD: u16 = 8 + 8 + 14;
 /// UDP port on the hosts for ESP through a NAT (RFC 3948). It is not IKE's 4500, which another program may use.
 pub const ESP_UDP_PORT: u16 = 6785;
+/// Default UDP port for WireGuard devices. It is not 51820, which the host's own WireGuard may use.
+pub const WIREGUARD_PORT: u16 = 6786;
+/// MTU of WireGuard devices. Mobile networks often carry less than 1,500 bytes.
+pub const WIREGUARD_MTU: u16 = IPV6_MIN_MTU;
 /// Length of a UDP header in bytes.
 pub const UDP_HEADER: u16 = 8;
 /// Length of ESP's header and of the part of the nonce that is sent (RFC 4303 §2, RFC 4106 §3).

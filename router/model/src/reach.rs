@@ -106,6 +106,8 @@ pub enum Closed {
     },
     /// Hosts accept connections from the cluster only to published ports and to those that they open to containers.
     Host { node: NodeId },
+    /// A LAN or a WireGuard device can't send this traffic, a LAN can't receive it, or an outside target can't begin it.
+    External { why: String },
     /// The name server's address serves only DNS.
     DnsAlone,
     /// From outside of the cluster only published ports are reachable.
@@ -136,8 +138,18 @@ pub fn reach_with(
     to: IpAddr,
     traffic: Traffic,
 ) -> Reach {
-    let from = Party::of(view, from)?;
+    // The machines of a LAN use its route only for the cluster's addresses.
+    let lan = view
+        .overlay_ip(to)
+        .filter(|_| view.overlay_ip(from).is_none())
+        .and_then(|_| view.lan_at(from));
+    let from = lan.map_or_else(|| Party::of(view, from), |lan| Ok(Party::Endpoint(lan)))?;
     let destination = translate(view, &from, to, traffic)?;
+    if let Some(why) = external_limit(&from, &destination) {
+        return Err(Closed::External {
+            why: why.to_owned(),
+        });
+    }
     if let Party::Endpoint(from) = from
         && from.kind == EndpointKind::Container
         && let Some(network) = view.closed_network(from.ip)
@@ -146,6 +158,30 @@ pub fn reach_with(
         return Err(closed_by(network));
     }
     permit(view, &from, destination)
+}
+
+/// Returns why an external endpoint can't be this end of a connection.
+fn external_limit(from: &Party<'_>, destination: &Destination<'_>) -> Option<&'static str> {
+    let Party::Endpoint(from) = from else {
+        return None;
+    };
+    match destination {
+        _ if from.is_outside() => {
+            Some("an outside target only answers; to let its machines connect: weft attach --lan")
+        }
+        Destination::Endpoint(to, _) if to.is_lan() => {
+            Some("a LAN gets only replies; to reach one of its machines: weft attach --outside")
+        }
+        Destination::Endpoint(to, _) if to.kind == EndpointKind::Host && from.is_lan() => {
+            Some("a LAN reaches hosts only at their own addresses")
+        }
+        Destination::Host(..) | Destination::Outside | Destination::Published(..)
+            if from.is_external() =>
+        {
+            Some("LANs and WireGuard devices reach only the cluster's addresses through weft")
+        }
+        _ => None,
+    }
 }
 
 /// The client.
@@ -225,7 +261,14 @@ fn translate<'a>(
             let service = behind_vip(view, ip, traffic)?;
             Ok(Destination::Service(service, traffic))
         }
-        Place::Inside(ip) => Ok(Destination::Endpoint(endpoint(view, ip)?, traffic)),
+        Place::Inside(ip) => {
+            let to = endpoint(view, ip);
+            let may_fail_over = to.as_ref().ok().is_none_or(|to| to.is_outside());
+            let other = may_fail_over
+                .then(|| view.failovers().remove(&ip))
+                .flatten();
+            Ok(Destination::Endpoint(other.map_or(to, Ok)?, traffic))
+        }
         Place::Unused => Err(Closed::Nobody { address: to }),
         Place::Outside => outside(view, from, to, traffic),
     }

@@ -27,7 +27,16 @@ impl<'a> Refusals<'a> {
             let endpoint = view.endpoint_at(view.overlay_ip(ip)?);
             endpoint.filter(|e| e.kind == EndpointKind::Container)
         };
-        let Some(from) = container(flow.client.ip()) else {
+        // The host filters each packet of a LAN to the virtual IP of a published service.
+        let is_published = || {
+            view.publishing()
+                .any(|service| Some(service.vip) == view.overlay_ip(flow.to.ip()))
+        };
+        let lan = || {
+            view.client_at(flow.client.ip())
+                .filter(|e| e.is_lan() && !is_published())
+        };
+        let Some(from) = container(flow.client.ip()).or_else(lan) else {
             return false;
         };
         let (to, port) = (flow.translated_to.ip(), flow.translated_to.port());
@@ -35,7 +44,12 @@ impl<'a> Refusals<'a> {
         if let Some(to) = container(to) {
             return match to_container(view, from, to, traffic) {
                 // Services connect open networks.
-                Err(Closed::OtherNetwork { .. }) => flow.to == flow.translated_to,
+                Err(Closed::OtherNetwork { .. }) => {
+                    flow.to == flow.translated_to
+                        || view
+                            .outside_targets()
+                            .any(|e| Some(e.ip) == view.overlay_ip(flow.to.ip()))
+                }
                 decision => decision.is_err(),
             };
         }

@@ -4,6 +4,7 @@
 //! or removed are hidden, but not deleted.
 
 mod backends;
+mod external;
 mod selection;
 
 use std::cmp::Ordering;

@@ -169,6 +169,7 @@ pub enum Limit {
     RosterRecords,
     Peers,
     VirtualIps,
+    ExternalEndpoints,
     OpenFiles,
     Relays,
     RelaysOfPort,
@@ -197,6 +198,10 @@ impl Limit {
             Limit::RosterBytes => (
                 "bytes of the roster, which lists all hosts that ever joined,",
                 "a full cluster admits no host: plan a new one, and let replaced hosts keep their state directory",
+            ),
+            Limit::ExternalEndpoints => (
+                "outside targets, LANs and WireGuard devices of this host",
+                "attach further ones on another host",
             ),
             Limit::RosterRecords => (
                 "admissions, removals and approvals that this host may sign",

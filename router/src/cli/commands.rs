@@ -16,7 +16,7 @@ use weft_model::objects::{
     MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, Rekeying, RemoveRequest,
     Removed, ServiceRow, ServiceSpec, Which, default_network,
 };
-use weft_model::{Label, ServiceName, is_meant};
+use weft_model::{EndpointId, Label, ServiceName, is_meant};
 
 use super::cluster_args::Switch;
 use super::environment::{Environment, need_root};
@@ -261,10 +261,12 @@ fn ps(args: &PsArgs, client: &Client) -> anyhow::Result<()> {
 }
 
 fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
-    let found = args
-        .target
-        .find()?
-        .context("specify what to attach: --netns, --pid or --container")?;
+    if args.external.is_given() {
+        return super::external::attach(args, client);
+    }
+    let found = args.target.find()?.context(
+        "specify what to attach: --netns, --pid, --container, --outside, --lan or --wireguard",
+    )?;
     let target = found.target()?;
     let ifname = args.ifname.clone().unwrap_or_else(|| found.free_ifname());
     let mut names = args.endpoint.names.clone();
@@ -329,16 +331,40 @@ fn attached_before(
     Ok(Some(there))
 }
 
+/// Finds an endpoint of this host by its id or name.
+fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
+    if let Ok(id) = name.as_str().parse() {
+        return Ok(id);
+    }
+    let rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
+    let (own, others): (Vec<_>, Vec<_>) = rows
+        .iter()
+        .filter(|row| row.names.contains(name))
+        .partition(|row| row.local);
+    match (&own[..], others.first()) {
+        ([one], _) => Ok(one.id),
+        ([], Some(other)) => bail!(
+            "{name} is not attached on this host; run on {}: weft detach {name}",
+            other.node
+        ),
+        ([], None) => bail!("no endpoint has the name or id {name}; see: weft ps"),
+        (several, _) => bail!(
+            "{} endpoints of this host are called {name}; use an id from: weft ps --local",
+            several.len()
+        ),
+    }
+}
+
 fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
-    let meant: Vec<Vec<Which>> = match (args.id, args.target.find()?) {
-        (Some(id), _) => vec![vec![Which::Id(id)]],
+    let meant: Vec<Vec<Which>> = match (&args.id, args.target.find()?) {
+        (Some(id), _) => vec![vec![Which::Id(own_endpoint(id, client)?)]],
         (None, Some(found)) => {
             let named = args.ifname.clone().map(|name| vec![name]);
             let names = named.unwrap_or_else(|| usual_ifnames().collect());
             names.iter().map(|name| found.which(name)).collect()
         }
         (None, None) => bail!(
-            "specify what to detach: an endpoint's id from `weft ps`, or --netns, --pid or --container"
+            "specify what to detach: an endpoint's id or name from `weft ps`, or --netns, --pid or --container"
         ),
     };
     let mut detached = Detached { ids: Vec::new() };

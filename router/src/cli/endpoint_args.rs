@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_model::objects::{ContainerPorts, Rate, is_plain_label, read_allow_from};
-use weft_model::{EndpointId, Label, NetworkName};
+use weft_model::{Label, NameError, NetworkName};
 
 use super::{JsonFlag, drain};
 
@@ -66,10 +66,16 @@ pub(crate) struct EndpointArgs {
 Examples:
   weft attach --netns blue --name web
   weft attach --pid 4711 --name db --ip 10.32.0.50
-  weft attach --container $(docker run -d --network none nginx) --name web")]
+  weft attach --container $(docker run -d --network none nginx) --name web
+  weft attach --outside 192.168.1.5 --name nas       a server that this host reaches
+  weft attach --outside api.bank.example             connections to this name leave through this host
+  weft attach --lan 192.168.1.0/24 --name office     these machines may enter through this host
+  weft attach --wireguard --name phone               prints a configuration and a QR code")]
 pub(crate) struct AttachArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+    #[command(flatten)]
+    pub(crate) external: super::external::ExternalArgs,
     #[command(flatten)]
     pub(crate) endpoint: EndpointArgs,
     /// Name of the interface in the namespace [default: eth0, or the next free one]
@@ -83,11 +89,12 @@ pub(crate) struct AttachArgs {
 #[command(after_help = "\
 Examples:
   weft detach 8a6f3c21d0be9475     the endpoint's id, from `weft ps`
+  weft detach phone
   weft detach --netns blue")]
 pub(crate) struct DetachArgs {
-    /// Id of the endpoint
-    #[arg(value_name = "ENDPOINT", conflicts_with_all = ["netns", "pid", "container"])]
-    pub(crate) id: Option<EndpointId>,
+    /// Id or name of an endpoint on this host
+    #[arg(value_name = "ENDPOINT", value_parser = parse_endpoint, conflicts_with_all = ["netns", "pid", "container"])]
+    pub(crate) id: Option<Label>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
     /// Name of the interface in the namespace [default: eth0, or the first that weft attached]
@@ -151,6 +158,11 @@ pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {
         );
     }
     Ok((key.to_owned(), value.to_owned()))
+}
+
+/// An outside target without `--name` has its DNS name with hyphens.
+fn parse_endpoint(text: &str) -> Result<Label, NameError> {
+    text.parse().or_else(|_| Label::near(text))
 }
 
 fn parse_client(text: &str) -> Result<String, String> {

@@ -33,7 +33,8 @@ const UNITS: [(&str, &str); 3] = [
     ),
 ];
 /// Examples that the docs mention, by their path below `examples`.
-const EXAMPLES: [(&str, &str); 13] = [
+const EXAMPLES: [(&str, &str); 14] = [
+    ("bird.conf", include_str!("../../../examples/bird.conf")),
     (
         "cni/10-weft.conflist",
         include_str!("../../../examples/cni/10-weft.conflist"),

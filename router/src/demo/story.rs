@@ -88,6 +88,7 @@ impl Story {
         self.resolve()?;
         self.ask_the_vip()?;
         self.ask_published_ports()?;
+        self.attach_a_target()?;
         self.attach_a_container()?;
         self.measure()?;
         self.look_at_the_wire(wire.count())?;
@@ -232,6 +233,31 @@ impl Story {
     fn ask_web(&self) -> anyhow::Result<String> {
         self.testbed
             .part("gamma", &format!("get web:80 {QUESTIONS}"))
+    }
+
+    fn attach_a_target(&self) -> anyhow::Result<()> {
+        self.chapter("A server on the laptop, which runs no weft, joins through alpha");
+        self.testbed.start_server("laptop", "nas")?;
+        let attach = format!(
+            "attach --outside {} --name nas",
+            self.testbed.site("laptop").addr
+        );
+        self.typed("alpha", &format!("weft {attach}"));
+        self.testbed.weft("alpha", &attach)?;
+        self.wait_for_name("nas")?;
+        self.typed("gamma", "weft run -- GET http://nas/");
+        let (response, alpha) = (
+            self.testbed.part("gamma", "get nas:80 1")?,
+            &self.testbed.site("alpha").addr,
+        );
+        ensure!(
+            parse(response.trim()).is_some_and(|(_, client)| client == alpha),
+            "the server did not see alpha's address: {response}"
+        );
+        self.success(&format!(
+            "the laptop answers, and sees alpha's address: {alpha}"
+        ));
+        self.testbed.weft("alpha", "detach nas").map(drop)
     }
 
     fn ask_published_ports(&mut self) -> anyhow::Result<()> {

@@ -115,8 +115,12 @@ impl Testbed {
     /// Starts a server in its own container with the names `name` and `web`.
     pub(crate) fn start_server(&self, site: &str, name: &str) -> anyhow::Result<()> {
         let log = self.dir.join(site).join(name);
-        let serve = format!("{PROGRAM} {PART} serve {name} {site}");
-        let run = format!("run --name {name} --name web -- {serve}");
+        let serve = format!("{PART} serve {name} {site}");
+        // The laptop runs no weft.
+        let run = match site {
+            "laptop" => serve,
+            _ => format!("run --name {name} --name web -- {PROGRAM} {serve}"),
+        };
         let mut server = self.start(site, &run, &log)?;
         self.wait_until(&format!("{name} serves"), || {
             if let Some(status) = server.try_wait()? {

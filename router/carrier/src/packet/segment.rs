@@ -87,7 +87,7 @@ fn transport_end(inner: &Inner) -> Option<usize> {
 }
 
 /// Completes a checksum. The field already contains the sum of the pseudo-header.
-fn complete(vnet: &VnetHeader, packet: &mut [u8], inner: &Inner) -> Result<(), Dropped> {
+pub(crate) fn complete(vnet: &VnetHeader, packet: &mut [u8], inner: &Inner) -> Result<(), Dropped> {
     let start = usize::from(vnet.csum_start)
         .checked_sub(ETHERNET_LEN)
         .filter(|start| *start >= inner.transport)
@@ -148,6 +148,14 @@ impl Segmentation {
     /// Returns the number of segments.
     pub(crate) fn count(&self) -> usize {
         (self.len - self.headers).div_ceil(self.size).max(1)
+    }
+
+    /// Makes [`Self::write`] complete the checksums.
+    pub(crate) fn with_checksums(self) -> Self {
+        Self {
+            partial: false,
+            ..self
+        }
     }
 
     /// Whether the segments have incomplete transport checksums.

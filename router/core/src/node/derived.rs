@@ -58,7 +58,7 @@ impl Cluster {
     pub(super) fn on_roster(&mut self, now: Now, out: &mut Vec<Output>) {
         let members: Vec<NodeId> = self.meta.roster.members().map(|member| member.id).collect();
         self.add_peers(now, members, out);
-self.limit_roster();
+        self.limit_roster();
         self.classify_removals();
         self.disconnect_removed(now, out);
         self.update_secret(now, out);
@@ -66,7 +66,10 @@ self.limit_roster();
 
     /// A member without a record yet is new. If it were old, it could not have joined with a long roster.
     fn limit_roster(&mut self) {
-        let has_older = self.roster().members().filter_map(|member| self.catalog.node(&member.id))
+        let has_older = self
+            .roster()
+            .members()
+            .filter_map(|member| self.catalog.node(&member.id))
             .any(|info| !Abilities(info.caps).has(Abilities::CLEANUP));
         self.meta.roster.set_older_members(has_older);
     }
@@ -112,7 +115,9 @@ self.limit_roster();
             self.persist(now, closed, Vec::new(), out);
         }
         let changes = self.catalog.take_changes();
-if !changes.nodes.is_empty() { self.limit_roster(); }
+        if !changes.nodes.is_empty() {
+            self.limit_roster();
+        }
         for peer in &changes.nodes {
             // The record of a removed node still counts, but nobody connects to it.
             let is_peer = *peer != self.me.id() && self.roster().is_member(peer);

@@ -11,7 +11,8 @@ use crate::roster::Rights;
 use crate::session::{SessionInfo, Trust};
 use weft_model::layout::IPV6_MIN_MTU;
 use weft_model::objects::{
-    Abilities, Endpoint, Liveness, Member, PUBLISH_LABEL, SERVICE_LABEL, services_of_containers,
+    Abilities, EXTERNAL_LABELS, Endpoint, Liveness, Member, PUBLISH_LABEL, SERVICE_LABEL,
+    services_of_containers,
 };
 use weft_model::path::Path;
 use weft_model::view::{Admitted, Away, Blocked, PeerView, Selection, View, drained_nodes};
@@ -246,6 +247,9 @@ impl Cluster {
             if !self.roster().rights_of(&endpoint.node).has(Rights::PUBLISH) {
                 endpoint.labels.remove(PUBLISH_LABEL);
                 endpoint.labels.remove(SERVICE_LABEL);
+                endpoint
+                    .labels
+                    .retain(|key, _| !EXTERNAL_LABELS.contains(&key.as_str()));
             }
         }
         endpoints.retain(|endpoint| {

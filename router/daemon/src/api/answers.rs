@@ -38,6 +38,7 @@ impl Daemon {
         others.extend(self.docker_api.warnings.present());
         others.extend(self.labels.present());
         others.extend(self.resolved.present());
+        others.extend(self.externals.warnings(&*self.core.current_view()?));
         others.extend(self.docker.warnings(&self.containers));
         others.extend(self.setup.original.loss());
         let view = self.core.current_view()?;
@@ -79,6 +80,7 @@ impl Daemon {
     pub(crate) async fn usage(&self, view: &View) -> Vec<Usage> {
         let mut all = view.usage.clone();
         all.extend(self.publisher().relays().await.usage());
+        all.push(weft_host::external::usage(view));
         if let Ok((max, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
             let used = std::fs::read_dir("/proc/self/fd").map_or(max, |open| open.count() as u64);
             all.push(Usage {

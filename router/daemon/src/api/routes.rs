@@ -32,8 +32,9 @@ use weft_model::diagnostics::bench::BenchRequest;
 use weft_model::diagnostics::placement::PlacementRequest;
 use weft_model::events::EventsRequest;
 use weft_model::objects::{
-    AttachRequest, CheckRequest, DetachRequest, DrainRequest, ModeSpec, MulticastSpec, NameSpec,
-    NetworkSpec, PolicyChange, PolicyChanges, RemoveRequest, Rule, ServiceSpec,
+    AttachRequest, CheckRequest, DetachRequest, DrainRequest, ExternalRequest, ModeSpec,
+    MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyChanges, RemoveRequest, Rule,
+    ServiceSpec,
 };
 use weft_model::tap::TapRequest;
 use weft_model::{ErrorKind, Label, NameError};
@@ -108,6 +109,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/nodes", get(nodes))
         .route("/v1/token", post(token))
         .route("/v1/attach", post(attach))
+        .route("/v1/external", post(attach_external))
         .route("/v1/detach", post(detach))
         .route("/v1/check", post(check))
         .route("/v1/drain", post(drain))
@@ -233,8 +235,15 @@ async fn attach(daemon: Shared, Body(request): Body<AttachRequest>) -> Answer {
     json(attached)
 }
 
+async fn attach_external(daemon: Shared, Body(request): Body<ExternalRequest>) -> Answer {
+    json(daemon.externals.attach(&daemon.attacher(), request).await?)
+}
+
 async fn detach(daemon: Shared, Body(request): Body<DetachRequest>) -> Answer {
-    json(daemon.attacher().detach(request.which).await?)
+    match daemon.externals.detach(&request.which).await? {
+        Some(detached) => json(detached),
+        None => json(daemon.attacher().detach(request.which).await?),
+    }
 }
 
 async fn check(daemon: Shared, Body(request): Body<CheckRequest>) -> Answer {

@@ -100,6 +100,7 @@ pub(super) async fn serve(
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(api::serve(control_acceptor, daemon.clone()));
     tasks.spawn(watch_view(daemon.clone()));
+    tasks.spawn(daemon.externals.clone().watch());
     tasks.spawn(health::watch(daemon.services()));
     tasks.spawn(proxied::watch(
         daemon.publisher(),
@@ -247,6 +248,7 @@ pub(super) async fn serve(
         }
     }
     daemon.docker_api.close().await;
+    daemon.externals.close();
     drop(watch);
     drop((control_listener, name_sockets));
     if let Some((successor, inheritance)) = successor {

@@ -11,7 +11,8 @@ use crate::containers::attachments::{Attachment, Attachments};
 /// Endpoints of this host without an attachment, including those that are being attached.
 pub(super) fn orphans(view: &View, attachments: &Attachments) -> Vec<EndpointId> {
     let stored: BTreeSet<EndpointId> = attachments.ids().collect();
-    let mine = |e: &&Endpoint| e.node == view.me && e.kind == EndpointKind::Container;
+    let mine =
+        |e: &&Endpoint| e.node == view.me && e.kind == EndpointKind::Container && !e.is_external();
     let mine = view.endpoints.iter().filter(mine).map(|e| e.id);
     mine.filter(|id| !stored.contains(id)).collect()
 }

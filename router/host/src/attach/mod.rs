@@ -10,7 +10,7 @@ pub(crate) mod several_networks;
 pub(crate) mod stopped;
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,11 +21,12 @@ use weft_core::store::Batch;
 use weft_kernel::{Host, VethSpec, WeftNetns};
 use weft_model::control::OF_PODMAN;
 use weft_model::objects::{
-    ALLOW_FROM_LABEL, AttachRequest, Attached, Detached, Endpoint, EndpointKind, Limits, MAX_NAMES,
-    PUBLISH_LABEL, Which, default_network, is_interpreted, read_allow_from,
+    ALLOW_FROM_LABEL, AttachRequest, Attached, Detached, EXTERNAL_LABELS, Endpoint, EndpointKind,
+    Labels, Limits, MAX_NAMES, PUBLISH_LABEL, Which, default_network, is_interpreted,
+    read_allow_from,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind, Label, layout};
+use weft_model::{EndpointId, ErrorKind, Label, NetworkName, layout};
 
 use crate::containers::Containers;
 use crate::containers::attachments::{Attachment, Namespace, Restartable};
@@ -305,18 +306,43 @@ impl Attacher {
             Some(network) => network.clone(),
             None => default_network(),
         };
+        self.register(&request.names, network, request.ip, &request.labels)
+            .await
+    }
+
+    /// Gives an external endpoint its id and address.
+    pub(crate) async fn allocate_external(
+        &self,
+        wanted: Endpoint,
+        ip: Option<Ipv4Addr>,
+    ) -> Result<Endpoint, ApiError> {
+        let _ports = self.containers.ports.lock().await;
+        self.publisher
+            .check_container_ports(Some(&wanted.names), &wanted.labels)
+            .await?;
+        self.register(&wanted.names, wanted.network, ip, &wanted.labels)
+            .await
+    }
+
+    async fn register(
+        &self,
+        requested: &[Label],
+        network: NetworkName,
+        ip: Option<Ipv4Addr>,
+        labels: &Labels,
+    ) -> Result<Endpoint, ApiError> {
         let view = self.core.current_view()?;
         let is_internal = view
             .network(network.as_str())
             .is_some_and(|known| known.internal);
-        if request.labels.contains_key(PUBLISH_LABEL) && is_internal {
+        if labels.contains_key(PUBLISH_LABEL) && is_internal {
             let text = format!(
                 "network \"{network}\" is internal, so its containers can't publish ports; publish none, or choose another network"
             );
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
         let mut names: Vec<Label> = Vec::new();
-        for name in &request.names {
+        for name in requested {
             if !names.contains(name) {
                 names.push(name.clone());
             }
@@ -325,8 +351,8 @@ impl Attacher {
             kind: EndpointKind::Container,
             names,
             network,
-            ip: request.ip,
-            labels: request.labels.clone(),
+            ip,
+            labels: labels.clone(),
         };
         match self.core.command(command).await? {
             Reply::Attached(endpoint) => Ok(endpoint),
@@ -542,6 +568,14 @@ fn check_request(request: &AttachRequest) -> Result<(), ApiError> {
         return bad(
             "this interface name has a special meaning in the kernel; use a name such as eth0",
         );
+    }
+    if let Some(key) = EXTERNAL_LABELS
+        .iter()
+        .find(|key| request.labels.contains_key(**key))
+    {
+        return bad(&format!(
+            "a container can't have the label {key}; see: weft attach --help"
+        ));
     }
     let admits = request.labels.get(ALLOW_FROM_LABEL);
     if let Some(Err(error)) = admits.map(|clients| read_allow_from(clients)) {

@@ -31,13 +31,16 @@ type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<(), String>;
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// All keys, each with the function that reads its value.
-pub(super) const KEYS: [(&str, Setter); 27] = [
+pub(super) const KEYS: [(&str, Setter); 28] = [
     ("name", |to, v| {
         put(&mut to.options.name, typed::node_name(&v.text()?))
     }),
     ("port", |to, v| put(&mut to.options.port, v.number(PORTS))),
     ("tcp-port", |to, v| {
         put(&mut to.options.tcp_port, v.number(PORTS))
+    }),
+    ("wireguard-port", |to, v| {
+        put(&mut to.options.wireguard_port, v.number(PORTS))
     }),
     ("advertise", |to, v| {
         // Stored as text, because the default port may be set by a flag.

@@ -39,6 +39,9 @@ pub struct Options {
     /// Also accept nodes over TCP on this port, for hosts whose network blocks outgoing UDP
     #[arg(long, value_name = "PORT", env = "WEFT_TCP_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
     pub tcp_port: Option<u16>,
+    /// UDP port for WireGuard devices. It is open only while this host has one [default: 6786]
+    #[arg(long, value_name = "PORT", env = "WEFT_WIREGUARD_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
+    pub wireguard_port: Option<u16>,
     /// Address or DNS name at which other nodes reach this host: ADDR, ADDR:PORT, NAME or NAME:PORT (may be repeated). Names
     /// are looked up again when the connection is lost
     #[arg(

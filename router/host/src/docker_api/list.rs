@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_model::objects::{
-    Abilities, Condition, ContainerPorts, Details, Endpoint, EndpointKind, Liveness,
+    Abilities, Condition, ContainerPorts, Details, Endpoint, EndpointKind, Liveness, WEFT_PREFIX,
     default_network,
 };
 use weft_model::view::View;
@@ -35,6 +35,24 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
             && view.may_publish(&e.node)
             && view.understands(&e.node, Abilities::DETAILS)
     })
+}
+
+/// Outside targets and WireGuard devices have all their labels in their records.
+fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
+    let details = |endpoint: &Endpoint| {
+        let mut labels = endpoint.labels.clone();
+        labels.retain(|key, _| !key.starts_with(WEFT_PREFIX));
+        Details {
+            id: crate::engine::derived_id(&endpoint.node, &endpoint.id.to_string()),
+            name: endpoint.called().to_string(),
+            labels,
+            ..Details::default()
+        }
+    };
+    listed(view)
+        .filter(|e| e.is_outside() || e.is_device())
+        .map(|e| (e.id, Arc::new(details(e))))
+        .collect()
 }
 
 pub(super) fn older_hosts(view: &View) -> Vec<StackWarning> {
@@ -148,9 +166,13 @@ impl List {
         before: Option<&Self>,
     ) -> Self {
         let (unready, mut of_services) = (view.unready(), service_ports(view));
+        let external = external_details(view);
         let mut by_host = BTreeMap::new();
         for endpoint in listed(view) {
-            let Some(details) = details.get(&(endpoint.node, endpoint.id)) else {
+            let Some(details) = details
+                .get(&(endpoint.node, endpoint.id))
+                .or(external.get(&endpoint.id))
+            else {
                 continue;
             };
             let container = by_host

@@ -15,6 +15,7 @@ use weft_model::refusals::Refusals;
 use weft_model::view::View;
 
 use super::balance::Balance;
+use super::external_rules::ExternalRules;
 
 /// State of the last pass.
 pub(super) struct Flows {
@@ -31,6 +32,7 @@ pub(super) struct Flows {
     policy: (Vec<Rule>, Vec<(bool, PolicyMode)>),
     /// Whether the last pass found balanced connections of the host itself.
     led_hosts: Option<bool>,
+    external: ExternalRules,
 }
 
 impl Flows {
@@ -44,6 +46,7 @@ impl Flows {
             is_settled: false,
             policy: Default::default(),
             led_hosts: None,
+            external: ExternalRules::default(),
         }
     }
 
@@ -55,6 +58,9 @@ impl Flows {
         veths: &[LocalVeth],
         balance: &mut Balance,
     ) {
+        if let Err(error) = self.forget_external(view) {
+            warn!(%error, "can't remove outdated connections of external endpoints; trying again");
+        }
         let existing = existing_addresses(view);
         let somebody_left = !self.existing.is_subset(&existing);
         self.existing = existing;
@@ -81,6 +87,18 @@ impl Flows {
                 warn!(%error, "can't remove outdated connection tracking entries; some clients may hang")
             }
         }
+    }
+
+    fn forget_external(&mut self, view: &View) -> Result<(), KernelError> {
+        let now = ExternalRules::of(view);
+        if now != self.external {
+            self.weft_netns
+                .forget_flows(|flow| now.is_stale(&self.external, flow))?;
+            self.host
+                .forget_flows(|flow| now.is_stale_on_host(&self.external, flow))?;
+            self.external = now;
+        }
+        Ok(())
     }
 
     fn forget(

@@ -3,6 +3,7 @@
 pub(crate) mod balance;
 mod bandwidth;
 mod connection_limits;
+mod external_rules;
 mod fast_path;
 mod flows;
 pub mod history;

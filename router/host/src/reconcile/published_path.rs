@@ -40,7 +40,10 @@ impl PublishedPathState {
             ipv6: balance.ipv6,
             veths: veths.map(|veth| (veth_name(&veth.id), veth.ip)).collect(),
             limited: facts.limits.keys().map(veth_name).collect(),
-            targets: if balance.publishing.relayed || facts.kube_proxy {
+            targets: if balance.publishing.relayed
+                || facts.kube_proxy
+                || !facts.externals.is_empty()
+            {
                 BTreeSet::new()
             } else {
                 balance.tcp_targets()

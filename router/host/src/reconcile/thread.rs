@@ -61,6 +61,8 @@ pub struct LocalInputs {
     /// Ports of this host that containers may connect to.
     pub host_ports: OpenPorts,
     pub kube_proxy: bool,
+    /// Set while the port is open.
+    pub(crate) wireguard_port: Option<u16>,
     /// Number of connections that a container may have open.
     pub container_connections: u32,
     /// Endpoints that are being detached. They get no more traffic, although the view still has them.
@@ -411,7 +413,7 @@ impl Worker {
         facts.resolvers = inputs.resolvers;
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;
-        facts.forwards_directly = self.published_path.is_active;
+        facts.forwards_directly = self.published_path.is_active && facts.externals.is_empty();
         let lookups = self.kernel.lookups.lock();
         facts.outside.names = lookups.usable(view, seconds());
         self.names_revision = lookups.revision();
@@ -435,6 +437,7 @@ impl Worker {
         if report.changes > 0
             && let Some((before, vxlan)) = &self.netns_plan
             && *vxlan == facts.vxlan
+            && before.sysctls == plan.sysctls
             && report.repairs(&before.kernel, &plan.kernel) > 0
         {
             self.record_restored(Part::Netns);
@@ -448,6 +451,13 @@ impl Worker {
     fn reconcile_host(&mut self, view: &View, plan: &HostPlan) -> Result<(), Refused> {
         let mut ports = self.ports.clone();
         ports.extend(view.vxlan.is_some().then_some((Proto::Udp, VXLAN_PORT)));
+        ports.extend(
+            self.kernel
+                .inputs
+                .lock()
+                .wireguard_port
+                .map(|port| (Proto::Udp, port)),
+        );
         let HostRecord { state, save } = &mut self.record;
         let done = self
             .host

@@ -179,7 +179,10 @@ fn rows(
         let endpoint = view.endpoint_at(view.overlay_ip(ip)?);
         endpoint.filter(|endpoint| endpoint.kind == EndpointKind::Container)
     };
-    let Some(from) = container(from) else {
+    let Some(from) = view
+        .client_at(from)
+        .filter(|e| e.kind == EndpointKind::Container)
+    else {
         return Vec::new();
     };
     let mut ends = Vec::from_iter([from].into_iter().chain(container(to)));

@@ -4,6 +4,7 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
 
 use nix::sys::socket::SockaddrStorage;
 use weft_dns::ResolvConf;
@@ -23,12 +24,20 @@ pub fn resolve(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     let parts = host_and_port.rsplit_once(':');
     let parts = parts.and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
     let (name, port) = parts.ok_or_else(|| io::Error::other("it has no valid port"))?;
-    let hosts = std::fs::read(HOSTS).unwrap_or_default();
-    let mut found = in_hosts(&String::from_utf8_lossy(&hosts), name);
-    if found.is_empty() {
-        found = in_dns(&resolv_conf(), name)?;
-    }
+    let found = look_up(&resolv_conf(), name)?.addresses;
     Ok(found.into_iter().map(|ip| (ip, port).into()).collect())
+}
+
+/// Looks a name up in `/etc/hosts`, where its TTL is 0, and then at these servers.
+pub(crate) fn look_up(conf: &ResolvConf, name: &str) -> io::Result<lookup::Addresses> {
+    let hosts = fs::read(HOSTS).unwrap_or_default();
+    match in_hosts(&String::from_utf8_lossy(&hosts), name) {
+        addresses if addresses.is_empty() => in_dns(conf, name),
+        addresses => Ok(lookup::Addresses {
+            addresses,
+            ttl: Duration::ZERO,
+        }),
+    }
 }
 
 /// Like [`resolve`], on a thread of its own.
@@ -48,14 +57,14 @@ fn in_hosts(text: &str, name: &str) -> Vec<IpAddr> {
     lines.collect()
 }
 
-fn in_dns(conf: &ResolvConf, name: &str) -> io::Result<Vec<IpAddr>> {
+fn in_dns(conf: &ResolvConf, name: &str) -> io::Result<lookup::Addresses> {
     let mut failure = None;
     for candidate in candidates(name, &conf.search) {
         let answer = conf.servers.iter().find_map(|server| {
             let answer = lookup::addresses(*server, conf.timeout, &candidate);
             answer.map_err(|error| failure = Some(error)).ok()
         });
-        if let Some(found) = answer.flatten().filter(|found| !found.is_empty()) {
+        if let Some(found) = answer.flatten().filter(|found| !found.addresses.is_empty()) {
             return Ok(found);
         }
     }

@@ -26,6 +26,12 @@ pub struct Found {
     pub names: Vec<String>,
 }
 
+pub struct Addresses {
+    pub addresses: Vec<IpAddr>,
+    /// The shortest one of all records, including aliases.
+    pub ttl: Duration,
+}
+
 /// Looks up the addresses of a name (IPv4 and IPv6), or the names of an address. Returns `None` if the name doesn't exist.
 pub fn ask(server: IpAddr, text: &str) -> anyhow::Result<Option<Found>> {
     ask_within(TIMEOUT, server, text)
@@ -49,9 +55,9 @@ pub fn ask_within(timeout: Duration, server: IpAddr, text: &str) -> anyhow::Resu
         }));
     }
     let name = full_name(text)?;
-    Ok(addresses(server, timeout, &name)?.map(|addresses| Found {
+    Ok(addresses(server, timeout, &name)?.map(|found| Found {
         name,
-        addresses,
+        addresses: found.addresses,
         names: Vec::new(),
     }))
 }
@@ -61,7 +67,7 @@ pub fn addresses(
     at: SocketAddr,
     timeout: Duration,
     name: &str,
-) -> anyhow::Result<Option<Vec<IpAddr>>> {
+) -> anyhow::Result<Option<Addresses>> {
     let server = Server { at, timeout };
     let labels = name.split('.').map(str::as_bytes);
     let name =
@@ -77,9 +83,17 @@ pub fn addresses(
         Err(_) => Vec::new(),
     };
     let records = v4.answers.iter().chain(&v6);
-    Ok(Some(
-        records.filter_map(|record| record.data.ip_addr()).collect(),
-    ))
+    Ok(Some(Addresses {
+        ttl: Duration::from_secs(
+            records
+                .clone()
+                .map(|record| record.ttl)
+                .min()
+                .unwrap_or(0)
+                .into(),
+        ),
+        addresses: records.filter_map(|record| record.data.ip_addr()).collect(),
+    }))
 }
 
 /// Completes a name of one label with weft.internal, the containers' search domain.

@@ -8,6 +8,7 @@ pub mod listeners;
 pub mod lookup;
 pub mod port_owner;
 pub mod priority;
+pub mod probe;
 pub mod saved_text;
 pub mod service_manager;
 pub mod signals;

@@ -24,6 +24,12 @@ pub enum StackWarning {
         service: ServiceName,
         address: IpAddr,
     },
+    /// An outside target, LAN or WireGuard device of this host does not work, or only in part.
+    ExternalImpaired {
+        kind: &'static str,
+        name: Label,
+        why: String,
+    },
     /// This host has pods, but runs without `--kube-proxy`.
     KubeProxyOff,
     /// systemd-resolved does not forward the cluster's domain to weft.
@@ -49,7 +55,8 @@ impl Display for StackWarning {
                 f,
                 "{service} is published at {address}, but no host announces this address; the port opens on the host that gets it"
             ),
-Self::KubeProxyOff => f.write_str("pods on this host can't reach Kubernetes services; to forward them: weft up --kube-proxy"),
+Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
+            Self::KubeProxyOff => f.write_str("pods on this host can't reach Kubernetes services; to forward them: weft up --kube-proxy"),
             Self::ResolvedRefused { why } => write!(
                 f,
                 "programs on this host can't resolve NAME.weft.internal, because weft can't configure systemd-resolved: {why}"

@@ -66,6 +66,7 @@ impl Flows {
     /// TCP connections, by both ends on this host.
     pub async fn connections(&self) -> Result<Vec<TcpFlow>, ApiError> {
         let (containers, host) = (self.container_namespaces(), self.host.clone());
+        let (view, netns) = (self.core.current_view()?, self.weft_netns.clone());
         let check = move || {
             let inside = containers
                 .values()
@@ -78,7 +79,21 @@ impl Flows {
                     .into_iter()
                     .flatten(),
             );
-            tcp
+            let mut external = external_ends(&view, &netns);
+            if !external.is_empty() {
+                let clients: HashSet<_> = tcp
+                    .iter()
+                    .map(|flow| {
+                        if flow.is_answering {
+                            flow.there
+                        } else {
+                            flow.here
+                        }
+                    })
+                    .collect();
+                external.retain(|flow| !clients.contains(&flow.there));
+            }
+            [tcp, external].concat()
         };
         Ok(spawn_blocking(check).await.map_err(anyhow::Error::from)?)
     }
@@ -150,14 +165,14 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
     };
     FlowRow {
         proto: Proto::Tcp,
-        from: party(all, from.ip()),
+        from: client(all, from.ip()),
         from_port: from.port(),
         to: party(all, to.ip()),
         to_port: to.port(),
         service: all.service(to.ip()).map(|s| s.spec.name.clone()),
         sent_bytes: Some(sent),
         received_bytes: Some(received),
-        rtt_ms: Some(flow.rtt.as_secs_f64() * 1000.0),
+        rtt_ms: (!flow.rtt.is_zero()).then_some(flow.rtt.as_secs_f64() * 1000.0),
         retransmits: Some(flow.retransmits),
         ended: false,
     }
@@ -166,7 +181,7 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
 fn datagrams(all: &Addresses, flow: &Tracked) -> FlowRow {
     FlowRow {
         proto: Proto::Udp,
-        from: party(all, flow.client.ip()),
+        from: client(all, flow.client.ip()),
         from_port: flow.client.port(),
         to: party(all, flow.translated_to.ip()),
         to_port: flow.to.port(),
@@ -184,6 +199,45 @@ pub(crate) fn is_cluster(view: &View, ip: IpAddr) -> bool {
         IpAddr::V4(ip) => view.plan.range.contains(&ip),
         IpAddr::V6(ip) => view.plan.range6().contains(&ip),
     }
+}
+
+fn client(all: &Addresses, ip: IpAddr) -> Party {
+    Party {
+        ip,
+        ..party(all, all.lan(ip).map_or(ip, |lan| lan.ip.into()))
+    }
+}
+
+/// Returns the TCP connections of this host's external endpoints, from connection tracking. They have no round-trip time.
+fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
+    let mut ends = Vec::new();
+    let Some(Ok(counters)) = view.own_externals().next().map(|_| netns.accounts()) else {
+        return ends;
+    };
+    let is_own = |end: SocketAddr| {
+        view.client_at(end.ip())
+            .is_some_and(|e| e.node == view.me && e.is_external())
+    };
+    // After an error, these rows are missing until the next call.
+    let _ = counters.all(|one| {
+        let is_served = view.overlay_ip(one.translated_to.ip()).is_some();
+        if one.proto == Proto::Tcp.number()
+            && !one.is_over
+            && is_served
+            && (is_own(one.from) || is_own(one.translated_to))
+        {
+            ends.push(TcpFlow {
+                here: one.translated_to,
+                there: one.from,
+                is_answering: true,
+                sent: one.received.bytes,
+                received: one.sent.bytes,
+                rtt: Duration::ZERO,
+                retransmits: 0,
+            });
+        }
+    });
+    ends
 }
 
 pub(crate) fn party(all: &Addresses, ip: IpAddr) -> Party {

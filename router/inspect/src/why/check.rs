@@ -19,14 +19,14 @@ use weft_model::reach::{Open, Traffic, reach, reach_with};
 use weft_model::view::View;
 use weft_model::{Proto, ServiceName};
 
-use super::Tracer;
 use super::fault::{Fault, is_table_full};
 use super::namespace::Namespace;
 use super::parties::{is_qualified, place};
-use super::probe::{self, Outcome};
 use super::stage::Stage;
 use super::trace::{port_text, with_port};
 use super::tunnel::{self, Tunnel};
+use super::{Tracer, external};
+use weft_host::system::probe::{self, Outcome};
 
 /// Timeout for weft's name server, which answers within milliseconds.
 const DNS_TIMEOUT: Duration = Duration::from_millis(400);
@@ -81,7 +81,24 @@ pub(super) async fn run(
         namespace,
         place,
     };
-    Ok(match check.part {
+    let device = external::device(&tracer.externals, &end.view, &end.endpoint);
+    if device.as_ref().is_some_and(|step| !step.ok) {
+        return Ok(Observations {
+            steps: Vec::from_iter(device),
+            rtt_micros: None,
+        });
+    }
+    let mut seen = match check.part {
+        Role::Answers { traffic, .. } if end.endpoint.is_external() => {
+            let target =
+                end.blocking(move |end| external::target(&end.view, &end.endpoint, traffic));
+            let mut steps = end.check_kernel(end.endpoint.is_outside()).await;
+            steps.extend(target.await.ok().flatten());
+            Observations {
+                steps,
+                rtt_micros: None,
+            }
+        }
         Role::Begins { name, to, traffic } => end.examine_sender(name, to, traffic, origin).await?,
         Role::Answers {
             back,
@@ -96,7 +113,9 @@ pub(super) async fn run(
                 rtt_micros: None,
             }
         }
-    })
+    };
+    seen.steps.extend(device);
+    Ok(seen)
 }
 
 impl End {
@@ -132,7 +151,7 @@ impl End {
             probing,
             resolving,
             routes,
-            self.check_kernel(leaves_cluster),
+            self.check_kernel(leaves_cluster || self.endpoint.is_lan()),
             tunnels
         );
         let mut outcome = outcome.unwrap_or(Outcome::Silent);
@@ -156,6 +175,14 @@ impl End {
             steps.extend(mtu_check.await);
         }
         steps.push(self.probe_step(to, traffic, &outcome));
+        if self.endpoint.is_lan() && is_answered(&outcome) {
+            steps.push(
+                Fault::LanUntested {
+                    range: self.view.plan.range.to_string(),
+                }
+                .at(Stage::WayOut, &self.place),
+            );
+        }
         let rtt_micros = match outcome {
             Outcome::Answered(after) => u64::try_from(after.as_micros()).ok(),
             _ => None,

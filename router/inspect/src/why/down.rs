@@ -12,8 +12,8 @@ use weft_model::view::View;
 
 use super::Tracer;
 use super::fault::Fault;
-use super::probe::{self, Outcome};
 use super::stage::Stage;
+use weft_host::system::probe::{self, Outcome};
 
 /// Number of the host's addresses that are tried.
 const MAX_ADDRESSES: usize = 3;

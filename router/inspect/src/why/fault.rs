@@ -128,6 +128,22 @@ pub(crate) enum Fault {
     },
     /// The address serves only DNS.
     DnsAlone,
+    /// External endpoints never have such a connection.
+    ExternalLimit {
+        why: String,
+    },
+    /// The gateway can't reach its outside target.
+    TargetUnreachable {
+        why: String,
+    },
+    /// A WireGuard device has no session with its gateway.
+    DeviceOffline {
+        why: String,
+    },
+    /// No test packet can begin in a LAN.
+    LanUntested {
+        range: String,
+    },
     NeverRouted {
         address: IpAddr,
     },
@@ -354,6 +370,10 @@ impl Remedy for Fault {
             Fault::InternalNetwork { repair, .. } | Fault::Policy { repair, .. } => repair.clone(),
             Fault::NotPublished
             | Fault::DnsAlone
+            | Fault::ExternalLimit { .. }
+            | Fault::TargetUnreachable { .. }
+            | Fault::DeviceOffline { .. }
+            | Fault::LanUntested { .. }
             | Fault::NeverRouted { .. }
             | Fault::NoSession { .. }
             | Fault::HostSilent { .. }
@@ -486,6 +506,11 @@ impl fmt::Display for Fault {
                     f,
                     "weft on {host} is too old to distribute multicast packets"
                 )
+            }
+            Fault::ExternalLimit { why } | Fault::DeviceOffline { why } => f.write_str(why),
+            Fault::TargetUnreachable { why } => write!(f, "its host can't reach the target: {why}"),
+            Fault::LanUntested { range } => {
+                write!(f, "unknown whether its router sends {range} to this host")
             }
             Fault::DnsAlone => write!(f, "this address serves only DNS (port 53)"),
             Fault::NeverRouted { address } => {

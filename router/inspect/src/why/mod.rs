@@ -10,11 +10,11 @@
 mod addresses;
 mod check;
 mod down;
+mod external;
 mod fault;
 mod group;
 mod namespace;
 mod parties;
-mod probe;
 mod stage;
 mod trace;
 mod tunnel;
@@ -29,6 +29,7 @@ use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
+use weft_host::external::Externals;
 use weft_host::members::clean;
 use weft_host::packets::Packets;
 use weft_host::policy::commands::resolve;
@@ -74,6 +75,7 @@ pub struct Tracer {
     pub names_inside: Arc<NamesInside>,
     pub event_log: Arc<EventLog>,
     pub relays: Relays,
+    pub externals: Arc<Externals>,
 }
 
 impl Tracer {
@@ -187,8 +189,14 @@ impl Tracer {
         }
         let receiver = match parties::receiver(view, &facts, &sender, &request.to, Some(traffic)) {
             Ok(receiver) => receiver,
+            Err(down @ Fault::HostDown { .. }) => return Err(down),
             Err(unknown) => outside(view, &request.to).await.ok_or(unknown)?,
         };
+        let lan = match sender {
+            Sender::Outside(ip) => view.overlay_ip(receiver.address).and(view.lan_at(ip)),
+            Sender::Endpoint(_) => None,
+        };
+        let sender = lan.map_or(sender, Sender::Endpoint);
         Ok(trace::trace(view, &facts, &sender, &receiver, traffic))
     }
 

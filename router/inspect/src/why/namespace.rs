@@ -36,7 +36,7 @@ pub(super) enum Namespace {
 impl Namespace {
     /// Opens the namespace of an endpoint, or says why it can't be opened.
     pub(super) fn of(tracer: &Tracer, endpoint: &Endpoint) -> Result<Self, Fault> {
-        if endpoint.kind == EndpointKind::Host {
+        if endpoint.kind == EndpointKind::Host || endpoint.is_external() {
             return Ok(Self::Host(tracer.host.clone()));
         }
         let which = Which::Id(endpoint.id);

@@ -175,7 +175,8 @@ pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
         EndpointKind::Host => format!("host {host} at {ip}"),
         EndpointKind::Container => {
             format!(
-                "container {} at {ip}, on {host}, in network {}",
+                "{} {} at {ip}, on {host}, in network {}",
+                endpoint.noun(),
                 endpoint.called(),
                 endpoint.network
             )
@@ -222,9 +223,12 @@ fn short(input: &str) -> &str {
 }
 
 fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> {
-    let name = Label::near(name).ok();
+    let (full, name) = (Domain::of_query(name), Label::near(name).ok());
     let containers = view.endpoints.iter();
-    containers.filter(move |e| name.as_ref().is_some_and(|name| e.names.contains(name)))
+    containers.filter(move |e| {
+        name.as_ref().is_some_and(|name| e.names.contains(name))
+            || (full.is_some() && e.outside_name() == full)
+    })
 }
 
 fn by_id<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {
@@ -261,6 +265,7 @@ fn unknown(view: &View, input: &str) -> Fault {
         name.as_ref()
             .is_some_and(|name| endpoint.names.contains(name) || is_host())
             || endpoint.ip.to_string() == input
+            || endpoint.has_name(input)
     };
     if let Some(Away {
         host, is_removed, ..

@@ -361,6 +361,7 @@ impl Asked<'_> {
                 }
                 .at(Stage::Reach, host(&node))
             }
+            Closed::External { why } => at(Fault::ExternalLimit { why }),
             Closed::DnsAlone => at(Fault::DnsAlone),
             Closed::FromOutside => at(Fault::NotPublished),
             Closed::NeverRouted => at(Fault::NeverRouted {

@@ -65,6 +65,16 @@ impl FastMemory {
         self.translated
             .retain(|backend| known.contains(&backend.ip));
         self.translated.extend(backends);
+        // Any host may translate an outside target's address. A device's connections are counted for `weft top`.
+        let devices = view.own_externals().filter(|e| e.is_device());
+        for endpoint in view.outside_targets().chain(devices) {
+            self.translated
+                .extend([Proto::Tcp, Proto::Udp].map(|proto| Backend {
+                    ip: endpoint.ip,
+                    proto,
+                    port: 0,
+                }));
+        }
     }
 
     /// Contents of the table.
@@ -324,8 +334,10 @@ fn veths(local: &LocalFacts, blocks: &[(Ipv4Net, Place)]) -> BTreeMap<String, Ve
             place: *place,
         })
     };
-    let is_limited = |veth: &&LocalVeth| local.limits.contains_key(&veth.id);
-    let veths = local.veths.iter().filter(|veth| !is_limited(veth));
+    let is_slow = |veth: &&LocalVeth| {
+        local.limits.contains_key(&veth.id) || local.externals.contains(&veth.id)
+    };
+    let veths = local.veths.iter().filter(|veth| !is_slow(veth));
     veths
         .filter_map(|l| Some((veth_name(&l.id), veth(l.ip)?)))
         .collect()

@@ -11,7 +11,7 @@ use weft_model::objects::Guest;
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::{CLAMP, for_host, host_sets, kube_proxy, vxlan};
+use super::{CLAMP, for_host, host_sets, kube_proxy, lan, outside, vxlan};
 
 /// Devices (by index) whose packets the host forwards only because weft enabled forwarding. Packets from them that are
 /// not for the cluster are dropped. Rules use indices, because device names may contain any character.
@@ -86,6 +86,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     host_egress(&mut table, view, local, guard);
     host_open(&mut table, view, local);
     host_input(&mut table, view);
+    outside::host_chain(&mut table, view);
     host_forward(&mut table, view, local, guard);
     table
 }
@@ -223,6 +224,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
     let rules = rules![
         "{CLAMP} rt mtu",
         second_hop.into_iter().filter(|_| !local.in_user_namespace),
+        lan::host_rules(table, view),
         "ct state established,related accept",
         kube_proxy::from_local(
             local,

@@ -18,7 +18,9 @@ use super::fastpath::{Backend, FastMemory};
 use super::icmp_errors::icmp_errors;
 use super::lookups::lookups;
 use super::policy::PolicyRules;
-use super::{CLAMP, address_sets, for_host, host_sets, kube_proxy, pair_sets, vxlan};
+use super::{
+    CLAMP, address_sets, both, for_host, host_sets, kube_proxy, lan, outside, pair_sets, vxlan,
+};
 use crate::plan::{path, veth_name};
 
 /// Bytes of the IPv6 and TCP headers without options, which the maximum segment size excludes (RFC 9293 §3.7.1).
@@ -35,6 +37,7 @@ pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>
     mss_chain(&mut table, view, local);
     icmp_errors(&mut table, view, local);
     input_chains(&mut table, view);
+    outside::netns_chains(&mut table, view);
     forward_chains(&mut table, view, local);
     table
 }
@@ -81,7 +84,16 @@ fn sets(table: &mut Table, view: &View, local: &LocalFacts) {
         let types = format!("ifname . {addr} . ether_addr");
         table.set(format!("base_legs{version}"), SetKind::Plain, types, veths);
     }
-    let own = local.veths.iter().map(|veth| veth.ip).chain(local.host_ip);
+    let targets = view
+        .own_externals()
+        .filter(|e| e.is_outside())
+        .map(|e| e.ip);
+    let own = local
+        .veths
+        .iter()
+        .map(|veth| veth.ip)
+        .chain(local.host_ip)
+        .chain(targets);
     address_sets(table, view, "base_local", &Vec::from_iter(own));
     vxlan::netns_sets(table, view);
     // These define reachability: the address blocks of each network, and the hosts, which all containers may reach.
@@ -108,13 +120,13 @@ fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemor
         );
         table.set(name, SetKind::Plain, types, at_one.iter().map(element));
     }
-    let at_any = at_any.iter().flat_map(|backend| {
-        Family::BOTH
-            .into_iter()
-            .flat_map(|family @ Family { ip, .. }| {
-                let address = family.address(&view.plan, backend.ip);
-                ["saddr", "daddr"].map(|end| format!("{ip} {end} {address} return"))
-            })
+    let at_any = Vec::from_iter(at_any.iter().map(|backend| backend.ip));
+    address_sets(table, view, "base_tracked", &at_any);
+    let ends = ["saddr", "daddr"]
+        .into_iter()
+        .filter(|_| !at_any.is_empty());
+    let at_any = ends.flat_map(|end| {
+        both(|Family { ip, version, .. }| format!("{ip} {end} @base_tracked{version} return"))
     });
     let mut rules = rules!["meta l4proto != tcp goto base_datagrams"];
     if memory.is_some() {
@@ -171,6 +183,7 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "icmpv6 type {ND} drop",
         for_host(view, local.host_ip, "saddr", "goto base_plain"),
         kube_proxy::second_pass(table, local),
+        outside::for_own(view, "saddr", "accept"),
         "ip saddr {range} ip saddr {claimed} counter drop",
         "ip6 saddr {range6} counter drop",
     ];
@@ -215,6 +228,8 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "ct state established ct direction reply accept",
         "ct state related goto base_related",
         "ct state invalid meta l4proto != {{ 1, 58 }} counter drop",
+        lan::netns_chains(table, view),
+        devices(table, view),
         policy.guarded,
         "iifname \"{VETH_PREFIX}*\" jump base_from_leg",
         "iifname {carriers} jump base_from_peer",
@@ -224,7 +239,7 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     let hook = "filter hook forward priority filter";
     table.base_chain("base_forward", hook, Policy::Drop, rules);
     let rules = rules![
-        "ct status dnat accept",
+        outside::through_service(view, "accept"),
         "ip saddr . ip daddr @base_nets4 accept",
         "ip6 saddr . ip6 daddr @base_nets6 accept",
         "ip daddr @base_hosts4 accept",
@@ -236,6 +251,20 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     chains_by_source(table, view, local);
 }
 
+/// Returns the rules that keep WireGuard devices from the networks around their gateway, whatever routes their users add.
+fn devices(table: &mut Table, view: &View) -> Vec<String> {
+    let devices = Vec::from_iter(view.own_externals().filter(|e| e.is_device()).map(|e| e.ip));
+    if devices.is_empty() {
+        return Vec::new();
+    }
+    address_sets(table, view, "base_devices", &devices);
+    let (claimed, range6) = (claimed(view), view.plan.range6());
+    rules![
+        "ip saddr @base_devices4 ip daddr != {claimed} counter reject with icmpx type admin-prohibited",
+        "ip6 saddr @base_devices6 ip6 daddr != {range6} counter reject with icmpx type admin-prohibited",
+    ]
+}
+
 /// Adds the chains for packets that are forwarded from containers, from peers and from the host.
 fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
     let (range, range6, claimed) = (view.plan.range, view.plan.range6(), claimed(view));
@@ -243,6 +272,7 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
     let rules = rules![
         "oifname \"{VETH_PREFIX}*\" jump base_within",
         "oifname {carriers} jump base_within",
+        outside::for_own(view, "daddr", "jump base_within"),
         for_host(view, local.host_ip, "daddr", "accept"),
         "oifname \"{HOST_VETH_FAR}\" ip daddr != {claimed} accept",
         "oifname \"{HOST_VETH_FAR}\" ip6 daddr != {range6} accept",
@@ -257,6 +287,7 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
         "oifname {carriers} counter drop",
         "ip saddr {range} ip daddr @base_local4 accept",
         "ip6 saddr {range6} ip6 daddr @base_local6 accept",
+        lan::from_peers(view),
         published.clone(),
         "ip saddr != {range} jump published_ranges",
         "ip6 saddr != {range6} jump published_ranges",
@@ -264,6 +295,7 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
     ];
     table.chain("base_from_peer", rules);
     let rules = rules![
+        outside::for_own(view, "daddr", "jump base_host_to_target"),
         "oifname \"{HOST_VETH_FAR}\" counter drop",
         kube_proxy::from_local(local, "", "goto base_within"),
         kube_proxy::node_ports(table, view, local),
@@ -274,5 +306,12 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
         for_host(view, local.host_ip, "saddr", "accept"),
         "counter drop",
     ];
+    if view.own_externals().any(|e| e.is_outside()) {
+        let rules = rules![
+            outside::through_service(view, "accept"),
+            for_host(view, local.host_ip, "saddr", "accept")
+        ];
+        table.chain("base_host_to_target", rules);
+    }
     table.chain("base_from_host", rules);
 }

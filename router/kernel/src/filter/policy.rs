@@ -282,7 +282,7 @@ fn jump_map<'a>(
 }
 
 /// Returns the condition for these ports, with a space at the end. Empty for all traffic.
-fn ports(span: Option<Span>, end: &str) -> String {
+pub(super) fn ports(span: Option<Span>, end: &str) -> String {
     span.map_or(String::new(), |span| {
         format!("{} {end} {} ", span.proto, span.numbers())
     })

@@ -61,7 +61,9 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     }
     HostPlan {
         kernel,
-        forward: !local.publishing.ports.is_empty() || !local.veths.is_empty(),
+        forward: !local.publishing.ports.is_empty()
+            || !local.veths.is_empty()
+            || !local.externals.is_empty(),
         ipv6: local.ipv6,
         open: local
             .host_ports

@@ -28,6 +28,8 @@ impl Abilities {
     pub const CLEANUP: Abilities = Abilities(128);
     /// Keeps all labels of its containers and answers questions for them. Runs the checks of containers without a service.
     pub const DETAILS: Abilities = Abilities(256);
+    /// Accepts the machines of attached LANs, and keeps the name and address of an outside target while its gateway is down.
+    pub const EXTERNAL: Abilities = Abilities(512);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -38,7 +40,8 @@ impl Abilities {
             | Self::MULTICAST.0
             | Self::EXTENDED_POLICY.0
             | Self::CLEANUP.0
-            | Self::DETAILS.0,
+            | Self::DETAILS.0
+            | Self::EXTERNAL.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps.

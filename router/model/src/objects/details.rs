@@ -158,6 +158,15 @@ impl Details {
 }
 
 impl Endpoint {
+    /// Whether its record leaves this many bytes, besides the room for draining and the result of a check.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        Object::Endpoint(self.clone())
+            .encode(Lineage::default())
+            .len()
+            + bytes
+            <= MAX_VALUE
+    }
+
     /// `None` while the container is stopped or not yet described, and on older hosts.
     pub fn details_revision(&self) -> Option<u64> {
         u64::from_str_radix(self.labels.get(DETAILS_LABEL)?, 16).ok()

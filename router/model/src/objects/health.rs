@@ -210,7 +210,7 @@ fn read_entry(entry: &str) -> Option<(&str, HealthState)> {
 }
 
 /// Reduces a text of a program or another host to one short line without control characters and separators.
-fn plain(text: &str) -> String {
+pub(super) fn plain(text: &str) -> String {
     let mut plain: String = text
         .chars()
         .map(|c| if c == ';' || c.is_control() { ' ' } else { c })

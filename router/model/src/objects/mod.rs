@@ -11,6 +11,7 @@ mod details;
 mod drain;
 mod endpoint;
 mod entry;
+mod external;
 mod groups;
 mod health;
 mod host_ports;
@@ -34,6 +35,10 @@ pub use details::*;
 pub use drain::*;
 pub use endpoint::*;
 pub use entry::*;
+pub use external::{
+    EXTERNAL_LABELS, External, ExternalAttached, ExternalRequest, OutsideTarget, Probe, PublicKey,
+    TargetState,
+};
 pub use groups::*;
 pub use health::*;
 pub use host_ports::*;

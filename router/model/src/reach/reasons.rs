@@ -104,6 +104,7 @@ impl fmt::Display for Closed {
                 "host {node} accepts connections from the cluster only to published ports and to ports opened with: weft up \
                  --allow-host"
             ),
+            Closed::External { why } => f.write_str(why),
             Closed::DnsAlone => write!(f, "this address serves only DNS (port 53)"),
             Closed::FromOutside => {
                 write!(

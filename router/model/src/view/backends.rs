@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use crate::objects::{Abilities, Condition, ENGINE_HEALTH_LABEL, Health, HealthState};
+use crate::objects::{
+    Abilities, CheckResult, Condition, ENGINE_HEALTH_LABEL, Health, HealthState, TargetState,
+};
 use crate::objects::{Endpoint, EndpointKind, Liveness, Service};
 use crate::{EndpointId, NodeId};
 
@@ -12,6 +14,17 @@ pub fn drained_nodes(endpoints: &[Endpoint]) -> BTreeSet<NodeId> {
     let hosts = endpoints.iter().filter(|e| e.kind == EndpointKind::Host);
     let drained = hosts.filter(|host| Health::of(host).draining.is_some());
     drained.map(|host| host.node).collect()
+}
+
+/// The state of an outside target that its gateway can't reach.
+fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
+    let why = endpoint
+        .is_outside()
+        .then(|| TargetState::of(endpoint).failure)??;
+    Some(HealthState {
+        result: CheckResult::failing(&why),
+        since: None,
+    })
 }
 
 impl View {
@@ -77,6 +90,9 @@ impl View {
     /// Result of the service's health check, also for a draining backend. A backend is ready if there is no check, or if
     /// its host doesn't support checks.
     fn checked(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
+        if let Some(state) = unreachable(endpoint) {
+            return state;
+        }
         if service.is_of_containers() && service.spec.health.is_none() {
             return self.own_health(endpoint);
         }
@@ -89,6 +105,9 @@ impl View {
 
     /// Result of the container's label `weft.check`, or else of its engine's health check.
     fn own_health(&self, endpoint: &Endpoint) -> HealthState {
+        if let Some(state) = unreachable(endpoint) {
+            return state;
+        }
         if let Some(own) = endpoint
             .own_check()
             .filter(|_| self.understands(&endpoint.node, Abilities::DETAILS))
@@ -144,7 +163,7 @@ impl View {
         self.checked(service, endpoint).result.condition == Condition::Ready
     }
 
-    fn answers(&self, node: &NodeId) -> bool {
+    pub(super) fn answers(&self, node: &NodeId) -> bool {
         self.member(node)
             .is_some_and(|m| m.liveness == Liveness::Alive)
     }

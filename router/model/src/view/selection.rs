@@ -77,7 +77,7 @@ impl View {
                 let label = (key.clone(), value.clone());
                 index.by_label.get(&label).cloned().unwrap_or_default()
             }
-            Selector::Network(_) | Selector::Unrestricted => {
+            Selector::Network(_) | Selector::Unrestricted | Selector::Domain(_) => {
                 return self.endpoints.iter().filter(is_selected).collect();
             }
             // Names and labels are sorted first, and have an index.
@@ -85,10 +85,7 @@ impl View {
                 let first = all.first().map(|first| self.containers_of(first));
                 return first.into_iter().flatten().filter(is_selected).collect();
             }
-            Selector::Domain(name) => {
-                let name = name.in_cluster().map(Selector::Name);
-                return name.map_or_else(Vec::new, |name| self.containers_of(&name));
-            }
+
             Selector::Outside(_) | Selector::Internet | Selector::Host(_) => return Vec::new(),
         };
         places.sort_unstable();
@@ -136,8 +133,11 @@ impl View {
             Selector::Network(network) => endpoint.network == *network,
             Selector::All(all) => all.iter().all(|one| self.selects(one, endpoint)),
             Selector::Domain(name) => {
-                let name = name.in_cluster().map(Selector::Name);
-                name.is_some_and(|name| self.selects(&name, endpoint))
+                let is_target = endpoint
+                    .outside_name()
+                    .is_some_and(|own| name.matches(own.as_str()));
+                let own = || (!name.is_wildcard()).then(|| name.in_cluster()).flatten();
+                is_target || own().is_some_and(|name| self.selects(&Selector::Name(name), endpoint))
             }
             Selector::Unrestricted => self.closed_network(endpoint.ip).is_none(),
             Selector::Outside(_) | Selector::Internet | Selector::Host(_) => false,

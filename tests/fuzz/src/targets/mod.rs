@@ -156,4 +156,11 @@ pub static TARGETS: &[Target] = &[
         memory: 4 * MIB,
         longest: 16 * KIB,
     },
+    Target {
+        name: "wireguard",
+        body: packets::wireguard,
+        seeds: packets::wireguard_seeds,
+        memory: 4 * MIB,
+        longest: 4 * KIB,
+    },
 ];

@@ -111,3 +111,25 @@ fn six() -> Vec<u8> {
     packet.extend_from_slice(&[0, 53, 0, 53, 0, 12, 1, 2, 1, 2, 3, 4]);
     packet
 }
+
+pub(super) fn wireguard(bytes: &[u8]) -> Seen {
+    if weft_carrier::wireguard::fuzz::datagram(bytes) {
+        Seen::Taken
+    } else {
+        Seen::Refused
+    }
+}
+
+/// A TCP segment and a UDP datagram of the device.
+pub(super) fn wireguard_seeds() -> Vec<Vec<u8>> {
+    let packet = |protocol| {
+        [
+            &[
+                0x45, 0, 0, 60, 0, 0, 0, 0, 64, protocol, 0, 0, 10, 32, 0, 9, 10, 32, 0, 1,
+            ][..],
+            &[0x50; 40],
+        ]
+        .concat()
+    };
+    vec![packet(6), packet(17)]
+}

@@ -28,6 +28,7 @@ mod egress;
 mod engines;
 mod events;
 mod existing_connections;
+mod external;
 mod firewalls;
 mod flood;
 mod flows;

@@ -658,3 +658,48 @@ fn is_upgraded(name: &str, from: Release) {
     let refused = again.fails_with(1);
     assert!(refused.contains("no uses left"), "{refused}");
 }
+
+#[test]
+fn older_hosts_treat_external_endpoints_as_containers() {
+    use crate::external::wireguard::Tunnel;
+    use crate::external::{Client, attach, serve, weft};
+
+    let lab = Lab::new("old-external");
+    let (hosts, office) = (lab.two(), lab.subnet("office"));
+    let [h1, h2] = &hosts;
+    h2.install(Release::Third);
+    lab.cluster_with(&hosts, [&["--wireguard-port", "443"], &[]]);
+    let [nas, phone] = ["nas", "phone"].map(|name| lab.client(name, &office));
+    let (old, _nas) = (h2.serve("old", &[]), serve(&nas));
+    attach(h1, &format!("--outside {} --name nas", nas.v4()));
+    let device = attach(h1, "--wireguard --name phone");
+    let _tunnel = Tunnel::up(&phone, device["configuration"].as_str().unwrap());
+    old.reaches(&lab, "nas", "nas", h1.v4());
+    phone.reaches(&lab, "-4 old", "old", device["ip"].as_str().unwrap());
+    for flags in [
+        "--lan 192.168.7.0/24 --name office",
+        "--outside db.example.com",
+    ] {
+        assert!(
+            weft(h1, &format!("attach {flags}"))
+                .fails_with(1)
+                .contains("upgrade: h2")
+        );
+    }
+    let change_to = |host: &Host, release| {
+        host.install(release);
+        host.weft(&["restart"]).ok();
+    };
+    change_to(h2, Release::Current);
+    lab.wait("the LAN is attached", 20, || {
+        weft(h1, "attach --lan 192.168.7.0/24 --name office").is_ok()
+    });
+    change_to(h2, Release::Third);
+    crate::labels::warns(&lab, h1, "upgrade: h2");
+    change_to(h1, Release::Third);
+    lab.wait("the older gateway detaches all three", 30, || {
+        h2.status()["endpoints"] == 1
+    });
+    assert_eq!((old.get("nas"), phone.get(old.ip())), (None, None));
+    h1.reaches(&lab, old.ip(), "old", h1.overlay_ip());
+}

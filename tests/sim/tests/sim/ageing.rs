@@ -163,7 +163,7 @@ fn a_hundred_thousand_objects_free_their_room() {
 #[test]
 #[ignore = "takes minutes"]
 fn hosts_are_replaced_ten_at_a_time() {
-let hosts: usize = std::env::var("WEFT_SIM_HOSTS").map_or(50, |count| count.parse().unwrap());
+    let hosts: usize = std::env::var("WEFT_SIM_HOSTS").map_or(50, |count| count.parse().unwrap());
     let mut cluster = Cluster::settled(1, 13).unwrap();
     let mut joins = Vec::new();
     for _ in 0..hosts / 10 {

@@ -100,10 +100,11 @@ impl Cluster {
                        cluster has room again";
             return self.answer_join(now, request.handle, Verdict::Refused(why.to_owned()));
         }
-if self.roster().size() > RELEASED_MAX_ROSTER && !request.abilities.has(Abilities::CLEANUP) {
-let why = "the cluster has had more hosts than this version of weft can read; install 0.4.0 or later";
-return self.answer_join(now, request.handle, Verdict::Refused(why.to_owned()));
-}
+        if self.roster().size() > RELEASED_MAX_ROSTER && !request.abilities.has(Abilities::CLEANUP)
+        {
+            let why = "the cluster has had more hosts than this version of weft can read; install 0.4.0 or later";
+            return self.answer_join(now, request.handle, Verdict::Refused(why.to_owned()));
+        }
         if !self.rights().has(Rights::INVITE) {
             let why =
                 "this member has no right to admit others; use an invitation from another one";

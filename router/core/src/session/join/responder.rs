@@ -312,7 +312,8 @@ impl JoinResponder {
             id: payload.node,
             noise_key,
             name: payload.name,
-            generation: payload.generation,abilities: extra::abilities(&payload.extra),
+            generation: payload.generation,
+            abilities: extra::abilities(&payload.extra),
             token,
         };
         self.note(now, key, request, secret, waiting, out)?;

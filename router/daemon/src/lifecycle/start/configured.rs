@@ -195,6 +195,13 @@ impl Configured {
             containers.clone(),
         );
         let daemon = Arc::new(Daemon {
+            externals: Arc::new(weft_host::external::Externals::new(
+                self.core.clone(),
+                self.kernel.clone(),
+                network.weft_netns.clone(),
+                facts.wireguard_secret.clone(),
+                config,
+            )),
             core: self.core.clone(),
             kernel: self.kernel,
             weft_netns: network.weft_netns,

@@ -17,8 +17,8 @@ use weft_host::store::disk::Disk;
 use weft_host::store::witness::Witness;
 use weft_host::warning::DaemonWarning;
 use weft_kernel::Host;
-use weft_model::NodeId;
 use weft_model::in_use::InUse;
+use weft_model::{NodeId, Secret};
 
 use crate::background::Origin;
 use crate::lifecycle::choice::{self, Membership};
@@ -47,6 +47,7 @@ pub(crate) struct NodeParts {
 #[derive(Clone)]
 pub(crate) struct Facts {
     pub(crate) me: NodeId,
+    pub(super) wireguard_secret: Secret<32>,
     /// Name of weft's network namespace.
     pub(crate) netns: String,
     /// The namespace did not exist, so no earlier daemon left anything in the kernel.
@@ -69,6 +70,7 @@ impl Prepared {
         let machine = Machine::at(Path::new("/"));
         let (identity, lost_file) = state.identity(&mut random, &machine, config.options.rebind)?;
         let me = identity.id();
+        let wireguard_secret = identity.wireguard_secret();
         let inbox = Inbox::default();
         let database = state.database();
         membership::check_file(&database, config.join.is_some())?;
@@ -103,6 +105,7 @@ impl Prepared {
             },
             disk: disk.with_witness(witness),
             facts: Facts {
+                wireguard_secret,
                 me,
                 fresh: !Path::new(weft_kernel::NETNS_DIR).join(&netns).exists(),
                 netns,

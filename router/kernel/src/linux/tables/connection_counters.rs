@@ -14,6 +14,7 @@ use crate::linux::netlink::conntrack::{
     CTA_ID, CTA_PROTO_DST_PORT, CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_TUPLE_ORIG, CTA_TUPLE_PROTO,
     CTA_TUPLE_REPLY, HEADER, IPCTNL_MSG_CT_GET, addresses, kind,
 };
+use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, be32};
 use crate::linux::nftables::command::{feed, removing, replacing};
 use crate::linux::system::sysctl;
@@ -117,12 +118,16 @@ impl WeftNetns {
     pub fn count_no_connections(&self) -> Result<()> {
         self.fast.is_off.store(false, Ordering::Relaxed);
         self.run(|| {
-            if switch("0")? {
-                Ok(feed(&removing(TABLE))?)
-            } else {
-                // Counting was not enabled.
-                Ok(())
+            // Without the table, the counters may be on for external endpoints.
+            let chains = nfnetlink::chains().doing(|| "read the nft chains".into())?;
+            if chains
+                .iter()
+                .any(|chain| TABLE.strip_prefix("inet ") == Some(&chain.table))
+            {
+                switch("0")?;
+                feed(&removing(TABLE))?;
             }
+            Ok(())
         })?
     }
 
@@ -144,14 +149,13 @@ impl WeftNetns {
     }
 }
 
-/// Enables or disables the kernel's counters. Returns whether that changed anything.
-fn switch(value: &str) -> Result<bool> {
-    let mut is_changed = false;
+/// Enables or disables the kernel's counters.
+fn switch(value: &str) -> Result<()> {
     for name in ["nf_conntrack_acct", "nf_conntrack_timestamp"] {
         let set = sysctl::ensure(&format!("net/netfilter/{name}"), value);
-        is_changed |= set.doing(|| format!("set {name} to {value}"))?;
+        set.doing(|| format!("set {name} to {value}"))?;
     }
-    Ok(is_changed)
+    Ok(())
 }
 
 /// Returns a chain that makes the kernel track all TCP connections. weft's filter exempts connections within a network

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use weft_model::Proto;
 use weft_model::layout::NFT_TABLE;
 use weft_model::objects::Domain;
 
 use crate::error::{Doing, Result};
+use crate::filter::outside::REQUESTED;
 use crate::filter::{UNMATCHED, name_set};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
@@ -34,6 +35,21 @@ impl WeftNetns {
         Ok(all
             .filter_map(|(key, counted)| Some((parse(&key)?, counted.packets)))
             .collect())
+    }
+
+    /// Returns the cluster addresses and TCP ports of recent connections to this host's outside targets.
+    pub fn requested_ports(&self) -> Result<Vec<SocketAddr>> {
+        let read = |set: &&str| nfnetlink::keys(TableFamily::Inet, NFT_TABLE, set);
+        let keys = self.run(|| REQUESTED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
+        let keys = keys.doing(|| "read the ports of outside targets".into())?;
+        let parse = |key: Vec<u8>| {
+            let (ip, [high, low, _, _]) = key.split_last_chunk()?;
+            Some(SocketAddr::new(
+                ip_address(ip)?,
+                u16::from_be_bytes([*high, *low]),
+            ))
+        };
+        Ok(keys.into_iter().flatten().filter_map(parse).collect())
     }
 
     /// Returns the addresses to which containers may connect by this name outside of the cluster. An earlier daemon left them.

@@ -159,7 +159,7 @@ impl Service {
 
     /// Whether `endpoint` is one of its backends.
     pub fn selects(&self, endpoint: &Endpoint) -> bool {
-        if endpoint.kind != EndpointKind::Container {
+        if endpoint.kind != EndpointKind::Container || endpoint.is_lan() {
             return false;
         }
         let ServiceSpec { name, selector, .. } = &self.spec;

@@ -4,8 +4,8 @@ use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
 use std::time::{Duration, Instant};
 
+use crate::system::socket_timeout::is_timeout;
 use socket2::{Domain, Protocol, Socket, Type};
-use weft_host::system::socket_timeout::is_timeout;
 use weft_model::Proto;
 use weft_model::reach::Traffic;
 
@@ -18,7 +18,7 @@ const ECHO_INTERVAL: Duration = Duration::from_millis(350);
 
 /// Result of a test.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub enum Outcome {
     /// Answered after this time.
     Answered(Duration),
     /// A UDP packet was sent and not rejected.
@@ -31,7 +31,7 @@ pub(super) enum Outcome {
 }
 
 /// Sends a test from the calling thread's namespace and waits for the reply.
-pub(super) fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
+pub fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
     let begin = Instant::now();
     let outcome = match traffic {
         Traffic::Port(Proto::Tcp, port) => {
@@ -55,6 +55,23 @@ pub(super) fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
     }
 }
 
+/// Tests whether a TCP port is open, and resets the connection before its handshake is complete. So the server does not see it:
+/// MySQL blocks a host after a hundred connections without a login.
+pub(crate) fn half_open(to: SocketAddr, timeout: Duration) -> io::Result<()> {
+    let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
+    // Linux then delays the handshake's last ACK (`tcp_rcv_synsent_state_process`).
+    socket.set_tcp_quickack(false)?;
+    socket.set_linger(Some(Duration::ZERO))?;
+    socket.connect_timeout(&to.into(), timeout)
+}
+
+/// Returns the source address of packets to `to`, without sending any.
+pub(crate) fn source_for(to: IpAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((any(to), 0))?;
+    socket.connect((to, 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
 /// Sends an empty UDP packet, which has no meaning in any protocol.
 fn send(to: SocketAddr) -> io::Result<()> {
     let socket = UdpSocket::bind((any(to.ip()), 0))?;
@@ -75,7 +92,7 @@ fn any(like: IpAddr) -> IpAddr {
 }
 
 /// Whether an IP packet of this length, in bytes, arrives and returns unfragmented.
-pub(super) fn echoes(to: IpAddr, bytes: u16) -> bool {
+pub fn echoes(to: IpAddr, bytes: u16) -> bool {
     let headers = if to.is_ipv6() { 40 } else { 20 };
     echo(to, bytes.saturating_sub(headers)).is_ok()
 }

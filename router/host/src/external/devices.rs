@@ -1,0 +1,135 @@
+//! Reconciles the WireGuard gateway with this host's devices.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use weft_carrier::wireguard::{Device, DeviceState, Gateway};
+use weft_kernel::{WeftNetns, veth_name};
+use weft_model::underlay::UdpEnds;
+use weft_model::view::View;
+use weft_model::{EndpointId, Secret};
+
+use crate::system::whole_file;
+
+/// For each device, its address and the one of this host that it has used.
+type Paths = BTreeMap<EndpointId, (SocketAddr, Option<IpAddr>)>;
+
+pub(super) struct Devices {
+    secret: Secret<32>,
+    port: u16,
+    gateway: Option<Gateway>,
+    /// Passes `paths` to the next daemon.
+    file: PathBuf,
+    paths: Paths,
+    /// The next daemon may have the port.
+    is_closed: bool,
+    pub(super) failure: Option<String>,
+}
+
+impl Devices {
+    pub(super) fn new(secret: Secret<32>, port: u16, file: PathBuf) -> Self {
+        // Without the file, each device returns by itself after 15 s.
+        let paths = std::fs::read(&file)
+            .ok()
+            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .unwrap_or_default();
+        Self {
+            secret,
+            port,
+            gateway: None,
+            file,
+            paths,
+            is_closed: false,
+            failure: None,
+        }
+    }
+
+    pub(super) fn states(&self) -> BTreeMap<EndpointId, DeviceState> {
+        self.gateway
+            .as_ref()
+            .map(Gateway::states)
+            .unwrap_or_default()
+    }
+
+    pub(super) fn open_port(&self) -> Option<u16> {
+        self.gateway.as_ref().map(|_| self.port)
+    }
+
+    /// Returns whether an interface was created.
+    pub(super) fn reconcile(&mut self, view: &View, netns: &WeftNetns) -> bool {
+        if self.is_closed {
+            return false;
+        }
+        let wanted = BTreeMap::from_iter(view.own_externals().filter_map(|e| {
+            Some((
+                veth_name(&e.id),
+                Device {
+                    id: e.id,
+                    key: e.device_key()?,
+                    ip: e.ip,
+                    ip6: view.plan.v6(e.ip),
+                },
+            ))
+        }));
+        let result = self.apply(&wanted, netns);
+        self.failure = result.clone().err();
+        if result.is_ok() {
+            self.save();
+        }
+        result == Ok(true)
+    }
+
+    fn apply(
+        &mut self,
+        wanted: &BTreeMap<String, Device>,
+        netns: &WeftNetns,
+    ) -> Result<bool, String> {
+        let gateway = match self.gateway.take() {
+            _ if wanted.is_empty() => return Ok(false),
+            Some(gateway) => gateway,
+            None => Gateway::start(&self.secret, self.port).map_err(|error| {
+                format!("can't open UDP port {}: {error}; to use another one: weft up --wireguard-port PORT", self.port)
+            })?,
+        };
+        let gateway = self.gateway.insert(gateway);
+        gateway.retain(wanted);
+        let present = gateway.states();
+        for (name, device) in wanted
+            .iter()
+            .filter(|(_, device)| !present.contains_key(&device.id))
+        {
+            let path = self
+                .paths
+                .get(&device.id)
+                .map(|&(to, from)| UdpEnds { to, from });
+            let added = netns
+                .run(|| gateway.add(*device, name, path))
+                .map_err(|error| error.to_string())?;
+            added.map_err(|error| format!("can't create the interface {name}: {error}"))?;
+        }
+        Ok(present.len() < wanted.len())
+    }
+
+    fn save(&mut self) {
+        let paths =
+            Paths::from_iter(self.states().into_iter().filter_map(|(id, state)| {
+                Some((id, state.path.map(|path| (path.to, path.from))?))
+            }));
+        let saved = match serde_json::to_vec(&paths) {
+            _ if paths == self.paths => return,
+            Ok(bytes) if !paths.is_empty() => whole_file::replace(&self.file, &bytes, 0o600),
+            _ => std::fs::remove_file(&self.file),
+        };
+        if saved.is_ok() {
+            self.paths = paths;
+        }
+    }
+
+    pub(super) fn close(&mut self) {
+        if self.gateway.is_some() {
+            self.save();
+        }
+        (self.gateway, self.is_closed) = (None, true);
+    }
+}

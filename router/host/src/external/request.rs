@@ -1,0 +1,202 @@
+//! Checks a request to attach an external endpoint. No I/O.
+
+use ipnet::IpNet;
+use weft_core::crypto::is_sound_noise_key;
+use weft_model::labels::{Labelled, Selected};
+use weft_model::objects::{
+    Abilities, Details, Endpoint, External, ExternalRequest, FULL_NAMES_LABEL, LIMIT_LABELS,
+    Limits, MAX_NAMES, OutsideTarget, TargetState, WEFT_PREFIX, default_network,
+};
+use weft_model::view::View;
+use weft_model::{EndpointId, Label};
+
+/// Most external endpoints of one host.
+pub(super) const MAX_EXTERNAL: usize = 256;
+const MAX_SUBNETS: usize = 8;
+
+pub(super) enum Decision {
+    /// The endpoint has no id and no address yet.
+    Attach(Endpoint),
+    Unchanged(Endpoint),
+}
+
+pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision, String> {
+    if !view.may_publish(&view.me) {
+        return Err("this host may not publish, so it can't attach other machines; use a host that joined with all rights".to_owned());
+    }
+    let mut endpoint = Endpoint {
+        names: names(request)?,
+        network: request.network.clone().unwrap_or_else(default_network),
+        labels: request.labels.clone(),
+        ..Endpoint::new(EndpointId([0; 8]), view.me, view.plan.dns4())
+    };
+    check_target(view, &request.target)?;
+    check_labels(view, &endpoint, &request.target)?;
+    endpoint.labels.extend([request.target.label()]);
+    endpoint.labels.extend(
+        endpoint
+            .outside_name()
+            .map(|name| (FULL_NAMES_LABEL.to_owned(), name.into())),
+    );
+    if !endpoint.has_room(if endpoint.is_outside() {
+        TargetState::MAX_SIZE
+    } else {
+        0
+    }) {
+        return Err(
+            "the names and labels are too long; together they can have about 400 bytes".to_owned(),
+        );
+    }
+    if let Some(known) = view
+        .own_externals()
+        .find(|known| collides(known, &endpoint))
+    {
+        let is_same = (&known.names, &known.network) == (&endpoint.names, &endpoint.network)
+            && request.ip.is_none_or(|ip| ip == known.ip)
+            && endpoint
+                .labels
+                .iter()
+                .all(|(key, value)| known.labels.get(key) == Some(value));
+        return is_same.then(|| Decision::Unchanged(known.clone())).ok_or_else(|| format!(
+            "the {} {} on this host has the same name, target, subnet or key; to replace it, first run: weft detach {}",
+            known.noun(), known.called(), known.id
+        ));
+    }
+    if view.own_externals().count() >= MAX_EXTERNAL {
+        return Err(format!(
+            "a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host"
+        ));
+    }
+    match older_hosts(view, &endpoint) {
+        Some(hosts) => Err(format!(
+            "this {} needs weft 0.4.0 on all hosts; first upgrade: {hosts}",
+            endpoint.noun()
+        )),
+        None => Ok(Decision::Attach(endpoint)),
+    }
+}
+
+/// Returns the members for which this endpoint can't be an ordinary container. They would drop the packets of a LAN, and connect
+/// to a target's name directly while its gateways are down.
+pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
+    let hosts = Vec::from_iter(
+        view.lacking(Abilities::EXTERNAL)
+            .map(|member| member.name.as_str()),
+    );
+    (!hosts.is_empty() && (endpoint.is_lan() || endpoint.outside_name().is_some()))
+        .then(|| hosts.join(", "))
+}
+
+fn names(request: &ExternalRequest) -> Result<Vec<Label>, String> {
+    let missing = || "it needs a name; add: --name NAME".to_owned();
+    match (&request.target, request.names.len()) {
+        (External::Outside(OutsideTarget::Name(name)), 0) => {
+            Ok(vec![Label::near(name.as_str()).map_err(|_| missing())?])
+        }
+        (_, 0) => Err(missing()),
+        (_, 1..=MAX_NAMES) => {
+            let first = request
+                .names
+                .iter()
+                .enumerate()
+                .filter(|(at, name)| !request.names[..*at].contains(name));
+            Ok(first.map(|(_, name)| name.clone()).collect())
+        }
+        _ => Err(format!("an endpoint can have at most {MAX_NAMES} names")),
+    }
+}
+
+fn collides(known: &Endpoint, new: &Endpoint) -> bool {
+    let overlaps = |subnet: &IpNet| known.subnets().iter().any(|other| overlap(subnet, other));
+    (known.network == new.network && known.names.first() == new.names.first())
+        || known.is_same_target(new)
+        || new.subnets().iter().any(overlaps)
+        || new
+            .device_key()
+            .is_some_and(|key| known.device_key() == Some(key))
+}
+
+fn overlap(one: &IpNet, other: &IpNet) -> bool {
+    one.contains(other) || other.contains(one)
+}
+
+fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(), String> {
+    Limits::of(&endpoint.labels).map_err(|error| error.to_string())?;
+    let details = Details {
+        labels: endpoint.labels.clone(),
+        ..Details::default()
+    };
+    let mut ignored = Labelled {
+        view,
+        endpoint,
+        details: &details,
+        is_of_docker: false,
+    }
+    .ignored(&Selected::default());
+    for key in endpoint
+        .labels
+        .keys()
+        .filter(|key| key.starts_with(WEFT_PREFIX))
+    {
+        let is_limit = LIMIT_LABELS.contains(&key.as_str());
+        let why = match target {
+            External::Wireguard(_) if key.ends_with("multicast") => {
+                "a WireGuard device has no multicast"
+            }
+            External::Lan(_) | External::Outside(_) if is_limit => {
+                "only containers and WireGuard devices have limits"
+            }
+            External::Lan(_) => "a LAN accepts no connections",
+            _ => continue,
+        };
+        ignored.insert(key.clone(), why.to_owned());
+    }
+    ignored.pop_first().map_or(Ok(()), |(key, why)| {
+        Err(format!("{key} would have no effect: {why}"))
+    })
+}
+
+fn check_target(view: &View, target: &External) -> Result<(), String> {
+    match target {
+        External::Wireguard(key) if !is_sound_noise_key(&key.0) => {
+            Err(format!("{key} is no usable public key"))
+        }
+        External::Lan(subnets) if !(1..=MAX_SUBNETS).contains(&subnets.len()) => {
+            Err(format!("a LAN has 1 to {MAX_SUBNETS} subnets"))
+        }
+        External::Lan(subnets) => subnets
+            .iter()
+            .try_for_each(|subnet| check_subnet(view, subnet)),
+        _ => Ok(()),
+    }
+}
+
+fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), String> {
+    if let Some(range) = [view.plan.range.into(), view.plan.range6().into()]
+        .iter()
+        .find(|range| overlap(subnet, range))
+    {
+        return Err(format!(
+            "{subnet} overlaps the cluster's range {range}; name only the subnets of the machines"
+        ));
+    }
+    let special = [
+        "0.0.0.0/8",
+        "127.0.0.0/8",
+        "169.254.0.0/16",
+        "224.0.0.0/3",
+        "::/8",
+        "fe80::/10",
+        "ff00::/8",
+    ];
+    match special.into_iter().find(|special| {
+        special
+            .parse()
+            .is_ok_and(|special| overlap(subnet, &special))
+    }) {
+        Some(special) => Err(format!(
+            "{subnet} overlaps {special}, which is never routed; name only the subnets of the machines"
+        )),
+        None => Ok(()),
+    }
+}

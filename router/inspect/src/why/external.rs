@@ -1,0 +1,56 @@
+//! Examines the path between a gateway and its external endpoint. Test packets for the rest of the path begin at the gateway.
+
+use weft_host::external::Externals;
+use weft_host::system::probe::{self, Outcome};
+use weft_model::diagnostics::Step;
+use weft_model::objects::{Endpoint, TargetState};
+use weft_model::reach::Traffic;
+use weft_model::view::View;
+
+use super::fault::Fault;
+use super::parties::place;
+use super::stage::Stage;
+use super::trace::with_port;
+
+/// Checks the session of a WireGuard device. Returns `None` for other endpoints.
+pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) -> Option<Step> {
+    let state = endpoint
+        .is_device()
+        .then(|| externals.device(&endpoint.id))?;
+    let why = match state.map(|state| state.path.zip(state.handshake_age)) {
+        Ok(Some((path, age))) => {
+            let text = format!(
+                "WireGuard handshake with {} {} s ago; test packets begin at its gateway",
+                path.to,
+                age.as_secs()
+            );
+            return Some(Stage::Interface.fine(place(view, endpoint), text));
+        }
+        Ok(None) => format!(
+            "the device is not connected: its tunnel is off, or its UDP packets don't reach {}",
+            externals
+                .address(view)
+                .unwrap_or_else(|| "this host".to_owned())
+        ),
+        Err(why) => why,
+    };
+    Some(Fault::DeviceOffline { why }.at(Stage::Interface, place(view, endpoint)))
+}
+
+/// Sends a test to the real address of an outside target. Returns `None` for other endpoints.
+pub(super) fn target(view: &View, endpoint: &Endpoint, traffic: Traffic) -> Option<Step> {
+    let state = endpoint.is_outside().then(|| TargetState::of(endpoint))?;
+    let fault = |why| Fault::TargetUnreachable { why }.at(Stage::Listener, place(view, endpoint));
+    let Some(ip) = state.addresses.first() else {
+        return state.failure.map(fault);
+    };
+    let to = with_port(&ip.to_string(), traffic);
+    Some(match probe::ask(*ip, traffic) {
+        Outcome::Answered(_) | Outcome::Taken => {
+            Stage::Listener.fine(place(view, endpoint), format!("forwarded to {to}"))
+        }
+        Outcome::Refused => fault(format!("{to} refuses the connection")),
+        Outcome::Silent => fault(format!("no reply from {to}")),
+        Outcome::Unreachable(why) => fault(format!("{to}: {why}")),
+    })
+}

@@ -1,0 +1,219 @@
+//! Rules for LANs (`weft attach --lan`). Their gateway applies the policy. Other hosts treat the machines like clients of a
+//! published port, but accept all ports.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use ipnet::IpNet;
+use weft_model::admissions::{Admission, Admissions, admissions, admissions_of};
+use weft_model::layout::{HOST_VETH_FAR, PEER_MARK_MASK};
+use weft_model::nftables::{Family, Table, anonymous};
+use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, PolicyMode, Service, Span};
+use weft_model::reach::{self, networks_apart};
+use weft_model::rules;
+use weft_model::view::View;
+
+use super::policy::{UNMATCHED, ports};
+use super::{address_sets, both, outside};
+
+fn own_lans(view: &View) -> impl Iterator<Item = &Endpoint> {
+    view.own_externals().filter(|e| e.is_lan())
+}
+
+fn from(subnet: IpNet) -> String {
+    format!("{} saddr {subnet}", Family::of(subnet.addr()).ip)
+}
+
+/// Returns the ports of virtual IPs that this host's published ports are translated to.
+fn published(view: &View) -> impl Iterator<Item = (Ipv4Addr, Span)> {
+    reach::published(view)
+        .into_values()
+        .map(|(service, ports)| (service.vip, Span::new(ports.proto, ports.port, ports.count)))
+}
+
+/// Returns the rules that accept machines of other gateways. The connection's mark is the peer that it came from.
+pub(super) fn from_peers(view: &View) -> Vec<String> {
+    let rules = view.lans_of_peers().into_iter().map(|(peer, subnet)| {
+        let Family { ip, version, .. } = Family::of(subnet.addr());
+        format!(
+            "ct mark and {PEER_MARK_MASK:#x} == {:#x} {} {ip} daddr @base_local{version} accept",
+            peer.0,
+            from(subnet)
+        )
+    });
+    rules.collect()
+}
+
+/// Adds a chain for each of this host's LANs to weft's namespace. Returns the rules that jump to them.
+pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
+    let (mut jumps, mut all) = (Vec::new(), None);
+    for lan in own_lans(view) {
+        let chain = format!("base_lan_{}", lan.id);
+        let rules = policy(
+            table,
+            view,
+            lan,
+            all.get_or_insert_with(|| admissions(view)),
+        );
+        table.chain(&chain, rules);
+        jumps.extend(
+            lan.subnets()
+                .into_iter()
+                .map(|subnet| format!("iifname \"{HOST_VETH_FAR}\" {} goto {chain}", from(subnet))),
+        );
+    }
+    jumps
+}
+
+/// The rules of `base_policy` select clients by their cluster addresses, which the machines don't have.
+fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admissions) -> Vec<String> {
+    let mut servers: BTreeMap<Option<Span>, Vec<Ipv4Addr>> = BTreeMap::new();
+    for (ip, admissions) in admissions {
+        for admission in admissions.iter().filter(|one| view.selects(&one.from, lan)) {
+            servers.entry(admission.ports).or_default().push(*ip);
+        }
+    }
+    let refuse = "counter reject with icmpx type admin-prohibited";
+    let mut rules = rules![
+        "ip daddr @base_hosts4 {refuse}",
+        "ip6 daddr @base_hosts6 {refuse}"
+    ];
+    for (number, (span, mut ips)) in servers.into_iter().enumerate() {
+        let (set, ports) = (
+            format!("base_lan_{}_{number}_", lan.id),
+            ports(span, "dport"),
+        );
+        ips.dedup();
+        address_sets(table, view, &set, &ips);
+        rules.extend(both(|Family { ip, version, .. }| {
+            format!("{ports}{ip} daddr @{set}{version} accept")
+        }));
+    }
+    let networks = networks_apart(view);
+    let Some((own, _)) = networks
+        .iter()
+        .find(|(network, _)| network.contains(lan.ip))
+    else {
+        return rules!["{refuse}"];
+    };
+    let to = |is_meant: &dyn Fn(&NetworkView) -> bool, rest: &str| {
+        let blocks = Vec::from_iter(
+            networks
+                .iter()
+                .filter(|(network, _)| is_meant(network))
+                .flat_map(|(_, blocks)| blocks),
+        );
+        let rules = both(|family| {
+            format!(
+                "{} daddr {} {rest}",
+                family.ip,
+                anonymous(blocks.iter().map(|net| family.block(&view.plan, **net)))
+            )
+        });
+        Vec::from_iter(rules.into_iter().filter(|_| !blocks.is_empty()))
+    };
+    let is_watched = |network: &NetworkView| network.policy == PolicyMode::Watch;
+    let services = format!("base_lan_{}_services", lan.id);
+    let allowed = rules![
+        to(
+            &|network| is_watched(own) || is_watched(network),
+            "jump base_lan_unmatched"
+        ),
+        "accept",
+    ];
+    let accept = format!("base_lan_{}_accept", lan.id);
+    table.chain(&accept, allowed);
+    table.chain(
+        &services,
+        to(
+            &|network| !own.is_closed() && !network.is_closed(),
+            &format!("goto {accept}"),
+        ),
+    );
+    table.chain("base_lan_unmatched", record(view));
+    // Only the host knows whether the machine has used a published port or its virtual IP.
+    let published = published(view).flat_map(|(vip, Span { proto, first, last })| {
+        both(|family| format!("meta l4proto {proto} ct original {} daddr {} ct original proto-dst {first}-{last} accept", family.ip, family.address(&view.plan, vip)))
+    });
+    rules![
+        rules,
+        to(
+            &|network| network.name == own.name && !own.enforces(),
+            &format!("goto {accept}")
+        ),
+        outside::through_service(view, &format!("jump {services}")),
+        published,
+        "jump base_lan_unmatched",
+        "tcp flags & (syn | ack) != syn counter reject with tcp reset",
+        "{refuse}",
+    ]
+}
+
+/// Returns the rules that record a connection for `weft policy suggest`.
+fn record(view: &View) -> Vec<String> {
+    let sets = Family::BOTH
+        .into_iter()
+        .zip(UNMATCHED)
+        .filter(|_| view.has_policy());
+    sets.map(|(Family { ip, .. }, set)| {
+        format!("meta l4proto {{ tcp, udp }} update @{set} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}")
+    })
+    .collect()
+}
+
+/// Returns the host's rules for packets to the cluster. They see every packet that was not sent to a published port.
+pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
+    let mut jumps = Vec::new();
+    for lan in own_lans(view) {
+        let published = reach::published(view).into_values();
+        let refused = published
+            .filter(|(service, ports)| !reaches_all(view, lan, service, ports))
+            .flat_map(|(service, at)| {
+                both(|family| {
+                    let ports = ports(Some(Span::new(at.proto, at.port, at.count)), "dport");
+                    let vip = family.address(&view.plan, service.vip);
+                    format!(
+                        "{ports}{} daddr {vip} counter reject with icmpx type admin-prohibited",
+                        family.ip
+                    )
+                })
+            });
+        let chain = format!("base_lan_{}", lan.id);
+        // A packet from another interface than the subnet's has a forged source.
+        table.chain(
+            &chain,
+            rules![
+                "ct status dnat return",
+                "ct direction reply return",
+                "fib saddr . iif oif missing counter drop",
+                refused,
+                "accept"
+            ],
+        );
+        jumps.extend(
+            lan.subnets()
+                .into_iter()
+                .map(|subnet| format!("{} jump {chain}", from(subnet))),
+        );
+    }
+    jumps
+}
+
+/// Whether the LAN may connect to each backend, because the host can't know which one gets the connection.
+fn reaches_all(view: &View, lan: &Endpoint, service: &Service, ports: &ForwardedPorts) -> bool {
+    let Span { proto, first, last } = Span::new(ports.proto, ports.target, ports.count);
+    reach::published_backends(view, service)
+        .into_iter()
+        .all(|to| {
+            let admits = |one: &Admission| {
+                view.selects(&one.from, lan)
+                    && one
+                        .ports
+                        .is_none_or(|span| span.has(proto, first) && span.has(proto, last))
+            };
+            [lan, to]
+                .iter()
+                .all(|end| view.closed_network(end.ip).is_none())
+                || admissions_of(view, to).iter().any(admits)
+        })
+}

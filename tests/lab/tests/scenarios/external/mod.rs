@@ -1,0 +1,157 @@
+//! Machines that run no weft: outside targets, LANs and WireGuard devices.
+
+mod lan;
+mod outside;
+pub(crate) mod wireguard;
+
+use std::fmt::Display;
+
+use serde_json::Value;
+use weft_lab::{Container, Host, Lab, Out, Spawned};
+
+use crate::labels::words;
+
+/// A container or a machine.
+pub(crate) trait Client {
+    fn command(&self, line: &str) -> Out;
+
+    /// Returns the server's name and the client's address as it saw it.
+    fn get(&self, to: impl Display) -> Option<String> {
+        let page = self.command(&format!("curl -gsf -m 2 {to}"));
+        page.is_ok()
+            .then(|| Vec::from_iter(page.stdout.split_whitespace().take(2)).join(" "))
+    }
+
+    fn reaches(&self, lab: &Lab, to: impl Display, server: &str, source: impl Display) {
+        let wanted = Some(format!("{server} {source}"));
+        let works = lab.becomes_true(20, || self.get(&to) == wanted);
+        assert!(works, "{to}: {:?} instead of {wanted:?}", self.get(&to));
+    }
+
+    fn loses(&self, lab: &Lab, to: impl Display) {
+        lab.wait(&format!("{to} is closed"), 20, || self.get(&to).is_none());
+    }
+}
+
+impl Client for Host {
+    fn command(&self, line: &str) -> Out {
+        self.run(&words(line))
+    }
+}
+
+impl Client for Container {
+    fn command(&self, line: &str) -> Out {
+        self.run(&words(line))
+    }
+}
+
+pub(crate) fn weft(host: &Host, line: &str) -> Out {
+    host.weft(&words(line))
+}
+
+pub(crate) fn attach(host: &Host, flags: &str) -> Value {
+    weft(host, &format!("attach --json {flags}")).json()
+}
+
+pub(crate) fn serve(machine: &Host) -> Spawned {
+    machine.spawn_tool(
+        "server",
+        &["serve", "--name", machine.name(), "--port", "80"],
+    )
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap()
+}
+
+/// Waits until a command prints this text.
+fn prints(lab: &Lab, host: &Host, line: &str, wanted: &str) {
+    let found = lab.becomes_true(20, || weft(host, line).stdout.contains(wanted));
+    let output = weft(host, line);
+    println!("$ weft {line}\n{}{}", output.stdout, output.stderr);
+    assert!(found, "weft {line} does not print {wanted:?}");
+}
+
+/// Removes everything that a reboot would, and starts weft again.
+fn reboot(host: &Host) {
+    host.kill9();
+    weft(host, "down").ok();
+    host.up(&[]);
+}
+
+/// Returns the Gbit/s of a TCP stream to an iperf3 server.
+fn throughput(client: &impl Client, flags: &str) -> f64 {
+    client
+        .command(&format!("iperf3 --json --time 3 --client {flags}"))
+        .json()["end"]["sum_received"]["bits_per_second"]
+        .as_f64()
+        .unwrap()
+        / 1e9
+}
+
+#[test]
+fn requests_without_effect_are_refused() {
+    let lab = Lab::new("external-refused");
+    let [h1, h2] = lab.two();
+    h1.up(&[]);
+    h2.join_with(&h1.token(&["--no-publish"])).ok();
+    attach(&h1, "--lan 192.168.7.0/24 --name office");
+    let _taken = h1.spawn_tool("taken", &words("serve --name taken --port 6786"));
+    h1.reaches(&lab, "127.0.0.1:6786", "taken", "127.0.0.1");
+    let member = format!("--outside {} --name x", h1.v4());
+    for (flags, cause) in [
+        ("--outside 127.0.0.1 --name x", "loopback"),
+        ("--outside ::ffff:127.0.0.1 --name x", "loopback"),
+        ("--outside 169.254.7.7 --name x", "link-local"),
+        ("--outside 10.32.0.9 --name x", "cluster's range"),
+        (&member, "member's own"),
+        ("--outside 192.0.2.5", "--name"),
+        ("--outside 192.0.2.5:80 --name x", "without a port"),
+        (
+            "--outside 192.0.2.5 --name x --limit-egress 1mbit",
+            "no effect",
+        ),
+        (
+            "--outside 192.0.2.5 --name x --label weft.lan=10.0.0.0/8",
+            "no effect",
+        ),
+        ("--outside 192.0.2.5 --name x --network none", "none"),
+        (
+            "--outside 192.0.2.5 --name x --ifname eth1",
+            "cannot be used",
+        ),
+        (
+            "--outside 192.0.2.5 --name x --gateway example.com",
+            "cannot be used",
+        ),
+        ("--lan 0.0.0.0/0 --name x", "overlaps"),
+        ("--lan 192.168.7.128/25 --name x", "weft detach"),
+        ("--lan 192.168.8.0/24 --name x -p 80:80", "no effect"),
+        ("--wireguard --name x --public-key short", "44 characters"),
+        (
+            "--wireguard --name x --public-key AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=",
+            "no usable",
+        ),
+        ("--wireguard --name x", "--wireguard-port"),
+    ] {
+        let output = weft(&h1, &format!("attach {flags}"));
+        assert!(
+            !output.is_ok() && output.stderr.contains(cause),
+            "{flags}: {}",
+            output.stderr
+        );
+    }
+    assert_eq!(h1.status()["endpoints"], 1);
+    assert!(
+        weft(&h2, "attach --wireguard --name x")
+            .stderr
+            .contains("may not publish")
+    );
+    assert!(
+        weft(&h1, "run --label weft.lan=10.0.0.0/8 -- true")
+            .stderr
+            .contains("can't have the label")
+    );
+    prints(&lab, &h2, "ps", "office");
+    assert!(weft(&h2, "detach office").stderr.contains("run on h1"));
+}
