@@ -46,7 +46,7 @@ pub fn receivers<'a>(
         Destination::Group(group) => view.members_of(group),
     };
     let is_near = |other: &&Endpoint| {
-        let is_container = other.kind == EndpointKind::Container;
+        let is_container = other.kind == EndpointKind::Container && !other.is_external();
         is_container && other.network == from.network && other.id != from.id
     };
     for other in meant.into_iter().filter(is_near) {
@@ -84,7 +84,9 @@ pub fn containers<'a>(
     network: &'a NetworkName,
 ) -> impl Iterator<Item = &'a Endpoint> {
     let endpoints = view.endpoints.iter();
-    endpoints.filter(move |e| e.kind == EndpointKind::Container && e.network == *network)
+    endpoints.filter(move |e| {
+        e.kind == EndpointKind::Container && !e.is_external() && e.network == *network
+    })
 }
 
 /// A group in a network.

@@ -111,9 +111,23 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
         (_, Some(name)) => unselected(at).and_then(|_| ambiguity(view, &name)),
         (_, None) => unselected(at),
     };
+    let selects_only = |at, is_so: fn(&Endpoint) -> bool| {
+        view.containers_of(at).into_iter().map(is_so).min() == Some(true)
+    };
+    let of_target = selects_only(&rule.from, Endpoint::is_outside).then(|| {
+        format!(
+            "{} is an outside target, which begins no connections",
+            rule.from
+        )
+    });
+    let of_lan = selects_only(at, Endpoint::is_lan).then(|| {
+        format!("{at} is a LAN, which accepts no connections; see: weft attach --outside")
+    });
     unselected(&rule.from)
         .into_iter()
         .chain(of_servers)
+        .chain(of_target)
+        .chain(of_lan)
         .collect()
 }
 

@@ -195,4 +195,14 @@ mod tests {
         assert!(!is_reply(false, &nonce, &reply[..20]));
         assert!(!is_reply(true, &nonce, &[]));
     }
+
+    #[test]
+    fn a_server_does_not_see_a_half_open_probe() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = listener.local_addr().unwrap();
+        listener.set_nonblocking(true).unwrap();
+        // The kernel sends the delayed ACK after all if this thread is suspended for 200 ms.
+        let is_unseen = |_| half_open(to, TIMEOUT).is_ok() && listener.accept().is_err();
+        assert!((0..5).any(is_unseen));
+    }
 }

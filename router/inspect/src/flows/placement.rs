@@ -160,7 +160,7 @@ impl<'a> Model<'a> {
 
     fn may_move(&self, ip: &Ipv4Addr) -> bool {
         let endpoint = self.endpoints.get(ip);
-        endpoint.is_some_and(|e| e.kind == EndpointKind::Container)
+        endpoint.is_some_and(|e| e.kind == EndpointKind::Container && !e.is_external())
     }
 
     /// Returns the best move, then the best one after that, and so on. Each container is moved at most once.

@@ -45,8 +45,15 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
     };
     let containers = || view.endpoints.iter().filter(is_it);
     if let Some(own) = containers().find(|e| e.node == view.me) {
+        if own.is_outside() || own.is_lan() {
+            let text = format!(
+                "the {} {given} has no interface of its own; to see its packets: tcpdump -i weft0",
+                own.noun()
+            );
+            return Err(ApiError::new(ErrorKind::Invalid, text));
+        }
         return Ok(Found {
-            of: format!("container {} at {}", own.called(), own.ip),
+            of: format!("{} {} at {}", own.noun(), own.called(), own.ip),
             macs: vec![container_mac(own.ip)],
             device: Some(veth_name(&own.id)),
         });

@@ -322,3 +322,57 @@ fn a_rule_opens_a_closed_network_for_its_clients_and_port() {
     assert_eq!(code(&ask(&view, A, B, Traffic::Echo)), "+rule");
     assert_eq!(code(&ask(&view, A, VIP, WEB)), "+service");
 }
+
+fn with_label(mut endpoint: Endpoint, key: &str, value: &str) -> Endpoint {
+    endpoint.labels.insert(key.to_owned(), value.to_owned());
+    endpoint
+}
+
+fn target(host: u8, last: u8, name: &str) -> Endpoint {
+    with_label(
+        attached(host, EndpointKind::Container, [10, 32, host, last], name),
+        "weft.outside",
+        "192.168.1.5",
+    )
+}
+
+#[test]
+fn a_target_fails_over_only_to_one_with_its_name() {
+    let mut view = view();
+    let failing = with_label(target(1, 50, "nas"), "weft.outside.failure", "no reply");
+    view.endpoints
+        .extend([failing.clone(), target(2, 51, "printer")]);
+    assert!(view.failovers().is_empty());
+    let other = target(2, 52, "nas");
+    view.endpoints.push(other.clone());
+    assert_eq!(view.failovers(), [(failing.ip, &other)].into());
+    assert_eq!(
+        code(&reach(&view, BLUE.into(), failing.ip.into(), Traffic::Echo)),
+        "other-network"
+    );
+}
+
+#[test]
+fn metadata_services_are_never_translated_to() {
+    for (address, count) in [
+        ("192.168.1.5", 1),
+        ("169.254.169.254", 0),
+        ("::ffff:169.254.169.254", 0),
+        ("100.100.100.200", 0),
+        ("168.63.129.16", 0),
+        ("fd00:ec2::254", 0),
+        ("0.0.0.0", 0),
+        ("255.255.255.255", 0),
+        ("::1", 0),
+        ("fe80::1", 0),
+        ("10.40.0.1", 0),
+    ] {
+        let mut view = view();
+        view.endpoints.push(with_label(
+            target(1, 50, "nas"),
+            "weft.outside.addresses",
+            address,
+        ));
+        assert_eq!(view.translations().len(), count, "{address}");
+    }
+}
