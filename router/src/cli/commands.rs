@@ -13,8 +13,8 @@ use weft_host::warning::stack::StackWarning;
 use weft_model::control::{PeerRow, Status, TokenReply, TokenRequest};
 use weft_model::objects::{
     AttachRequest, Attached, Check, CheckRequest, DetachRequest, Detached, EndpointRow,
-    MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, Rekeying, RemoveRequest,
-    Removed, ServiceRow, ServiceSpec, Which, default_network,
+    ExternalRequest, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, Rekeying,
+    RemoveRequest, Removed, ServiceRow, ServiceSpec, Which, default_network,
 };
 use weft_model::{EndpointId, Label, ServiceName, is_meant};
 
@@ -262,7 +262,15 @@ fn ps(args: &PsArgs, client: &Client) -> anyhow::Result<()> {
 
 fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
     if args.external.is_given() {
-        return super::external::attach(args, client);
+        let labels = service::labels(&args.endpoint)?;
+        let request_for = |target| ExternalRequest {
+            target,
+            names: args.endpoint.names.clone(),
+            network: args.endpoint.network.clone(),
+            ip: args.endpoint.ip,
+            labels,
+        };
+        return super::external::attach(&args.external, request_for, args.json.json, client);
     }
     let found = args.target.find()?.context(
         "specify what to attach: --netns, --pid, --container, --outside, --lan or --wireguard",

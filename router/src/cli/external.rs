@@ -19,7 +19,6 @@ use weft_model::objects::{
 };
 use weft_model::outside::Outside;
 
-use super::{AttachArgs, service};
 use crate::client::Client;
 use crate::show;
 
@@ -97,14 +96,19 @@ fn parse_gateway(text: &str) -> Result<Gateway, String> {
     })
 }
 
-pub(super) fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
+pub(super) fn attach(
+    args: &ExternalArgs,
+    request_for: impl FnOnce(External) -> ExternalRequest,
+    json: bool,
+    client: &Client,
+) -> anyhow::Result<()> {
     let ExternalArgs {
         outside,
         lan,
         wireguard,
         public_key,
         gateway,
-    } = &args.external;
+    } = args;
     // The daemon never sees the private key.
     let secret = Secret::new(os_seed()?);
     let target = match outside {
@@ -114,13 +118,7 @@ pub(super) fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
         ),
         None => External::Lan(lan.clone()),
     };
-    let request = ExternalRequest {
-        target,
-        names: args.endpoint.names.clone(),
-        network: args.endpoint.network.clone(),
-        ip: args.endpoint.ip,
-        labels: service::labels(&args.endpoint)?,
-    };
+    let request = request_for(target);
     let mut attached: ExternalAttached = client.post("/v1/external", &request)?;
     if *wireguard {
         choose_gateway(&mut attached, gateway.as_ref());
@@ -133,16 +131,13 @@ pub(super) fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
         attached,
         configuration,
     };
-    show::data(args.json.json, &output, |output| {
+    show::data(json, &output, |output| {
         output
             .configuration
             .clone()
             .unwrap_or_else(|| summary(&request.target, &output.attached))
     });
-    if let Some(configuration) = output
-        .configuration
-        .filter(|_| secret.is_some() && !args.json.json)
-    {
+    if let Some(configuration) = output.configuration.filter(|_| secret.is_some() && !json) {
         if std::io::stdout().is_terminal() {
             show::line(&qr_code(&configuration)?);
         }

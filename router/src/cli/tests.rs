@@ -110,7 +110,7 @@ fn invalid_arguments_are_rejected() {
         "attach --pid 1 --label x",
         "attach --pid 1 --label =b",
         "service create web --port 80 --select a=b;c",
-        "detach zz",
+        "detach ...",
         "detach 0011223344556677 --pid 1",
         "run --name web",
         "run -e =x -- true",

@@ -73,6 +73,7 @@ targets! {
     disk: 200,
     dns: 5000,
     packets: 2000,
+    wireguard: 200,
 }
 
 #[test]
