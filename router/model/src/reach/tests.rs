@@ -348,7 +348,7 @@ fn a_target_fails_over_only_to_one_with_its_name() {
     assert_eq!(view.failovers(), [(failing.ip, &other)].into());
     assert_eq!(
         code(&reach(&view, BLUE.into(), failing.ip.into(), Traffic::Echo)),
-        "other-network"
+        "-other-network"
     );
 }
 
