@@ -245,7 +245,7 @@ fn attach_and_detach_say_which_namespace() {
     let host = Host::new();
     let daemon = host.daemon();
     let text = one_line(&host.weft(&["attach"]), 1);
-    assert!(text.contains("--netns, --pid or --container"), "{text}");
+    assert!(text.contains("--netns, --pid, --container"), "{text}");
     let text = one_line(&host.weft(&["attach", "--netns", "no-such-netns"]), 1);
     assert!(text.contains("/run/netns/no-such-netns"), "{text}");
     let line =
