@@ -20,7 +20,7 @@ use crate::packet::offload::TapOffloads;
 use crate::packet::parts::Assembly;
 use crate::path::batch::Wire;
 use crate::path::group;
-use crate::path::limit::{HANDSHAKES, HandshakeGate, JOINS};
+use crate::path::limit::{HANDSHAKES, HandshakeGate, JOINS, WELCOMES};
 use crate::path::relay::RelayBatch;
 use crate::path::route::Relayed;
 use crate::path::shared::{CarrierEvent, Shared};
@@ -65,6 +65,7 @@ pub(crate) struct Inbound {
     gate: HandshakeGate,
     /// Limits join-inits before their sender is verified, which costs more than for other handshakes.
     join_gate: HandshakeGate,
+    welcome_gate: HandshakeGate,
     coalescer: Coalescer,
     reassembly: Reassembly,
     assembly: Assembly,
@@ -82,6 +83,7 @@ impl Inbound {
         Self {
             gate: HandshakeGate::new(HANDSHAKES, Instant::now()),
             join_gate: HandshakeGate::new(JOINS, Instant::now()),
+            welcome_gate: HandshakeGate::new(WELCOMES, Instant::now()),
             coalescer: Coalescer::new(offloads),
             reassembly: Reassembly::default(),
             assembly: Assembly::default(),
@@ -187,10 +189,14 @@ impl Inbound {
         if !table.is_known(datagram) {
             return Err(Dropped::NotAMember);
         }
-        self.pass_to_core(shared, wire, datagram, outer)
+        if !self.gate.admits(outer.addr.ip(), Instant::now()) {
+            return Err(Dropped::HandshakeFlood);
+        }
+        self.pass_to_core(shared, wire, datagram, outer);
+        Ok(())
     }
 
-    /// Passes on data datagrams in the session of a joining node. There are few of them, and the core opens them.
+    /// Passes on data datagrams in the session of a joining node. The core opens them.
     fn joining(
         &mut self,
         table: &Table,
@@ -202,25 +208,18 @@ impl Inbound {
         if !table.is_joiner(index) || datagram.len() > MAX_DATAGRAM {
             return Err(Dropped::UnknownSession);
         }
-        self.pass_to_core(shared, wire, datagram, outer)
-    }
-
-    /// Passes a datagram to the core, within the rate limit.
-    fn pass_to_core(
-        &mut self,
-        shared: &Shared,
-        wire: &impl Wire,
-        datagram: &[u8],
-        outer: Outer,
-    ) -> Result<(), Dropped> {
-        if !self.gate.admits(outer.addr.ip(), Instant::now()) {
+        if !self.welcome_gate.admits(outer.addr.ip(), Instant::now()) {
             return Err(Dropped::HandshakeFlood);
         }
+        self.pass_to_core(shared, wire, datagram, outer);
+        Ok(())
+    }
+
+    fn pass_to_core(&mut self, shared: &Shared, wire: &impl Wire, datagram: &[u8], outer: Outer) {
         shared.report(CarrierEvent::Handshake {
             from: self.path_back(wire, outer.path),
             bytes: datagram.to_vec(),
         });
-        Ok(())
     }
 
     fn data(

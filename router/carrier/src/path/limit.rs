@@ -31,6 +31,19 @@ pub(crate) const JOINS: Limits = Limits {
     },
 };
 
+/// Limits for datagrams in the session of a joining node. They cost no Diffie-Hellman computation, and the welcome of an old
+/// cluster has thousands of them.
+pub(crate) const WELCOMES: Limits = Limits {
+    per_source: Rate {
+        per_second: 10_000,
+        burst: 4000,
+    },
+    in_all: Rate {
+        per_second: 20_000,
+        burst: 5000,
+    },
+};
+
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     /// For an IPv4 address or an IPv6 /64.

@@ -41,7 +41,7 @@ use weft_model::{ClusterId, Generation, NodeId, NodeName};
 pub const CHUNK: usize = 1000;
 /// Most bytes of a welcome.
 pub const MAX_WELCOME: usize = MAX_LONG;
-/// Most chunks that are requested, or sent, at a time.
+/// Most chunks that one message requests.
 const BURST: usize = 32;
 /// Most bytes of a refusal's reason.
 const MAX_REASON: usize = 300;

@@ -324,6 +324,11 @@ fn datagrams_of_joining_nodes_are_passed_to_the_core_unopened() {
         bytes: datagram.clone(),
     };
     assert_eq!(rig.events.try_recv(), Ok(expected));
+    // The welcome after 2,000 replaced hosts is not limited like handshakes.
+    for _ in 0..3500 {
+        rig.take(&datagram, home());
+        assert!(rig.events.try_recv().is_ok());
+    }
     datagram.resize(MAX_DATAGRAM + 1, 3);
     rig.take(&datagram, home());
     // An unknown session, which may belong to a joining node.

@@ -30,6 +30,8 @@ const RETRY: Duration = Duration::from_millis(250);
 const RETRY_LAST: Duration = Duration::from_secs(1);
 /// Most initiations that wait for a response.
 const ATTEMPTS: usize = 16;
+/// Maximum number of chunks that are requested per round trip.
+const MAX_WINDOW: usize = 8 * BURST;
 
 #[derive(Clone, Debug)]
 pub struct JoinConfig {
@@ -87,6 +89,8 @@ struct Session {
     chunks: Vec<Option<Vec<u8>>>,
     /// Requested chunks that have not arrived. At zero the next ones are requested at once.
     awaited: usize,
+    /// Number of chunks to request at a time. It grows while none is lost.
+    window: usize,
 }
 
 enum Phase {
@@ -360,6 +364,7 @@ impl Joiner {
             hash,
             chunks: Vec::new(),
             awaited: 0,
+            window: BURST,
         });
         self.give_up = now.plus(TIMEOUT);
         self.request_chunks(now, out);
@@ -371,16 +376,19 @@ impl Joiner {
             return;
         };
         self.next = now.plus(RETRY);
+        if session.chunks.is_empty() {
+            let signature = self.identity.sign(&ready(&session.hash)).to_vec();
+            return session.send(&JoinMessage::Ready { signature }, out);
+        }
+        session.window = match session.awaited {
+            0 => MAX_WINDOW.min(2 * session.window),
+            _ => BURST.max(session.window / 2),
+        };
         let missing = session.missing();
         session.awaited = missing.len();
-        let message = if session.chunks.is_empty() {
-            JoinMessage::Ready {
-                signature: self.identity.sign(&ready(&session.hash)).to_vec(),
-            }
-        } else {
-            JoinMessage::Missing { indices: missing }
-        };
-        session.send(&message, out);
+        for indices in missing.chunks(BURST).map(<[u16]>::to_vec) {
+            session.send(&JoinMessage::Missing { indices }, out);
+        }
     }
 
     fn on_cookie(&mut self, now: Now, bytes: &[u8], out: &mut Vec<JoinerEvent>) -> Option<()> {
@@ -424,7 +432,7 @@ impl Joiner {
         if session.put(index, total, bytes)? {
             self.give_up = now.plus(TIMEOUT);
         }
-        if session.chunks.iter().all(Option::is_some) {
+        if session.chunks.iter().rev().all(Option::is_some) {
             session.send(&JoinMessage::Done, out);
             let bytes = session.chunks.iter().flatten().flatten().copied().collect();
             let member = session.member;
@@ -474,7 +482,7 @@ impl Session {
 
     fn missing(&self) -> Vec<u16> {
         let missing = self.chunks.iter().enumerate().filter(|(_, c)| c.is_none());
-        missing.map(|(i, _)| i as u16).take(BURST).collect()
+        missing.map(|(i, _)| i as u16).take(self.window).collect()
     }
 
     /// Keeps a chunk. Returns whether it is new; `None` if it is invalid.

@@ -295,7 +295,7 @@ fn a_large_welcome_arrives_complete_in_spite_of_loss() {
 #[test]
 fn a_large_welcome_without_loss_waits_for_no_timer() {
     let mut net = Net::new(1, 3);
-    net.welcome = vec![1; 300_000];
+    net.welcome = vec![1; 4_000_000];
     net.run(secs(1));
     assert!(net.welcomed());
 }
