@@ -426,6 +426,11 @@ impl Carriers {
         self.settle(now, out);
     }
 
+    /// The peer's own address in its offer.
+    pub(crate) fn offered_address(&self, peer: &NodeId) -> Option<IpAddr> {
+        Some(self.peers.get(peer)?.offered?.theirs)
+    }
+
     fn on_open(&mut self, now: Now, from: NodeId, opening: Opening<IpAddr>) {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;

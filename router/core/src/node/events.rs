@@ -184,11 +184,7 @@ impl Cluster {
                 self.end_pause(now, out);
                 self.on_answer(now, peer, id, &body, out);
             }
-            Message::Carrier(message) => {
-                self.peers
-                    .carriers
-                    .on_message(now, peer, &message, &mut self.events.carriers);
-            }
+            Message::Carrier(message) => self.on_carrier_message(now, peer, &message),
             Message::Bye => self
                 .sessions
                 .close_session(&peer, &mut self.events.sessions),

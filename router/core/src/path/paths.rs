@@ -62,6 +62,8 @@ pub(crate) struct Paths {
     trusted: Arc<[IpNet]>,
     known: Vec<Known>,
     current: Option<Path>,
+    /// The address that the peer itself sends from, if this host follows its choice.
+    followed: Option<IpAddr>,
     /// Since when the peer has sent from elsewhere without an answer along the current path.
     unconfirmed: Option<Now>,
     last_seen: Option<Now>,
@@ -82,8 +84,22 @@ impl Paths {
 
     /// Order of preference, lowest first. In each class, paths by the kernel's own choice of source address come first, because
     /// the administrator's routes prefer them.
-    fn rank(&self, path: Path) -> (Class, bool) {
+    fn quality(&self, path: Path) -> (Class, bool) {
         (self.class(path), path.source().is_some())
+    }
+
+    /// The same order, with the peer's choice first among equal paths.
+    fn rank(&self, path: Path) -> ((Class, bool), bool) {
+        let differs = |followed| {
+            path.udp()
+                .is_none_or(|to| to.ip().to_canonical() != followed)
+        };
+        (self.quality(path), self.followed.is_some_and(differs))
+    }
+
+    /// Prefers this address of the peer to others of its class.
+    pub(crate) fn follow(&mut self, address: Option<IpAddr>) {
+        self.followed = address;
     }
 
     pub(crate) fn current(&self) -> Option<Path> {
@@ -240,7 +256,7 @@ impl Paths {
             (false, _) => PathState::Unanswered,
             // The last request may still be in flight.
             (true, 2..) => PathState::Silent,
-            (true, _) => match self.rank(known.path).cmp(&self.rank(current)) {
+            (true, _) => match self.quality(known.path).cmp(&self.quality(current)) {
                 Ordering::Greater => PathState::Lesser,
                 Ordering::Equal => PathState::NotFaster,
                 Ordering::Less => PathState::OnTrial,
@@ -533,6 +549,7 @@ impl Paths {
         for known in &mut self.known {
             *known = Known::new(known.path, known.origin);
         }
+        self.followed = None;
         self.unconfirmed = None;
     }
 

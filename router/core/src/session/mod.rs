@@ -224,6 +224,13 @@ impl Sessions {
         }
     }
 
+    /// Prefers this address of a peer to equally good ones.
+    pub(crate) fn follow(&mut self, peer: &NodeId, address: Option<IpAddr>) {
+        if let Some(link) = self.links.get_mut(peer) {
+            link.paths.follow(address);
+        }
+    }
+
     /// Replaces the keys of a session soon: the kernel's ESP keys are used up or lost, or the peer has restarted.
     pub fn renew(&mut self, now: Now, peer: &NodeId) {
         if let Some(link) = self.links.get_mut(peer)

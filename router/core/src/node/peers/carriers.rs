@@ -61,6 +61,15 @@ impl Cluster {
             .set_peers(now, facts, &mut self.events.carriers);
     }
 
+    pub(in crate::node) fn on_carrier_message(&mut self, now: Now, peer: NodeId, message: &[u8]) {
+        let carriers = &mut self.peers.carriers;
+        carriers.on_message(now, peer, message, &mut self.events.carriers);
+        // The kernel's carriers need the same addresses in both directions. If both hosts followed, they could swap forever.
+        if peer < self.me.id() {
+            self.sessions.follow(&peer, carriers.offered_address(&peer));
+        }
+    }
+
     pub(in crate::node) fn on_carrier(&mut self, now: Now, event: Event, out: &mut Vec<Output>) {
         match event {
             Event::Send { to, message } => {

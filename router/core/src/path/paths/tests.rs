@@ -90,6 +90,22 @@ fn a_faster_path_is_taken_after_three_measurements() {
 }
 
 #[test]
+fn the_choice_of_the_peer_is_followed_once_it_answers() {
+    let mut paths = through_one(&[1, 2]);
+    let idle = Activity::default();
+    paths.on_request(secs(0), path(2), 7);
+    paths.follow(Some(addr(2).ip()));
+    assert!(!paths.choose(secs(1), idle));
+    assert_eq!(paths.due(secs(1), idle), [path(2)]);
+    for n in 1..=4 {
+        answer(&mut paths, secs(n), 1, 20);
+        answer(&mut paths, secs(n), 2, 40);
+        paths.choose(secs(n + 1), idle);
+        assert_eq!(paths.current(), Some(path(2)));
+    }
+}
+
+#[test]
 fn tcp_is_tried_only_if_nothing_answers_by_udp() {
     let mut paths = through_one(&[1, 2]);
     paths.set_recorded(&[addr(1), addr(2), tcp(1)]);

@@ -126,3 +126,26 @@ fn connections_survive_a_change_to_ipv6() {
         is_plain(frame) && frame.packet()[0] >> 4 == 6
     });
 }
+
+/// During a short fault, one host changes the IP version, and the other has no reason to.
+#[test]
+fn hosts_agree_on_one_of_two_equal_paths() {
+    let lab = Lab::new("vxagree");
+    let trusted = [&super::TRUSTED[..], &TRUSTED[..]].concat();
+    let hosts = lab.pair_with(&lab.subnet("a"), [&trusted, &trusted]);
+    let uses_v6 = |host: &Host| host.only_peer()["path"].to_string().contains('[');
+    for host in &hosts {
+        wait_carrier(&lab, &hosts, "vxlan");
+        let used_v6 = uses_v6(host);
+        let version = if used_v6 { "ipv6" } else { "ipv4" };
+        host.netns().nft(&format!("table inet fault {{ chain in {{ type filter hook input priority 0; meta nfproto {version} udp dport 6783 drop; }}; }}"));
+        lab.wait("a host changes its path", 30, || {
+            hosts.iter().any(|host| uses_v6(host) != used_v6)
+        });
+        host.netns().nft("delete table inet fault");
+        lab.wait("both use the same path", 30, || {
+            uses_v6(&hosts[0]) == uses_v6(&hosts[1])
+        });
+    }
+    wait_carrier(&lab, &hosts, "vxlan");
+}
