@@ -8,10 +8,9 @@ use std::time::{Duration, Instant};
 /// Interval between decisions in single-thread mode.
 const SINGLE: Duration = Duration::from_millis(10);
 /// Interval between decisions in multi-thread mode.
-const MANY: Duration = Duration::from_millis(250);
-/// Number of consecutive calm intervals before single-thread mode begins, so that short pauses of a sender change
-/// nothing.
-const TIMEOUT: u32 = 4;
+const MANY: Duration = Duration::from_millis(25);
+/// How long the load must be low before single-thread mode begins, so that short pauses of a sender change nothing.
+const CALM: Duration = Duration::from_millis(100);
 
 /// The current mode, and the receivers' load.
 #[derive(Debug, Default)]
@@ -48,7 +47,7 @@ impl ThreadMode {
 pub(crate) struct ThreadPolicy {
     since: Instant,
     worked: Duration,
-    calm: u32,
+    calm: Duration,
 }
 
 impl ThreadPolicy {
@@ -56,7 +55,7 @@ impl ThreadPolicy {
         Self {
             since: now,
             worked: Duration::ZERO,
-            calm: 0,
+            calm: Duration::ZERO,
         }
     }
 
@@ -81,11 +80,15 @@ impl ThreadPolicy {
             return (worked * 2 > elapsed).then_some(false);
         }
         let is_calm = worked * 5 < elapsed;
-        self.calm = if is_calm { self.calm + 1 } else { 0 };
-        if self.calm < TIMEOUT {
+        self.calm = if is_calm {
+            self.calm + elapsed
+        } else {
+            Duration::ZERO
+        };
+        if self.calm < CALM {
             return None;
         }
-        self.calm = 0;
+        self.calm = Duration::ZERO;
         Some(true)
     }
 }
@@ -114,11 +117,11 @@ mod tests {
     const ROUND: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_calm_second_starts_single_thread_mode_and_ten_busy_milliseconds_end_it() {
+    fn a_calm_moment_starts_single_thread_mode_and_ten_busy_milliseconds_end_it() {
         let (mut now, threads) = (Instant::now(), ThreadMode::default());
         let mut policy = ThreadPolicy::new(now);
         let mut looks = |what| looks(&mut policy, &threads, &mut now, what);
-        assert_eq!(looks((999, ROUND, 10)), []);
+        assert_eq!(looks((99, ROUND, 10)), []);
         assert_eq!(looks((1, ROUND, 10)), [true]);
         assert_eq!(looks((1000, ROUND, 45)), []);
         assert_eq!(looks((10, ROUND, 90)), [false]);

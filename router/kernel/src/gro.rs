@@ -11,7 +11,14 @@ const BUSY_RATE: u64 = 20_000;
 /// Packets per second below which it counts as quiet.
 const QUIET_RATE: u64 = 5_000;
 /// How long an interface must be quiet before it loses its thread, so that short pauses of a sender change nothing.
-const QUIET_TIME: Duration = Duration::from_secs(2);
+const QUIET_TIME: Duration = Duration::from_millis(50);
+/// Interval at which the counters are read.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The same while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender continues.
+const BUSY_INTERVAL: Duration = Duration::from_millis(25);
+const BUSY_TIME: Duration = Duration::from_secs(2);
+/// Time by which each interface lengthens that interval, so that reading the counters of many stays cheap.
+const PER_INTERFACE: Duration = Duration::from_micros(500);
 /// Mean packet length, in bytes, from which packets are taken to be merged already: TCP leaves a container in
 /// super-packets.
 const MERGED_LENGTH: u64 = 2_000;
@@ -36,6 +43,8 @@ pub(crate) enum Change {
 #[derive(Debug, Default)]
 pub(crate) struct Gro {
     veths: BTreeMap<String, Veth>,
+    /// Remaining time with the short interval.
+    busy_for: Duration,
 }
 
 #[derive(Debug)]
@@ -67,7 +76,19 @@ impl Gro {
                 changes.push(Change::Thread(name.clone(), wants));
             }
         }
+        self.busy_for = match self.veths.values().any(|veth| veth.has_thread) {
+            true => BUSY_TIME,
+            false => self.busy_for.saturating_sub(elapsed),
+        };
         changes
+    }
+
+    /// Time until the next update.
+    pub(crate) fn interval(&self) -> Duration {
+        if self.busy_for.is_zero() {
+            return IDLE_INTERVAL;
+        }
+        (PER_INTERFACE * self.veths.len() as u32).clamp(BUSY_INTERVAL, IDLE_INTERVAL)
     }
 }
 
@@ -117,12 +138,10 @@ pub(crate) fn read(text: &str, is_veth: impl Fn(&str) -> bool) -> BTreeMap<Strin
 mod tests {
     use super::*;
 
-    const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
     fn after(gro: &mut Gro, packets: u64, length: u64) -> Vec<Change> {
         let bytes = packets * length;
         gro.update(
-            POLL_INTERVAL,
+            gro.interval(),
             &BTreeMap::from([("wv1".to_owned(), Received { packets, bytes })]),
         )
     }
@@ -139,13 +158,15 @@ mod tests {
         assert_eq!(after(&mut gro, 20_100, 64), thread(true));
         // Between the two thresholds nothing changes.
         for n in 1..20 {
-            assert_eq!(after(&mut gro, 20_100 + n * 2_000, 64), []);
+            assert_eq!(after(&mut gro, 20_100 + n * 200, 64), []);
         }
-        for _ in 0..7 {
-            assert_eq!(after(&mut gro, 58_100, 64), []);
+        assert_eq!(after(&mut gro, 23_900, 64), []);
+        assert_eq!(after(&mut gro, 23_900, 64), thread(false));
+        for _ in 0..79 {
+            assert_eq!(gro.interval(), BUSY_INTERVAL);
+            assert_eq!(after(&mut gro, 23_900, 64), []);
         }
-        assert_eq!(after(&mut gro, 58_100, 64), thread(false));
-        assert_eq!(after(&mut gro, 60_100, 64), []);
+        assert_eq!(gro.interval(), IDLE_INTERVAL);
     }
 
     #[test]
@@ -160,7 +181,7 @@ mod tests {
         let mut gro = Gro::default();
         after(&mut gro, 0, 0);
         assert_eq!(after(&mut gro, 20_000, 64), thread(true));
-        assert_eq!(gro.update(POLL_INTERVAL, &BTreeMap::new()), []);
+        assert_eq!(gro.update(IDLE_INTERVAL, &BTreeMap::new()), []);
         assert_eq!(after(&mut gro, 0, 0), [Change::Prepare("wv1".to_owned())]);
     }
 

@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
@@ -43,9 +43,6 @@ const NESTED: u16 = 1 << 15;
 
 /// GRO itself, and GRO for forwarded packets.
 const FEATURES: [&str; 2] = ["rx-gro", "rx-udp-gro-forwarding"];
-
-/// Interval at which the interfaces' counters are read.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Thread that switches GRO on and off per interface. Dropping this ends it.
 #[derive(Debug)]
@@ -125,7 +122,7 @@ impl Switches {
                 self.carry_out(&order);
             }
             last = now;
-            if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            if stopped.recv_timeout(gro.interval()) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
         }
