@@ -1,6 +1,7 @@
 //! Both directions of the packet path, between the TAP and the underlay, and the peer table that they use.
 
 pub(crate) mod batch;
+pub(crate) mod bulk;
 pub(crate) mod group;
 pub(crate) mod inbound;
 pub(crate) mod limit;

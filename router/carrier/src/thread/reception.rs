@@ -19,6 +19,8 @@ use crate::thread::tap::Tap;
 
 /// Buffer size for one run that the kernel has merged.
 const RECEIVE_BUFFER: usize = 65_536;
+/// Number of buffers in a batch while they are large. No packet is written before its whole batch is decrypted.
+const LARGE_BATCH: usize = 4;
 /// Bytes of one batch.
 const BATCH_BYTES: usize = BATCH_SIZE * RECEIVE_BUFFER;
 /// Space after the batch for reassembled packets. Each has at least one fragment in the batch. Unused pages take no
@@ -31,6 +33,8 @@ pub(crate) struct Reception {
     watch: GroWatch,
     bytes: Box<[u8]>,
     meta: [RecvMeta; BATCH_SIZE],
+    /// Number of buffers in the next batch.
+    batch: usize,
 }
 
 impl Reception {
@@ -40,6 +44,7 @@ impl Reception {
             watch: GroWatch::default(),
             bytes: vec![0; BATCH_BYTES + REASSEMBLY_BYTES].into_boxed_slice(),
             meta: [RecvMeta::default(); BATCH_SIZE],
+            batch: BATCH_SIZE,
         }
     }
 
@@ -52,7 +57,11 @@ impl Reception {
         underlay: &Underlay,
         socket: &UdpPort,
     ) {
-        if let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta) {
+        if let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta[..self.batch]) {
+            let has_large = self.meta[..count]
+                .iter()
+                .any(|meta| meta.len > RECEIVE_BUFFER / 2);
+            self.batch = if has_large { LARGE_BATCH } else { BATCH_SIZE };
             let joined = self.handle(shared, tap, underlay, socket, count);
             self.watch_gro(shared, underlay, joined);
         }
@@ -113,7 +122,7 @@ fn receive(socket: &UdpPort, bytes: &mut [u8], meta: &mut [RecvMeta]) -> io::Res
     let mut chunks = bytes.chunks_exact_mut(RECEIVE_BUFFER);
     let mut buffers: [IoSliceMut<'_>; BATCH_SIZE] =
         std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
-    socket.receive(&mut buffers, meta)
+    socket.receive(&mut buffers[..meta.len()], meta)
 }
 
 /// Writes a frame. Returns false for a super-packet that the kernel refuses; that offload is not used any more.

@@ -1,4 +1,4 @@
-//! The packet threads. They wait, call [`Outbound`] or a [`Reception`], and measure how long the work took.
+//! The packet threads. They wait, call a [`Sender`] or a [`Reception`], and measure how long the work took.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -10,10 +10,8 @@ use weft_model::underlay::UnderlayAddr;
 
 use crate::packet::run::{Run, Sent};
 use crate::path::batch::Wire;
-use crate::path::outbound::Outbound;
 use crate::path::route::Destination;
 use crate::path::shared::{CarrierEvent, Shared};
-use crate::path::table::Table;
 use crate::path::trial::Trials;
 use crate::socket::id::{Share, SocketId};
 use crate::socket::readiness::{Readiness, Ready, Source};
@@ -22,15 +20,9 @@ use crate::socket::underlay::Underlay;
 use crate::system::sys;
 use crate::system::waker::Waker;
 use crate::thread::reception::Reception;
+use crate::thread::sender::Sender;
 use crate::thread::tap::Tap;
 use crate::thread_mode::ThreadPolicy;
-
-/// Largest frame of a TAP in bytes: headers and an IPv6 packet.
-const MAX_FRAME: usize = 24 + 40 + 65_535;
-/// Maximum number of frames read before batches are sent, so that a small packet does not wait indefinitely.
-const FRAMES_PER_ROUND: usize = 64;
-/// Milliseconds between checks of packets that wait for a session.
-const WAITING_TICK: i32 = 100;
 
 impl Wire for Underlay {
     fn max_run(&self, _: UnderlayAddr) -> usize {
@@ -79,40 +71,33 @@ pub(crate) fn send_loop(
     helpers: &Helpers,
     (readiness, waker): (&Readiness, &Waker),
 ) {
-    let mut outbound = Outbound::new();
+    let mut sender = Sender::new(shared, tap, underlay);
     let mut trials = Trials::new(Instant::now());
     let mut policy = ThreadPolicy::new(Instant::now());
-    let mut frame = vec![0; MAX_FRAME].into_boxed_slice();
     wait_for_table(shared, tap, waker);
     while !shared.stop.load(Ordering::Relaxed) {
-        let timeout = timeout(&outbound, &trials);
+        let timeout = timeout(&sender, &trials);
         let Ok(came) = wait(shared, tap, (readiness, waker), timeout) else {
             break;
         };
         let woke = Instant::now();
         receive_round(shared, tap, underlay, helpers, came.sockets());
-        let table = shared.table();
-        if outbound.has_waiting() {
-            outbound.release_waiting(&table, shared, underlay);
-        }
         // The first queue is always read: in single-thread mode it may contain the reply to a packet that just arrived.
         let further = came.queues().filter(|queue| *queue != 0);
-        let round = std::iter::once(0).chain(further).try_for_each(|queue| {
-            let queue = (tap, queue);
-            read_round(shared, queue, underlay, &table, &mut outbound, &mut frame)
-        });
-        outbound.flush(&table, shared, underlay);
+        let round = sender.round(std::iter::once(0).chain(further));
         let now = Instant::now();
         if trials.is_due_at(now) {
-            trials.go_on(now, &table, shared, underlay);
+            trials.go_on(now, &shared.table(), shared, underlay);
         }
         if round.is_err() {
             break;
         }
         if let Some(single) = policy.check(&shared.threads, now - woke, now) {
+            sender.drain();
             set_single(shared, helpers, single);
         }
     }
+    sender.drain();
     set_single(shared, helpers, false);
     if !shared.stop.load(Ordering::Relaxed) {
         shared.report(CarrierEvent::TapLost);
@@ -135,15 +120,10 @@ pub(crate) fn send_further(
     waker: &Waker,
 ) {
     let (tap, queue_number) = queue;
-    let mut outbound = Outbound::new();
-    let mut frame = vec![0; MAX_FRAME].into_boxed_slice();
+    let mut sender = Sender::new(shared, tap, underlay);
     wait_for_table(shared, tap, waker);
     while !shared.stop.load(Ordering::Relaxed) {
-        let timeout = if outbound.has_waiting() {
-            WAITING_TICK
-        } else {
-            -1
-        };
+        let timeout = sender.timeout().unwrap_or(-1);
         let own = (!shared.threads.is_single()).then(|| tap.queue(queue_number));
         let Ok([readable, woken]) = sys::wait_any([own, Some(waker.as_fd())], timeout) else {
             return;
@@ -152,22 +132,14 @@ pub(crate) fn send_further(
             waker.reset();
         }
         let woke = Instant::now();
-        let table = shared.table();
-        if outbound.has_waiting() {
-            outbound.release_waiting(&table, shared, underlay);
-        }
-        let round = if readable {
-            read_round(shared, queue, underlay, &table, &mut outbound, &mut frame)
-        } else {
-            Ok(())
-        };
-        outbound.flush(&table, shared, underlay);
+        let round = sender.round(readable.then_some(queue_number));
         shared.threads.add_work(woke.elapsed());
         // The TAP is gone. The first sender reports it.
         if round.is_err() {
             return;
         }
     }
+    sender.drain();
 }
 
 /// Waits for work for the first sender: on the TAP, and in single-thread mode also on the sockets.
@@ -191,7 +163,7 @@ fn wait(
     Ok(came)
 }
 
-/// Reads one batch from each readable socket, in queue_number of the receivers.
+/// Reads one batch from each readable socket, in place of the receivers.
 fn receive_round(
     shared: &Shared,
     tap: &Tap,
@@ -222,14 +194,18 @@ fn take_batch(
 }
 
 /// Returns the milliseconds until there is work even if nothing arrives, or -1 for never.
-fn timeout(outbound: &Outbound, trials: &Trials) -> i32 {
-    let waiting = outbound.has_waiting().then_some(WAITING_TICK);
+fn timeout(sender: &Sender<'_>, trials: &Trials) -> i32 {
     let trial = trials.deadline().map(|at| {
         let left = at.saturating_duration_since(Instant::now());
         // Rounded up. Otherwise the thread would spin until the deadline.
         i32::try_from(left.as_millis() + 1).unwrap_or(i32::MAX)
     });
-    waiting.into_iter().chain(trial).min().unwrap_or(-1)
+    sender
+        .timeout()
+        .into_iter()
+        .chain(trial)
+        .min()
+        .unwrap_or(-1)
 }
 
 /// Waits for the first peer table, without which frames can't be assigned to peers. Packets wait in the TAP's queue.
@@ -242,25 +218,6 @@ fn wait_for_table(shared: &Shared, tap: &Tap, waker: &Waker) {
             _ => return,
         }
     }
-}
-
-fn read_round(
-    shared: &Shared,
-    (tap, queue): (&Tap, usize),
-    underlay: &Underlay,
-    table: &Table,
-    outbound: &mut Outbound,
-    frame: &mut [u8],
-) -> io::Result<()> {
-    for _ in 0..FRAMES_PER_ROUND {
-        match tap.read(queue, frame) {
-            Ok(len) => outbound.handle_frame(table, shared, underlay, &mut frame[..len]),
-            Err(err) if err.kind() == io::ErrorKind::WouldBlock => break,
-            Err(err) if err.kind() == io::ErrorKind::Interrupted => {}
-            Err(err) => return Err(err),
-        }
-    }
-    Ok(())
 }
 
 /// Moves packets from some of the main port's sockets to the TAP. Sleeps in single-thread mode.

@@ -1,0 +1,86 @@
+//! Reads frames from the TAP, and passes them to [`Outbound`].
+
+use std::io;
+
+use crate::path::bulk::BulkQueue;
+use crate::path::outbound::Outbound;
+use crate::path::shared::Shared;
+use crate::path::table::Table;
+use crate::socket::underlay::Underlay;
+use crate::thread::tap::Tap;
+
+/// Maximum number of frames read before batches are sent, so that a small packet does not wait indefinitely.
+const FRAMES_PER_ROUND: usize = 64;
+/// Milliseconds between checks of packets that wait for a session.
+const WAITING_TICK: i32 = 100;
+
+/// State of a thread that reads the TAP.
+pub(crate) struct Sender<'a> {
+    shared: &'a Shared,
+    tap: &'a Tap,
+    underlay: &'a Underlay,
+    outbound: Outbound,
+    bulk: BulkQueue,
+}
+
+impl<'a> Sender<'a> {
+    pub(crate) fn new(shared: &'a Shared, tap: &'a Tap, underlay: &'a Underlay) -> Self {
+        Self {
+            shared,
+            tap,
+            underlay,
+            outbound: Outbound::new(),
+            bulk: BulkQueue::new(),
+        }
+    }
+
+    /// Returns the milliseconds until there is work even if nothing arrives.
+    pub(crate) fn timeout(&self) -> Option<i32> {
+        match self.bulk.is_empty() {
+            true => self.outbound.has_waiting().then_some(WAITING_TICK),
+            false => Some(0),
+        }
+    }
+
+    /// Sends the frames in these queues of the TAP. Fails if the TAP is gone.
+    pub(crate) fn round(&mut self, queues: impl IntoIterator<Item = usize>) -> io::Result<()> {
+        let (table, shared, underlay) = (self.shared.table(), self.shared, self.underlay);
+        if self.outbound.has_waiting() {
+            self.outbound.release_waiting(&table, shared, underlay);
+        }
+        let result = queues
+            .into_iter()
+            .try_for_each(|queue| self.read(&table, queue));
+        match self.bulk.pop() {
+            Some(frame) => self.outbound.handle_frame(&table, shared, underlay, frame),
+            None if shared.threads.is_single() => self.bulk.shrink(),
+            None => {}
+        }
+        self.outbound.flush(&table, shared, underlay);
+        result
+    }
+
+    /// Sends all frames that were read, before another thread or daemon reads the next ones.
+    pub(crate) fn drain(&mut self) {
+        while !self.bulk.is_empty() && self.round(None).is_ok() {}
+    }
+
+    fn read(&mut self, table: &Table, queue: usize) -> io::Result<()> {
+        for _ in 0..FRAMES_PER_ROUND {
+            let Some(buffer) = self.bulk.buffer() else {
+                break;
+            };
+            match self.tap.read(queue, buffer).map(|len| self.bulk.push(len)) {
+                Ok(Some(frame)) => {
+                    self.outbound
+                        .handle_frame(table, self.shared, self.underlay, frame)
+                }
+                Ok(None) => {}
+                Err(err) if err.kind() == io::ErrorKind::WouldBlock => break,
+                Err(err) if err.kind() == io::ErrorKind::Interrupted => {}
+                Err(err) => return Err(err),
+            }
+        }
+        Ok(())
+    }
+}
