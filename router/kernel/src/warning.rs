@@ -200,8 +200,8 @@ impl fmt::Display for KernelWarning {
             }
             KernelWarning::PortDropped { proto, port, allow } => write!(
                 f,
-                "the host's firewall drops traffic to weft's own port {port}/{proto}, so other nodes reach this host only after it \
-                 has contacted them; to allow it: {allow}"
+                "the host's firewall drops traffic to weft's own port {port}/{proto}, so other nodes or devices reach it only after \
+                 this host has contacted them; to allow it: {allow}"
             ),
             KernelWarning::HostPortDropped { proto, port, allow } => write!(
                 f,
