@@ -8,9 +8,9 @@ workspace=(--locked --workspace)
 compiler_packages=(cc:gcc /usr/include/stdio.h:libc6-dev)
 kernel_packages=(nft:nftables ip:iproute2 ethtool:ethtool ping:iputils-ping sysctl:procps conntrack:conntrack iptables:iptables)
 host_packages=("${kernel_packages[@]}" curl:curl dig:dnsutils tcpdump:tcpdump nsenter:util-linux busybox-static)
-engine_packages=("${host_packages[@]}" mmdebstrap:mmdebstrap)
-server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
 wireguard_packages=(wg-quick:wireguard-tools wireguard-go:wireguard-go)
+engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap)
+server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
 lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins
     musl-gcc:musl-tools ufw:ufw firewalld:firewalld prometheus:prometheus nfcapd:nfdump haproxy:haproxy redis-server:redis-server
@@ -102,7 +102,7 @@ step_engines() {
 # Runs all seeds that ever violated a guarantee, and new ones. The simulator prints the command that repeats a failed seed.
 step_seeds() {
     packaging/need "${compiler_packages[@]}" || return
-    cargo test "${workspace[@]}" --test sim -- --ignored "${filters[@]}" || return
+    cargo test --locked --profile sim -p weft-sim --test sim -- --ignored "${filters[@]}" || return
     ((${#filters[@]})) || cargo run --locked --profile sim -p weft-sim -- --fresh "${WEFT_SIM_SEEDS:-5000}"
 }
 
@@ -164,6 +164,7 @@ step_profiles() {
     local trait topics code=0
     engines_of bookworm && packaging/need "${lab_packages[@]}" && built scenarios >/dev/null || return
     topics=$(grep -l 'Lab::profiled' tests/lab/tests/scenarios/*.rs | sed 's#.*/##; s#\.rs$#::#')
+    topics+=' external::all_kinds'
     for trait in ${WEFT_LAB_PROFILE:-$("$target/debug/lab-tool" profiles)}; do
         echo "round: WEFT_LAB_PROFILE=$trait"
         WEFT_LAB_PROFILE=$trait scenarios "$topics" --test-threads 4 "${separate_topics[@]/#/--skip=}" || code=1

@@ -170,6 +170,13 @@ impl Lab {
         self.number
     }
 
+    /// Opens a port, such as `80/tcp`, in the firewalls that the profile has started.
+    pub fn open_port(&self, port: &str) {
+        for firewall in &self.inner().firewalls {
+            firewall.run(&format!("firewall-cmd --add-port={port}"));
+        }
+    }
+
     /// Directory of the lab, removed with it.
     pub fn dir(&self) -> &Path {
         &self.dir

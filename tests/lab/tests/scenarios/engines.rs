@@ -8,6 +8,7 @@ mod death;
 mod declared;
 mod demo;
 mod docker;
+mod external;
 mod podman;
 mod ports;
 mod restarts;

@@ -155,3 +155,49 @@ fn requests_without_effect_are_refused() {
     prints(&lab, &h2, "ps", "office");
     assert!(weft(&h2, "detach office").stderr.contains("run on h1"));
 }
+
+#[test]
+fn all_kinds_work_on_any_gateway_and_are_shown_by_name() {
+    // The providers of two uplinks drop replies to the LAN, for their foreign source address.
+    let lab = Lab::profiled_without("external-shown", &["two-uplinks"]);
+    let [h1, h2] = lab.pair();
+    let [nas, laptop, pc] = ["nas", "laptop", "pc"].map(|name| lab.client(name, h1.subnet()));
+    let (_server, web) = (serve(&nas), h2.serve("web", &[]));
+    let target = attach(&h1, &format!("--outside {} --name nas", nas.v4()));
+    let device = attach(
+        &h1,
+        &format!("--wireguard --name laptop --gateway {}", h1.v4()),
+    );
+    if device["warnings"]
+        .to_string()
+        .contains("--add-port=6786/udp")
+    {
+        lab.open_port("6786/udp");
+    }
+    let _tunnel = wireguard::Tunnel::up(&laptop, text(&device["configuration"]));
+    attach(&h1, &format!("--lan {}/32 --name office", pc.v4()));
+    pc.command(&format!("ip route add {} via {}", web.ip(), h1.v4()))
+        .ok();
+    lab.wait("the target answers", 20, || web.get("nas").is_some());
+    laptop.reaches(&lab, "-4 web", "web", text(&device["ip"]));
+    pc.reaches(&lab, web.ip(), "web", pc.v4());
+
+    let _to_web = [&laptop, &pc]
+        .map(|machine| machine.spawn_tool("hold", &["hold", &format!("{}:80", web.ip())]));
+    let _to_nas = web.spawn_tool(
+        &h2,
+        "hold",
+        &["hold", &format!("{}:80", text(&target["ip"]))],
+    );
+    for name in ["nas", "laptop", "office"] {
+        prints(&lab, &h2, "top --count 1 --every 500ms", name);
+        prints(&lab, &h2, "ps", name);
+    }
+    weft(&h1, "policy enforce default").ok();
+    for pair in ["laptop web:80", "office web:80", "web nas:80"] {
+        let explain = || weft(&h1, &format!("policy explain {pair}"));
+        assert!(!explain().is_ok(), "{}", explain());
+        weft(&h1, &format!("policy allow {pair}")).ok();
+        explain().ok();
+    }
+}
