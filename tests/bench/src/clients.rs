@@ -1,19 +1,16 @@
 //! Real clients and servers: the cost of a virtual IP and of a published port, relative to the server's own address.
 
-use std::fmt::Write as _;
-
 use weft_lab::{Container, Host, Lab};
 
-use crate::beside;
 use crate::contest::Options;
-use crate::measure::{Value, number_after};
+use crate::measure::{Value, higher, number_after};
 use crate::pair::End;
-use crate::report;
+use crate::report::{self, Rank, Results};
 
 const ABOUT: &str = "\
-Requests per second of each server's own benchmark program, with eight connections. The figures are relative to those of a
-container on another host that connects to the server's own address. It also uses the virtual IP. A machine outside of the
-cluster uses the published port.";
+Requests per second of each server's own benchmark program, with eight connections. A container on another host connects to
+the server's own address (`direct`) and to its virtual IP (`vip`). A machine outside of the cluster connects to the published
+port of the server's host (`own-host`) and of the other one (`other-host`).";
 
 /// A server, and the program that measures it.
 struct Application {
@@ -21,7 +18,7 @@ struct Application {
     port: &'static str,
     /// Shell commands that start the server in an empty directory, and print `ready`.
     server: &'static str,
-    /// Shell commands that send requests to `$0` for about a second.
+    /// Shell commands that send requests to `$0` for about `$1` seconds.
     client: &'static str,
     /// Text before the requests per second in the client's output.
     label: &'static str,
@@ -39,14 +36,14 @@ const APPLICATIONS: [Application; 3] = [
             $as postgres -D data -k '' -c listen_addresses='*' -c ssl=off &
             until pgbench --host localhost --user postgres -iq postgres 2>/dev/null; do sleep 0.2; done
             echo ready; wait",
-        client: "pgbench --host $0 --user postgres --select-only -n -c8 -T1 postgres",
+        client: "pgbench --host $0 --user postgres --select-only -n -c8 -T$1 postgres",
         label: "tps =",
     },
     Application {
         name: "redis",
         port: "6379",
         server: "echo ready; exec redis-server --protected-mode no --save ''",
-        client: "redis-benchmark -h $0 -c 8 -n 40000 -t get",
+        client: "redis-benchmark -h $0 -c 8 -n $((20000 * $1)) -t get",
         label: "throughput summary:",
     },
     Application {
@@ -54,7 +51,7 @@ const APPLICATIONS: [Application; 3] = [
         port: "80",
         server: "echo 'pid pid; events { } http { access_log off; server { listen 80; return 200 ok; } }' >conf
             echo ready; exec nginx -e stderr -g 'daemon off;' -p . -c conf",
-        client: "wrk -t1 -c8 -d1s http://$0/",
+        client: "wrk -t1 -c8 -d$1 http://$0/",
         label: "Requests/sec:",
     },
 ];
@@ -73,8 +70,8 @@ impl Application {
         (server, crate::many::address(host, self.name).to_string())
     }
 
-    fn rate(&self, from: &End, to: &str) -> Value {
-        let output = from.run(&["sh", "-c", self.client, to]);
+    fn rate(&self, from: &End, to: &str, seconds: u32) -> Value {
+        let output = from.run(&["sh", "-c", self.client, to, &seconds.to_string()]);
         number_after(&output.stdout, self.label)
     }
 }
@@ -89,22 +86,32 @@ pub(crate) fn measure(options: &Options) -> String {
     let inside = End::of_process(container.pid());
     let outside = End::of_netns(lab.client("outside", &wire).netns());
     let [other, own] = hosts.each_ref().map(|host| host.v4().to_string());
-    let mut table = "| | virtual IP | port of the server's host | port of another host |\n\
-                     |---|---|---|---|\n"
-        .to_owned();
-    for application in &APPLICATIONS {
+    let columns = ["direct", "vip", "own-host", "other-host"].map(|name| (name, Rank::Bound));
+    let mut results = Results::new(
+        columns.into(),
+        APPLICATIONS.map(|one| higher(one.name)).into(),
+    );
+    for (row, application) in APPLICATIONS.iter().enumerate() {
         let (server, vip) = application.start(&hosts[1]);
-        let direct = || application.rate(&inside, &server.ip().to_string());
-        let _ = write!(table, "| {} |", application.name);
-        for (from, to) in [(&inside, &vip), (&outside, &own), (&outside, &other)] {
-            let rate = || application.rate(from, to);
-            lab.wait("the server answers", 30, || rate().0.is_some());
-            let ratios = beside::ratios((&rate, &direct), options.pairs, &options.interrupted);
-            let _ = write!(table, " {ratios} |");
+        let direct = server.ip().to_string();
+        let paths = [
+            (&inside, &direct),
+            (&inside, &vip),
+            (&outside, &own),
+            (&outside, &other),
+        ];
+        lab.wait("the server answers", 30, || {
+            application.rate(&outside, &other, 1).0.is_some()
+        });
+        for _ in 0..options.rounds {
+            for (column, (from, to)) in paths.into_iter().enumerate() {
+                results.add(column, row, application.rate(from, to, options.seconds));
+            }
         }
-        table.push('\n');
     }
+    let table =
+        results.to_markdown() + &results.compare(&[["vip", "direct"], ["other-host", "direct"]]);
     drop(container);
     drop(options.end_if_interrupted((hosts, lab)));
-    report::section_once(ABOUT, &table)
+    report::section(ABOUT, options.rounds, options.seconds, &table)
 }

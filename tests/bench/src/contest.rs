@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::beside::{self, Beside};
-use crate::measure::{METRICS, Metric};
+use crate::measure::Metric;
 use crate::pair::Pair;
-use crate::report::{self, Rank, Results, Row};
+use crate::report::{self, Rank, Results};
 
 /// A way to connect both ends, measured against others.
 #[derive(Clone, Copy)]
@@ -22,10 +21,9 @@ pub(crate) struct Candidate {
 /// Candidates for the same job.
 pub(crate) struct Contest {
     pub(crate) candidates: &'static [Candidate],
-    /// Relevant metrics; all if empty.
-    pub(crate) metrics: &'static [&'static str],
-    /// Pairs with similar results, which are compared by many short measurements.
-    pub(crate) beside: &'static [Beside],
+    pub(crate) metrics: &'static [Metric],
+    /// Pairs of candidates whose ratios are shown.
+    pub(crate) beside: &'static [[&'static str; 2]],
     /// Text before the table.
     pub(crate) about: &'static str,
     /// Commands that print the peers' versions.
@@ -36,7 +34,7 @@ pub(crate) struct Contest {
 pub(crate) struct Options {
     pub(crate) rounds: u32,
     pub(crate) seconds: u32,
-    pub(crate) pairs: u32,
+
     /// Names of candidates and sections; all if empty.
     pub(crate) only: Vec<String>,
     /// Names of metrics; all if empty.
@@ -69,11 +67,10 @@ impl Contest {
     }
 
     fn metrics(&self, options: &Options) -> Vec<Metric> {
-        let tells = |metric: &&Metric| {
-            (self.metrics.is_empty() || self.metrics.contains(&metric.name))
-                && (options.metrics.is_empty() || options.metrics.iter().any(|n| n == metric.name))
+        let is_named = |metric: &&Metric| {
+            options.metrics.is_empty() || options.metrics.iter().any(|n| n == metric.name)
         };
-        METRICS.iter().filter(tells).copied().collect()
+        self.metrics.iter().filter(is_named).copied().collect()
     }
 
     /// Measures the chosen candidates and returns the section's text.
@@ -84,32 +81,24 @@ impl Contest {
             eprintln!("bringing up {}", candidate.name);
             pairs.push((candidate.make)());
         }
-        let rows = metrics.iter().map(|metric| Row {
-            title: metric.title,
-            more_is_better: metric.more_is_better,
-        });
+        let rows = metrics.iter().flat_map(|metric| metric.rows).copied();
         let columns = candidates.iter().map(|one| (one.name, one.rank));
         let mut results = Results::new(columns.collect(), rows.collect());
         for round in 1..=options.rounds {
-            for (place, metric) in metrics.iter().enumerate() {
+            let mut first_row = 0;
+            for metric in &metrics {
                 for (candidate, one) in candidates.iter().enumerate() {
                     pairs = options.end_if_interrupted(pairs);
                     let time = Duration::from_secs(options.seconds.into());
-                    let value = (metric.take)(&pairs[candidate], time);
-                    eprintln!("round {round}: {:15} {:16} {value}", one.name, metric.name);
-                    results.add(candidate, place, value);
+                    for (row, value) in (first_row..).zip((metric.take)(&pairs[candidate], time)) {
+                        eprintln!("round {round}: {:15} {:16} {value}", one.name, metric.name);
+                        results.add(candidate, row, value);
+                    }
                 }
+                first_row += metric.rows.len();
             }
         }
-        let mut figures = results.to_markdown();
-        if options.pairs > 0 {
-            let pair_of = |name: &str| {
-                let place = candidates.iter().position(|one| one.name == name)?;
-                Some(&pairs[place])
-            };
-            let stop = &options.interrupted;
-            figures += &beside::by_pairs(self.beside, &metrics, pair_of, options.pairs, stop);
-        }
+        let figures = results.to_markdown() + &results.compare(self.beside);
         drop(options.end_if_interrupted(pairs));
         let about = match self.versions {
             [] => self.about.to_owned(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use weft_lab::{Engine, Host, Lab};
 
 use crate::contest::{Candidate, Contest};
+use crate::measure::{REQUESTS, TCP};
 use crate::pair::Pair;
 use crate::report::Rank;
 use crate::tunnels::weft::{between, make, testbed};
@@ -23,14 +24,8 @@ pub(crate) const DEPLOYMENTS: Contest = Contest {
         deployment("crowded", crowded),
         deployment("no-multicast", without_multicast),
     ],
-    metrics: &["tcp", "udp-64", "rtt"],
-    beside: &[
-        ("tcp", "unit", "by-hand"),
-        ("tcp", "image", "by-hand"),
-        ("tcp", "unprivileged", "by-hand"),
-        ("tcp", "crowded", "by-hand"),
-        ("tcp", "by-hand", "no-multicast"),
-    ],
+    metrics: &[TCP, REQUESTS],
+    beside: &[],
     about: "\
 Measured between containers on two hosts, encrypted by weft.
 

@@ -6,7 +6,7 @@ use weft_lab::{Container, Host, Lab};
 
 use crate::contest::Options;
 use crate::measure::{Value, busy_seconds, cpu, memory, memory_of, number_after};
-use crate::report;
+use crate::{long_links, report};
 
 const HOSTS: usize = 100;
 /// Hosts that one member admits. The others accept at most 64 of its admissions per hour.
@@ -74,10 +74,35 @@ pub(crate) fn measure(options: &Options) -> String {
             containers.iter().enumerate().map(first_ping).collect(),
         ),
     ];
-    let table = report::medians_and_maxima(&rows);
+    let table = format!(
+        "{}\n{}",
+        report::medians_and_maxima(&rows),
+        over_long_link(&hosts, &containers)
+    );
     drop(containers);
     drop(options.end_if_interrupted((hosts, lab)));
     report::section_once(ABOUT, &table)
+}
+
+/// First pings from the last container to those on hosts without a session.
+fn over_long_link(hosts: &[Host], containers: &[Container]) -> String {
+    let mut all = hosts.iter().step_by(WITH_CONTAINER).zip(containers);
+    let (host, from) = all.next_back().expect("some hosts have a container");
+    let peers = host.peers();
+    let mut targets = Vec::new();
+    for (other, container) in all {
+        if peers
+            .iter()
+            .any(|row| row["name"] == other.name() && row["carrier"] == "-")
+        {
+            // Distant hosts would not wait for ARP or neighbour discovery across the link.
+            for address in [other.v4().to_string(), other.v6().to_string()] {
+                host.run(&["ping", "-c1", &address]).ok();
+            }
+            targets.push(container);
+        }
+    }
+    long_links::first_pings(host, from, &targets)
 }
 
 /// Whether the machine uses less than one processor for a moment.

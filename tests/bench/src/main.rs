@@ -8,6 +8,7 @@ mod deployments;
 mod failover;
 mod flood;
 mod hosts;
+mod long_links;
 mod many;
 mod measure;
 mod multicast;
@@ -25,21 +26,17 @@ use clap::Parser;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use contest::{Contest, Options};
-use measure::METRICS;
 
 /// Measure weft and its peers in turn on hosts of a lab, and print medians
 #[derive(Parser)]
 #[command(name = "weft-bench", version)]
 struct Args {
     /// Number of rounds; each measures everything once
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Duration of each measurement in seconds
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=60))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=60))]
     seconds: u32,
-    /// Pairs of short measurements for candidates with similar results; 0 for none
-    #[arg(long, default_value_t = 20)]
-    pairs: u32,
     /// Measure only these sections or candidates (comma-separated)
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -75,6 +72,13 @@ impl Section {
         }
     }
 
+    fn metrics(&self) -> Vec<&'static str> {
+        match &self.of {
+            Of::Pairs(contest) => contest.metrics.iter().map(|one| one.name).collect(),
+            Of::Other(_) => Vec::new(),
+        }
+    }
+
     fn measure(&self, options: &Options) -> String {
         match &self.of {
             Of::Pairs(contest) => contest.measure(options),
@@ -83,11 +87,21 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 10] = [
+const SECTIONS: [Section; 12] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
         of: Of::Pairs(tunnels::TUNNELS),
+    },
+    Section {
+        name: "long-links",
+        heading: "Long links",
+        of: Of::Pairs(long_links::LONG_LINKS),
+    },
+    Section {
+        name: "rules",
+        heading: "Services and policies",
+        of: Of::Pairs(tunnels::RULES),
     },
     Section {
         name: "deployments",
@@ -146,7 +160,7 @@ fn main() {
     let options = Options {
         rounds: args.rounds,
         seconds: args.seconds,
-        pairs: args.pairs,
+
         only: args.only,
         metrics: args.metrics,
         interrupted: interrupted(),
@@ -154,7 +168,12 @@ fn main() {
     for section in SECTIONS {
         let wanted = |name: &str| options.only.iter().any(|one| one == name);
         let is_whole = options.only.is_empty() || wanted(section.name);
-        if is_whole || section.candidates().into_iter().any(wanted) {
+        let has_metric = options.metrics.is_empty()
+            || section
+                .metrics()
+                .iter()
+                .any(|name| options.metrics.iter().any(|one| one == name));
+        if has_metric && (is_whole || section.candidates().into_iter().any(wanted)) {
             let text = section.measure(&options);
             println!("## {}\n\n{text}", section.heading);
             if let Some(path) = args
@@ -183,8 +202,10 @@ fn check(args: &Args) {
     let sections = SECTIONS.iter().map(|section| section.name);
     let candidates = SECTIONS.iter().flat_map(Section::candidates);
     let known: Vec<&str> = sections.chain(candidates).collect();
-    let metrics: Vec<&str> = METRICS.iter().map(|metric| metric.name).collect();
-    for (wanted, known) in [(&args.only, known), (&args.metrics, metrics)] {
+    let metrics: Vec<&str> = SECTIONS.iter().flat_map(Section::metrics).collect();
+    for (wanted, mut known) in [(&args.only, known), (&args.metrics, metrics)] {
+        known.sort_unstable();
+        known.dedup();
         for name in wanted {
             if !known.contains(&name.as_str()) {
                 eprintln!("there is no {name}; there are: {}", known.join(", "));

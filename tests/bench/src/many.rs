@@ -19,8 +19,6 @@ use crate::report;
 const SERVICES: usize = 10_000;
 /// Timed changes per round.
 const CHANGES: u16 = 10;
-/// Number of connections per measurement.
-const TIME: Duration = Duration::from_millis(500);
 /// Timeout for conditions that should come true long before.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ABOUT: &str = "\
@@ -138,9 +136,10 @@ fn connections(
         visits(&near, &vip, Duration::from_millis(1)).0.is_some()
     });
     beside::ratios(
-        (&|| visits(&near, &vip, TIME), &|| visits(&near, &own, TIME)),
-        options.pairs,
-        &options.interrupted,
+        (&|time| visits(&near, &vip, time), &|time| {
+            visits(&near, &own, time)
+        }),
+        options,
     )
 }
 

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use weft_lab::Host;
 
-use crate::pair::{COUNTED, End, Pair, VISITED};
+use crate::pair::{COUNTED, ECHO, End, Pair, VISITED};
 
 /// A measured value, or none.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -25,103 +25,100 @@ impl fmt::Display for Value {
     }
 }
 
+/// A row of a table, and which direction is better.
+#[derive(Clone, Copy)]
+pub(crate) struct Row {
+    pub(crate) title: &'static str,
+    pub(crate) more_is_better: bool,
+}
+
+pub(crate) const fn higher(title: &'static str) -> Row {
+    Row {
+        title,
+        more_is_better: true,
+    }
+}
+
+pub(crate) const fn lower(title: &'static str) -> Row {
+    Row {
+        title,
+        more_is_better: false,
+    }
+}
+
+/// A measurement, which returns a value for each of its rows.
 #[derive(Clone, Copy)]
 pub(crate) struct Metric {
     pub(crate) name: &'static str,
-    pub(crate) title: &'static str,
-    pub(crate) more_is_better: bool,
-    pub(crate) take: fn(&Pair, Duration) -> Value,
+    pub(crate) rows: &'static [Row],
+    pub(crate) take: fn(&Pair, Duration) -> Vec<Value>,
 }
 
-pub(crate) const METRICS: [Metric; 13] = [
-    Metric {
-        name: "tcp",
-        title: "one TCP stream, Gbit/s",
-        more_is_better: true,
-        take: tcp_stream,
+pub(crate) const TCP: Metric = Metric {
+    name: "tcp",
+    rows: &[
+        higher("one TCP stream, Gbit/s"),
+        lower("CPU seconds per GB"),
+    ],
+    take: |pair, time| {
+        let tcp = tcp(pair, time, 1);
+        vec![tcp.rate, tcp.cpu]
     },
-    Metric {
-        name: "tcp-4",
-        title: "four TCP streams, Gbit/s",
-        more_is_better: true,
-        take: |pair, time| tcp(pair, time, 4).rate,
-    },
-    Metric {
-        name: "tcp-8",
-        title: "eight TCP streams, Gbit/s",
-        more_is_better: true,
-        take: |pair, time| tcp(pair, time, 8).rate,
-    },
-    Metric {
-        name: "cpu",
-        title: "CPU seconds per GB, one TCP stream",
-        more_is_better: false,
-        take: |pair, time| tcp(pair, time, 1).cpu,
-    },
-    Metric {
-        name: "udp-64",
-        title: "64-byte UDP datagrams, thousand packets/s",
-        more_is_better: true,
-        take: |pair, time| udp(pair, time, 64).map_or(Value(None), |udp| udp.rate),
-    },
-    Metric {
-        name: "udp-1400",
-        title: "1,400-byte UDP datagrams, thousand packets/s",
-        more_is_better: true,
-        take: |pair, time| udp(pair, time, 1400).map_or(Value(None), |udp| udp.rate),
-    },
-    Metric {
-        name: "udp-1400-lost",
-        title: "1,400-byte UDP datagrams, loss in %",
-        more_is_better: false,
-        take: |pair, time| udp(pair, time, 1400).map_or(Value(None), |udp| udp.lost),
-    },
-    Metric {
-        name: "udp-runs",
-        title: "1,200-byte UDP datagrams in batches, thousand packets/s",
-        more_is_better: true,
-        take: |pair, time| udp_runs(pair, time).map_or(Value(None), |udp| udp.rate),
-    },
-    Metric {
-        name: "udp-runs-lost",
-        title: "1,200-byte UDP datagrams in batches, loss in %",
-        more_is_better: false,
-        take: |pair, time| udp_runs(pair, time).map_or(Value(None), |udp| udp.lost),
-    },
-    Metric {
-        name: "rtt",
-        title: "round trip, ms",
-        more_is_better: false,
-        take: |pair, time| ping(pair, time),
-    },
-    Metric {
-        name: "connections",
-        title: "TCP connections opened and closed, per second",
-        more_is_better: true,
-        take: connections,
-    },
-    Metric {
-        name: "rtt-load",
-        title: "round trip during one TCP stream, ms",
-        more_is_better: false,
-        take: ping_under_load,
-    },
-    Metric {
-        name: "tcp-loss",
-        title: "one TCP stream with 1 % packet loss, Gbit/s",
-        more_is_better: true,
-        take: tcp_under_loss,
-    },
-];
+};
+pub(crate) const TCP_4: Metric = Metric {
+    name: "tcp-4",
+    rows: &[higher("four TCP streams, Gbit/s")],
+    take: |pair, time| vec![tcp(pair, time, 4).rate],
+};
+pub(crate) const TCP_LOSS: Metric = Metric {
+    name: "tcp-loss",
+    rows: &[higher("one TCP stream with 1 % packet loss, Gbit/s")],
+    take: |pair, time| vec![tcp_under_loss(pair, time)],
+};
+pub(crate) const UDP_64: Metric = Metric {
+    name: "udp-64",
+    rows: &[
+        higher("64-byte UDP datagrams, thousand packets/s"),
+        lower("round trip directly afterwards, ms"),
+    ],
+    take: |pair, time| vec![Value(udp(pair, time, 64)), ping(pair, time)],
+};
+pub(crate) const UDP_1400: Metric = Metric {
+    name: "udp-1400",
+    rows: &[higher("1,400-byte UDP datagrams, thousand packets/s")],
+    take: |pair, time| vec![Value(udp(pair, time, 1400))],
+};
+pub(crate) const UDP_RUNS: Metric = Metric {
+    name: "udp-runs",
+    rows: &[higher(
+        "1,200-byte UDP datagrams in batches, thousand packets/s",
+    )],
+    take: |pair, time| vec![Value(udp_runs(pair, time))],
+};
+pub(crate) const RTT: Metric = Metric {
+    name: "rtt",
+    rows: &[lower("round trip, ms")],
+    take: |pair, time| vec![ping(pair, time)],
+};
+pub(crate) const RTT_LOAD: Metric = Metric {
+    name: "rtt-load",
+    rows: &[lower("round trip during one TCP stream, ms")],
+    take: |pair, time| vec![during_stream(pair, Duration::ZERO, time, || ping(pair, time)).1],
+};
+pub(crate) const REQUESTS: Metric = Metric {
+    name: "requests",
+    rows: &[higher("requests on one connection, per second")],
+    take: |pair, time| vec![requests(pair, time)],
+};
+pub(crate) const CONNECTIONS: Metric = Metric {
+    name: "connections",
+    rows: &[higher("TCP connections opened and closed, per second")],
+    take: |pair, time| vec![visits(&pair.near, &pair.address, time)],
+};
 
 struct Tcp {
     rate: Value,
     cpu: Value,
-}
-
-/// Throughput of one stream in Gbit/s.
-fn tcp_stream(pair: &Pair, time: Duration) -> Value {
-    tcp(pair, time, 1).rate
 }
 
 fn tcp(pair: &Pair, time: Duration, streams: u32) -> Tcp {
@@ -141,33 +138,23 @@ fn tcp(pair: &Pair, time: Duration, streams: u32) -> Tcp {
     }
 }
 
-struct Udp {
-    /// Thousands of received packets per second.
-    rate: Value,
-    /// Packet loss in percent.
-    lost: Value,
-}
-
-/// Sends datagrams as fast as possible.
-fn udp(pair: &Pair, time: Duration, length: u32) -> Option<Udp> {
+/// Sends datagrams as fast as possible. Returns the thousands that arrive per second.
+fn udp(pair: &Pair, time: Duration, length: u32) -> Option<f64> {
     let output = iperf(
         pair,
         time,
         &["--udp", "--bitrate", "0", "--length", &length.to_string()],
     );
     let number = |name: &str| output.pointer(&format!("/end/{name}"))?.as_f64();
-    let sent = number("sum_sent/packets")?;
+
     // Computed from the bytes, because iperf3's count of lost packets omits those after the last received one.
     let came = number("sum_received/bytes")? / f64::from(length);
-    Some(Udp {
-        rate: Value(Some(came / number("sum_received/seconds")? / 1e3)),
-        lost: Value(Some(100.0 * (sent - came) / sent)),
-    })
+    Some(came / number("sum_received/seconds")? / 1e3)
 }
 
 /// Sends buffers that the kernel splits into datagrams, as QUIC implementations do. The datagrams have QUIC's minimum
 /// size, which fits every tunnel here.
-fn udp_runs(pair: &Pair, time: Duration) -> Option<Udp> {
+fn udp_runs(pair: &Pair, time: Duration) -> Option<f64> {
     let tool = Host::binary("lab-tool");
     let to = format!("{}:{COUNTED}", pair.address);
     let millis = time.as_millis().to_string();
@@ -176,11 +163,7 @@ fn udp_runs(pair: &Pair, time: Duration) -> Option<Udp> {
         eprintln!("{output}");
     }
     let number = |name: &str| number_after(&output.stdout, name).0;
-    let (sent, came, millis) = (number("sent")?, number("came")?, number("millis")?);
-    Some(Udp {
-        rate: Value(Some(came / millis)),
-        lost: Value(Some(100.0 * (sent - came) / sent)),
-    })
+    Some(number("came")? / number("millis")?)
 }
 
 fn iperf(pair: &Pair, time: Duration, flags: &[&str]) -> Json {
@@ -223,8 +206,16 @@ fn ping(pair: &Pair, time: Duration) -> Value {
     Value(mean)
 }
 
-fn connections(pair: &Pair, time: Duration) -> Value {
-    visits(&pair.near, &pair.address, time)
+/// Requests per second, one after the other on one connection.
+pub(crate) fn requests(pair: &Pair, time: Duration) -> Value {
+    let (to, millis) = (
+        format!("{}:{ECHO}", pair.address),
+        time.as_millis().to_string(),
+    );
+    let out = pair
+        .near
+        .run(&[&Host::binary("lab-tool"), "request", &to, &millis]);
+    Value(out.stdout.trim().parse().ok())
 }
 
 /// Connections per second that a container opens and closes one after the other.
@@ -237,14 +228,28 @@ pub(crate) fn visits(near: &End, address: &str, time: Duration) -> Value {
     Value(visits.map(|visits| visits / time.as_secs_f64()))
 }
 
-fn ping_under_load(pair: &Pair, time: Duration) -> Value {
+/// Runs a stream for `warm_up`, and then `measure`, which takes `time`, beside it. Returns the stream's Mbit/s after the warm-up,
+/// and the measured value.
+pub(crate) fn during_stream(
+    pair: &Pair,
+    warm_up: Duration,
+    time: Duration,
+    measure: impl FnOnce() -> Value,
+) -> (Value, Value) {
+    let margin = Duration::from_millis(500);
     std::thread::scope(|scope| {
-        // The stream starts before the first ping and ends after the last.
-        let load = scope.spawn(|| iperf(pair, time + Duration::from_secs(2), &[]));
-        std::thread::sleep(Duration::from_secs(1));
-        let value = ping(pair, time);
-        let _ = load.join();
-        value
+        let stream = scope.spawn(|| {
+            iperf(
+                pair,
+                time + 2 * margin,
+                &["--omit", &warm_up.as_secs().to_string()],
+            )
+        });
+        std::thread::sleep(warm_up + margin);
+        let value = measure();
+        let bits =
+            stream.join().unwrap_or_default()["end"]["sum_received"]["bits_per_second"].as_f64();
+        (Value(bits.map(|bits| bits / 1e6)), value)
     })
 }
 

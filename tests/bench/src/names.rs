@@ -6,9 +6,9 @@ use std::fmt::Write;
 use weft_lab::{Container, Host, Lab, Spawned};
 
 use crate::contest::Options;
-use crate::measure::{Value, cpu};
+use crate::measure::{Row, Value, cpu};
 use crate::pair::{End, NEAR, container};
-use crate::report::{self, Rank, Results, Row};
+use crate::report::{self, Rank, Results};
 
 /// Number of names of each kind.
 const NAMES: usize = 500;

@@ -14,6 +14,8 @@ const LIMIT: Duration = Duration::from_secs(120);
 pub(crate) const VISITED: &str = "80";
 /// Port on which datagrams are counted.
 pub(crate) const COUNTED: &str = "81";
+/// Port on which requests are answered.
+pub(crate) const ECHO: &str = "82";
 /// Prefix of the containers' networks, for tunnels other than weft.
 pub(crate) const NEAR: &str = "10.99.1";
 const FAR: &str = "10.99.2";
@@ -67,9 +69,8 @@ pub(crate) struct Pair {
     pub(crate) near: End,
     /// Address of the far container.
     pub(crate) address: String,
-    /// Servers in the far container: iperf3, one that closes each connection ([`VISITED`]), and one that counts
-    /// datagrams ([`COUNTED`]).
-    _servers: [Spawned; 3],
+    /// Servers in the far container.
+    _servers: [Spawned; 4],
     /// Processes and devices, dropped before the lab.
     pub(crate) parts: Vec<Box<dyn Any + Send + Sync>>,
     pub(crate) hosts: [Host; 2],
@@ -99,6 +100,7 @@ impl Pair {
                 "Server listening",
             ),
             serve("visited", &[&tool, "host", VISITED], "ready"),
+            serve("echo", &[&tool, "echo", ECHO], "ready"),
             serve("counted", &[&tool, "take-runs", COUNTED], "ready"),
         ];
         lab.wait("the containers reach each other", 30, || {

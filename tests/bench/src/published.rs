@@ -2,26 +2,20 @@
 //! alternatives.
 
 use std::any::Any;
-use weft_lab::{Container, Host, Lab, Release, Spawned};
+use weft_lab::{Container, Host, Lab, Spawned};
 
 use crate::contest::{Candidate, Contest};
+use crate::measure::{CONNECTIONS, TCP};
 use crate::pair::{End, NEAR, Pair, VISITED, container};
 use crate::report::Rank;
 
-/// weft, its first release, a manual nftables rule, and two proxies.
+/// weft, a manual nftables rule, and two proxies.
 pub(crate) const PUBLISHED: Contest = Contest {
     candidates: &[
         Candidate {
             name: "published",
             rank: Rank::Ours,
-            make: || weft(Release::Current),
-        },
-        Candidate {
-            name: "first-release",
-            rank: Rank::Bound,
-            make: || weft(Release::First),
-        },
-        Candidate {
+            make: weft },Candidate {
             name: "dnat-rule",
             rank: Rank::Bound,
             make: by_rule,
@@ -37,20 +31,12 @@ pub(crate) const PUBLISHED: Contest = Contest {
             make: by_haproxy,
         },
     ],
-    metrics: &["tcp", "cpu", "connections"],
-    beside: &[
-        ("tcp", "published", "dnat-rule"),
-        ("connections", "published", "dnat-rule"),
-        ("tcp", "published", "first-release"),
-        ("connections", "published", "first-release"),
-    ],
-    about: "\
+    metrics: &[TCP, CONNECTIONS], beside: &[["published", "dnat-rule"]],about: "\
 Measured from another machine to a port of a host, which forwards it to a container on the same host.
 
 | column | |
 |---|---|
 | `published` | a port published by weft |
-| `first-release` | the same with weft's first release |
 | `dnat-rule` | a single hand-written nftables rule |
 | `docker-proxy`, `haproxy` | programs that accept each connection and open a new one |",
     versions: &[],
@@ -77,16 +63,9 @@ fn finish(lab: Lab, hosts: [Host; 2], far: End, parts: Vec<Box<dyn Any + Send + 
     Pair::new(lab, hosts, [near, far], address, parts)
 }
 
-fn weft(release: Release) -> Pair {
-    let name = match release {
-        Release::First => "published-first",
-        Release::Second => "published-second",
-        Release::Third => "published-0.3.0",
-        Release::Current => "published",
-    };
-    let (lab, hosts) = testbed(name);
+fn weft() -> Pair {
+    let (lab, hosts) = testbed("published");
     let server = &hosts[0];
-    server.install(release);
     server.up(&[]);
     let idle = ["sh", "-c", "echo ready; exec sleep infinity"];
     let far = Container::start(server, "far", &["--label", "end=far"], &idle);

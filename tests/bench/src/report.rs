@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::measure::Value;
+use crate::measure::{Row, Value};
 
 /// Role of a table column.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -13,13 +13,6 @@ pub(crate) enum Rank {
     Peer,
     /// weft in another configuration, or the limit of the machine.
     Bound,
-}
-
-/// A metric, and which direction is better.
-#[derive(Clone, Copy)]
-pub(crate) struct Row {
-    pub(crate) title: &'static str,
-    pub(crate) more_is_better: bool,
 }
 
 /// All measured values.
@@ -56,9 +49,7 @@ impl Results {
         let columns = self.candidates.len() + usize::from(has_ratio);
         let _ = writeln!(text, "\n|---|{}", "---:|".repeat(columns));
         for (place, metric) in self.metrics.iter().enumerate() {
-            let medians = self.figures[place]
-                .iter()
-                .map(|rounds| median(rounds).to_string());
+            let medians = self.figures[place].iter().map(|rounds| with_spread(rounds));
             let _ = write!(
                 text,
                 "| {} | {} |",
@@ -66,7 +57,7 @@ impl Results {
                 medians.collect::<Vec<_>>().join(" | ")
             );
             if has_ratio {
-                let _ = write!(text, " {} |", self.ratio(place));
+                let _ = write!(text, " {} |", with_range(&self.ratios(place)));
             }
             text.push('\n');
         }
@@ -84,11 +75,11 @@ impl Results {
         (0..self.candidates.len()).filter(is_peer)
     }
 
-    /// Median of each round's ratio of weft to the best alternative.
-    fn ratio(&self, metric: usize) -> Value {
+    /// Each round's ratio of weft to the best alternative.
+    fn ratios(&self, metric: usize) -> Vec<Value> {
         let figures = &self.figures[metric];
         let Some(ours) = self.ours() else {
-            return Value(None);
+            return Vec::new();
         };
         let best = |round: usize| {
             let all = self.peers().filter_map(|peer| figures[peer][round].0);
@@ -102,8 +93,55 @@ impl Results {
         let rounds = figures[ours].iter().enumerate();
         let ratios =
             rounds.map(|(round, own)| Value(own.0.zip(best(round)).map(|(own, best)| own / best)));
-        median(&ratios.collect::<Vec<_>>())
+        ratios.collect()
     }
+
+    /// Returns a table with the ratios of these pairs of candidates, as far as they were measured.
+    pub(crate) fn compare(&self, pairs: &[[&str; 2]]) -> String {
+        let place = |name| self.candidates.iter().position(|(other, _)| *other == name);
+        let measured = |&[one, other]: &[_; 2]| {
+            Some((format!(" {one} / {other} |"), [place(one)?, place(other)?]))
+        };
+        let (titles, pairs): (String, Vec<_>) = pairs.iter().filter_map(measured).unzip();
+        if pairs.is_empty() {
+            return String::new();
+        }
+        let mut text = format!("\n| |{titles}\n|---|{}\n", "---:|".repeat(pairs.len()));
+        for (row, figures) in self.metrics.iter().zip(&self.figures) {
+            let _ = write!(text, "| {} |", row.title);
+            for [one, other] in &pairs {
+                let rounds = figures[*one].iter().zip(&figures[*other]);
+                let ratios =
+                    rounds.map(|(one, other)| Value(one.0.zip(other.0).map(|(a, b)| a / b)));
+                let _ = write!(text, " {} |", with_range(&ratios.collect::<Vec<_>>()));
+            }
+            text.push('\n');
+        }
+        text
+    }
+}
+
+/// Minimum, median and maximum of the existing values.
+fn range(values: &[Value]) -> Option<[f64; 3]> {
+    let min = values.iter().filter_map(|value| value.0).reduce(f64::min)?;
+    Some([min, median(values).0?, max(values).0?])
+}
+
+/// The median, and half of the range relative to it.
+fn with_spread(values: &[Value]) -> String {
+    match range(values) {
+        Some([min, middle, max]) if middle > 0.0 => {
+            format!("{} ±{:.0}%", median(values), 50.0 * (max - min) / middle)
+        }
+        _ => median(values).to_string(),
+    }
+}
+
+/// The median of ratios, and their range.
+pub(crate) fn with_range(ratios: &[Value]) -> String {
+    range(ratios).map_or("-".to_owned(), |[min, median, max]| {
+        format!("{median:.2} ({min:.2}–{max:.2})")
+    })
 }
 
 /// Median of the existing values.
@@ -190,6 +228,24 @@ fn machine() -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ratios_are_computed_per_round() {
+        let candidates = vec![("a", Rank::Ours), ("b", Rank::Peer), ("c", Rank::Peer)];
+        let mut results = Results::new(candidates, vec![crate::measure::lower("time")]);
+        for round in [[1.0, 2.0, 4.0], [2.0, 8.0, 2.0], [3.0, 4.0, 6.0]] {
+            for (candidate, value) in round.into_iter().enumerate() {
+                results.add(candidate, 0, Value(Some(value)));
+            }
+        }
+        let row = "| time | 2.00 ±50% | 4.00 ±75% | 4.00 ±50% | 0.75 (0.50–1.00) |\n";
+        assert!(results.to_markdown().ends_with(row));
+        assert!(
+            results
+                .compare(&[["a", "b"], ["a", "absent"]])
+                .ends_with("| time | 0.50 (0.25–0.75) |\n")
+        );
+    }
 
     #[test]
     fn a_section_is_replaced_and_the_others_stay() {

@@ -1,38 +1,32 @@
 //! Tunnels between two hosts.
 
-mod kernel;
+pub(crate) mod kernel;
 mod nebula;
 pub(crate) mod weft;
-mod wireguard;
+pub(crate) mod wireguard;
 
 use crate::contest::{Candidate, Contest};
+use crate::measure::{
+    CONNECTIONS, REQUESTS, RTT, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_64, UDP_1400, UDP_RUNS,
+};
 use crate::report::Rank;
 
 /// weft beside alternatives, and the kernel alone. The ratio compares it with the encrypting ones.
 pub(crate) const TUNNELS: Contest = Contest {
     candidates: &CANDIDATES,
-    metrics: &[],
-    beside: &[
-        ("tcp", "weft-vxlan", "vxlan"),
-        ("tcp", "weft-services", "weft-vxlan"),
-        ("tcp", "weft-policy", "weft-vxlan"),
-        ("connections", "weft-policy", "weft-vxlan"),
-        ("rtt", "weft", "boringtun"),
-    ],
-    about: "\
+    metrics: &[RTT, REQUESTS, CONNECTIONS, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_1400, UDP_RUNS, UDP_64], beside: &[["weft-vxlan", "vxlan"]],about: "\
 Measured between containers on two hosts.
 
 | column | |
 |---|---|
 | `weft` | encrypted by weft, the default between hosts |
 | `weft-vxlan` | between hosts that trust the network: not encrypted |
-| `weft-services` | the same with 1,000 published services |
-| `weft-policy` | under an enforced policy that allows 10,000 pairs of containers |
 | `wireguard-go`, `gotatun`, `boringtun`, `nebula` | other userspace tunnels, encrypted |
-| `vxlan`, `routed` | the kernel alone, not encrypted |
+| `vxlan` | a VXLAN device configured by hand, not encrypted |
 
 The kernel's own WireGuard and ESP are missing, because this machine's kernel is built without them. The tests run ESP in a
-virtual machine, but its processor is emulated, so its speed says nothing about real hosts.",
+virtual machine, but its processor is emulated, so its speed says nothing about real hosts. nebula's offloads
+(`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.",
     versions: &[
         &["wireguard-go", "--version"],
         &["gotatun", "--version"],
@@ -40,6 +34,16 @@ virtual machine, but its processor is emulated, so its speed says nothing about 
         &["nebula", "-version"],
     ],
 };
+
+/// The cost of many services and rules for other traffic.
+pub(crate) const RULES: Contest = Contest { candidates: &[
+Candidate { name: "plain", rank: Rank::Bound, make: weft::make_vxlan },
+Candidate { name: "with-services", rank: Rank::Bound, make: weft::make_services },
+Candidate { name: "with-policy", rank: Rank::Bound, make: weft::make_policy }],
+metrics: &[TCP, CONNECTIONS], beside: &[["with-services", "plain"], ["with-policy", "plain"]],
+about: "\
+Measured between containers on two hosts that use VXLAN: with 1,000 published services for the server's port, and under an
+enforced policy that allows 10,000 pairs of containers.", versions: &[] };
 
 /// A container with a bandwidth limit.
 pub(crate) const LIMITS: Contest = Contest {
@@ -55,14 +59,14 @@ pub(crate) const LIMITS: Contest = Contest {
             make: || weft::make_limited("ingress", [&[], &["--limit-ingress", "50mbit"]]),
         },
     ],
-    metrics: &["tcp", "tcp-8", "rtt-load"],
+    metrics: &[TCP_4, RTT_LOAD],
     beside: &[],
     about: "\
 Measured between containers on two hosts, with a limit of 50 Mbit/s for the sender (`egress`) or the receiver (`ingress`).",
     versions: &[],
 };
 
-const CANDIDATES: [Candidate; 10] = [
+const CANDIDATES: [Candidate; 7] = [
     Candidate {
         name: "weft",
         rank: Rank::Ours,
@@ -72,16 +76,6 @@ const CANDIDATES: [Candidate; 10] = [
         name: "weft-vxlan",
         rank: Rank::Bound,
         make: weft::make_vxlan,
-    },
-    Candidate {
-        name: "weft-services",
-        rank: Rank::Bound,
-        make: weft::make_services,
-    },
-    Candidate {
-        name: "weft-policy",
-        rank: Rank::Bound,
-        make: weft::make_policy,
     },
     Candidate {
         name: "wireguard-go",
@@ -107,10 +101,5 @@ const CANDIDATES: [Candidate; 10] = [
         name: "vxlan",
         rank: Rank::Bound,
         make: kernel::make_vxlan,
-    },
-    Candidate {
-        name: "routed",
-        rank: Rank::Bound,
-        make: kernel::make_routed,
     },
 ];

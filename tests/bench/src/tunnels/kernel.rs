@@ -3,7 +3,7 @@
 use crate::pair::{Pair, Testbed};
 
 /// No tunnel: the hosts route.
-pub(super) fn make_routed() -> Pair {
+pub(crate) fn make_routed() -> Pair {
     let testbed = Testbed::new("routed");
     for (host, other, prefix) in testbed.sides() {
         let via = other.v4().to_string();

@@ -18,7 +18,7 @@ struct Side<'a> {
     public: String,
 }
 
-pub(super) fn make_go() -> Pair {
+pub(crate) fn make_go() -> Pair {
     make("wgo", &["wireguard-go", "--foreground"])
 }
 
@@ -66,7 +66,7 @@ fn side<'a>(short: &str, host: &'a Host, prefix: String) -> Side<'a> {
     std::fs::write(&private, key).expect("writing a key");
     Side {
         host,
-        device: format!("{short}{}-{}", std::process::id(), host.name()),
+        device: device(short, host),
         prefix,
         private,
         public,
@@ -101,6 +101,19 @@ fn connect(own: &Side<'_>, other: &Side<'_>) {
     netns
         .ip(&["route", "add", &own.prefix, "dev", &own.device])
         .ok();
+}
+
+/// Makes the near host of [`make_go`] forget its session, by replacing its peer.
+pub(crate) fn end_session(pair: &Pair) {
+    let host = &pair.hosts[0];
+    let device = device("wgo", host);
+    let config = host.run(&["wg", "showconf", &device]).ok();
+    host.run_with(&["wg", "setconf", &device, "/dev/stdin"], config.as_bytes())
+        .ok();
+}
+
+fn device(short: &str, host: &Host) -> String {
+    format!("{short}{}-{}", std::process::id(), host.name())
 }
 
 /// Stops the daemon gracefully, because only then it removes its control socket.

@@ -84,6 +84,33 @@ pub(super) fn host(port: u16) -> Result<()> {
     }
 }
 
+/// Length of a request and of its answer.
+const REQUEST: usize = 100;
+
+/// Prints the number of answered requests per second.
+pub(super) fn request(to: SocketAddr, millis: u64) -> Result<()> {
+    let mut stream = connect(to, None, Duration::from_secs(10))?;
+    let (start, mut bytes, mut count) = (Instant::now(), [0; REQUEST], 0u32);
+    while start.elapsed() < Duration::from_millis(millis) {
+        stream.write_all(&bytes)?;
+        stream.read_exact(&mut bytes)?;
+        count += 1;
+    }
+    say(&(f64::from(count) / start.elapsed().as_secs_f64()).to_string());
+    Ok(())
+}
+
+/// Returns each request, on one connection at a time.
+pub(super) fn echo(port: u16) -> Result<()> {
+    let listener = dual_stack(Type::STREAM, port)?;
+    listener.listen(128)?;
+    say("ready");
+    loop {
+        let (mut stream, mut bytes) = (listener.accept()?.0, [0; REQUEST]);
+        while stream.read_exact(&mut bytes).is_ok() && stream.write_all(&bytes).is_ok() {}
+    }
+}
+
 /// Clock shared by all processes of this machine.
 fn micros() -> Result<u128> {
     Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros())

@@ -10,6 +10,7 @@ mod enter;
 mod groups;
 mod idle;
 mod ingress;
+mod link;
 mod load;
 mod manager;
 mod reuse;
@@ -53,6 +54,9 @@ const USAGE: &str = "usage:
   lab-tool gulp PORT                            takes those of `gush`; prints `at MICROS bytes N` as it goes
   lab-tool visit ADDR:PORT MILLIS               TCP connections, one after the other; prints how many
   lab-tool host PORT                            takes those of `visit` and ends each at once
+  lab-tool request ADDR:PORT MILLIS             small requests on one TCP connection, one after the other; prints their rate
+  lab-tool echo PORT                            answers those of `request`
+  lab-tool link DEVICE DEVICE MILLIS LOSS MBIT  forwards frames in both directions, with a delay, a loss per mille and a rate
   lab-tool web NAME PORT FILE                   HTTP, ends gracefully on SIGTERM; /ready answers 503 while FILE is there
   lab-tool surf ADDR:PORT N MILLIS              N visitors who keep their connections to `web` and N who don't, one request
                                                 every so often each, for ever; prints `asked N failed M` as it goes
@@ -138,6 +142,14 @@ fn run(words: &[&str]) -> Result<()> {
         }
         ["runs", to, length, millis] => runs::send(to.parse()?, length.parse()?, millis.parse()?),
         ["take-runs", port] => runs::take(port.parse()?),
+        ["request", to, millis] => load::request(to.parse()?, millis.parse()?),
+        ["echo", port] => load::echo(port.parse()?),
+        ["link", from, to, millis, per_mille, mbit] => link::forward(
+            [from, to],
+            millis.parse()?,
+            per_mille.parse()?,
+            mbit.parse()?,
+        ),
         ["host", port] => load::host(port.parse()?),
         ["flood", to, kind, from, rate, millis, rest @ ..] => {
             let aside = flag(rest, "--aside").map(str::parse).transpose()?;
