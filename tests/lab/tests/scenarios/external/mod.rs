@@ -11,6 +11,8 @@ use weft_lab::{Container, Host, Lab, Out, Spawned};
 
 use crate::labels::words;
 
+const IPERF: [&str; 3] = ["sh", "-c", "echo ready; exec iperf3 -s"];
+
 /// A container or a machine.
 pub(crate) trait Client {
     fn command(&self, line: &str) -> Out;
@@ -82,7 +84,7 @@ fn reboot(host: &Host) {
 /// Returns the Gbit/s of a TCP stream to an iperf3 server.
 fn throughput(client: &impl Client, flags: &str) -> f64 {
     client
-        .command(&format!("iperf3 --json --time 3 --client {flags}"))
+        .command(&format!("iperf3 --json --time 2 --client {flags}"))
         .json()["end"]["sum_received"]["bits_per_second"]
         .as_f64()
         .unwrap()

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use weft_lab::{Container, Host, Lab, Spawned};
 
-use super::{Client, attach, prints, reboot, serve, text, throughput, weft};
+use super::{Client, IPERF, attach, prints, reboot, serve, text, throughput, weft};
 use crate::labels::{warns, words};
 
 const NAME: &str = "db.shop.example";
@@ -233,7 +233,7 @@ fn measure_throughput_beside_a_container() {
     );
     let (_nas, _web) = (
         nas.spawn("iperf3", &["iperf3", "-s"]),
-        Container::start(&h2, "web", &[], &["iperf3", "-s"]),
+        Container::start(&h2, "web", &[], &IPERF),
     );
     attach(&h2, &format!("--outside {} --name nas", nas.v4()));
     let client = h1.serve("client", &[]);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use weft_lab::{Container, Host, Lab, Out};
 
-use super::{Client, attach, prints, reboot, serve, text, throughput, weft};
+use super::{Client, IPERF, attach, prints, reboot, serve, text, throughput, weft};
 
 /// An interface of wg-quick.
 pub(crate) struct Tunnel<'a> {
@@ -272,7 +272,7 @@ fn measure_throughput_beside_wireguard_go() {
     );
     host.up(&[]);
     let (web, _server) = (
-        Container::start(&host, "web", &[], &["iperf3", "-s"]),
+        Container::start(&host, "web", &[], &IPERF),
         peer.spawn("iperf3", &["iperf3", "-s"]),
     );
     let _weft = Tunnel::up(
