@@ -246,6 +246,10 @@ pub(super) fn is_table_full(step: &Step) -> bool {
     step.fault.as_deref() == Some("connection-table-full")
 }
 
+pub(super) fn is_host_silent(step: &Step) -> bool {
+    step.fault.as_deref() == Some("host-silent")
+}
+
 /// Whether a published port has reached its limit of clients.
 pub(super) fn is_port_full(step: &Step) -> bool {
     let fault = step.fault.as_deref();

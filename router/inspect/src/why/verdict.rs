@@ -5,7 +5,7 @@ use std::time::Duration;
 use weft_model::diagnostics::{Step, Why};
 
 use super::check::millis;
-use super::fault::{is_port_full, is_table_full};
+use super::fault::{is_host_silent, is_port_full, is_table_full};
 use super::stage::Stage;
 
 /// The user's question, in the user's words.
@@ -23,7 +23,11 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
     let gets_through = probe.is_some_and(|step| step.ok);
     // A successful test connection doesn't prove that the next one gets in.
     let takes_no_more = |step: &Step| is_table_full(step) || is_port_full(step);
-    let outweighs = |step: &Step| takes_no_more(step) || Stage::outweighs_probe(&step.step);
+    // A UDP packet passes the test unless it is rejected, so also if its host has just failed.
+    let may_lose_it = |step: &Step| rtt_micros.is_none() && is_host_silent(step);
+    let outweighs = |step: &Step| {
+        takes_no_more(step) || may_lose_it(step) || Stage::outweighs_probe(&step.step)
+    };
     let counts = |step: &&Step| !step.ok && (!gets_through || outweighs(step));
     let fault = steps.iter().find(counts).cloned();
     let works = fault.is_none() && gets_through;
@@ -131,6 +135,17 @@ mod tests {
         let long = Fault::LongPacketsLost { host, bytes }.at(Stage::Length, "client on h1");
         let why = judged(vec![answered, long, full], Some(400));
         assert_eq!(why.fault.as_deref(), Some("connection-table-full"));
+    }
+
+    #[test]
+    fn silent_host_outweighs_only_a_test_without_a_reply() {
+        let (host, why) = ("h2".to_owned(), "no answer".to_owned());
+        let steps = vec![
+            Stage::Probe.fine("client on h1", "not rejected"),
+            Fault::HostSilent { host, why }.at(Stage::Path, "h2"),
+        ];
+        assert!(judged(steps.clone(), Some(400)).works);
+        assert_eq!(judged(steps, None).fault.as_deref(), Some("host-silent"));
     }
 
     #[test]

@@ -461,10 +461,12 @@ fn a_published_udp_port_names_its_limit_of_clients() {
     let host = &s.hosts[0];
     host.up(&["--respect-firewall"]);
     let at = host.v4();
-    // Each client repeats its datagram, because some get lost on a busy machine.
+    // Each client repeats its datagram until the port is full, because some get lost on a busy machine.
+    let full = host.dir().join("full");
     let open = format!(
         "ulimit -n 4096; for n in {{1..1100}}; do exec {{fd}}<>/dev/udp/{at}/8080; all+=($fd); done; echo ready; \
-         while :; do for fd in ${{all[@]}}; do echo hello >&$fd; done; sleep 1; done"
+         until [[ -e {} ]]; do for fd in ${{all[@]}}; do echo hello >&$fd; done; sleep 1; done; echo idle; exec sleep 600",
+        full.display()
     );
     let mut clients = s.outside.spawn("clients", &["bash", "-c", &open]);
     clients.wait_for("ready", Duration::from_secs(30));
@@ -472,6 +474,8 @@ fn a_published_udp_port_names_its_limit_of_clients() {
         let warnings = host.status()["warning_details"].to_string();
         warnings.contains("udp-clients-full") && warnings.contains("published port 8080/udp")
     });
+    std::fs::write(full, "").unwrap();
+    clients.wait_for("idle", Duration::from_secs(30));
     let (from, to) = (s.outside.v4().to_string(), format!("{at}:8080/udp"));
     let why = s.hosts[1].weft(&["why", &from, &to, "--json"]);
     let why: Value = serde_json::from_str(&why.stdout).unwrap();

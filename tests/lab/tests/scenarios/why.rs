@@ -107,6 +107,23 @@ fn why_names_missing_and_loopback_only_listeners() {
 }
 
 #[test]
+fn why_repeats_a_query_whose_answer_is_lost() {
+    let scene = Scene::new("why-lost");
+    // Gossip is shorter than the answer, and probes of the path MTU are longer.
+    let lose_one = "udp dport 6783 udp length 400-1200 numgen inc mod 1000000 0 counter drop";
+    let hook = "type filter hook input priority -500";
+    let rules = format!("table inet loss {{ chain in {{ {hook}; {lose_one}; }}; }}");
+    let h1 = &scene.h1;
+    scene.lab.wait("the other host's finding is shown", 10, || {
+        h1.netns().nft(&rules);
+        let output = ask_why(h1, "client", "db:81");
+        let table = h1.run(&["nft", "list table inet loss"]).ok();
+        h1.netns().nft("delete table inet loss");
+        output["fault"] == "no-listener" && table.contains("counter packets 1 ")
+    });
+}
+
+#[test]
 fn why_names_unknown_names_and_separate_networks() {
     let scene = Scene::new("why-names");
     let h1 = &scene.h1;
