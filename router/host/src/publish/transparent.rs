@@ -142,9 +142,8 @@ async fn carry(
         let Some((flow, length)) = received.await? else {
             continue;
         };
-        known.retain(|_, client| !client.is_closed());
         let datagram = buffer[..length].to_vec();
-        if let Some(client) = known.get(&flow) {
+        if let Some(client) = known.get(&flow).filter(|client| !client.is_closed()) {
             // Packets beyond the limit are dropped.
             let _ = client.try_send(datagram);
             continue;
@@ -152,6 +151,7 @@ async fn carry(
         let Some(slot) = limit.try_acquire() else {
             continue;
         };
+        known.retain(|_, client| !client.is_closed());
         let (sender, more) = mpsc::channel(WAITING);
         let _ = sender.try_send(datagram);
         known.insert(flow, sender);
