@@ -74,7 +74,8 @@ pub(super) fn forward(
                 delay: Duration::from_millis(millis),
                 loss_per_mille,
                 mbit,
-                dice: Dice(1),
+                // Each round of a benchmark loses other frames.
+                dice: Dice(std::process::id().into()),
                 free_at: Instant::now(),
             };
             let (entry, exit) = channel();

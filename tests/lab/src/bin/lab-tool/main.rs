@@ -533,7 +533,7 @@ fn drained(stream: &mut TcpStream) -> Result<String> {
     }
 }
 
-/// xorshift64*: each run sends the same invalid datagrams.
+/// xorshift64*, with its seed.
 struct Dice(u64);
 
 impl Dice {
