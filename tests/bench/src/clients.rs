@@ -103,7 +103,7 @@ pub(crate) fn measure(options: &Options) -> String {
         lab.wait("the server answers", 30, || {
             application.rate(&outside, &other, 1).0.is_some()
         });
-        for _ in 0..options.rounds {
+        for _ in options.rounds() {
             for (column, (from, to)) in paths.into_iter().enumerate() {
                 results.add(column, row, application.rate(from, to, options.seconds));
             }

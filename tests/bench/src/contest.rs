@@ -34,7 +34,6 @@ pub(crate) struct Contest {
 pub(crate) struct Options {
     pub(crate) rounds: u32,
     pub(crate) seconds: u32,
-
     /// Names of candidates and sections; all if empty.
     pub(crate) only: Vec<String>,
     /// Names of metrics; all if empty.
@@ -44,6 +43,19 @@ pub(crate) struct Options {
 }
 
 impl Options {
+    /// Numbers of the rounds, from 1, until the user interrupts them.
+    pub(crate) fn rounds(&self) -> impl Iterator<Item = u32> {
+        (1..=self.rounds).take_while(|_| !self.interrupted.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn duration(&self) -> Duration {
+        Duration::from_secs(self.seconds.into())
+    }
+
+    pub(crate) fn selects_metric(&self, name: &str) -> bool {
+        self.metrics.is_empty() || self.metrics.iter().any(|one| one == name)
+    }
+
     /// Exits after an interruption, once everything that was started is removed.
     pub(crate) fn end_if_interrupted<T>(&self, brought_up: T) -> T {
         if self.interrupted.load(Ordering::Relaxed) {
@@ -67,9 +79,7 @@ impl Contest {
     }
 
     fn metrics(&self, options: &Options) -> Vec<Metric> {
-        let is_named = |metric: &&Metric| {
-            options.metrics.is_empty() || options.metrics.iter().any(|n| n == metric.name)
-        };
+        let is_named = |metric: &&Metric| options.selects_metric(metric.name);
         self.metrics.iter().filter(is_named).copied().collect()
     }
 
@@ -89,7 +99,7 @@ impl Contest {
             for metric in &metrics {
                 for (candidate, one) in candidates.iter().enumerate() {
                     pairs = options.end_if_interrupted(pairs);
-                    let time = Duration::from_secs(options.seconds.into());
+                    let time = options.duration();
                     for (row, value) in (first_row..).zip((metric.take)(&pairs[candidate], time)) {
                         eprintln!("round {round}: {:15} {:16} {value}", one.name, metric.name);
                         results.add(candidate, row, value);

@@ -23,22 +23,57 @@ const SLOW: Link = Link { mbit: 50, ..LONG };
 /// Time for TCP's slow start.
 const WARM_UP: Duration = Duration::from_secs(2);
 
-pub(crate) const LONG_LINKS: Contest = Contest {
-candidates: &[
-Candidate { name: "weft", rank: Rank::Ours, make: weft::make },
-Candidate { name: "wireguard-go", rank: Rank::Peer, make: wireguard::make_go },
-Candidate { name: "no-tunnel", rank: Rank::Bound, make: kernel::make_routed },
-],
-metrics: &[
-Metric { name: "long", rows: &[higher("1 Gbit/s: one TCP stream, Mbit/s"), lower("a request beside it, ms")], take: |pair, time| over(LONG, pair, time) },
-Metric { name: "lossy", rows: &[higher("1 Gbit/s, 0.1 % loss: one TCP stream, Mbit/s"), lower("a request beside it, ms")], take: |pair, time| over(LOSSY, pair, time) },
-Metric { name: "slow", rows: &[higher("50 Mbit/s: one TCP stream, Mbit/s"), lower("a request beside it, ms")], take: |pair, time| over(SLOW, pair, time) },
-],
-beside: &[],
-about: "\
+const ABOUT: &str = "\
 A program between two hosts delays each frame by 40 ms in each direction. Like a modem, it has a queue of 100 ms that the
-hosts can't see. The first two seconds of a stream do not count.",
-versions: &[],
+hosts can't see. The first two seconds of a stream do not count.";
+
+pub(crate) const LONG_LINKS: Contest = Contest {
+    candidates: &[
+        Candidate {
+            name: "weft",
+            rank: Rank::Ours,
+            make: weft::make,
+        },
+        Candidate {
+            name: "wireguard-go",
+            rank: Rank::Peer,
+            make: wireguard::make_go,
+        },
+        Candidate {
+            name: "no-tunnel",
+            rank: Rank::Bound,
+            make: kernel::make_routed,
+        },
+    ],
+    metrics: &[
+        Metric {
+            name: "long",
+            rows: &[
+                higher("1 Gbit/s: one TCP stream, Mbit/s"),
+                lower("a request beside it, ms"),
+            ],
+            take: |pair, time| over(LONG, pair, time),
+        },
+        Metric {
+            name: "lossy",
+            rows: &[
+                higher("1 Gbit/s, 0.1 % loss: one TCP stream, Mbit/s"),
+                lower("a request beside it, ms"),
+            ],
+            take: |pair, time| over(LOSSY, pair, time),
+        },
+        Metric {
+            name: "slow",
+            rows: &[
+                higher("50 Mbit/s: one TCP stream, Mbit/s"),
+                lower("a request beside it, ms"),
+            ],
+            take: |pair, time| over(SLOW, pair, time),
+        },
+    ],
+    beside: &[],
+    about: ABOUT,
+    versions: &[],
 };
 
 fn over(link: Link, pair: &Pair, time: Duration) -> Vec<Value> {

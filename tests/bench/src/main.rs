@@ -1,7 +1,6 @@
 //! Compares weft with alternatives. Each candidate runs in its own lab; docs/benchmarks.md has a section for each
 //! comparison.
 
-mod beside;
 mod clients;
 mod contest;
 mod deployments;
@@ -160,7 +159,6 @@ fn main() {
     let options = Options {
         rounds: args.rounds,
         seconds: args.seconds,
-
         only: args.only,
         metrics: args.metrics,
         interrupted: interrupted(),
@@ -172,7 +170,7 @@ fn main() {
             || section
                 .metrics()
                 .iter()
-                .any(|name| options.metrics.iter().any(|one| one == name));
+                .any(|name| options.selects_metric(name));
         if has_metric && (is_whole || section.candidates().into_iter().any(wanted)) {
             let text = section.measure(&options);
             println!("## {}\n\n{text}", section.heading);

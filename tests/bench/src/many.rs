@@ -3,13 +3,11 @@
 use std::fmt::Write as _;
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use weft_lab::{Container, Host, Lab};
 
-use crate::beside;
 use crate::contest::Options;
 use crate::measure::{Value, memory, visits};
 use crate::pair::{End, VISITED, thread_in};
@@ -57,8 +55,7 @@ pub(crate) fn measure(options: &Options) -> String {
         .each_ref()
         .map(|one| format!("/proc/{}/ns/net", one.pid()));
     let (mut changes, mut starts) = (Vec::new(), Vec::new());
-    let wait_for_answers = |_: &u32| !options.interrupted.load(Ordering::Relaxed);
-    for round in (1..=options.rounds).take_while(wait_for_answers) {
+    for round in options.rounds() {
         for n in 1..=CHANGES {
             let port = 1000 + n + CHANGES * round as u16;
             let waiting = namespaces
@@ -135,12 +132,9 @@ fn connections(
     lab.wait("the virtual address answers", 30, || {
         visits(&near, &vip, Duration::from_millis(1)).0.is_some()
     });
-    beside::ratios(
-        (&|time| visits(&near, &vip, time), &|time| {
-            visits(&near, &own, time)
-        }),
-        options,
-    )
+    let rate = |to| visits(&near, to, options.duration());
+    let ratios = options.rounds().map(|_| rate(&vip) / rate(&own));
+    report::with_range(&Vec::from_iter(ratios))
 }
 
 /// One program per host creates its half: starting one per service would take longer than the services.

@@ -13,6 +13,16 @@ use crate::pair::{COUNTED, ECHO, End, Pair, VISITED};
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Value(pub(crate) Option<f64>);
 
+impl std::ops::Div for Value {
+    type Output = Self;
+
+    /// Has no value if one is missing, or if the divisor is zero.
+    fn div(self, divisor: Self) -> Self {
+        let both = self.0.zip(divisor.0.filter(|divisor| *divisor > 0.0));
+        Self(both.map(|(value, divisor)| value / divisor))
+    }
+}
+
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {

@@ -9,13 +9,24 @@ use crate::measure::{CONNECTIONS, TCP};
 use crate::pair::{End, NEAR, Pair, VISITED, container};
 use crate::report::Rank;
 
+const ABOUT: &str = "\
+Measured from another machine to a port of a host, which forwards it to a container on the same host.
+
+| column | |
+|---|---|
+| `published` | a port published by weft |
+| `dnat-rule` | a single hand-written nftables rule |
+| `docker-proxy`, `haproxy` | programs that accept each connection and open a new one |";
+
 /// weft, a manual nftables rule, and two proxies.
 pub(crate) const PUBLISHED: Contest = Contest {
     candidates: &[
         Candidate {
             name: "published",
             rank: Rank::Ours,
-            make: weft },Candidate {
+            make: weft,
+        },
+        Candidate {
             name: "dnat-rule",
             rank: Rank::Bound,
             make: by_rule,
@@ -31,14 +42,9 @@ pub(crate) const PUBLISHED: Contest = Contest {
             make: by_haproxy,
         },
     ],
-    metrics: &[TCP, CONNECTIONS], beside: &[["published", "dnat-rule"]],about: "\
-Measured from another machine to a port of a host, which forwards it to a container on the same host.
-
-| column | |
-|---|---|
-| `published` | a port published by weft |
-| `dnat-rule` | a single hand-written nftables rule |
-| `docker-proxy`, `haproxy` | programs that accept each connection and open a new one |",
+    metrics: &[TCP, CONNECTIONS],
+    beside: &[["published", "dnat-rule"]],
+    about: ABOUT,
     versions: &[],
 };
 

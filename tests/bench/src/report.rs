@@ -83,17 +83,13 @@ impl Results {
         };
         let best = |round: usize| {
             let all = self.peers().filter_map(|peer| figures[peer][round].0);
-            let best = match self.metrics[metric].more_is_better {
+            Value(match self.metrics[metric].more_is_better {
                 true => all.reduce(f64::max),
                 false => all.reduce(f64::min),
-            };
-            // A ratio to zero is undefined.
-            best.filter(|best| *best > 0.0)
+            })
         };
         let rounds = figures[ours].iter().enumerate();
-        let ratios =
-            rounds.map(|(round, own)| Value(own.0.zip(best(round)).map(|(own, best)| own / best)));
-        ratios.collect()
+        rounds.map(|(round, own)| *own / best(round)).collect()
     }
 
     /// Returns a table with the ratios of these pairs of candidates, as far as they were measured.
@@ -111,8 +107,7 @@ impl Results {
             let _ = write!(text, "| {} |", row.title);
             for [one, other] in &pairs {
                 let rounds = figures[*one].iter().zip(&figures[*other]);
-                let ratios =
-                    rounds.map(|(one, other)| Value(one.0.zip(other.0).map(|(a, b)| a / b)));
+                let ratios = rounds.map(|(one, other)| *one / *other);
                 let _ = write!(text, " {} |", with_range(&ratios.collect::<Vec<_>>()));
             }
             text.push('\n');

@@ -11,10 +11,7 @@ use crate::measure::{
 };
 use crate::report::Rank;
 
-/// weft beside alternatives, and the kernel alone. The ratio compares it with the encrypting ones.
-pub(crate) const TUNNELS: Contest = Contest {
-    candidates: &CANDIDATES,
-    metrics: &[RTT, REQUESTS, CONNECTIONS, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_1400, UDP_RUNS, UDP_64], beside: &[["weft-vxlan", "vxlan"]],about: "\
+const ABOUT_TUNNELS: &str = "\
 Measured between containers on two hosts.
 
 | column | |
@@ -26,7 +23,25 @@ Measured between containers on two hosts.
 
 The kernel's own WireGuard and ESP are missing, because this machine's kernel is built without them. The tests run ESP in a
 virtual machine, but its processor is emulated, so its speed says nothing about real hosts. nebula's offloads
-(`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.",
+(`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.";
+
+/// weft beside alternatives, and the kernel alone. The ratio compares it with the encrypting ones.
+pub(crate) const TUNNELS: Contest = Contest {
+    candidates: &CANDIDATES,
+    metrics: &[
+        RTT,
+        REQUESTS,
+        CONNECTIONS,
+        RTT_LOAD,
+        TCP,
+        TCP_4,
+        TCP_LOSS,
+        UDP_1400,
+        UDP_RUNS,
+        UDP_64,
+    ],
+    beside: &[["weft-vxlan", "vxlan"]],
+    about: ABOUT_TUNNELS,
     versions: &[
         &["wireguard-go", "--version"],
         &["gotatun", "--version"],
@@ -35,15 +50,34 @@ virtual machine, but its processor is emulated, so its speed says nothing about 
     ],
 };
 
-/// The cost of many services and rules for other traffic.
-pub(crate) const RULES: Contest = Contest { candidates: &[
-Candidate { name: "plain", rank: Rank::Bound, make: weft::make_vxlan },
-Candidate { name: "with-services", rank: Rank::Bound, make: weft::make_services },
-Candidate { name: "with-policy", rank: Rank::Bound, make: weft::make_policy }],
-metrics: &[TCP, CONNECTIONS], beside: &[["with-services", "plain"], ["with-policy", "plain"]],
-about: "\
+const ABOUT_RULES: &str = "\
 Measured between containers on two hosts that use VXLAN: with 1,000 published services for the server's port, and under an
-enforced policy that allows 10,000 pairs of containers.", versions: &[] };
+enforced policy that allows 10,000 pairs of containers.";
+
+/// The cost of many services and rules for other traffic.
+pub(crate) const RULES: Contest = Contest {
+    candidates: &[
+        Candidate {
+            name: "plain",
+            rank: Rank::Bound,
+            make: weft::make_vxlan,
+        },
+        Candidate {
+            name: "with-services",
+            rank: Rank::Bound,
+            make: weft::make_services,
+        },
+        Candidate {
+            name: "with-policy",
+            rank: Rank::Bound,
+            make: weft::make_policy,
+        },
+    ],
+    metrics: &[TCP, CONNECTIONS],
+    beside: &[["with-services", "plain"], ["with-policy", "plain"]],
+    about: ABOUT_RULES,
+    versions: &[],
+};
 
 /// A container with a bandwidth limit.
 pub(crate) const LIMITS: Contest = Contest {
