@@ -1,6 +1,6 @@
 //! Lets requests overtake bulk transfers. A stream that is faster than encryption keeps its whole window in the TAP's ring, where
 //! all other packets wait behind it. So its large frames are moved to this queue, and small frames of other flows are sent first.
-//! That costs a tenth of the throughput, so it happens only while there are such frames.
+//! That costs up to a fifth of the throughput, so it happens only while there are such frames.
 //!
 //! INVARIANT: the frames of one flow stay in order.
 
