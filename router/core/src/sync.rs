@@ -38,7 +38,7 @@ use crate::crypto::Random;
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::record::Record;
-use crate::roster::Roster;
+use crate::roster::{Roster, SMALL_CLUSTER};
 use crate::store::Batch;
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now, WallMicros};
@@ -65,7 +65,7 @@ const OWN_LOG_WAIT: Duration = Duration::from_secs(30);
 const ALL_ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Up to this many peers, new records are pushed to all of them.
 const SMALL: usize = 8;
-/// How long a new member of a large cluster listens only to the peer that has last sent it missing records.
+/// How long a new member of a large or old cluster listens only to the peer that has last sent it missing records.
 const SOURCE_KEPT: Duration = Duration::from_millis(300);
 const MAX_WARNINGS: usize = 256;
 
@@ -424,11 +424,12 @@ impl Sync {
         self.peers.values().map(|peer| peer.jobs.len()).sum()
     }
 
-    /// Notes the peer that sends missing records to a new member of a large cluster. Otherwise each of its peers would send
-    /// it all records.
+    /// Notes the peer that sends missing records to a new member of a large or old cluster. Otherwise each of its peers would
+    /// send it all records.
     fn set_source(&mut self, now: Now, peer: NodeId, roster: &Roster) {
         let is_new = self.past == Past::Nothing && self.agreed.is_none();
-        self.source = (is_new && roster.is_large()).then(|| (peer, now.plus(SOURCE_KEPT)));
+        let has_many_logs = roster.is_large() || roster.revoked().len() > SMALL_CLUSTER;
+        self.source = (is_new && has_many_logs).then(|| (peer, now.plus(SOURCE_KEPT)));
     }
 
     fn has_other_source(&self, now: Now, peer: NodeId) -> bool {

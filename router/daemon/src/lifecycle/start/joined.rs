@@ -23,6 +23,7 @@ use weft_kernel::Host;
 use weft_model::NodeName;
 use weft_model::control::Warning;
 use weft_model::view::View;
+use weft_model::waits::{Limit, Usage};
 
 use super::connected::{Connected, Network};
 use super::prepared::Facts;
@@ -34,6 +35,8 @@ use crate::lifecycle::stop::Underway;
 
 /// Timeout for joining. The node itself gives up earlier and says why.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// A new host fetches the records of all former members. It gets another second for so many bytes of the roster.
+const ROSTER_BYTES_PER_SECOND: u64 = 32 << 10;
 
 pub(super) struct Joined {
     pub(super) disk: Arc<Disk>,
@@ -206,16 +209,29 @@ async fn wait_until_member(
         }
         bail!("the core thread ended during the start; see the log")
     };
+    let timeout = async {
+        tokio::time::sleep(JOIN_TIMEOUT).await;
+        let more = core
+            .view()
+            .map_or(Duration::ZERO, |view| time_to_fetch(&view.usage));
+        tokio::time::sleep(more).await;
+        JOIN_TIMEOUT + more
+    };
     tokio::select! {
         Ok(_) = knows => Ok(()),
         outcome = wait => outcome,
-        () = tokio::time::sleep(JOIN_TIMEOUT) => bail!(timeout_text(core.view().as_deref())),
+        waited = timeout => bail!(timeout_text(core.view().as_deref(), waited)),
     }
 }
 
+fn time_to_fetch(usage: &[Usage]) -> Duration {
+    let roster = usage.iter().find(|usage| usage.limit == Limit::RosterBytes);
+    Duration::from_secs(roster.map_or(0, |roster| roster.used / ROSTER_BYTES_PER_SECOND))
+}
+
 /// Says why a join did not end in time. `view` exists once this node is admitted.
-fn timeout_text(view: Option<&View>) -> String {
-    let seconds = JOIN_TIMEOUT.as_secs();
+fn timeout_text(view: Option<&View>, waited: Duration) -> String {
+    let seconds = waited.as_secs();
     let is_heard = |view: &&View| {
         view.members
             .iter()
@@ -267,5 +283,17 @@ fn shared_network(host: &Host) -> String {
              there: weft up --advertise ADDRESS",
             here.join(", ")
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_old_cluster_extends_the_timeout() {
+        let seconds =
+            |bytes| time_to_fetch(&[Usage::new(Limit::RosterBytes, bytes, 15 << 20)]).as_secs();
+        assert_eq!([10 << 10, 4 << 20].map(seconds), [0, 128]);
     }
 }
