@@ -104,7 +104,8 @@ impl fmt::Display for Wait {
                     }
                     (Some(other), true) => write!(
                         f,
-                        ". If {node} will never return, run on {other}: weft node rm {node} --force"
+                        ". If {node} will never return, run on {other}: weft node rm {node} --force. If that waits too, add a \
+                         host (weft token), and run it there"
                     )?,
                     (None, _) => write!(
                         f,

@@ -79,6 +79,10 @@ pub fn run(seed: u64, options: Options) -> Report {
     while year.day < options.days && year.report.violations.is_empty() {
         year.live_a_day();
         year.day += 1;
+        if year.day.is_multiple_of(30) {
+            let disk = year.report.disk[year.day - 1];
+            eprintln!("seed {seed}: day {}, {disk} bytes on disk", year.day);
+        }
     }
     if year.report.violations.is_empty() {
         year.check_progress();

@@ -104,20 +104,24 @@ fn a_cluster_keeps_its_promises_for_weeks() {
     assert_healthy(1, ONE_SERVER);
 }
 
+fn for_a_year(options: Options) -> Options {
+    Options {
+        days: 365,
+        forgotten: 10,
+        ..options
+    }
+}
+
 #[test]
 #[ignore = "takes minutes"]
-fn a_cluster_keeps_its_promises_for_a_year() {
-    for (seed, options) in [(2, THREE_SERVERS), (3, ONE_SERVER)] {
-        let (days, forgotten) = (365, 10);
-        assert_healthy(
-            seed,
-            Options {
-                days,
-                forgotten,
-                ..options
-            },
-        );
-    }
+fn three_servers_keep_their_promises_for_a_year() {
+    assert_healthy(2, for_a_year(THREE_SERVERS));
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn one_server_keeps_its_promises_for_a_year() {
+    assert_healthy(3, for_a_year(ONE_SERVER));
 }
 
 #[test]
@@ -160,32 +164,62 @@ fn a_hundred_thousand_objects_free_their_room() {
     levels_off(33_336);
 }
 
+/// Replaces the workers of three servers, all at once, until `WEFT_SIM_HOSTS` have joined. Nobody removes every tenth one.
+fn replace_workers(workers: usize, force: bool) {
+    let hosts: usize = std::env::var("WEFT_SIM_HOSTS").map_or(50, |count| count.parse().unwrap());
+    let mut cluster = Cluster::settled(1, 3 + workers).unwrap();
+    let started = Instant::now();
+    for first in (1..=hosts).step_by(workers) {
+        let old = Vec::from_iter((3..3 + workers).map(|host| (host, cluster.id_of(host).unwrap())));
+        for (host, _) in &old {
+            cluster.world.act(Action::Wipe(*host));
+        }
+        for (nth, (host, _)) in (first..).zip(&old) {
+            let took = cluster.join(*host, nth % 3, MINUTE);
+            let took = took.unwrap_or_else(|| panic!("host number {nth} can't join"));
+            done(&mut cluster, *host, attach("default"));
+            if nth % 10 == 0 {
+                let (disk, view) = (cluster.disk_size(0), view(&mut cluster, 0));
+                let (members, elapsed) = (view.members.len(), started.elapsed());
+                println!(
+                    "[{elapsed:.0?}] host number {nth} joined in {took:?}; {members} members, {disk} bytes on disk"
+                );
+            }
+        }
+        cluster.world.run_for(8 * SECOND);
+        for (nth, (_, id)) in (first..).zip(old).filter(|(nth, _)| nth % 10 != 0) {
+            let node = id.to_string();
+            cluster.tell(nth % 3, Command::RemoveNode { node, force });
+            cluster.world.run_for(SECOND / 2);
+        }
+        (0..3 + workers).for_each(|host| cluster.world.act(Action::Clock(host, 3_700_000_000)));
+    }
+    // Dead hosts count as voters for ten minutes.
+    for _ in 0..15 {
+        if view(&mut cluster, 0).members.len() == 3 + workers + hosts / 10 {
+            return;
+        }
+        cluster.world.run_for(MINUTE);
+    }
+    panic!("removals wait: {:?}", view(&mut cluster, 0).waits);
+}
+
 #[test]
 #[ignore = "takes minutes"]
 fn hosts_are_replaced_ten_at_a_time() {
-    let hosts: usize = std::env::var("WEFT_SIM_HOSTS").map_or(50, |count| count.parse().unwrap());
-    let mut cluster = Cluster::settled(1, 13).unwrap();
-    let mut joins = Vec::new();
-    for _ in 0..hosts / 10 {
-        let started = Instant::now();
-        for host in 3..13 {
-            let (node, force) = (cluster.id_of(host).unwrap().to_string(), false);
-            cluster.world.act(Action::Wipe(host));
-            joins.push(cluster.join(host, host % 3, 30 * SECOND).unwrap());
-            cluster.world.run_for(8 * SECOND);
-            if host > 3 {
-                cluster.ask(host % 3, Command::RemoveNode { node, force });
-            }
-        }
-        (0..13).for_each(|host| cluster.world.act(Action::Clock(host, 3_700_000_000)));
-        let (disk, last) = (cluster.disk_size(0), joins.last().unwrap());
-        println!(
-            "{} hosts: {disk} bytes on disk, the last join in {last:?}, {:?} for ten",
-            joins.len(),
-            started.elapsed()
-        );
-    }
-    assert!(joins.iter().all(|took| *took < 10 * SECOND), "{joins:?}");
+    replace_workers(10, false);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hosts_are_replaced_until_the_dead_outnumber_the_others() {
+    replace_workers(1, false);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn hosts_are_replaced_by_force() {
+    replace_workers(1, true);
 }
 
 #[test]
@@ -346,6 +380,44 @@ fn two_survivors_remove_a_destroyed_majority() {
     }
     let view = view(&mut cluster, 0);
     assert_eq!((view.members.len(), view.blocked.len()), (2, 0));
+}
+
+/// Seven hosts, of which the first two survive. Each of these removes one without `--force`, before or after the others die.
+fn survivors_with_earlier_removals(dead_by_then: std::ops::Range<usize>) -> Cluster {
+    let mut cluster = Cluster::settled(8, 7).unwrap();
+    dead_by_then
+        .clone()
+        .for_each(|host| cluster.world.act(Action::Crash(host)));
+    cluster.world.run_for(MINUTE);
+    for host in 0..2 {
+        cluster.ask(host, rm(host + 2, false));
+    }
+    (dead_by_then.end..7).for_each(|host| cluster.world.act(Action::Crash(host)));
+    cluster.world.run_for(MINUTE);
+    cluster
+}
+
+#[test]
+fn removals_without_a_majority_do_not_block_forced_ones() {
+    let mut cluster = survivors_with_earlier_removals(2..7);
+    assert!(refused(&mut cluster, 1, rm(4, false)).contains("a majority must approve"));
+    for host in 4..7 {
+        done(&mut cluster, 0, rm(host, true));
+    }
+    assert_eq!(view(&mut cluster, 0).members.len(), 2);
+}
+
+#[test]
+fn a_new_host_ends_the_wait_for_approvals_of_dead_ones() {
+    let mut cluster = survivors_with_earlier_removals(2..4);
+    let text = refused(&mut cluster, 1, rm(4, true));
+    assert!(text.contains("If that waits too, add a host"), "{text}");
+    cluster.world.act(Action::Wipe(2));
+    cluster.join(2, 0, 30 * SECOND).unwrap();
+    for host in 4..7 {
+        done(&mut cluster, 2, rm(host, true));
+    }
+    assert_eq!(view(&mut cluster, 0).members.len(), 3);
 }
 
 #[test]

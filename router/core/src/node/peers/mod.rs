@@ -159,6 +159,11 @@ impl Peers {
         self.unheard.remove(peer)
     }
 
+    /// Time until which members that this start has not heard may be up or down.
+    pub(super) fn unheard_until(&self) -> Option<Now> {
+        self.unheard.deadline()
+    }
+
     /// Returns whether peers that were too early to judge now count as down.
     pub(super) fn expire(&mut self, now: Now) -> bool {
         self.unheard.expire(now)

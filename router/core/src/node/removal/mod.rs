@@ -217,23 +217,32 @@ impl Cluster {
 
     /// Approves removals of nodes that this node saw down by itself. A member's first removal takes effect at once; its next
     /// one waits until a majority approves the first.
-    pub(super) fn approve_dead_removals(&mut self, now: Now, out: &mut Vec<Output>) {
+    fn approve_dead_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         let pending = self.roster().pending().iter();
         let records: Vec<[u8; 32]> = pending.map(|pending| pending.waits_for).collect();
         for record in records {
             let mut revoked = self.roster().revoked().iter();
             let subject = revoked.find_map(|(id, end)| (end.record == record).then_some(*id));
-            if let Some(subject) = subject.filter(|id| self.removals.found_down.contains(id)) {
-                self.approve_removal(now, record, self.roster().voters_besides(&subject), out);
+            if let Some(subject) = subject.filter(|id| self.removals.found_down.contains(id))
+                && self.sees_majority(&subject, false)
+            {
+                self.approve_removal(now, record, &subject, out);
             }
         }
     }
 
     /// Approves another member's removal of a node, so that it may remove further nodes.
-    fn approve_removal(&mut self, now: Now, record: [u8; 32], voters: u32, out: &mut Vec<Output>) {
+    fn approve_removal(
+        &mut self,
+        now: Now,
+        record: [u8; 32],
+        subject: &NodeId,
+        out: &mut Vec<Output>,
+    ) {
         if self.roster().has_approved(&self.me.id(), &record) {
             return;
         }
+        let voters = self.live_voters(subject);
         if let Ok(issued) = self.meta.roster.approve_among(&self.me, record, voters) {
             self.publish_removal(now, issued, out);
             // The approval may complete the majority.
@@ -305,11 +314,11 @@ impl Cluster {
         &mut self,
         now: Now,
         subject: &NodeId,
-        voters: u32,
         out: &mut Vec<Output>,
     ) -> Result<(), RosterError> {
         // Name the last record that this node can send to others, so that all members can come to know them all.
         let last = self.catalog.state_of(subject).complete;
+        let voters = self.live_voters(subject);
         let issued = self
             .meta
             .roster
@@ -376,7 +385,7 @@ impl Cluster {
             .collect();
         for id in back {
             // Without the right to remove nodes, leave it to other members.
-            let _ = self.revoke(now, &id, self.roster().voters_besides(&id), out);
+            let _ = self.revoke(now, &id, out);
         }
     }
 
@@ -388,8 +397,10 @@ impl Cluster {
             .get(&removal.subject)
             .filter(|revoked| revoked.by != self.me.id())
             .map(|revoked| revoked.record);
-        if let Some(record) = record {
-            self.approve_removal(now, record, self.voters_for(removal), out);
+        if let Some(record) = record
+            && self.sees_majority(&removal.subject, removal.is_forced)
+        {
+            self.approve_removal(now, record, &removal.subject, out);
         }
     }
 

@@ -45,7 +45,7 @@ impl Cluster {
         if !self.roster().has_revoked(&me, &subject)
             && (!self.all_understand(Abilities::CLEANUP) || self.may_revoke_now(&subject))
         {
-            self.revoke(now, &subject, self.voters_for(&removal), out)
+            self.revoke(now, &subject, out)
                 .map_err(|error| CommandError::new(ErrorKind::Conflict, error.to_string()))?;
         }
         // A revocation has no field for `--force`, so the request is recorded while a forced one waits.
@@ -68,16 +68,23 @@ impl Cluster {
         self.removals.waits_at != state
     }
 
-    /// Number of voters besides the subject that this node counts. Hosts that have been down for long, or with `--force` all that
+    /// Number of voters besides the subject that are up, which this node's votes state. A vote can't be repeated, so one that
+    /// counted dead hosts might never get its majority, and its issuer could never remove another node.
+    pub(super) fn live_voters(&self, subject: &NodeId) -> u32 {
+        let is_up = |id: &NodeId| id != subject && !self.is_down(id);
+        self.roster().voters().filter(is_up).count() as u32
+    }
+
+    /// Whether a majority of the voters besides the subject is up. Hosts that have been down for long, or with `--force` all that
     /// are down, don't count: forgotten hosts would outnumber the live ones some day.
-    pub(super) fn voters_for(&self, removal: &PendingRemoval) -> u32 {
-        let counts = |id: &NodeId| match removal.is_forced {
+    pub(super) fn sees_majority(&self, subject: &NodeId, is_forced: bool) -> bool {
+        let counts = |id: &NodeId| match is_forced {
             _ if mutation::is_on(Mutation::CountTheDead) => true,
             true => !self.is_down(id),
             false => !self.peers.is_absent(id),
         };
-        let voters = self.roster().voters().filter(|id| *id != removal.subject);
-        voters.filter(counts).count() as u32
+        let voters = self.roster().voters().filter(|id| id != subject);
+        self.live_voters(subject) * 2 > voters.filter(counts).count() as u32
     }
 
     /// Handles `weft node rm --cancel`.
@@ -144,21 +151,27 @@ impl Cluster {
 
     /// Carries out own pending removals, and helps with those of others.
     pub(in crate::node) fn advance_removals(&mut self, now: Now, out: &mut Vec<Output>) {
+        // Until then, dead hosts would count as voters.
+        if let Some(end) = self.peers.unheard_until() {
+            return self.space.wake(end.max(now).plus(APPROVAL_STEP));
+        }
+        self.approve_dead_removals(now, out);
         let me = self.me.id();
         for removal in Vec::from_iter(self.catalog.pending_removals(&me)) {
             self.advance_own(now, removal, out);
         }
         let before = std::mem::take(&mut self.removals.first_seen);
-        for (by, removal) in self
-            .pending_removals()
-            .into_iter()
-            .filter(|(by, _)| *by != me)
-        {
+        let all = self.pending_removals();
+        for (by, removal) in all.iter().copied().filter(|(by, _)| *by != me) {
             let since = before.get(&(by, removal.subject)).copied().unwrap_or(now);
             self.removals
                 .first_seen
                 .insert((by, removal.subject), since);
-            self.approve_previous(now, (by, removal), since, out);
+            // `--force` on one host also ends the wait of another one.
+            let is_forced = all
+                .iter()
+                .any(|(_, any)| any.subject == removal.subject && any.is_forced);
+            self.approve_previous(now, by, is_forced, since, out);
             if !removal.is_for_other && !self.roster().has_revoked(&by, &removal.subject) {
                 self.step_in(now, (by, removal), since, out);
             }
@@ -179,10 +192,7 @@ impl Cluster {
             if self.sync.agreed().is_none() || !self.may_revoke_now(&subject) {
                 return self.space.wake(now.plus(TURN));
             }
-            if self
-                .revoke(now, &subject, self.voters_for(&removal), out)
-                .is_err()
-            {
+            if self.revoke(now, &subject, out).is_err() {
                 return;
             }
             self.space.wake(now);
@@ -202,14 +212,15 @@ impl Cluster {
     fn approve_previous(
         &mut self,
         now: Now,
-        (by, removal): (NodeId, PendingRemoval),
+        by: NodeId,
+        is_forced: bool,
         since: Now,
         out: &mut Vec<Output>,
     ) {
         let Some((previous, subject)) = self.roster().last_revocation(&by) else {
             return;
         };
-        let voters = self.voters_for(&PendingRemoval { subject, ..removal });
+        let voters = self.live_voters(&subject);
         let live = self
             .roster()
             .voters()
@@ -220,11 +231,8 @@ impl Cluster {
         if now < turn {
             return self.space.wake(turn);
         }
-        // An approval that counts too many voters can't be repeated with fewer.
-        let is_up = |id: &NodeId| *id != subject && !self.is_down(id);
-        let can_succeed = self.roster().voters().filter(is_up).count() as u32 * 2 > voters;
-        if can_succeed && self.removals.found_down.contains(&subject) {
-            self.approve_removal(now, previous, voters, out);
+        if self.removals.found_down.contains(&subject) && self.sees_majority(&subject, is_forced) {
+            self.approve_removal(now, previous, &subject, out);
         }
     }
 
@@ -243,7 +251,7 @@ impl Cluster {
         };
         if !self.is_down(&removal.subject)
             || !roster.is_member(&removal.subject)
-            || live.len() as u32 * 2 <= self.voters_for(&removal)
+            || !self.sees_majority(&removal.subject, removal.is_forced)
             || self.pending_removals().iter().any(is_own)
         {
             return;

@@ -206,7 +206,6 @@ impl Cluster {
         self.promise(now, out);
         self.inherit(now, out);
         self.readdress(now, out);
-        self.approve_dead_removals(now, out);
         self.advance_removals(now, out);
         self.update_locks();
         self.record_voters(now, out);
