@@ -34,6 +34,7 @@ pub(crate) struct Contest {
 pub(crate) struct Options {
     pub(crate) rounds: u32,
     pub(crate) seconds: u32,
+    pub(crate) hosts: u32,
     /// Names of candidates and sections; all if empty.
     pub(crate) only: Vec<String>,
     /// Names of metrics; all if empty.

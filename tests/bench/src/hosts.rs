@@ -1,4 +1,4 @@
-//! A hundred daemons on one machine, and their cost at rest.
+//! Many daemons on one machine, and their cost at rest.
 
 use std::time::{Duration, Instant};
 
@@ -8,22 +8,19 @@ use crate::contest::Options;
 use crate::measure::{Value, busy_seconds, cpu, memory, memory_of, number_after};
 use crate::{long_links, report};
 
-const HOSTS: usize = 100;
 /// Hosts that one member admits. The others accept at most 64 of its admissions per hour.
 const PER_INVITER: usize = 40;
 /// One of so many hosts has a container.
-const WITH_CONTAINER: usize = 10;
+const WITH_CONTAINER: usize = 5;
 /// Pause before the measurement, so that the sessions that were needed only for joining have ended.
 const SETTLE: Duration = Duration::from_secs(60);
 const MEASURED: Duration = Duration::from_secs(40);
-const ABOUT: &str =
-    "A hundred hosts, ten of them with a container, form one cluster and then have nothing to do.";
 
 /// Returns the section's text.
 pub(crate) fn measure(options: &Options) -> String {
     let lab = Lab::new("hosts");
     let wire = lab.subnet("a");
-    let hosts: Vec<Host> = (0..HOSTS)
+    let hosts: Vec<Host> = (0..options.hosts)
         .map(|n| lab.host(&format!("h{n}"), &wire))
         .collect();
     let begun = Instant::now();
@@ -81,7 +78,11 @@ pub(crate) fn measure(options: &Options) -> String {
     );
     drop(containers);
     drop(options.end_if_interrupted((hosts, lab)));
-    report::section_once(ABOUT, &table)
+    let about = format!(
+        "{} hosts, every fifth with a container, form one cluster and then have nothing to do.",
+        options.hosts
+    );
+    report::section_once(&about, &table)
 }
 
 /// First pings from the last container to those on hosts without a session.

@@ -36,6 +36,9 @@ struct Args {
     /// Duration of each measurement in seconds
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=60))]
     seconds: u32,
+    /// Number of hosts in the section `hosts`; a hundred need fast processors
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(40..=100))]
+    hosts: u32,
     /// Measure only these sections or candidates (comma-separated)
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
@@ -144,7 +147,7 @@ const SECTIONS: [Section; 12] = [
     },
     Section {
         name: "hosts",
-        heading: "A hundred hosts",
+        heading: "Many hosts",
         of: Of::Other(hosts::measure),
     },
 ];
@@ -159,6 +162,7 @@ fn main() {
     let options = Options {
         rounds: args.rounds,
         seconds: args.seconds,
+        hosts: args.hosts,
         only: args.only,
         metrics: args.metrics,
         interrupted: interrupted(),
