@@ -175,7 +175,7 @@ fn replace_workers(workers: usize, force: bool) {
             cluster.world.act(Action::Wipe(*host));
         }
         for (nth, (host, _)) in (first..).zip(&old) {
-            let took = cluster.join(*host, nth % 3, MINUTE);
+            let took = cluster.join(*host, nth % 3, 10 * SECOND);
             let took = took.unwrap_or_else(|| panic!("host number {nth} can't join"));
             done(&mut cluster, *host, attach("default"));
             if nth % 10 == 0 {
