@@ -68,6 +68,8 @@ const RENEWAL_BURST: u32 = 4;
 const SUSPENDED: Duration = Duration::from_millis(300);
 /// Most hellos that one datagram's information about unproven nodes causes.
 const HELLOS_PER_DATAGRAM: usize = 8;
+/// Number of removed nodes above which foca is replaced. It never forgets a node.
+const MAX_REMOVED: usize = 64;
 
 /// An effect for the caller to carry out, or a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,6 +120,8 @@ struct Peer {
     proven: Option<Generation>,
     /// When the last authenticated datagram arrived.
     last_seen: Option<Now>,
+    /// Until when it gets hellos after it went down, before it must wait for a turn.
+    sought_until: Now,
     /// Earliest time for another hello that the node didn't request.
     next_hello: Now,
     /// Earliest time for another list that the node didn't request, and how long to wait after that one.
@@ -133,6 +137,7 @@ impl Peer {
         Self {
             proven: None,
             last_seen: None,
+            sought_until: Now::default(),
             next_hello: Now::default(),
             next_list: Now::default(),
             list_gap: hello::LIST_GAP,
@@ -169,6 +174,10 @@ pub struct Membership {
     /// Token bucket of renewals: time until which the past ones count.
     renewals_paid: Now,
     eager_until: Now,
+    /// Nodes that were probably up at this start.
+    likely: Vec<NodeId>,
+    /// Nodes that have been lost for long and get hellos now, with the end of their turn.
+    turns: BTreeMap<NodeId, Now>,
     /// In a large cluster, earliest time for another unrequested list to any node.
     next_list: Now,
     /// `None` if this node talks to all members.
@@ -209,6 +218,8 @@ impl Membership {
             gossip_timers: Vec::new(),
             renewals_paid: now,
             eager_until: now.plus(hello::EAGER),
+            likely: Vec::new(),
+            turns: BTreeMap::new(),
             next_list: now,
             neighbours: None,
             unproven: BTreeMap::new(),
@@ -224,6 +235,11 @@ impl Membership {
         if id != self.me.id {
             self.peers.entry(id).or_insert_with(Peer::new);
         }
+    }
+
+    /// Sets the nodes that are probably up. Random hellos would take long to find them among many dead ones.
+    pub(crate) fn set_likely(&mut self, ids: Vec<NodeId>) {
+        self.likely = ids;
     }
 
     /// All nodes that get hellos, or were heard.
@@ -260,6 +276,10 @@ impl Membership {
                 vec![Member::new(*stored.id(), stored.incarnation(), State::Down)],
                 out,
             );
+        }
+        self.unproven.remove(&id);
+        if self.members.len() > self.peers.len() + MAX_REMOVED && !self.left {
+            self.rebuild(now, out);
         }
     }
 

@@ -8,7 +8,7 @@ use foca::{OwnedNotification, State, Timer};
 
 use weft_model::{NodeId, Now};
 
-use super::hello::digest_of;
+use super::hello::{SOUGHT_FOR, digest_of};
 use super::ident::{Ident, Plain};
 use super::wire::{Body, Datagram};
 use super::{
@@ -334,6 +334,11 @@ impl Membership {
         let mut changed = false;
         for member in fresh {
             let active = (member.state() != State::Down).then_some(*member.id());
+            if self.visible.contains_key(&member.id().id)
+                && let Some(peer) = self.peers.get_mut(&member.id().id)
+            {
+                peer.sought_until = now.plus(SOUGHT_FOR);
+            }
             changed |= self.show(member.id().id, active, out);
             self.members.insert(member.id().id, member);
         }

@@ -21,6 +21,14 @@ const CALM_TICK: Duration = Duration::from_secs(2);
 const TICKS_PER_HELLO: u64 = 4;
 /// How long after its start a node without members sends two hellos per tick.
 pub(super) const EAGER: Duration = Duration::from_secs(3);
+/// Up to this many lost nodes, random hellos find the live ones in that time.
+const FEW_LOST: usize = 8;
+/// How long a node that went down gets hellos all the time. Then it takes turns with other such nodes, because a hello causes
+/// handshakes for half a minute, and a cluster may have hundreds of dead members.
+pub(super) const SOUGHT_FOR: Duration = Duration::from_secs(120);
+/// Number and length of the turns at a time.
+const TURNS: usize = 3;
+const TURN: Duration = Duration::from_secs(30);
 /// Shortest time between hellos to one node, apart from those of ticks.
 pub(super) const HELLO_GAP: Duration = Duration::from_millis(200);
 /// Shortest time between lists to one node because of different digests. It grows while the lists don't help.
@@ -68,20 +76,40 @@ impl Membership {
         if lost == 0 || (!eager && self.random.range(TICKS_PER_HELLO * company) >= lost) {
             return;
         }
-        let lost: Vec<NodeId> = self
-            .peers
-            .keys()
-            .filter(|id| !self.visible.contains_key(id))
-            .copied()
-            .collect();
+        let lost = self.sought(now);
         let Some(first) = self.one_of(&lost) else {
             return;
         };
         self.send_hello(first, out);
-        let second = if eager { self.one_of(&lost) } else { None };
+        let second = match eager {
+            true if lost.len() > FEW_LOST && !self.likely.is_empty() => {
+                self.one_of(&self.likely.clone())
+            }
+            true => self.one_of(&lost),
+            false => None,
+        };
         if let Some(second) = second.filter(|second| *second != first) {
             self.send_hello(second, out);
         }
+    }
+
+    /// Returns the lost nodes that get hellos now. A node without members seeks all of them.
+    fn sought(&mut self, now: Now) -> Vec<NodeId> {
+        let mut lost = Vec::from_iter(self.peers.keys().copied());
+        lost.retain(|id| !self.visible.contains_key(id));
+        let (mut recent, mut old): (Vec<NodeId>, Vec<NodeId>) = lost
+            .iter()
+            .partition(|id| now < self.peers[id].sought_until);
+        if old.len() <= TURNS || self.visible.is_empty() {
+            return lost;
+        }
+        self.turns.retain(|id, end| now < *end && old.contains(id));
+        while self.turns.len() < TURNS {
+            let next = old.swap_remove(self.random.range(old.len() as u64) as usize);
+            self.turns.entry(next).or_insert(now.plus(TURN));
+        }
+        recent.extend(self.turns.keys());
+        recent
     }
 
     fn one_of(&mut self, ids: &[NodeId]) -> Option<NodeId> {

@@ -164,6 +164,8 @@ impl Cluster {
         cluster.persist(now, pruned, Vec::new(), out);
         cluster.on_roster(now, out);
         cluster.on_catalog(now, out);
+        let likely = cluster.likely_peers();
+        cluster.peers.membership.set_likely(likely);
         Ok(cluster)
     }
 

@@ -181,6 +181,8 @@ pub(super) struct Link {
     pub(super) pending: Vec<Pending>,
     pub(super) attempts: Vec<Attempt>,
     pub(super) dial: Option<Dial>,
+    /// Handshakes were given up since the last session.
+    pub(super) is_unreachable: bool,
     pub(super) cookie: Option<(Cookie, Path, Now)>,
     queue: VecDeque<Vec<u8>>,
     pub(super) starts: Starts,
@@ -220,6 +222,7 @@ impl Link {
             pending: Vec::new(),
             attempts: Vec::new(),
             dial: None,
+            is_unreachable: false,
             cookie: None,
             queue: VecDeque::new(),
             starts: Starts::new(now),
@@ -367,6 +370,7 @@ impl Link {
         out: &mut Vec<SessionEvent>,
     ) {
         self.dial = None;
+        self.is_unreachable = false;
         self.offer = None;
         self.accepted = None;
         for attempt in self.attempts.drain(..) {

@@ -99,7 +99,7 @@ impl Sessions {
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
-        if !trust.is_large() {
+        if !trust.is_large() && self.links.get(peer).is_none_or(|link| !link.is_unreachable) {
             self.on_wanted(now, peer, trust, out);
         } else if self
             .link(now, *peer)

@@ -88,8 +88,8 @@ pub(super) struct Dial {
     pub(super) since: Now,
     pub(super) next: Now,
     pub(super) tries: u32,
-    /// Only another member of a large cluster needs the session. It then uses no relays, or all nodes would ask each other to
-    /// reach a dead one.
+    /// Only another member needs the session, and the cluster is large or the peer was unreachable. It then uses no relays, or
+    /// all nodes would ask each other to reach a dead one, for ever.
     pub(super) is_for_other: bool,
 }
 

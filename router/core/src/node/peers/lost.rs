@@ -24,6 +24,19 @@ impl Cluster {
             && self.peers.liveness(peer) != Liveness::Alive
     }
 
+    /// Members that were up lately: this node's voters, or for a new node the one that admitted it.
+    pub(in crate::node) fn likely_peers(&self) -> Vec<NodeId> {
+        let me = self.me.id();
+        let voters = self
+            .succession()
+            .electorate(&me)
+            .map(|all| all.newest().voters.clone());
+        let inviter = self.roster().member(&me).map(|me| me.admitted_by.0);
+        let mut likely = voters.unwrap_or_else(|| Vec::from_iter(inviter));
+        likely.retain(|id| self.is_lost(id));
+        likely
+    }
+
     /// Sends handshakes to an unreachable member at these addresses now.
     pub(in crate::node) fn initiate_at(&mut self, now: Now, peer: &NodeId, at: &[UnderlayAddr]) {
         if !at.is_empty() && self.is_lost(peer) {

@@ -31,6 +31,7 @@ impl Link {
             .dial
             .is_some_and(|dial| now.since(dial.since) >= GIVE_UP_AFTER);
         let is_idle = self.current.is_some() && now.since(self.last_used) >= IDLE_AFTER;
+        self.is_unreachable |= is_hopeless;
         if is_hopeless || is_idle {
             Action::Close
         } else {
