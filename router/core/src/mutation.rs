@@ -60,6 +60,10 @@ pub enum Mutation {
     CountTheDead,
     /// An owner locks all addresses that the next request doesn't get.
     NoSpare,
+    /// The records of removed nodes are never deleted.
+    KeepFormer,
+    /// No error: a new cluster counts as old, so that short runs delete the records of removed nodes.
+    OldAtOnce,
     /// Waits are not reported.
     HideWaits,
 }

@@ -17,7 +17,7 @@ mod branch;
 mod error;
 mod intake;
 mod link;
-
+mod revocations;
 mod tree;
 mod trust;
 mod verdict;
@@ -28,6 +28,7 @@ use std::sync::Arc;
 use crate::crypto;
 use crate::crypto::{Random, memo};
 use crate::identity::Identity;
+use crate::mutation::{self, Mutation};
 use crate::store::{Batch, Stored, Table};
 use weft_model::digest::sha256;
 use weft_model::objects::older;
@@ -38,7 +39,7 @@ pub use crate::rights::Rights;
 pub use branch::Fork;
 pub use error::RosterError;
 pub(crate) use link::reencode;
-use link::{Admission, Approval, Body, Link, Revocation};
+use link::{Admission, Body, Link};
 pub use link::{MAX_LINK, Tip};
 pub use trust::Removal;
 use verdict::{Links, Verdict};
@@ -112,6 +113,8 @@ pub struct Roster {
     cluster: ClusterId,
     founder: NodeId,
     chains: BTreeMap<NodeId, Vec<Link>>,
+    /// Issuer and index of the admissions of each node. After a fork, other records may be there.
+    admissions: BTreeMap<NodeId, BTreeSet<(NodeId, u32)>>,
     loose: BTreeMap<(NodeId, u32), Link>,
     forks: Vec<Fork>,
     /// Records that continue another branch of a removed node's forked chain than the one in `chains`, by hash.
@@ -268,177 +271,6 @@ impl Roster {
         )
     }
 
-    /// Revokes a node. Its records up to `last_sequence` and its roster records that this node has still count. The
-    /// revocation takes effect at once, unless this node's previous one still waits for a majority.
-    pub fn revoke(
-        &mut self,
-        identity: &Identity,
-        id: NodeId,
-        last_sequence: u64,
-    ) -> Result<Issued, RosterError> {
-        self.revoke_among(identity, id, last_sequence, self.voters_besides(&id))
-    }
-
-    /// The same with the number of other voters that this node counts.
-    pub(crate) fn revoke_among(
-        &mut self,
-        identity: &Identity,
-        id: NodeId,
-        last_sequence: u64,
-        voters: u32,
-    ) -> Result<Issued, RosterError> {
-        if !self.is_member(&id) {
-            return Err(RosterError::NoMember(id));
-        }
-        if !self.rights_of(&identity.id()).has(Rights::REVOKE) && id != identity.id() {
-            return Err(RosterError::NoRight);
-        }
-        let revocation = Revocation {
-            id,
-            last_sequence,
-            tip: self.tip_of(&id),
-            voters,
-        };
-        self.issue(identity, Body::Revoke(revocation))
-    }
-
-    /// Approves another member's revocation ([`PendingRevocation::waits_for`]).
-    pub fn approve(
-        &mut self,
-        identity: &Identity,
-        revocation: [u8; 32],
-    ) -> Result<Issued, RosterError> {
-        self.check_voter(identity)?;
-        let subject = self.subject_of(&revocation).ok_or(RosterError::Bad)?;
-        self.approve_among(identity, revocation, self.voters_besides(&subject))
-    }
-
-    /// The same with the number of voters besides the revoked node that this node counts.
-    pub(crate) fn approve_among(
-        &mut self,
-        identity: &Identity,
-        revocation: [u8; 32],
-        voters: u32,
-    ) -> Result<Issued, RosterError> {
-        self.check_voter(identity)?;
-        self.issue(identity, Body::Approve(Approval { revocation, voters }))
-    }
-
-    pub(crate) fn voters_besides(&self, subject: &NodeId) -> u32 {
-        self.voters().filter(|id| id != subject).count() as u32
-    }
-
-    /// Members that count in majorities, in the order of their ids.
-    pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
-        self.members()
-            .filter(|m| m.rights.has(Rights::VOTE))
-            .map(|m| m.id)
-    }
-
-    /// Hash and subject of an issuer's last revocation in force.
-    pub(crate) fn last_revocation(&self, issuer: &NodeId) -> Option<([u8; 32], NodeId)> {
-        let waits = |id: &NodeId| {
-            self.pending()
-                .iter()
-                .any(|p| p.issuer == *issuer && p.subject == *id)
-        };
-        let mut chain = self.chains.get(issuer)?.iter().rev();
-        chain.find_map(|link| Some((link.hash, link.revoked().filter(|id| !waits(id))?)))
-    }
-
-    /// Whether a revocation of `subject` that `issuer` signed now would not wait for a majority.
-    pub(crate) fn may_revoke_now(&self, issuer: &NodeId, subject: &NodeId) -> bool {
-        if self.last_revocation(issuer).is_none() {
-            return true;
-        }
-        let unsigned = Link {
-            bytes: Vec::new(),
-            hash: [0; 32],
-            issuer: *issuer,
-            index: self.chain_len(issuer),
-            previous: [0; 32],
-            body: Body::Revoke(Revocation {
-                id: *subject,
-                last_sequence: 0,
-                tip: self.tip_of(subject),
-                voters: self.voters_besides(subject),
-            }),
-        };
-        let all = self
-            .chains
-            .values()
-            .flatten()
-            .chain(self.valid_loose())
-            .chain([&unsigned]);
-        let links: Links<'_> = all.map(|l| ((l.issuer, l.index), l)).collect();
-        let verdict = verdict::judge(&self.founder, &links, &self.forked());
-        !verdict
-            .pending
-            .iter()
-            .any(|p| p.issuer == *issuer && p.subject == *subject)
-    }
-
-    fn tip_of(&self, id: &NodeId) -> Tip {
-        let last = self.chains.get(id).and_then(|chain| chain.last());
-        Tip {
-            length: self.chain_len(id),
-            hash: last.map_or([0; 32], |link| link.hash),
-        }
-    }
-
-    /// Whether it is a member that counts in majorities.
-    pub fn may_vote(&self, id: &NodeId) -> bool {
-        self.rights_of(id).has(Rights::VOTE)
-    }
-
-    /// Whether `by` has approved this revocation.
-    pub fn has_approved(&self, by: &NodeId, revocation: &[u8; 32]) -> bool {
-        let mut chain = self.chains.get(by).into_iter().flatten();
-        chain.any(|link| matches!(&link.body, Body::Approve(a) if a.revocation == *revocation))
-    }
-
-    /// Records that another member's revocation was in force when this node received it. That keeps it in force, even if
-    /// its issuer is removed by a member that did not know of it.
-    pub fn witness(
-        &mut self,
-        identity: &Identity,
-        revocation: [u8; 32],
-    ) -> Result<Issued, RosterError> {
-        self.check_voter(identity)?;
-        self.issue(identity, Body::Witness(revocation))
-    }
-
-    fn check_voter(&self, identity: &Identity) -> Result<(), RosterError> {
-        if self.may_vote(&identity.id()) {
-            Ok(())
-        } else {
-            Err(RosterError::NoRight)
-        }
-    }
-
-    /// Voters that have witnessed or approved each revocation. A removed one counts if its remover knew the statement.
-    pub fn witnesses(&self) -> BTreeMap<[u8; 32], BTreeSet<NodeId>> {
-        let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
-        for (issuer, chain) in &self.chains {
-            let keys = self.verdict.admitted.get(issuer);
-            if keys.is_some_and(|keys| keys.rights.has(Rights::VOTE)) {
-                let known = self
-                    .verdict
-                    .revoked
-                    .get(issuer)
-                    .map_or(u32::MAX, |end| end.known_links);
-                for revocation in chain
-                    .iter()
-                    .take(known as usize)
-                    .filter_map(Link::witnessed)
-                {
-                    all.entry(*revocation).or_default().insert(*issuer);
-                }
-            }
-        }
-        all
-    }
-
     /// Whether the node is admitted and not revoked.
     pub fn is_member(&self, id: &NodeId) -> bool {
         self.member(id).is_some()
@@ -450,13 +282,19 @@ impl Roster {
     }
 
     /// All members in the order of their ids.
-    pub fn members(&self) -> impl Iterator<Item = &MemberKeys> {
+    pub fn members(&self) -> impl ExactSizeIterator<Item = &MemberKeys> {
         self.verdict.members.values()
     }
 
     /// Whether the cluster is too large for sessions between all members.
     pub(crate) fn is_large(&self) -> bool {
-        older::is_current() && self.members().nth(SMALL_CLUSTER).is_some()
+        older::is_current() && self.members().len() > SMALL_CLUSTER
+    }
+
+    /// Whether so many nodes were removed that their records slow down a new member.
+    pub(crate) fn is_old(&self) -> bool {
+        older::is_current()
+            && (self.revoked().len() > SMALL_CLUSTER || mutation::is_on(Mutation::OldAtOnce))
     }
 
     /// Status of `id`, which decides whether its records count.
@@ -647,6 +485,7 @@ impl Roster {
             cluster,
             founder,
             chains: BTreeMap::new(),
+            admissions: BTreeMap::new(),
             loose: BTreeMap::new(),
             forks: Vec::new(),
             astray: BTreeMap::new(),
@@ -756,7 +595,7 @@ impl Roster {
         self.digest ^= link.short_hash();
         let shown = self.loose.remove(&(link.issuer, link.index));
         let other = shown.filter(|shown| shown.hash != link.hash);
-        self.chains.entry(link.issuer).or_default().push(link);
+        self.push(link);
         if let Some(other) = other {
             batch.append(self.forget_branch(&other));
         }

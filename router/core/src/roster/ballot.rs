@@ -11,7 +11,6 @@ use crate::mutation;
 use crate::mutation::Mutation;
 use weft_model::NodeId;
 
-use super::Rights;
 use super::link::{Body, Link, Revocation};
 use super::tree::Tree;
 use super::verdict::{Links, Revocations};
@@ -43,11 +42,8 @@ impl<'a> Ballot<'a> {
         links: &'a Links<'a>,
         gone: Option<&'a Revocations>,
     ) -> Self {
-        let admitted = tree
-            .admit_despite(gone.unwrap_or(&Revocations::new()))
-            .into_iter();
-        let is_voter =
-            admitted.map(|node| node.is_some_and(|(edge, _)| edge.rights.has(Rights::VOTE)));
+        let admitted = tree.admit_despite(gone.unwrap_or(&Revocations::new()));
+        let is_voter = (0..tree.len()).map(|node| admitted.is_voter(node));
         let mut votes: BTreeMap<[u8; 32], Vec<&Link>> = BTreeMap::new();
         for link in links.values() {
             match &link.body {
@@ -94,7 +90,7 @@ impl<'a> Ballot<'a> {
         let ends = BTreeMap::from_iter(votes.iter().map(|(voter, vote)| (*voter, vote.index)));
         let end_of = |node| ends.get(&node).copied().unwrap_or(u32::MAX);
         let old = self.tree.admit(end_of);
-        votes.retain(|voter, _| old[*voter].is_some());
+        votes.retain(|voter, _| old.contains(*voter));
         if mutation::is_on(Mutation::CountThePresent) {
             return votes.len() * 2 > self.is_voter.iter().filter(|is| **is).count();
         }
@@ -102,14 +98,10 @@ impl<'a> Ballot<'a> {
             .tree
             .admit(|node| end_of(node).min(self.revoked[node].unwrap_or(u32::MAX)));
         let eligible = || {
-            let all = members
-                .iter()
-                .enumerate()
-                .filter_map(|(node, member)| Some((node, (*member)?.0)));
-            all.filter(|(node, member)| {
-                member.rights.has(Rights::VOTE)
-                    && self.revoked[*node].is_none()
+            (0..self.tree.len()).filter(|node| {
+                self.revoked[*node].is_none()
                     && ![issuer, subject].contains(&Some(*node))
+                    && members.is_voter(*node)
             })
         };
         // An attacker with a stolen key can admit voters of its own. They must not approve its revocations.
@@ -120,12 +112,13 @@ impl<'a> Ballot<'a> {
                 end_of(node)
             }
         });
-        if eligible().any(|(node, _)| outsiders[node].is_some()) {
-            votes.retain(|voter, _| Some(*voter) == issuer || outsiders[*voter].is_some());
+        if eligible().any(|node| outsiders.contains(node)) {
+            votes.retain(|voter, _| Some(*voter) == issuer || outsiders.contains(*voter));
             return has_majority(&votes, 0);
         }
         // The issuer, or nodes that it admitted, admitted all others. The issuer certainly knew those that it admitted itself.
-        let children = eligible().filter(|(_, member)| Some(member.by) == issuer);
+        let children =
+            eligible().filter(|node| members.get(*node).map(|(edge, _)| edge.by) == issuer);
         eligible().next().is_none() || has_majority(&votes, children.count() + 1)
     }
 

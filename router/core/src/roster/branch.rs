@@ -302,7 +302,7 @@ impl Roster {
         let (issuer, index) = (fork.issuer, fork.index);
         batch.put(row_of(&holds), holds.bytes.clone());
         batch.put(void_row(fork), fork.void());
-        chain.push(holds);
+        self.push(holds);
         let is_behind = |fork: &mut Fork| fork.issuer == issuer && fork.index > index;
         for fork in self.forks.extract_if(.., is_behind) {
             self.digest ^= fork.void.short_hash();
@@ -373,7 +373,12 @@ impl Roster {
     /// may be later.
     pub(super) fn valid_loose(&self) -> impl Iterator<Item = &Link> {
         let mut tips: BTreeMap<NodeId, BTreeSet<Tip>> = BTreeMap::new();
-        for link in self.chains.values().flatten() {
+        for link in self
+            .chains
+            .values()
+            .flatten()
+            .take_while(|_| !self.loose.is_empty())
+        {
             if let Body::Revoke(revocation) = &link.body {
                 let named = tips.entry(revocation.id).or_default();
                 named.insert(revocation.tip);

@@ -2,7 +2,7 @@
 
 use super::link::{Admission, Body, Link};
 use super::{Intake, Roster, RosterError};
-use weft_model::{ClusterId, WallMicros};
+use weft_model::{ClusterId, NodeId, WallMicros};
 
 /// Most records of a revoked issuer beyond its last valid one. They are void, but may contain a revocation that crossed
 /// with the issuer's own one, which all nodes must judge alike.
@@ -20,6 +20,10 @@ impl Roster {
     /// Limits this node's own records to the number that all members accept.
     pub(crate) fn set_older_members(&mut self, has_older: bool) {
         self.has_older_members = has_older;
+    }
+
+    pub(crate) fn has_older_members(&self) -> bool {
+        self.has_older_members
     }
 
     /// Most records that this node may sign.
@@ -74,11 +78,27 @@ impl Roster {
         if let Some(last) = self.chains.get(&link.issuer).and_then(|c| c.last()) {
             return last.hash == link.previous;
         }
-        self.chains
-            .values()
-            .flatten()
-            .chain(self.loose.values())
-            .any(|l| l.hash == link.previous && l.admission().is_some_and(|a| a.id == link.issuer))
+        let mut known = self.admissions_of(&link.issuer).chain(self.loose.values());
+        known.any(|l| l.hash == link.previous && l.admission().is_some_and(|a| a.id == link.issuer))
+    }
+
+    /// Returns the records in the chains that admit a node, including void ones.
+    pub(super) fn admissions_of(&self, id: &NodeId) -> impl Iterator<Item = &Link> {
+        let places = self.admissions.get(id).into_iter().flatten();
+        let links =
+            places.filter_map(|(issuer, index)| self.chains.get(issuer)?.get(*index as usize));
+        links.filter(move |link| link.admission().is_some_and(|a| a.id == *id))
+    }
+
+    /// Adds a record to the end of its issuer's chain.
+    pub(super) fn push(&mut self, link: Link) {
+        if let Some(admission) = link.admission() {
+            self.admissions
+                .entry(admission.id)
+                .or_default()
+                .insert((link.issuer, link.index));
+        }
+        self.chains.entry(link.issuer).or_default().push(link);
     }
 
     pub(super) fn has_other_keys(&self, admission: &Admission) -> bool {

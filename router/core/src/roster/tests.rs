@@ -2,6 +2,7 @@ mod branches;
 mod long;
 
 use super::intake::HOUR_MICROS;
+use super::link::{Approval, Revocation};
 use super::*;
 use crate::session::Trust;
 use proptest::prelude::*;

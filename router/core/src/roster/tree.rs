@@ -1,6 +1,6 @@
 //! The admissions of a roster, indexed because [`super::ballot`] evaluates them several times for each revocation.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Rights;
 use super::link::{Body, Link};
@@ -11,21 +11,64 @@ use weft_model::NodeId;
 pub(super) struct Tree<'a> {
     ids: Vec<NodeId>,
     founder: Option<Edge<'a>>,
-    /// Admissions by each issuer, in the order of its chain.
-    children: Vec<Vec<Edge<'a>>>,
+    /// Admissions of each node, in the order of their issuers and indices.
+    parents: Vec<Vec<Edge<'a>>>,
+    /// Admissions by each issuer, but only those of other issuers. Most nodes never admit another one.
+    issuers: Vec<Vec<Edge<'a>>>,
 }
 
 /// An admission.
+#[derive(Clone, Copy)]
 pub(super) struct Edge<'a> {
     link: &'a Link,
     index: u32,
     node: usize,
     pub(super) by: usize,
-    pub(super) rights: Rights,
+    rights: Rights,
 }
 
-/// The admission that counts for each node, and the node's depth.
-pub(super) type Admitted<'a> = Vec<Option<(&'a Edge<'a>, u32)>>;
+/// The nodes that are admitted if the chains end at certain indices.
+pub(super) struct Admitted<'a> {
+    tree: &'a Tree<'a>,
+    issuers: BTreeMap<usize, Issuer>,
+}
+
+#[derive(Clone, Copy)]
+struct Issuer {
+    rights: Rights,
+    depth: u32,
+    /// Index of its first record that doesn't count.
+    end: u32,
+}
+
+impl Issuer {
+    fn admits(&self, edge: &Edge<'_>) -> bool {
+        edge.index < self.end && self.rights.has(Rights::INVITE) && self.rights.has(edge.rights)
+    }
+}
+
+impl<'a> Admitted<'a> {
+    /// Returns the admission that counts for a node, and the node's depth.
+    pub(super) fn get(&self, node: usize) -> Option<(&'a Edge<'a>, u32)> {
+        if let Some(founder) = self.tree.founder.as_ref().filter(|edge| edge.node == node) {
+            return Some((founder, 0));
+        }
+        let valid = self.tree.parents[node].iter().filter_map(|edge| {
+            let issuer = self.issuers.get(&edge.by)?;
+            issuer.admits(edge).then_some((edge, issuer.depth + 1))
+        });
+        valid.min_by_key(|(_, depth)| *depth)
+    }
+
+    pub(super) fn contains(&self, node: usize) -> bool {
+        self.get(node).is_some()
+    }
+
+    pub(super) fn is_voter(&self, node: usize) -> bool {
+        self.get(node)
+            .is_some_and(|(edge, _)| edge.rights.has(Rights::VOTE))
+    }
+}
 
 impl<'a> Tree<'a> {
     pub(super) fn new(founder: &NodeId, links: &Links<'a>) -> Self {
@@ -43,18 +86,22 @@ impl<'a> Tree<'a> {
                 rights: link.admission()?.rights,
             })
         };
-        let mut children = Vec::from_iter(ids.iter().map(|_| Vec::new()));
+        let mut edges = Vec::new();
         let mut has_unknown = None;
         for link in links.values() {
             match &link.body {
                 Body::Unknown => has_unknown = Some(link.issuer),
                 Body::Admit(new) if has_unknown != Some(link.issuer) => {
-                    if let Some(edge) = edge(link, &new.id) {
-                        children[edge.by].push(edge);
-                    }
+                    edges.extend(edge(link, &new.id));
                 }
                 _ => {}
             }
+        }
+        let has_children = BTreeSet::from_iter(edges.iter().map(|edge| edge.by));
+        let [mut parents, mut issuers] = [(); 2].map(|()| vec![Vec::new(); ids.len()]);
+        for edge in edges {
+            parents[edge.node].push(edge);
+            issuers[edge.by].extend(has_children.contains(&edge.node).then_some(edge));
         }
         let founder = links
             .get(&(*founder, 0))
@@ -62,7 +109,8 @@ impl<'a> Tree<'a> {
         Self {
             ids,
             founder,
-            children,
+            parents,
+            issuers,
         }
     }
 
@@ -76,34 +124,33 @@ impl<'a> Tree<'a> {
 
     /// Evaluates the admissions, level by level. Records of a node from index `end_of(node)` on don't count.
     pub(super) fn admit(&self, end_of: impl Fn(usize) -> u32) -> Admitted<'_> {
-        let mut admitted = vec![None; self.len()];
+        let mut issuers = BTreeMap::new();
         let mut level = Vec::from_iter(&self.founder);
-        if let Some(founder) = &self.founder {
-            admitted[founder.node] = Some((founder, 0));
-        }
         let mut depth = 0;
         while !level.is_empty() {
-            depth += 1;
-            let mut next = Vec::new();
-            for issuer in level
-                .into_iter()
-                .filter(|edge| edge.rights.has(Rights::INVITE))
-            {
-                let end = end_of(issuer.node);
-                for edge in self.children[issuer.node]
-                    .iter()
-                    .take_while(|edge| edge.index < end)
-                {
-                    if issuer.rights.has(edge.rights) && admitted[edge.node].is_none() {
-                        admitted[edge.node] = Some((edge, depth));
-                        next.extend((!self.children[edge.node].is_empty()).then_some(edge));
-                    }
-                }
+            // The sort is stable, so the first admission of a node counts.
+            level.sort_by_key(|edge| edge.node);
+            for edge in std::mem::take(&mut level) {
+                issuers.entry(edge.node).or_insert_with(|| {
+                    let issuer = Issuer {
+                        rights: edge.rights,
+                        depth,
+                        end: end_of(edge.node),
+                    };
+                    level.extend(
+                        self.issuers[edge.node]
+                            .iter()
+                            .filter(|next| issuer.admits(next)),
+                    );
+                    issuer
+                });
             }
-            next.sort_by_key(|edge| edge.node);
-            level = next;
+            depth += 1;
         }
-        admitted
+        Admitted {
+            tree: self,
+            issuers,
+        }
     }
 
     /// The same with the chains of revoked nodes cut at their last valid admission.
@@ -117,8 +164,9 @@ impl<'a> Tree<'a> {
 
     /// All admitted nodes, including the revoked ones.
     pub(super) fn members(&self, revoked: &Revocations) -> BTreeMap<NodeId, MemberKeys> {
-        let admitted = self.admit_despite(revoked).into_iter().flatten();
-        let keys = admitted.filter_map(|(edge, depth)| {
+        let admitted = self.admit_despite(revoked);
+        let keys = (0..self.len()).filter_map(|node| {
+            let (edge, depth) = admitted.get(node)?;
             let admission = edge.link.admission()?;
             Some(MemberKeys {
                 id: self.ids[edge.node],

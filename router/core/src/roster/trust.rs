@@ -93,9 +93,7 @@ impl Roster {
     }
 
     fn admitter_of(&self, id: &NodeId) -> Option<NodeId> {
-        let mut links = self.chains.values().flatten();
-        let admits = |link: &&Link| link.admission().is_some_and(|a| a.id == *id);
-        links.find(admits).map(|link| link.issuer)
+        self.admissions_of(id).next().map(|link| link.issuer)
     }
 
     /// Admissions from the founder to `id`, or the last [`MAX_CHAIN`] if there are more. A node that knows the first issuer

@@ -228,6 +228,7 @@ fn revoke<'a>(
     approved: &BTreeSet<[u8; 32]>,
 ) -> Outcome<'a> {
     let mut counting: Vec<&Candidate<'_>> = Vec::new();
+    let mut by_subject: BTreeMap<NodeId, Vec<&Candidate<'_>>> = BTreeMap::new();
     let mut revoked = Revocations::new();
     let mut pending = Vec::new();
     let mut ballot = Ballot::new(tree, links, gone);
@@ -238,18 +239,17 @@ fn revoke<'a>(
             end,
             known,
         } = candidate;
-        let late = revoked.contains_key(&link.issuer)
-            && counting.iter().any(|c| {
-                c.revocation.id == link.issuer
-                    && c.end <= link.index
-                    && c.link.issuer != revocation.id
-            });
+        let mut of_issuer = by_subject.get(&link.issuer).into_iter().flatten();
+        let late = of_issuer.any(|c| c.end <= link.index && c.link.issuer != revocation.id);
         if late && !ballot.is_witnessed(link) {
             continue;
         }
+        // The candidates of one issuer are adjacent.
         let before = counting
             .iter()
-            .rfind(|c| c.link.issuer == link.issuer && !c.is_leave());
+            .rev()
+            .take_while(|c| c.link.issuer == link.issuer)
+            .find(|c| !c.is_leave());
         let waits = before.filter(|before| {
             !candidate.is_leave()
                 && !approved.contains(&link.hash)
@@ -264,6 +264,7 @@ fn revoke<'a>(
             continue;
         }
         counting.push(candidate);
+        by_subject.entry(revocation.id).or_default().push(candidate);
         let end = Revoked {
             last_sequence: revocation.last_sequence,
             valid_links: *end,

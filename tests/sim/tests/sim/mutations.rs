@@ -41,7 +41,12 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
         Mutation::KeepBranch => (vec![Fork, Late], 4),
         Mutation::CountThePresent => (vec![Evict, Evict, Wipe, Wipe, Partition, Late, Late], 6),
         Mutation::SkipRest | Mutation::ForgetUsed => (vec![Weather], 3),
-        Mutation::NeverSweep | Mutation::CountTheDead | Mutation::NoSpare | Mutation::HideWaits => {
+        Mutation::NeverSweep
+        | Mutation::CountTheDead
+        | Mutation::NoSpare
+        | Mutation::HideWaits
+        | Mutation::KeepFormer
+        | Mutation::OldAtOnce => {
             unreachable!("ageing.rs tests these")
         }
     }

@@ -55,8 +55,8 @@ pub(super) struct Removals {
     /// Nodes that were down when this node learned of their removal.
     found_down: BTreeSet<NodeId>,
     first_seen: pending::FirstSeen,
-    /// Digest and revision of the roster for which this node's next revocation would wait.
-    waits_at: Option<(u64, u64)>,
+    /// Number of approvals, and revision of the roster, for which this node's next revocation would wait.
+    waits_at: Option<(usize, u64)>,
 }
 
 impl Removals {

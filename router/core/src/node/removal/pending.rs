@@ -57,10 +57,13 @@ impl Cluster {
         self.put(now, &Object::PendingRemoval(removal), Vec::new(), out)
     }
 
-    /// Whether a revocation would take effect at once. The answer takes long, so a refusal is kept until the roster changes. It
-    /// holds for all subjects, because each would wait for the same previous revocation.
+    /// Whether a revocation would take effect at once. The answer takes long, so a refusal is kept until the verdict or the
+    /// approvals change. It holds for all subjects, because each would wait for the same previous revocation.
     fn may_revoke_now(&mut self, subject: &NodeId) -> bool {
-        let state = Some((self.roster().digest(), self.roster().revision()));
+        let state = Some((
+            self.roster().approvals_for(&self.me.id()),
+            self.roster().revision(),
+        ));
         if self.removals.waits_at != state && !self.roster().may_revoke_now(&self.me.id(), subject)
         {
             self.removals.waits_at = state;

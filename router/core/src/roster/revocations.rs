@@ -1,0 +1,191 @@
+//! Issues revocations, and the approvals and witness statements that refer to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::link::{Approval, Body, Link, Revocation};
+use super::verdict::{self, Links};
+use super::{Issued, Rights, Roster, RosterError, Tip};
+use crate::identity::Identity;
+use weft_model::NodeId;
+
+impl Roster {
+    /// Revokes a node. Its records up to `last_sequence` and its roster records that this node has still count. The
+    /// revocation takes effect at once, unless this node's previous one still waits for a majority.
+    pub fn revoke(
+        &mut self,
+        identity: &Identity,
+        id: NodeId,
+        last_sequence: u64,
+    ) -> Result<Issued, RosterError> {
+        self.revoke_among(identity, id, last_sequence, self.voters_besides(&id))
+    }
+
+    /// The same with the number of other voters that this node counts.
+    pub(crate) fn revoke_among(
+        &mut self,
+        identity: &Identity,
+        id: NodeId,
+        last_sequence: u64,
+        voters: u32,
+    ) -> Result<Issued, RosterError> {
+        if !self.is_member(&id) {
+            return Err(RosterError::NoMember(id));
+        }
+        if !self.rights_of(&identity.id()).has(Rights::REVOKE) && id != identity.id() {
+            return Err(RosterError::NoRight);
+        }
+        let revocation = Revocation {
+            id,
+            last_sequence,
+            tip: self.tip_of(&id),
+            voters,
+        };
+        self.issue(identity, Body::Revoke(revocation))
+    }
+
+    /// Approves another member's revocation ([`PendingRevocation::waits_for`]).
+    pub fn approve(
+        &mut self,
+        identity: &Identity,
+        revocation: [u8; 32],
+    ) -> Result<Issued, RosterError> {
+        self.check_voter(identity)?;
+        let subject = self.subject_of(&revocation).ok_or(RosterError::Bad)?;
+        self.approve_among(identity, revocation, self.voters_besides(&subject))
+    }
+
+    /// The same with the number of voters besides the revoked node that this node counts.
+    pub(crate) fn approve_among(
+        &mut self,
+        identity: &Identity,
+        revocation: [u8; 32],
+        voters: u32,
+    ) -> Result<Issued, RosterError> {
+        self.check_voter(identity)?;
+        self.issue(identity, Body::Approve(Approval { revocation, voters }))
+    }
+
+    pub(crate) fn voters_besides(&self, subject: &NodeId) -> u32 {
+        self.voters().filter(|id| id != subject).count() as u32
+    }
+
+    /// Members that count in majorities, in the order of their ids.
+    pub(crate) fn voters(&self) -> impl Iterator<Item = NodeId> {
+        self.members()
+            .filter(|m| m.rights.has(Rights::VOTE))
+            .map(|m| m.id)
+    }
+
+    /// Hash and subject of an issuer's last revocation in force.
+    pub(crate) fn last_revocation(&self, issuer: &NodeId) -> Option<([u8; 32], NodeId)> {
+        let waits = |id: &NodeId| {
+            self.pending()
+                .iter()
+                .any(|p| p.issuer == *issuer && p.subject == *id)
+        };
+        let mut chain = self.chains.get(issuer)?.iter().rev();
+        chain.find_map(|link| Some((link.hash, link.revoked().filter(|id| !waits(id))?)))
+    }
+
+    /// Whether a revocation of `subject` that `issuer` signed now would not wait for a majority.
+    pub(crate) fn may_revoke_now(&self, issuer: &NodeId, subject: &NodeId) -> bool {
+        if self.last_revocation(issuer).is_none() {
+            return true;
+        }
+        let unsigned = Link {
+            bytes: Vec::new(),
+            hash: [0; 32],
+            issuer: *issuer,
+            index: self.chain_len(issuer),
+            previous: [0; 32],
+            body: Body::Revoke(Revocation {
+                id: *subject,
+                last_sequence: 0,
+                tip: self.tip_of(subject),
+                voters: self.voters_besides(subject),
+            }),
+        };
+        let all = self
+            .chains
+            .values()
+            .flatten()
+            .chain(self.valid_loose())
+            .chain([&unsigned]);
+        let links: Links<'_> = all.map(|l| ((l.issuer, l.index), l)).collect();
+        let verdict = verdict::judge(&self.founder, &links, &self.forked());
+        !verdict
+            .pending
+            .iter()
+            .any(|p| p.issuer == *issuer && p.subject == *subject)
+    }
+
+    pub(super) fn tip_of(&self, id: &NodeId) -> Tip {
+        let last = self.chains.get(id).and_then(|chain| chain.last());
+        Tip {
+            length: self.chain_len(id),
+            hash: last.map_or([0; 32], |link| link.hash),
+        }
+    }
+
+    /// Whether it is a member that counts in majorities.
+    pub fn may_vote(&self, id: &NodeId) -> bool {
+        self.rights_of(id).has(Rights::VOTE)
+    }
+
+    /// Whether `by` has approved this revocation.
+    pub fn has_approved(&self, by: &NodeId, revocation: &[u8; 32]) -> bool {
+        let mut chain = self.chains.get(by).into_iter().flatten().rev();
+        chain.any(|link| matches!(&link.body, Body::Approve(a) if a.revocation == *revocation))
+    }
+
+    /// Records that another member's revocation was in force when this node received it. That keeps it in force, even if
+    /// its issuer is removed by a member that did not know of it.
+    pub fn witness(
+        &mut self,
+        identity: &Identity,
+        revocation: [u8; 32],
+    ) -> Result<Issued, RosterError> {
+        self.check_voter(identity)?;
+        self.issue(identity, Body::Witness(revocation))
+    }
+
+    fn check_voter(&self, identity: &Identity) -> Result<(), RosterError> {
+        if self.may_vote(&identity.id()) {
+            Ok(())
+        } else {
+            Err(RosterError::NoRight)
+        }
+    }
+
+    /// Voters that have witnessed or approved each revocation. A removed one counts if its remover knew the statement.
+    pub fn witnesses(&self) -> BTreeMap<[u8; 32], BTreeSet<NodeId>> {
+        let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for (issuer, chain) in &self.chains {
+            let keys = self.verdict.admitted.get(issuer);
+            if keys.is_some_and(|keys| keys.rights.has(Rights::VOTE)) {
+                let known = self
+                    .verdict
+                    .revoked
+                    .get(issuer)
+                    .map_or(u32::MAX, |end| end.known_links);
+                for revocation in chain
+                    .iter()
+                    .take(known as usize)
+                    .filter_map(Link::witnessed)
+                {
+                    all.entry(*revocation).or_default().insert(*issuer);
+                }
+            }
+        }
+        all
+    }
+
+    /// Number of members that have approved an issuer's last revocation.
+    pub(crate) fn approvals_for(&self, issuer: &NodeId) -> usize {
+        self.last_revocation(issuer).map_or(0, |(last, _)| {
+            self.voters()
+                .filter(|id| self.has_approved(id, &last))
+                .count()
+        })
+    }
+}
