@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::io::Output;
-use crate::roster::SMALL_CLUSTER;
+
 use weft_model::objects::{Abilities, Kind};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};
@@ -43,12 +43,11 @@ impl Cluster {
             return;
         }
         // A node that catches up also gets the records of all former members.
-        let former = self
-            .sync
-            .agreed()
-            .map_or(self.roster().revoked().len(), |_| 0);
-        if self.roster().is_large() || former > SMALL_CLUSTER {
-            let nodes = self.peers.numbers.count() + former as u32;
+        let roster = self.roster();
+        let is_behind = roster.is_old() && self.sync.agreed().is_none();
+        if roster.is_large() || is_behind {
+            let former = if is_behind { roster.revoked().len() } else { 0 };
+            let nodes = (roster.members().len() + former) as u32;
             self.upkeep.pause.until = now.plus(PAUSE_PER_MEMBER * nodes);
         }
         self.on_catalog(now, out);
@@ -79,7 +78,9 @@ impl Cluster {
         let me = self.me.id();
         for id in members.into_iter().filter(|id| *id != me) {
             self.peers.membership.add_seed(id);
-            match self.peers.numbers.assign(id) {
+            let is_in_use =
+                |id: &NodeId| self.meta.roster.is_member(id) || !self.sessions.is_at_rest(id);
+            match self.peers.numbers.assign(id, is_in_use) {
                 Some((_, Some(batch))) => {
                     self.persist(now, batch, Vec::new(), out);
                     self.changes.mark_tunnels();

@@ -18,7 +18,7 @@ use weft_model::{NodeId, PeerNumber};
 impl Cluster {
     pub(super) fn usage(&self) -> Vec<Usage> {
         let (roster, vips) = (self.roster(), self.space.plan.vips());
-        let peers = self.peers.numbers.count() as usize;
+        let peers = roster.members().len().saturating_sub(1);
         let mut all = self.catalog.usage().to_vec();
         all.extend([
             Usage::new(Limit::RosterBytes, roster.size(), MAX_ROSTER),

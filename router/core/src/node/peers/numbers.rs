@@ -1,4 +1,5 @@
-//! Numbers that this host gives to its peers. They never change: the marks of established connections contain them.
+//! Numbers that this host gives to its peers. The marks of established connections contain them, so they never change, and
+//! those of removed peers are reused only when no other is left.
 
 use std::collections::BTreeMap;
 
@@ -19,10 +20,20 @@ impl Numbers {
         Self(rows.collect())
     }
 
-    /// Returns the number of `peer`. A new number comes with the batch that stores it. `None` if all 4,094 numbers are taken.
-    pub(in crate::node) fn assign(&mut self, peer: NodeId) -> Option<(PeerNumber, Option<Batch>)> {
+    /// Returns the number of `peer`. A new number comes with the batch that stores it. `None` if all 4,094 numbers are in use.
+    pub(in crate::node) fn assign(
+        &mut self,
+        peer: NodeId,
+        is_in_use: impl Fn(&NodeId) -> bool,
+    ) -> Option<(PeerNumber, Option<Batch>)> {
         if let Some(number) = self.0.get(&peer) {
             return Some((*number, None));
+        }
+        let mut batch = Batch::new();
+        if self.0.len() >= MAX.into() {
+            for (id, _) in self.0.extract_if(.., |id, _| !is_in_use(id)) {
+                batch.delete(Table::PeerNumbers.key(&[&id.0]));
+            }
         }
         let mut is_taken = [false; MAX as usize + 1];
         for taken in self.0.values() {
@@ -30,16 +41,8 @@ impl Numbers {
         }
         let free = PeerNumber((1..=MAX).find(|number| !is_taken[usize::from(*number)])?);
         self.0.insert(peer, free);
-        let row = (
-            Table::PeerNumbers.key(&[&peer.0]),
-            Some(free.0.to_be_bytes().to_vec()),
-        );
-        Some((free, Some(Batch(vec![row]))))
-    }
-
-    /// Number of all peers that this host has ever had.
-    pub(in crate::node) fn count(&self) -> u32 {
-        self.0.len() as u32
+        batch.put(Table::PeerNumbers.key(&[&peer.0]), free.0.to_be_bytes());
+        Some((free, Some(batch)))
     }
 
     pub(in crate::node) fn of(&self, peer: &NodeId) -> Option<PeerNumber> {
@@ -51,5 +54,28 @@ impl Numbers {
             .iter()
             .find(|(_, n)| **n == number)
             .map(|(id, _)| *id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::crypto::Random;
+
+    #[test]
+    fn numbers_of_removed_peers_are_reused_last() {
+        let (mut numbers, mut stored) = (Numbers::default(), Stored::default());
+        let mut random = Random::from_seed([0; 32]);
+        let ids = Vec::from_iter((0..=MAX).map(|_| NodeId(random.bytes())));
+        for (id, expected) in ids.iter().zip((1..=MAX).chain([2])) {
+            if numbers.0.len() == MAX.into() {
+                assert!(numbers.assign(*id, |_| true).is_none());
+            }
+            let (number, batch) = numbers.assign(*id, |id| *id == ids[0]).unwrap();
+            assert_eq!(number, PeerNumber(expected));
+            stored.apply(&batch.unwrap());
+        }
+        assert_eq!(numbers.0.len(), 2);
+        assert_eq!(Numbers::restore(&stored).0, numbers.0);
     }
 }
