@@ -3,6 +3,7 @@
 //! INVARIANT: the catalog depends only on the set of records, and not on their order or repetition:
 //! - each slot (kind, key) of a writer has its record with the highest (generation, sequence);
 //! - records of voidable kinds below a writer's checkpoint are not kept, nor other records that its sweeps void;
+//! - obsolete records of removed nodes are not kept (`former.rs`);
 //! - of two different records with the same writer, generation and sequence, which only a copy of the writer can cause, the
 //!   one with the lower hash is kept, and an alarm is raised.
 //!
@@ -23,6 +24,7 @@
 //! deleted when all members have them and they are an hour old (`tombstones.rs`).
 
 mod changes;
+mod former;
 mod log;
 mod order;
 mod read;
@@ -49,6 +51,7 @@ use weft_model::{AddressPlan, ClusterId, Generation, NodeId, Stamp, WallMicros};
 
 pub(crate) use changes::Changes;
 use changes::{Account, Tracker};
+pub(crate) use former::Retention;
 use log::{Log, Slot, slot_of};
 pub use read::Duplicate;
 use services::Services;
@@ -445,6 +448,7 @@ impl Catalog {
         let Some(log) = self.logs.get_mut(writer) else {
             return;
         };
+        log.retention = Retention::All;
         if log.cut_to_held() {
             self.revision += 1;
             self.space_revision = self.revision;
@@ -478,6 +482,7 @@ impl Catalog {
         }
         let void = record.kind().is_voidable() && record.sequence() < log.floor;
         void || log.has_swept(record)
+            || !log.retention.includes(record)
             || log
                 .record(&slot_of(record))
                 .is_some_and(|r| r.place() > record.place())

@@ -91,6 +91,7 @@ pub struct Allocator {
     networks: Vec<Ipv4Net>,
     locked: Vec<(u32, u32)>,
     thrifty: bool,
+    has_turnover: bool,
 }
 
 impl Allocator {
@@ -122,6 +123,7 @@ impl Allocator {
             networks: Vec::new(),
             locked: Vec::new(),
             thrifty: false,
+            has_turnover: false,
         };
         for (start, last) in allocator.ring.parts(&me) {
             allocator.count_within(start, last);
@@ -347,7 +349,10 @@ impl Allocator {
     /// applied them.
     pub fn donation_for_newcomer(&mut self, to: NodeId) -> Vec<Grant> {
         let nets = [self.plan.default_network(), self.plan.vips()];
-        nets.iter()
+        // Each grant is a permanent record, and hosts that come and go seldom create services.
+        let count = if self.has_turnover { 1 } else { 2 };
+        nets[..count]
+            .iter()
             .filter_map(|net| self.donate(net, to).ok())
             .collect()
     }

@@ -38,7 +38,7 @@ use crate::crypto::Random;
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::record::Record;
-use crate::roster::{Roster, SMALL_CLUSTER};
+use crate::roster::Roster;
 use crate::store::Batch;
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now, WallMicros};
@@ -131,6 +131,8 @@ pub struct Sync {
     neighbours: Vec<NodeId>,
     /// The peer from which a new member is getting all records, and until when it waits for more.
     source: Option<(NodeId, Now)>,
+    /// When missing records last arrived.
+    fetched_at: Now,
     /// Peers with queued jobs, and perhaps some without.
     served: BTreeSet<NodeId>,
     gossip_at: Now,
@@ -161,6 +163,7 @@ impl Sync {
             peers: BTreeMap::new(),
             neighbours: Vec::new(),
             source: None,
+            fetched_at: now,
             served: BTreeSet::new(),
             gossip_at: now.plus(GOSSIP),
             pump_at: None,
@@ -188,7 +191,7 @@ impl Sync {
         }
         let waited = now.since(self.started);
         let mut others = roster.members().filter(|m| m.id != self.me);
-        let own_chain = roster.heads().get(&self.me).map_or(0, |head| head.length);
+        let own_chain = roster.chain_len(&self.me);
         let knows = self.own_is_known && own_chain >= self.own_chain && !self.answered.is_empty();
         let received = self.past == Past::Nothing
             || waited >= ALL_ANSWER_WAIT
@@ -260,6 +263,11 @@ impl Sync {
     /// When a peer last had the same records as this node.
     pub fn agreed(&self) -> Option<Now> {
         self.agreed
+    }
+
+    /// Whether missing records are still arriving.
+    pub(crate) fn is_fetching(&self, now: Now) -> bool {
+        now.since(self.fetched_at) < SOURCE_KEPT
     }
 
     /// Dropped frames and records by reason.
@@ -364,6 +372,7 @@ impl Sync {
                 if let Some(updates) = updates {
                     batch.append(stores.catalog.extend(&writer, start, upto, stores.roster));
                     if !updates.is_empty() && !self.has_other_source(now, from) {
+                        self.fetched_at = now;
                         self.set_source(now, from, stores.roster);
                     }
                     if (1..=announce::NEWS).contains(&updates.len()) {
@@ -428,7 +437,7 @@ impl Sync {
     /// send it all records.
     fn set_source(&mut self, now: Now, peer: NodeId, roster: &Roster) {
         let is_new = self.past == Past::Nothing && self.agreed.is_none();
-        let has_many_logs = roster.is_large() || roster.revoked().len() > SMALL_CLUSTER;
+        let has_many_logs = roster.is_large() || roster.is_old();
         self.source = (is_new && has_many_logs).then(|| (peer, now.plus(SOURCE_KEPT)));
     }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::changes::Account;
+use super::former::Retention;
 use crate::record::{MAX_RECORD, Record};
 use weft_model::Generation;
 use weft_model::objects::{Kind, WriteError, older};
@@ -46,6 +47,7 @@ pub(super) struct Log {
     later_bytes: usize,
     /// The writer has no right to publish.
     pub(super) is_mute: bool,
+    pub(super) retention: Retention,
     /// Number of tombstones that a checkpoint would void.
     pub(super) tombstones: usize,
     /// Number of the other tombstones.

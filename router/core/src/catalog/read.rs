@@ -91,8 +91,18 @@ impl Catalog {
         owner: &NodeId,
         destroyed: &BTreeSet<NodeId>,
     ) -> Option<Electorate<'_>> {
-        let [even, odd] = [[0], [1]].map(|key| self.set_of_voters(owner, &key));
-        Electorate::new(*owner, even.into_iter().chain(odd), destroyed)
+        Electorate::new(*owner, self.sets_of(owner), destroyed)
+    }
+
+    /// The latest two sets of voters of an owner.
+    pub(crate) fn sets_of<'a>(
+        &'a self,
+        owner: &NodeId,
+    ) -> impl Iterator<Item = &'a Voters> + use<'a> {
+        [[0], [1]]
+            .map(|key| self.set_of_voters(owner, &key))
+            .into_iter()
+            .flatten()
     }
 
     fn set_of_voters(&self, owner: &NodeId, key: &[u8]) -> Option<&Voters> {
@@ -101,15 +111,6 @@ impl Catalog {
             Object::Voters(voters) => Some(voters),
             _ => None,
         }
-    }
-
-    /// All sets of voters, with the owners of the parts.
-    pub fn sets_of_voters(&self) -> impl Iterator<Item = (NodeId, &Voters)> {
-        self.own_objects(Kind::VOTERS)
-            .filter_map(|(owner, object)| match object {
-                Object::Voters(voters) => Some((owner, voters)),
-                _ => None,
-            })
     }
 
     /// Removals that a node has requested, and that wait.

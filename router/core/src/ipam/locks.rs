@@ -13,6 +13,11 @@ use weft_model::{AddressPlan, NodeId};
 const SPARE_SHARE: u64 = 8;
 /// Fewest addresses of a small donation, if there are enough.
 const MIN_DONATION: u64 = 4;
+/// While hosts come and go, a node's first grant is this part of the donor's free addresses, but not below the minimum.
+const FIRST_SHARE: u64 = 256;
+const MIN_FIRST: u64 = 16;
+/// A further grant is this multiple of the addresses that the node has.
+const GROWTH: u64 = 4;
 
 impl Allocator {
     /// Sets the locked addresses. With `thrifty` the locks can't be changed at present, because too many voters are down.
@@ -20,6 +25,11 @@ impl Allocator {
     pub fn set_locked(&mut self, locked: Vec<Interval>, thrifty: bool) {
         self.locked = locked;
         self.thrifty = thrifty;
+    }
+
+    /// Sets whether hosts come and go. Grants are small then: a few dead hosts with half of a block each would use up a network.
+    pub(crate) fn set_turnover(&mut self, has_turnover: bool) {
+        self.has_turnover = has_turnover;
     }
 
     /// Addresses that the next requesting node should get in each network: the upper half of the largest free block. They
@@ -81,10 +91,31 @@ impl Allocator {
         halves.max_by_key(|(start, last)| (last - start, *start))
     }
 
-    /// Selects the addresses to grant to a node: half of the largest free block. Of equal halves it prefers one next to the
+    /// Selects the addresses to grant to a node. A small grant comes from the smallest gap, so that there are few routes.
+    pub(super) fn donation(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
+        let half = self.half_block(net, to)?;
+        if !self.has_turnover {
+            return Some(half);
+        }
+        let owned: u64 = self.ring.parts_in(to, net).into_iter().map(size).sum();
+        let limit = (self.free(net) / FIRST_SHARE)
+            .max(MIN_FIRST)
+            .max(owned * GROWTH);
+        let limit = 1 << limit.ilog2();
+        if size(half) <= limit {
+            return Some(half);
+        }
+        let fitting = self
+            .open_intervals(net)
+            .into_iter()
+            .filter_map(|gap| Some((size(gap), last_block(gap, limit)?)));
+        fitting.min().map(|(_, block)| block)
+    }
+
+    /// Selects half of the largest free block. Of equal halves it prefers one next to the
     /// node's own parts, then the upper one. If that is locked, it is half of the largest block that is not locked, unless only
     /// the spare addresses are left.
-    pub(super) fn donation(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
+    fn half_block(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
         let owned = |ip: Option<u32>| ip.and_then(|ip| self.ring.owner(ip.into())) == Some(*to);
         let beside =
             |start: u32, last: u32| owned(start.checked_sub(1)) || owned(last.checked_add(1));
@@ -172,6 +203,15 @@ fn top((start, last): Interval, limit: u64) -> Interval {
     let (start, size) = largest_block(start, last);
     let last = start + (size - 1) as u32;
     (last - (size.min(limit) - 1) as u32, last)
+}
+
+/// The highest aligned block of an interval with this size, which is a power of two.
+fn last_block((start, last): Interval, size: u64) -> Option<Interval> {
+    let end = (u64::from(last) + 1) & !(size - 1);
+    let first = end
+        .checked_sub(size)
+        .filter(|first| *first >= start.into())?;
+    Some((first as u32, (end - 1) as u32))
 }
 
 /// Both halves of a block, or the block itself if it is a single address.

@@ -1,10 +1,11 @@
 //! Decides when this node sweeps its log ([`crate::catalog::Catalog::sweep`]): every minute, and sooner if the log fills up.
+//! Also decides which records of removed nodes are obsolete.
 
 use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::io::Output;
-use crate::catalog::{MANY_TOMBSTONES, Settled};
+use crate::catalog::{MANY_TOMBSTONES, Retention, Settled};
 use crate::mutation;
 use crate::mutation::Mutation;
 use weft_model::Now;
@@ -55,6 +56,29 @@ impl Cluster {
             if !written.records.is_empty() {
                 self.publish(now, written, Vec::new(), out);
             }
+        }
+    }
+
+    /// Deletes the obsolete records of removed nodes. A young cluster has room for them, and `weft why` can then name the removed
+    /// host of a container. While an older member exists, the others accept such records again, so that all agree.
+    pub(super) fn clean_up_removed(&mut self, now: Now, out: &mut Vec<Output>) {
+        let roster = &self.meta.roster;
+        let is_due = roster.is_old()
+            && !roster.has_older_members()
+            && !mutation::is_on(Mutation::KeepFormer);
+        if is_due && self.sync.is_fetching(now) {
+            return self.schedule_check(now);
+        }
+        let deciding = is_due.then(|| self.succession().deciding());
+        let batch = self.catalog.retain(|id| match &deciding {
+            Some(_) if roster.is_member(id) => Retention::All,
+            Some(deciding) if deciding.contains(id) => Retention::Votes,
+            Some(_) => Retention::Lasting,
+            None => Retention::All,
+        });
+        if !batch.is_empty() {
+            self.persist(now, batch, Vec::new(), out);
+            self.on_catalog(now, out);
         }
     }
 

@@ -108,6 +108,7 @@ impl Cluster {
         self.write_node_info(now, out);
         self.update_secret(now, out);
         self.check_space(out);
+        self.clean_up_removed(now, out);
         self.request_shares(now);
     }
 

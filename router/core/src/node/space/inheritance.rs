@@ -4,6 +4,7 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
+use super::ring_of;
 use crate::ipam::Interval;
 use crate::node::cluster::Cluster;
 use crate::node::io::Output;
@@ -58,6 +59,37 @@ impl Cluster {
         }
     }
 
+    /// Takes over all parts of a removed node by force. The ring is computed again, because the removal may have made earlier
+    /// takeovers valid.
+    pub(in crate::node) fn take_by_force(
+        &mut self,
+        now: Now,
+        subject: &NodeId,
+        out: &mut Vec<Output>,
+    ) {
+        let ring = ring_of(&self.meta, &self.catalog);
+        for (start, last) in ring.parts(subject) {
+            // Otherwise short-lived hosts would pass more and more pieces on to each other, with a permanent grant each time.
+            let donor = self
+                .last_live_donor(start)
+                .filter(|_| self.roster().is_old());
+            let grant = ring.takeover(start, last, donor.unwrap_or(self.me.id()), true);
+            let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
+        }
+    }
+
+    /// Returns the last live member that granted this address to another node.
+    fn last_live_donor(&self, ip: u32) -> Option<NodeId> {
+        let grants = self.catalog.grants().into_iter().filter(|(by, grant)| {
+            (grant.start..=grant.last).contains(&ip)
+                && grant.to != *by
+                && self.peers.liveness(by) == Liveness::Alive
+        });
+        grants
+            .max_by_key(|(_, grant)| (grant.epoch, grant.version))
+            .map(|(by, _)| by)
+    }
+
     fn all_removals(&self) -> Vec<Removal> {
         let mut parts = self.space.ring.parts_by_owner();
         let others = self
@@ -91,11 +123,11 @@ impl Cluster {
         let (catalog, ring, succession) = (&self.catalog, &self.space.ring, self.succession());
         // Others may still wait for votes on a removed node that is a voter.
         let voters = LazyCell::new(|| {
-            let owners = ring.owners();
-            let sets = catalog
-                .sets_of_voters()
-                .filter(|(owner, _)| owners.contains(owner));
-            BTreeSet::from_iter(sets.flat_map(|(_, set)| &set.voters))
+            let sets = ring
+                .owners()
+                .into_iter()
+                .flat_map(|owner| catalog.sets_of(&owner));
+            BTreeSet::from_iter(sets.flat_map(|set| &set.voters))
         });
         let (mut notes, mut obsolete) = (Vec::new(), Vec::new());
         for Removal {
@@ -105,7 +137,15 @@ impl Cluster {
         } in removals
         {
             let vote = self.own_vote(subject);
-            if parts.is_empty() && !voters.contains(subject) {
+            if parts.is_empty() && self.roster().is_old() && succession.is_destroyed(subject) {
+                // It is no voter any more, and promises to it are void.
+                if vote
+                    .gone
+                    .map_or(vote.seen > 0, |version| version != Vote::BY_FORCE)
+                {
+                    obsolete.push(subject);
+                }
+            } else if parts.is_empty() && !voters.contains(subject) {
                 if vote.gone.is_some_and(|version| version != Vote::BY_FORCE) {
                     obsolete.push(subject);
                 }

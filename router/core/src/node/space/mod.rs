@@ -2,6 +2,7 @@
 //! voters that other nodes recorded, notes removals, and takes over the parts of removed nodes. [`crate::voters`] has the
 //! rules. Every step is a record: it is durable before others see it, and members that were away receive it later.
 
+mod destroyed;
 pub(super) mod donations;
 mod inheritance;
 pub(super) mod reuse;
@@ -20,6 +21,7 @@ use crate::ipam::{Allocator, Interval, Ring, size, subtract};
 use crate::roster::Status;
 use crate::store::Batch;
 use crate::voters::Electorate;
+use destroyed::Destroyed;
 use donations::SpaceRequest;
 use inheritance::Unfinished;
 use weft_model::objects::{Endpoint, Kind, Liveness, MAX_LOCKED, MAX_VOTERS, Object, Vote, Voters};
@@ -37,6 +39,8 @@ const LOST: Duration = Duration::from_secs(60);
 const CLAIMS: usize = 64;
 /// Fewest voters of which one can fail.
 const MIN_VOTERS: usize = 3;
+/// Number of hosts that are removed or down from which grants are small.
+const TURNOVER: usize = 5;
 
 /// The address range: its owners according to the records, and this node's use of its own part.
 #[derive(Debug)]
@@ -68,10 +72,7 @@ pub(super) struct Space {
     wanted: BTreeSet<Interval>,
     /// Requests of members that wait until this node's voters have unlocked addresses.
     requests: Vec<SpaceRequest>,
-    /// Nodes that a member has declared destroyed by a vote by force.
-    destroyed: BTreeSet<NodeId>,
-    /// The catalog's revision of such votes for which `destroyed` was read.
-    forced_votes: Option<u64>,
+    destroyed: Destroyed,
     /// Endpoints of this node whose addresses lie in another node's part, and since when.
     lost: BTreeMap<EndpointId, Now>,
     /// Revisions of votes by force, of own votes, of sets of voters and of the roster, for which no promise was
@@ -98,8 +99,7 @@ impl Space {
             retry_at: Now::default(),
             wanted: BTreeSet::new(),
             requests: Vec::new(),
-            destroyed: BTreeSet::new(),
-            forced_votes: None,
+            destroyed: Destroyed::default(),
             lost: BTreeMap::new(),
             promised: None,
         }
@@ -161,7 +161,7 @@ impl Space {
             return false;
         }
         self.checked = seen;
-        self.read_destroyed(catalog);
+        self.destroyed.update(catalog, &meta.roster);
         let made_of = Some((catalog.grants_revision(), roster));
         if self.computed_from != made_of {
             self.computed_from = made_of;
@@ -172,19 +172,6 @@ impl Space {
             }
         }
         true
-    }
-
-    /// Reads which nodes were declared destroyed, if votes by force have changed.
-    fn read_destroyed(&mut self, catalog: &Catalog) {
-        let revision = Some(catalog.forced_votes_revision());
-        if self.forced_votes != revision {
-            self.forced_votes = revision;
-            self.destroyed = catalog.destroyed();
-        }
-        debug_assert!(
-            crate::mutation::is_any_on() || self.destroyed == catalog.destroyed(),
-            "the set of destroyed nodes depends on votes by force alone"
-        );
     }
 
     /// Has [`Cluster::maintain_space`] called at `at` or earlier.
@@ -307,7 +294,7 @@ impl Cluster {
     fn promise(&mut self, now: Now, out: &mut Vec<Output>) {
         let me = self.me.id();
         let known = (
-            self.space.forced_votes,
+            self.space.destroyed.revision,
             self.catalog.own_votes_revision(),
             self.catalog.sets_revision(),
             self.roster().revision(),
@@ -333,16 +320,6 @@ impl Cluster {
                 };
                 let _ = self.put(now, &Object::Vote(vote), Vec::new(), out);
             }
-        }
-    }
-
-    /// Takes over all parts of a removed node by force. The ring is computed again, because the removal may have made earlier
-    /// takeovers valid.
-    pub(super) fn take_by_force(&mut self, now: Now, subject: &NodeId, out: &mut Vec<Output>) {
-        let ring = ring_of(&self.meta, &self.catalog);
-        for (start, last) in ring.parts(subject) {
-            let grant = ring.takeover(start, last, self.me.id(), true);
-            let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
         }
     }
 
@@ -423,6 +400,10 @@ impl Cluster {
         let is_up = |id: &&NodeId| **id == me || self.peers.liveness(id) != Liveness::Down;
         let thrifty = !voters.is_empty() && voters.iter().filter(is_up).count() * 2 <= voters.len();
         self.space.allocator.set_locked(locked, thrifty);
+        let roster = self.roster();
+        let hosts = roster.members().len() + roster.revoked().len();
+        let gone = hosts.saturating_sub(self.peers.membership.alive().len() + 1);
+        self.space.allocator.set_turnover(gone >= TURNOVER);
     }
 
     /// Records a new set of voters for this node's part, if the set should change.
@@ -480,6 +461,12 @@ impl Cluster {
             .flat_map(|before| before.voters.iter().copied());
         let (absent, old): (Vec<NodeId>, Vec<NodeId>) =
             old.partition(|id| self.peers.is_absent(id));
+        // If the set changes anyway, members that are up take the places of those that are down.
+        let changes = old.iter().any(|id| !self.roster().may_vote(id));
+        let has_others = self.roster().members().len() > MAX_VOTERS;
+        let (down, old): (Vec<NodeId>, Vec<NodeId>) = old
+            .into_iter()
+            .partition(|id| changes && has_others && self.is_down(id));
         let mut voters = vec![self.me.id()];
         let add = |voters: &mut Vec<NodeId>, limit: usize, ids: Vec<NodeId>| {
             for id in ids {
@@ -494,6 +481,7 @@ impl Cluster {
             live.sort_by_key(|id| self.roster().member(id).map(|member| member.depth));
             add(&mut voters, MAX_VOTERS, live);
         }
+        add(&mut voters, MAX_VOTERS, down);
         add(&mut voters, MIN_VOTERS, absent);
         voters
     }

@@ -1,6 +1,7 @@
 //! Decides when the addresses of a removed node may be used again, and which member inherits them. These are the rules of
 //! [`crate::voters`], applied to what this node knows.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::intersect;
@@ -18,7 +19,7 @@ pub(in crate::node) struct Succession<'a> {
     catalog: &'a Catalog,
     ring: &'a Ring,
     /// Removed nodes that a member has declared destroyed.
-    destroyed: BTreeSet<NodeId>,
+    destroyed: Cow<'a, BTreeSet<NodeId>>,
 }
 
 /// Votes that are still missing before a removed node's addresses can be used again.
@@ -31,13 +32,11 @@ pub(in crate::node) struct MissingVotes {
 impl Cluster {
     pub(in crate::node) fn succession(&self) -> Succession<'_> {
         let roster = self.roster();
-        let mut destroyed = self.space.destroyed.clone();
-        destroyed.retain(|id| roster.revoked().contains_key(id));
         Succession {
             roster,
             catalog: &self.catalog,
             ring: &self.space.ring,
-            destroyed,
+            destroyed: self.space.destroyed.among_removed(roster),
         }
     }
 }
@@ -54,6 +53,23 @@ impl<'a> Succession<'a> {
         self.electorate(owner).map(current).unwrap_or_default()
     }
 
+    /// Nodes whose sets and votes may still decide about addresses: members, owners, their voters, and the voters of those,
+    /// which confirm that an heir is removed.
+    pub(in crate::node) fn deciding(&self) -> BTreeSet<NodeId> {
+        let mut nodes = self.ring.owners();
+        nodes.extend(self.roster.members().map(|member| member.id));
+        for _ in 0..2 {
+            let electorates = Vec::from_iter(nodes.iter().filter_map(|id| self.electorate(id)));
+            nodes.extend(
+                electorates
+                    .iter()
+                    .flat_map(Electorate::sets)
+                    .flat_map(|set| &set.voters),
+            );
+        }
+        nodes
+    }
+
     /// Addresses that an owner must not grant.
     pub(in crate::node) fn locked(&self, owner: &NodeId) -> Vec<Interval> {
         let locked = |all: Electorate<'_>| all.locked(self.votes_on(*owner));
@@ -67,6 +83,10 @@ impl<'a> Succession<'a> {
     ) -> impl Fn(&NodeId) -> Option<Vote> + use<'a> {
         let catalog = self.catalog;
         move |voter| catalog.vote(voter, &owner)
+    }
+
+    pub(super) fn is_destroyed(&self, id: &NodeId) -> bool {
+        self.destroyed.contains(id)
     }
 
     fn left_by_itself(&self, owner: &NodeId) -> bool {
