@@ -81,7 +81,11 @@ pub fn run(seed: u64, options: Options) -> Report {
         year.day += 1;
         if year.day.is_multiple_of(30) {
             let disk = year.report.disk[year.day - 1];
-            eprintln!("seed {seed}: day {}, {disk} bytes on disk", year.day);
+            let [own, former] = [true, false].map(|of_members| year.cluster.records(of_members));
+            eprintln!(
+                "seed {seed}: day {}, {disk} bytes on disk; records: {own:?}, {former:?}",
+                year.day
+            );
         }
     }
     if year.report.violations.is_empty() {

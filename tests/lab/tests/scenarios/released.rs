@@ -1,6 +1,8 @@
 //! Compatibility with earlier releases, which `tests/released` builds: mixed clusters, commands and plugins of one
 //! version with the daemon of another, and hosts that are upgraded and downgraded under load.
 
+mod cleanup;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
@@ -349,40 +351,6 @@ fn new_forms_of_rules_wait_for_all_hosts_and_survive_a_downgrade() {
     });
     change_to(Release::Current);
     assert!(export(h2).contains("*.example.com"));
-}
-
-#[test]
-fn hosts_of_0_3_0_agree_with_a_cluster_that_has_swept() {
-    let lab = Lab::new("released-sweeps");
-    let [h1, h2] = lab.pair();
-    let apply = |round: usize| {
-        let file =
-            String::from_iter((0..100).map(|nth| format!("allow app-{round}-{nth} db:5432\n")));
-        lab.wait("the rules fit", 10, || {
-            h1.weft_with(&["policy", "apply", "-"], file.as_bytes())
-                .is_ok()
-        });
-    };
-    (0..8).for_each(apply);
-    let export = |host: &Host| host.weft(&["policy", "export"]).ok();
-    lab.wait("both have the rules", 20, || export(&h1) == export(&h2));
-    let backup = h2.dir().join("weft.tar").display().to_string();
-    h2.weft(&["backup", &backup]).ok();
-    h2.weft(&["down"]).ok();
-    h2.weft(&["restore", &backup]).ok();
-    let h3 = lab.host("h3", h2.subnet());
-    [&h2, &h3]
-        .iter()
-        .for_each(|host| host.install(Release::Third));
-    h2.up(&[]);
-    h3.join(&h1);
-    h3.weft(&["policy", "allow", "web", "db"]).ok();
-    h1.weft(&["policy", "allow", "web", "cache"]).ok();
-    lab.wait("all have the same rules", 30, || {
-        export(&h1).lines().count() == 102
-            && [&h2, &h3].iter().all(|host| export(host) == export(&h1))
-    });
-    h2.weft(&["node", "rm", "h3"]).ok();
 }
 
 #[test]

@@ -21,6 +21,9 @@ const EFFECT_WITHIN: Duration = Duration::from_secs(60);
 const PER_DEPLOYMENT: usize = 4 * SIZE;
 /// Further records of later kinds per member: its secret, sweep and uses of invitations.
 const PER_MEMBER: usize = 12;
+/// Own records per removed host, once more than so many are removed.
+const PER_FORMER: usize = 4;
+const YOUNG: usize = 32;
 /// Bytes of the roster per host that ever was a member.
 const ROSTER_PER_HOST: usize = 2000;
 
@@ -105,7 +108,13 @@ impl Year {
         let lasting = records
             .filter(|record| !record.kind().is_voidable())
             .count();
-        let (size, hosts) = (roster.size(), members + roster.revoked().len());
+        let removed = roster.revoked().len();
+        let former = roster
+            .revoked()
+            .keys()
+            .flat_map(|id| catalog.records_after(id, 0));
+        let former = former.filter(|record| record.kind().is_voidable()).count();
+        let (size, hosts) = (roster.size(), members + removed);
         if members != self.live().len() {
             self.violation(format!(
                 "{members} members are left for {} hosts",
@@ -114,6 +123,11 @@ impl Year {
         }
         if lasting > self.deployments.len() * PER_DEPLOYMENT + members * PER_MEMBER {
             self.violation(format!("the members have {lasting} records of objects"));
+        }
+        if removed > YOUNG && former > removed * PER_FORMER {
+            self.violation(format!(
+                "{removed} removed hosts have left {former} records"
+            ));
         }
         if size > hosts * ROSTER_PER_HOST {
             self.violation(format!("the roster has {size} bytes for {hosts} hosts"));

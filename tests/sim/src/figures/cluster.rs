@@ -8,7 +8,7 @@ use weft_core::crypto::memo;
 use weft_core::node::{Command, CommandError, Input, Reply};
 use weft_core::store::Stored;
 use weft_model::control::TokenRequest;
-use weft_model::objects::{EndpointKind, NameSpec};
+use weft_model::objects::{EndpointKind, Kind, NameSpec};
 use weft_model::{AddressPlan, Label, NodeId, Now};
 
 use crate::faults::Action;
@@ -115,6 +115,21 @@ impl Cluster {
             .iter()
             .map(|(key, value)| key.len() + value.len())
             .sum()
+    }
+
+    /// Counts the first running host's records by kind: those of members, or those of removed nodes.
+    pub fn records(&self, of_members: bool) -> BTreeMap<Kind, usize> {
+        let mut counts = BTreeMap::new();
+        let node = self.world.running().next().map(|(_, shell)| shell.node());
+        if let Some((catalog, roster)) = node.and_then(|node| node.catalog().zip(node.roster())) {
+            let writers = catalog
+                .writers()
+                .filter(|id| roster.is_member(id) == of_members);
+            for record in writers.flat_map(|id| catalog.records_after(id, 0)) {
+                *counts.entry(record.kind()).or_default() += 1;
+            }
+        }
+        counts
     }
 
     /// Tells a host that its containers send packets to another one.

@@ -1,6 +1,6 @@
 //! What time and people leave behind: removed objects, forgotten hosts, restored backups.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weft_core::mutation;
 use weft_core::mutation::Mutation;
@@ -13,8 +13,8 @@ use weft_sim::ageing::{self, Options, attach, create, network, remove};
 use weft_sim::faults::Action;
 use weft_sim::figures::cluster::Cluster;
 
-const MINUTE: Duration = Duration::from_secs(60);
-const SECOND: Duration = Duration::from_secs(1);
+pub(crate) const MINUTE: Duration = Duration::from_secs(60);
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
 const THREE_SERVERS: Options = Options {
     days: 24,
     permanent: 3,
@@ -28,7 +28,7 @@ const ONE_SERVER: Options = Options {
     forgotten: 60,
 };
 
-fn done(cluster: &mut Cluster, host: usize, command: Command) -> Reply {
+pub(crate) fn done(cluster: &mut Cluster, host: usize, command: Command) -> Reply {
     cluster.ask(host, command).unwrap().unwrap()
 }
 
@@ -36,7 +36,7 @@ fn refused(cluster: &mut Cluster, host: usize, command: Command) -> String {
     cluster.ask(host, command).unwrap().unwrap_err().text
 }
 
-fn view(cluster: &mut Cluster, host: usize) -> View {
+pub(crate) fn view(cluster: &mut Cluster, host: usize) -> View {
     cluster.world.hosts[host]
         .machine
         .as_mut()
@@ -50,7 +50,7 @@ fn rm(host: usize, force: bool) -> Command {
     Command::RemoveNode { node, force }
 }
 
-fn restart(cluster: &mut Cluster, host: usize) {
+pub(crate) fn restart(cluster: &mut Cluster, host: usize) {
     cluster.world.act(Action::Crash(host));
     cluster.world.act(Action::Boot(host));
     cluster.world.run_for(10 * SECOND);
@@ -135,6 +135,24 @@ fn planted_mistakes_break_a_promise() {
     }
 }
 
+#[test]
+#[ignore = "takes minutes"]
+fn remaining_records_of_removed_hosts_break_a_promise() {
+    mutation::select(Some(Mutation::KeepFormer));
+    let violations = ageing::run(
+        1,
+        Options {
+            days: 50,
+            ..THREE_SERVERS
+        },
+    )
+    .violations;
+    assert!(
+        violations.concat().contains("removed hosts have left"),
+        "{violations:?}"
+    );
+}
+
 fn levels_off(rounds: usize) {
     let mut cluster = Cluster::settled(1, 3).unwrap();
     let sizes = [0, 1, 2].map(|third| {
@@ -162,64 +180,6 @@ fn removed_objects_free_their_room() {
 #[ignore = "takes minutes"]
 fn a_hundred_thousand_objects_free_their_room() {
     levels_off(33_336);
-}
-
-/// Replaces the workers of three servers, all at once, until `WEFT_SIM_HOSTS` have joined. Nobody removes every tenth one.
-fn replace_workers(workers: usize, force: bool) {
-    let hosts: usize = std::env::var("WEFT_SIM_HOSTS").map_or(50, |count| count.parse().unwrap());
-    let mut cluster = Cluster::settled(1, 3 + workers).unwrap();
-    let started = Instant::now();
-    for first in (1..=hosts).step_by(workers) {
-        let old = Vec::from_iter((3..3 + workers).map(|host| (host, cluster.id_of(host).unwrap())));
-        for (host, _) in &old {
-            cluster.world.act(Action::Wipe(*host));
-        }
-        for (nth, (host, _)) in (first..).zip(&old) {
-            let took = cluster.join(*host, nth % 3, 10 * SECOND);
-            let took = took.unwrap_or_else(|| panic!("host number {nth} can't join"));
-            done(&mut cluster, *host, attach("default"));
-            if nth % 10 == 0 {
-                let (disk, view) = (cluster.disk_size(0), view(&mut cluster, 0));
-                let (members, elapsed) = (view.members.len(), started.elapsed());
-                println!(
-                    "[{elapsed:.0?}] host number {nth} joined in {took:?}; {members} members, {disk} bytes on disk"
-                );
-            }
-        }
-        cluster.world.run_for(8 * SECOND);
-        for (nth, (_, id)) in (first..).zip(old).filter(|(nth, _)| nth % 10 != 0) {
-            let node = id.to_string();
-            cluster.tell(nth % 3, Command::RemoveNode { node, force });
-            cluster.world.run_for(SECOND / 2);
-        }
-        (0..3 + workers).for_each(|host| cluster.world.act(Action::Clock(host, 3_700_000_000)));
-    }
-    // Dead hosts count as voters for ten minutes.
-    for _ in 0..15 {
-        if view(&mut cluster, 0).members.len() == 3 + workers + hosts / 10 {
-            return;
-        }
-        cluster.world.run_for(MINUTE);
-    }
-    panic!("removals wait: {:?}", view(&mut cluster, 0).waits);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn hosts_are_replaced_ten_at_a_time() {
-    replace_workers(10, false);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn hosts_are_replaced_until_the_dead_outnumber_the_others() {
-    replace_workers(1, false);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn hosts_are_replaced_by_force() {
-    replace_workers(1, true);
 }
 
 #[test]

@@ -15,3 +15,4 @@ mod networks;
 mod outages;
 mod removal;
 mod store;
+mod turnover;

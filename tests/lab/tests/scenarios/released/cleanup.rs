@@ -1,0 +1,86 @@
+//! Earlier releases in a cluster that has deleted obsolete records.
+
+use weft_lab::{Host, Lab, Release};
+
+#[test]
+fn hosts_of_0_3_0_agree_with_a_cluster_that_has_swept() {
+    let lab = Lab::new("released-sweeps");
+    let [h1, h2] = lab.pair();
+    let apply = |round: usize| {
+        let file =
+            String::from_iter((0..100).map(|nth| format!("allow app-{round}-{nth} db:5432\n")));
+        lab.wait("the rules fit", 10, || {
+            h1.weft_with(&["policy", "apply", "-"], file.as_bytes())
+                .is_ok()
+        });
+    };
+    (0..8).for_each(apply);
+    let export = |host: &Host| host.weft(&["policy", "export"]).ok();
+    lab.wait("both have the rules", 20, || export(&h1) == export(&h2));
+    let backup = h2.dir().join("weft.tar").display().to_string();
+    h2.weft(&["backup", &backup]).ok();
+    h2.weft(&["down"]).ok();
+    h2.weft(&["restore", &backup]).ok();
+    let h3 = lab.host("h3", h2.subnet());
+    [&h2, &h3]
+        .iter()
+        .for_each(|host| host.install(Release::Third));
+    h2.up(&[]);
+    h3.join(&h1);
+    h3.weft(&["policy", "allow", "web", "db"]).ok();
+    h1.weft(&["policy", "allow", "web", "cache"]).ok();
+    lab.wait("all have the same rules", 30, || {
+        export(&h1).lines().count() == 102
+            && [&h2, &h3].iter().all(|host| export(host) == export(&h1))
+    });
+    h2.weft(&["node", "rm", "h3"]).ok();
+}
+
+#[test]
+fn hosts_of_0_3_0_work_in_a_cluster_that_has_replaced_many_hosts() {
+    let lab = Lab::new("released-turnover");
+    let [h1, h2, h3] = lab.trio();
+    h3.weft(&["service", "create", "web", "--port", "80"]).ok();
+    let _first = h3.serve("first", &[]);
+    let has = |host: &Host, words: &[&str], text: &str| host.weft(words).stdout.contains(text);
+    lab.wait("the container is known", 10, || has(&h1, &["ps"], "first"));
+    h1.weft(&["node", "rm", "h3"]).ok();
+    let _client = h1.serve("client", &[]);
+    let is_remembered = || {
+        let out = h1.weft(&["why", "client", "first:80"]);
+        (out.stdout + &out.stderr).contains("h3")
+    };
+    assert!(is_remembered());
+    for _ in 0..33 {
+        h3.weft(&["reset"]).ok();
+        h3.join(&h1);
+    }
+    // Its addresses return to h1.
+    h2.weft(&["node", "rm", "h3", "--force"]).ok();
+    h3.weft(&["reset"]).ok();
+    lab.wait("the records of removed hosts are deleted", 20, || {
+        !is_remembered()
+    });
+    h2.weft(&["down"]).ok();
+    [&h2, &h3]
+        .iter()
+        .for_each(|host| host.install(Release::Third));
+    h2.up(&[]);
+    h3.join(&h1);
+    let web = h3.serve("web", &[]);
+    h3.weft(&["service", "create", "db", "--port", "80"]).ok();
+    for host in [&h1, &h2, &h3] {
+        let other = host.serve("other", &[]);
+        lab.wait(
+            "the services exist, and the new host is reachable",
+            30,
+            || {
+                ["web", "db"]
+                    .iter()
+                    .all(|name| has(host, &["service", "ls"], name))
+                    && other.pings(&web.ip().to_string())
+            },
+        );
+        assert!(!has(host, &["status"], "was removed"));
+    }
+}
