@@ -2,7 +2,8 @@
 //!
 //! INVARIANT: the catalog depends only on the set of records, and not on their order or repetition:
 //! - each slot (kind, key) of a writer has its record with the highest (generation, sequence);
-//! - records of voidable kinds below a writer's checkpoint are not kept, nor other records that its sweeps void;
+//! - records of voidable kinds below a writer's checkpoint are not kept once no earlier record is missing, nor other records
+//!   that its sweeps void;
 //! - obsolete records of removed nodes are not kept (`former.rs`);
 //! - of two different records with the same writer, generation and sequence, which only a copy of the writer can cause, the
 //!   one with the lower hash is kept, and an alarm is raised.
@@ -45,7 +46,7 @@ use crate::mutation::Mutation;
 use crate::record::{RESERVED_KINDS, Record, be_u64};
 use crate::roster::{Rights, Roster, Status};
 use crate::store::{Batch, Key, Stored, Table};
-use weft_model::objects::{Kind, Scope, read_checkpoint};
+use weft_model::objects::{Kind, Scope};
 use weft_model::warning::ClusterWarning;
 use weft_model::{AddressPlan, ClusterId, Generation, NodeId, Stamp, WallMicros};
 
@@ -202,6 +203,7 @@ impl Catalog {
                 let log = self.logs.entry(writer).or_default();
                 log.top = log.top.max(be_u64(top));
                 log.complete = log.complete.max(be_u64(complete));
+                self.apply_checkpoint(&writer, &mut Batch::new());
             }
         }
         self.exclude_old_tombstones(wall);
@@ -362,6 +364,7 @@ impl Catalog {
                 // Votes count once no earlier record is missing.
                 self.space_revision = self.revision;
                 self.note(writer, &mut batch);
+                self.apply_checkpoint(writer, &mut batch);
             }
         }
         batch
@@ -498,12 +501,17 @@ impl Catalog {
         let slot = slot_of(&record);
         self.clock.observe(record.stamp(), wall);
         self.revision += 1;
-        self.note_space(&record);
+        // A writer repeats all its grants before a checkpoint, and the ring takes long to compute.
+        let is_repeated = slot.0 == Kind::GRANT
+            && self
+                .stored(&writer, &slot)
+                .is_some_and(|old| old.value() == record.value());
+        if is_repeated {
+            self.space_revision = self.revision;
+        } else {
+            self.note_space(&record);
+        }
         batch.put(self.row(&writer, &slot), record.bytes());
-        let floor = match record.kind() {
-            Kind::CHECKPOINT => read_checkpoint(record.value()).filter(|f| *f <= record.sequence()),
-            _ => None,
-        };
         let sweep = (slot.0 == Kind::SWEEP).then(|| record.clone());
         let before = self.mark(&slot);
         if slot.0.scope() == Scope::Shared {
@@ -513,25 +521,24 @@ impl Catalog {
         let revision = self.revision;
         let replaced = self.logs.entry(writer).or_default().put(record, revision);
         if let Some(replaced) = replaced {
-            self.note_space(&replaced);
+            if !is_repeated {
+                self.note_space(&replaced);
+            }
             self.tracker.note(&replaced, Account::Out);
         }
         self.shared_sum ^= before ^ self.mark(&slot);
-        if let Some(floor) = floor {
-            self.raise_floor(&writer, floor, batch);
-        }
+        self.apply_checkpoint(&writer, batch);
         if let Some(sweep) = sweep {
             self.apply_sweep(&sweep, batch);
         }
         self.note(&writer, batch);
     }
 
-    fn raise_floor(&mut self, writer: &NodeId, floor: u64, batch: &mut Batch) {
+    fn apply_checkpoint(&mut self, writer: &NodeId, batch: &mut Batch) {
         let Some(log) = self.logs.get_mut(writer) else {
             return;
         };
-        log.floor = log.floor.max(floor);
-        for slot in log.below_floor() {
+        for slot in log.raise_floor() {
             self.erase(writer, &slot, batch);
         }
     }

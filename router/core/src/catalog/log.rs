@@ -7,7 +7,7 @@ use super::changes::Account;
 use super::former::Retention;
 use crate::record::{MAX_RECORD, Record};
 use weft_model::Generation;
-use weft_model::objects::{Kind, WriteError, older};
+use weft_model::objects::{Kind, WriteError, older, read_checkpoint};
 use weft_model::waits::{Limit, Usage};
 
 /// Kind and key of a record.
@@ -216,8 +216,19 @@ impl Log {
         places.map(|(place, _)| (place.1, place.0)).max()
     }
 
-    /// Slots that the checkpoint voids.
-    pub(super) fn below_floor(&self) -> BTreeSet<Slot> {
+    /// Applies a new checkpoint, and returns the slots that it voids. It waits for the records that were written again, unless
+    /// they need the room: containers and grants would vanish until they arrive.
+    pub(super) fn raise_floor(&mut self) -> BTreeSet<Slot> {
+        let due = self
+            .of_kind(Kind::CHECKPOINT)
+            .filter(|record| record.sequence() <= self.complete || !self.has_room_for_two());
+        let floors = due.filter_map(|record| {
+            read_checkpoint(record.value()).filter(|floor| *floor <= record.sequence())
+        });
+        match floors.max() {
+            Some(floor) if floor > self.floor => self.floor = floor,
+            _ => return BTreeSet::new(),
+        }
         self.by_place
             .range(..(self.floor, Generation(0)))
             .map(|(_, slot)| slot)

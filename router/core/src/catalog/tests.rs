@@ -10,6 +10,7 @@ use weft_model::objects::{
 };
 use weft_model::{EndpointId, Label, NetworkName, Proto};
 
+mod checkpoints;
 mod clocks;
 mod copies;
 mod later;
