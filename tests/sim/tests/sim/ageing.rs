@@ -278,6 +278,20 @@ fn a_pending_removal_is_shown_and_can_be_cancelled() {
 }
 
 #[test]
+fn a_host_that_is_joining_does_not_make_a_pending_removal_final() {
+    let mut cluster = Cluster::settled(6, 5).unwrap();
+    done(&mut cluster, 1, rm(2, false));
+    cluster.world.act(Action::Wipe(2));
+    cluster.join(2, 1, Duration::ZERO);
+    while view(&mut cluster, 1).members.len() < 5 {
+        cluster.world.run_for(Duration::from_micros(100));
+    }
+    cluster.world.act(Action::Crash(2));
+    refused(&mut cluster, 1, rm(3, false));
+    done(&mut cluster, 1, Command::CancelRemoval("host-3".to_owned()));
+}
+
+#[test]
 fn cancelling_a_removal_ends_its_command() {
     let mut cluster = Cluster::settled(6, 5).unwrap();
     done(&mut cluster, 1, rm(2, false));

@@ -15,7 +15,7 @@ use crate::node::durable::Then;
 use crate::node::io::{CommandError, Output, Reply};
 use crate::node::requests::fail;
 use crate::roster::Rights;
-use weft_model::objects::{Abilities, Kind, Object, PendingRemoval};
+use weft_model::objects::{Kind, Object, PendingRemoval};
 use weft_model::waits::Wait;
 use weft_model::{ErrorKind, NodeId, Now};
 
@@ -43,7 +43,7 @@ impl Cluster {
         });
         // Older members approve only when they see a signed revocation that waits.
         if !self.roster().has_revoked(&me, &subject)
-            && (!self.all_understand(Abilities::CLEANUP) || self.may_revoke_now(&subject))
+            && (self.roster().has_older_members() || self.may_revoke_now(&subject))
         {
             self.revoke(now, &subject, out)
                 .map_err(|error| CommandError::new(ErrorKind::Conflict, error.to_string()))?;
