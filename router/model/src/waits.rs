@@ -209,8 +209,8 @@ impl Limit {
                 "invite and remove hosts on another one",
             ),
             Limit::Peers => (
-                "numbers for the peers that this host ever had",
-                "replace this host",
+                "other members of the cluster",
+                "remove the hosts that will never return; see: weft node ls",
             ),
             Limit::VirtualIps => ("virtual IPs", "remove unused services"),
             Limit::OpenFiles => (

@@ -492,3 +492,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_network_lasts_for_a_thousand_hosts_that_return_nothing() {
+    let (mut allocator, net) = (founder(plan()), plan().default_network());
+    allocator.set_turnover(true);
+    let sizes = [(); 3]
+        .map(|()| allocator.donate(&net, node(2)).unwrap())
+        .map(|grant| size((grant.start, grant.last)));
+    assert_eq!(sizes, [256, 1024, 4096]);
+    let mut allocator = founder(plan());
+    allocator.set_turnover(true);
+    let mut random = crate::crypto::Random::from_seed([0; 32]);
+    let hosts = std::iter::repeat_with(|| allocator.donate(&net, NodeId(random.bytes())));
+    assert!(hosts.take_while(Result::is_ok).count() > 1000);
+}

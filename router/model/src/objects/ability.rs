@@ -24,7 +24,7 @@ impl Abilities {
     /// Enforces wildcards, several conditions, `@internet` and `@host/` in rules, and the sources of published ports. Reports
     /// the routes of its containers.
     pub const EXTENDED_POLICY: Abilities = Abilities(64);
-    /// Deletes the records that a sweep voids, acts on pending removals, and accepts a long roster.
+    /// Deletes the records that a sweep voids and those of removed nodes, acts on pending removals, and accepts a long roster.
     pub const CLEANUP: Abilities = Abilities(128);
     /// Keeps all labels of its containers and answers questions for them. Runs the checks of containers without a service.
     pub const DETAILS: Abilities = Abilities(256);

@@ -47,7 +47,7 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
         | Mutation::HideWaits
         | Mutation::KeepFormer
         | Mutation::OldAtOnce => {
-            unreachable!("ageing.rs tests these")
+            unreachable!("ageing.rs and turnover.rs use these")
         }
     }
 }
@@ -59,13 +59,16 @@ fn last_caught(mutation: Mutation) -> u64 {
         Mutation::LastComerWins => 9,
         Mutation::AcceptRevoked => 10,
         Mutation::NoAntiEntropy => 3,
-        Mutation::BelieveTheFuture | Mutation::IgnoreOwnLog | Mutation::KeepFalseStamps => 5,
+        Mutation::BelieveTheFuture
+        | Mutation::IgnoreOwnLog
+        | Mutation::KeepFalseStamps
+        | Mutation::CountThePresent => 5,
         Mutation::StampsAlone => 13,
         Mutation::KeepBranch => 18,
         Mutation::TellBeforeSynced => 32,
         Mutation::ReuseGeneration => 41,
-        Mutation::NewcomersVote => 67,
-        Mutation::CountThePresent => 77,
+        Mutation::NewcomersVote => 36,
+
         Mutation::GrantsOfNonOwners => 80,
         Mutation::AcceptStaleSequence => 39,
         Mutation::ForgetWitnesses => 198,

@@ -31,7 +31,8 @@ impl Numbers {
         }
         let mut batch = Batch::new();
         if self.0.len() >= MAX.into() {
-            for (id, _) in self.0.extract_if(.., |id, _| !is_in_use(id)) {
+            for id in Vec::from_iter(self.0.keys().copied().filter(|id| !is_in_use(id))) {
+                self.0.remove(&id);
                 batch.delete(Table::PeerNumbers.key(&[&id.0]));
             }
         }
