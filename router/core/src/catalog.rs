@@ -403,6 +403,7 @@ impl Catalog {
                 Status::Revoked(last, rights) => (last, rights),
                 Status::Unknown => (0, Rights(0)),
             };
+            self.update_rights(&writer, rights);
             self.cut(&writer, last, rights, &mut batch);
         }
         batch

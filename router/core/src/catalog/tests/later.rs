@@ -99,3 +99,31 @@ fn records_of_members_without_the_right_to_publish_are_kept_but_not_applied() {
     assert!(one.revision() > revision);
     assert!(one.take_changes().shared.contains(&(OURS, b"web".to_vec())));
 }
+
+#[test]
+fn a_removed_member_gains_no_right_to_publish_by_a_restart() {
+    let (mut roster, subject) = (roster(2), identity(3));
+    roster
+        .admit(
+            &identity(1),
+            subject.id(),
+            subject.noise_public(),
+            label("three"),
+            Rights::VOTE,
+        )
+        .unwrap();
+    let record = write(&mut catalog(3, &roster), 3, OURS, Some(b"theirs"), 0).remove(0);
+    let mut stored = Stored::default();
+    stored.apply(
+        &catalog(1, &roster)
+            .insert(&record, &roster, NOON)
+            .unwrap()
+            .batch,
+    );
+    roster.revoke(&identity(1), subject.id(), 1).unwrap();
+    let mut restarted = catalog(1, &roster);
+    restarted.restore(&stored, NOON);
+    restarted.prune(&roster);
+    assert_eq!(restarted.winner(&slot_of(&record)), None);
+    assert_eq!(restarted.records_after(&subject.id(), 0), [record]);
+}
