@@ -193,7 +193,9 @@ impl Ledger {
         let latest = true_wall(now).0 + CLOCK_TOLERATED as u64 + MAX_AHEAD.as_micros() as u64;
         for record in own.into_iter().flatten() {
             let is_shared = record.kind().scope() == Scope::Shared && !record.is_tombstone();
-            if is_shared && record.stamp().wall().0 > latest {
+            // An older version can't correct records of kinds that it doesn't know.
+            let is_known = shell.knows.is_none_or(|last| record.kind() <= last);
+            if is_shared && is_known && record.stamp().wall().0 > latest {
                 lines.push(format!("{host} keeps {record:?} from the future"));
             }
         }

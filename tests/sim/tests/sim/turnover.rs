@@ -106,6 +106,14 @@ fn replace_many(workers: usize, hosts: usize, force: bool) {
     cluster.world.run_for(MINUTE);
     assert_agrees(&mut cluster);
     assert_eq!(members(&cluster), SERVERS + workers + hosts / 10);
+    // Workers are forgotten faster than they are dropped as voters. The command that `weft status` prints must end that wait.
+    for wait in view(&mut cluster, 0).waits.iter().filter(|_| !force) {
+        for host in wait.hosts_to_remove() {
+            let node = host.to_string();
+            cluster.ask(1, Command::RemoveNode { node, force: true });
+        }
+        cluster.world.run_for(MINUTE);
+    }
     assert_eq!(view(&mut cluster, 0).waits, []);
     assert_eq!(cluster.records(false).get(&Kind::ENDPOINT), None);
 }
