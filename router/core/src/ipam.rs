@@ -345,8 +345,8 @@ impl Allocator {
     }
 
     /// Grants addresses to a joining node: half of this node's largest free block of the default network, and of the
-    /// virtual IPs. The caller must write the grants at once ([`crate::catalog::Catalog::put`]); the allocator has already
-    /// applied them.
+    /// virtual IPs, or less while hosts come and go. The caller must write the grants at once
+    /// ([`crate::catalog::Catalog::put`]); the allocator has already applied them.
     pub fn donation_for_newcomer(&mut self, to: NodeId) -> Vec<Grant> {
         let nets = [self.plan.default_network(), self.plan.vips()];
         // Each grant is a permanent record, and hosts that come and go seldom create services.

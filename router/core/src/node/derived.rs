@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::io::Output;
-
 use weft_model::objects::{Abilities, Kind};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};

@@ -83,6 +83,7 @@ impl Cluster {
         let grants = self.catalog.grants().into_iter().filter(|(by, grant)| {
             (grant.start..=grant.last).contains(&ip)
                 && grant.to != *by
+                && self.roster().is_member(by)
                 && self.peers.liveness(by) == Liveness::Alive
         });
         grants
