@@ -434,10 +434,11 @@ fn many_short_lived_endpoints_leave_no_tombstones() {
     assert!(one.logs[&me.id()].slots.len() < 600);
     assert_eq!(one.endpoints(&BTreeSet::new()).len(), 1);
     assert_eq!(one.services().len(), 1);
-    // A node that receives everything in the worst order, old records last, agrees.
+    // A node that receives everything in the worst order, old records last, agrees once a peer confirms that none is missing.
     all.reverse();
     insert_all(&mut two, &all, &roster, NOON);
     insert_all(&mut two, &early, &roster, NOON);
+    two.extend(&me.id(), 0, one.last_sequence(&me.id()), &roster);
     assert!(same(&one, &two));
     let mut again = catalog(1, &roster);
     again.restore(&stored, NOON);
