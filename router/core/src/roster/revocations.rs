@@ -43,7 +43,7 @@ impl Roster {
         self.issue(identity, Body::Revoke(revocation))
     }
 
-    /// Approves another member's revocation ([`PendingRevocation::waits_for`]).
+    /// Approves another member's revocation ([`super::PendingRevocation::waits_for`]).
     pub fn approve(
         &mut self,
         identity: &Identity,
