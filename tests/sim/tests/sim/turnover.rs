@@ -107,7 +107,7 @@ fn replace_many(workers: usize, hosts: usize, force: bool) {
     assert_agrees(&mut cluster);
     assert_eq!(members(&cluster), SERVERS + workers + hosts / 10);
     // Workers are forgotten faster than they are dropped as voters. The command that `weft status` prints must end that wait.
-    for wait in view(&mut cluster, 0).waits.iter().filter(|_| !force) {
+    for wait in view(&mut cluster, 0).waits {
         for host in wait.hosts_to_remove() {
             let node = host.to_string();
             cluster.ask(1, Command::RemoveNode { node, force: true });
