@@ -16,9 +16,10 @@ use weft_core::token::Token;
 use weft_model::diagnostics::bench::Served;
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::PairTraffic;
-use weft_model::diagnostics::{Observations, Question};
+use weft_model::diagnostics::{DetailsPart, Observations, Question, Readers};
 use weft_model::events::Event;
 use weft_model::objects::{DetachRequest, UnmatchedRow};
+use weft_model::routing::Routes;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, FrameKind, Message, RelayHead};
 use weft_model::{ClusterId, Secret};
@@ -334,6 +335,12 @@ pub enum Json {
     Unmatched(Vec<UnmatchedRow>),
     /// Answer to [`Question::Bench`].
     Bench(Served),
+    /// Answer to [`Question::Routes`].
+    Routes(Vec<Routes>),
+    /// Answer to [`Question::Details`].
+    Details(DetailsPart),
+    /// Answer to [`Question::Readers`].
+    Readers(Readers),
     /// Note of a plugin: this container was removed while no daemon ran.
     Left(DetachRequest),
 }

@@ -80,9 +80,8 @@ fn records_of_every_kind() {
     }
 }
 
-/// Values of the records that no release has yet.
 #[test]
-fn unreleased_records() {
+fn values_of_0_4_0_keep_their_meaning() {
     let rule = Rule {
         from: "tier=web,network=blue".parse().unwrap(),
         to: "*.example.com:443".parse().unwrap(),
@@ -121,7 +120,7 @@ fn unreleased_records() {
             Object::TokenUses(TokenUses { group: 1, tokens }),
         ),
     ];
-    let known = read(include_str!("../../vectors/unreleased.txt"));
+    let known = read(include_str!("../../vectors/0.4.0/values.txt"));
     let entries = objects
         .each_ref()
         .map(|(name, object)| Entry::new(name, object.kind(), &object.encode(Default::default())));

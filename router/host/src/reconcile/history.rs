@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn the_stored_form_is_stable() {
-        let text = include_str!("../../../../tests/vectors/policy-history.json").trim_end();
+        let text = include_str!("../../../../tests/vectors/0.4.0/policy-history.json").trim_end();
         let stored: Stored = serde_json::from_str(text).unwrap();
         assert_eq!(serde_json::to_string(&stored).unwrap(), text);
     }

@@ -9,10 +9,13 @@ use weft_fuzz::vectors::Json;
 use weft_model::diagnostics::bench::{FarEnd, Served};
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::PairTraffic;
-use weft_model::diagnostics::{Observations, PathCheck, Question, Role, Step};
+use weft_model::diagnostics::{
+    DetailsPart, Observations, PathCheck, Question, Readers, Role, Step,
+};
 use weft_model::events::Event;
 use weft_model::objects::{DetachRequest, UnmatchedRow, Which};
 use weft_model::reach::Traffic;
+use weft_model::routing::Routes;
 use weft_model::{EndpointId, Proto};
 
 const ENDPOINT: EndpointId = EndpointId([7; 8]);
@@ -79,6 +82,14 @@ fn questions() -> Vec<Question> {
         },
         Question::Unmatched { after: None },
         Question::Unmatched { after: Some(rule) },
+        Question::Routes {
+            after: Some(ENDPOINT),
+        },
+        Question::Details {
+            endpoint: ENDPOINT,
+            offset: 1000,
+        },
+        Question::Readers,
         Question::Bench(FarEnd {
             from: WEB,
             key: "0123456789abcdef".repeat(2),
@@ -134,6 +145,21 @@ fn answers() -> Vec<Json> {
         Json::Open(17),
         Json::Unmatched(unmatched.into()),
         Json::Bench(Served { port: 40_001 }),
+        Json::Routes(vec![Routes {
+            endpoints: vec![ENDPOINT],
+            to_cluster: Some(ENDPOINT),
+            to_services: Some(ENDPOINT),
+            to_outside: None,
+        }]),
+        Json::Details(DetailsPart {
+            revision: 7,
+            length: 2,
+            text: "{}".to_owned(),
+        }),
+        Json::Readers(Readers {
+            current: 9,
+            oldest: Some(8),
+        }),
     ];
     answers.extend(left.map(|which| Json::Left(DetachRequest { which })));
     answers

@@ -13,8 +13,8 @@ use weft_fuzz::vectors::Entry;
 use weft_model::digest::sha256;
 use weft_model::objects::{
     Abilities, Choice, Endpoint, EndpointKind, Grant, HealthCheck, Kind, ManualName, Network,
-    NetworkExtras, NetworkSettings, NodeInfo, Object, PolicyMode, Prefer, PublishConflict, Rule,
-    Service, ServicePort, ServiceSpec, Vote, Voters,
+    NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PolicyMode, Prefer,
+    PublishConflict, Rule, Service, ServicePort, ServiceSpec, TokenUse, TokenUses, Vote, Voters,
 };
 use weft_model::{AddressPlan, EndpointId, Generation, Proto, Secret};
 
@@ -183,6 +183,32 @@ fn objects() -> Vec<(&'static str, Object)> {
         ),
         ("secret", Object::Secret(Secret::new([5; 32]))),
         ("accepted secret", Object::AcceptedSecret([6; 8])),
+        (
+            "extended rule",
+            Object::Rule(Rule {
+                from: "tier=web,network=blue".parse().expect("a client"),
+                to: "*.example.com:443".parse().expect("servers"),
+            }),
+        ),
+        (
+            "pending removal",
+            Object::PendingRemoval(PendingRemoval {
+                subject: two,
+                is_forced: true,
+                is_for_other: false,
+            }),
+        ),
+        (
+            "uses of invitations",
+            Object::TokenUses(TokenUses {
+                group: 1,
+                tokens: vec![TokenUse {
+                    id: [9; 8],
+                    expiry: 1_800_000_000,
+                    count: 2,
+                }],
+            }),
+        ),
     ];
     objects.extend(rules().map(|(name, rule)| (name, Object::Rule(rule))));
     objects
