@@ -54,6 +54,8 @@ pub enum Release {
     Second,
     /// 0.3.0, built by `tests/released`.
     Third,
+    /// 0.4.0, built by `tests/released`.
+    Fourth,
     /// The version of this source tree.
     #[default]
     Current,
@@ -66,6 +68,7 @@ impl Release {
             Self::First => released("0.1.0", name),
             Self::Second => released("0.2.0", name),
             Self::Third => released("0.3.0", name),
+            Self::Fourth => released("0.4.0", name),
             Self::Current => binary(name),
         }
     }

@@ -288,6 +288,16 @@ fn a_host_of_0_3_0_joins_one_of_today() {
 }
 
 #[test]
+fn a_host_of_today_joins_one_of_0_4_0() {
+    are_one_cluster("new-joins-4", [Release::Fourth, Release::Current]);
+}
+
+#[test]
+fn a_host_of_0_4_0_joins_one_of_today() {
+    are_one_cluster("4-joins-new", [Release::Current, Release::Fourth]);
+}
+
+#[test]
 fn new_forms_of_rules_wait_for_all_hosts_and_survive_a_downgrade() {
     let lab = Lab::new("released-forms");
     let hosts = lab.two();
@@ -519,6 +529,11 @@ fn a_cluster_of_0_2_0_is_upgraded_host_by_host_and_one_host_goes_back() {
 #[test]
 fn a_cluster_of_0_3_0_is_upgraded_host_by_host_and_one_host_goes_back() {
     is_upgraded("released-3", Release::Third);
+}
+
+#[test]
+fn a_cluster_of_0_4_0_is_upgraded_host_by_host_and_one_host_goes_back() {
+    is_upgraded("released-4", Release::Fourth);
 }
 
 fn is_upgraded(name: &str, from: Release) {
