@@ -46,7 +46,7 @@ spec:
       containers:
         - name: weft
           # Built by packaging/image. Import it on each node, or push it to your registry and name that here.
-          image: localhost/weft:0.4.0
+          image: localhost/weft:0.5.0
           args: [kubernetes-node]
           # The options of `weft up` work as variables, such as WEFT_RANGE.
           env:
