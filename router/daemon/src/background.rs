@@ -251,6 +251,7 @@ pub fn become_daemon(
     let text = weft_host::error::one_line(&error);
     if !ready.failed(&text) {
         tracing::error!(error = %text, "weft stops");
+        logfile::flush();
     }
     Ok(false)
 }

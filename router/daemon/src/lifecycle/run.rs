@@ -24,6 +24,7 @@ use super::stop::{self, Underway};
 use super::stored::from_service_manager;
 use crate::background::Ready;
 use crate::handover::{Inheritance, Outcome, Predecessor};
+use crate::logfile;
 
 /// Wanted limit for open descriptors. Most are for connections that the daemon relays.
 const DESCRIPTORS: u64 = 1 << 16;
@@ -50,6 +51,8 @@ pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
         debug!(%error, "can't keep the daemon's memory out of swap");
     }
     capabilities::drop_unneeded().context("can't drop unneeded capabilities")?;
+
+    logfile::start_thread().context("can't start the log's thread")?;
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("weft")
@@ -59,6 +62,7 @@ pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
         .context("can't start the runtime")?;
     let outcome = runtime.block_on(live(config, ready));
     runtime.shutdown_timeout(Duration::from_secs(2));
+    logfile::flush();
     outcome
 }
 

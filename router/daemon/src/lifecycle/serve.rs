@@ -314,6 +314,7 @@ async fn stop_for_successor(
     // The successor takes over the socket's file.
     underway.socket = None;
     underway.end().await;
+    daemon.event_log.flush();
     daemon.disk.close();
     drop(quiet);
     (daemon.packets.take(), placeholders)
@@ -333,6 +334,7 @@ async fn finish(
     }
     underway.remove_socket();
     let state = underway.end().await;
+    daemon.event_log.flush();
     daemon.disk.close();
     *daemon.placeholders.lock().await = Placeholders::default();
     // Drops the last reference to the carrier, which ends its threads and closes the TAP device.
@@ -369,7 +371,8 @@ impl Daemon {
     /// members for them.
     async fn confirm_disk(self: Arc<Self>) {
         self.core.may_write().await;
-        self.disk.confirm_complete();
+        let disk = self.disk.clone();
+        let _ = tokio::task::spawn_blocking(move || disk.confirm_complete()).await;
     }
 }
 

@@ -24,11 +24,11 @@ const MAX_INSPECTIONS: usize = 8;
 /// Opens the network driver's socket, if this host's engine needs it. Must be called before the service manager starts the
 /// engine, which looks for the driver while it starts.
 pub async fn open_socket(wanted: DockerUse) -> Result<Option<DriverSocket>> {
-    let needs_driver = move || wanted != DockerUse::Off && presence::needs_driver(wanted);
-    match tokio::task::spawn_blocking(needs_driver).await? {
-        true => DriverSocket::open().map(Some),
-        false => Ok(None),
-    }
+    tokio::task::spawn_blocking(move || {
+        let needs_driver = wanted != DockerUse::Off && presence::needs_driver(wanted);
+        needs_driver.then(DriverSocket::open).transpose()
+    })
+    .await?
 }
 
 /// Runs as long as the daemon, beginning with the result of [`open_socket`].

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use weft_carrier::wireguard::{Device, DeviceState, Gateway};
 use weft_kernel::{WeftNetns, veth_name};
@@ -10,6 +10,7 @@ use weft_model::underlay::UdpEnds;
 use weft_model::view::View;
 use weft_model::{EndpointId, Secret};
 
+use crate::system::spool::Spool;
 use crate::system::whole_file;
 
 /// For each device, its address and the one of this host that it has used.
@@ -22,6 +23,8 @@ pub(super) struct Devices {
     /// Passes `paths` to the next daemon.
     file: PathBuf,
     paths: Paths,
+    /// Writes `file`. Started with the first device.
+    spool: Option<Spool<Paths>>,
     /// The next daemon may have the port.
     is_closed: bool,
     pub(super) failure: Option<String>,
@@ -40,6 +43,7 @@ impl Devices {
             gateway: None,
             file,
             paths,
+            spool: None,
             is_closed: false,
             failure: None,
         }
@@ -116,12 +120,16 @@ impl Devices {
             Paths::from_iter(self.states().into_iter().filter_map(|(id, state)| {
                 Some((id, state.path.map(|path| (path.to, path.from))?))
             }));
-        let saved = match serde_json::to_vec(&paths) {
-            _ if paths == self.paths => return,
-            Ok(bytes) if !paths.is_empty() => whole_file::replace(&self.file, &bytes, 0o600),
-            _ => std::fs::remove_file(&self.file),
-        };
-        if saved.is_ok() {
+        if paths == self.paths {
+            return;
+        }
+
+        if self.spool.is_none() {
+            let file = self.file.clone();
+            self.spool = Spool::start(file.clone(), 1, move |paths, _| write(&file, &paths)).ok();
+        }
+        if let Some(spool) = &self.spool {
+            spool.push(paths.clone());
             self.paths = paths;
         }
     }
@@ -130,6 +138,21 @@ impl Devices {
         if self.gateway.is_some() {
             self.save();
         }
+        if let Some(spool) = self.spool.take() {
+            // An earlier write may have failed, or the file may have been deleted.
+            spool.push(self.paths.clone());
+            spool.flush();
+        }
         (self.gateway, self.is_closed) = (None, true);
+    }
+}
+
+fn write(file: &Path, paths: &Paths) {
+    let written = match serde_json::to_vec(paths) {
+        Ok(bytes) if !paths.is_empty() => whole_file::replace(file, &bytes, 0o600),
+        _ => std::fs::remove_file(file),
+    };
+    if let Err(error) = written {
+        tracing::debug!(%error, "can't store the addresses of WireGuard devices");
     }
 }

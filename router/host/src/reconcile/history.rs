@@ -15,6 +15,7 @@ use weft_model::view::View;
 
 use super::lookups::{Lookups, RuleAddresses, rule_names};
 use super::unmatched::{Recorded, UnmatchedTraffic};
+use crate::system::spool::Spool;
 use crate::system::whole_file;
 
 pub const FILE: &str = "policy-history.json";
@@ -42,6 +43,7 @@ struct Stored {
 /// State of the kernel thread.
 pub(crate) struct History {
     path: PathBuf,
+    spool: Spool<Vec<u8>>,
     lookups: SharedLookups,
     traffic: UnmatchedTraffic,
     /// Outside names of the rules in the last pass. `None` before the first one.
@@ -51,15 +53,24 @@ pub(crate) struct History {
 }
 
 impl History {
-    pub(crate) fn new(state_dir: &Path, lookups: SharedLookups) -> Self {
-        Self {
-            path: state_dir.join(FILE),
+    pub(crate) fn new(state_dir: &Path, lookups: SharedLookups) -> io::Result<Self> {
+        let path = state_dir.join(FILE);
+        let file = path.clone();
+        let spool = Spool::start(path.clone(), 1, move |bytes: Vec<u8>, _| {
+            if let Err(error) = whole_file::replace(&file, &bytes, 0o600) {
+                debug!(%error, "can't store what the policy has recorded");
+            }
+        })?;
+
+        Ok(Self {
+            path,
+            spool,
             lookups,
             traffic: UnmatchedTraffic::default(),
             names: None,
             stored: Stored::default(),
             stored_at: 0,
-        }
+        })
     }
 
     /// Must be called before each pass, because the first one replaces the earlier daemon's sets.
@@ -123,8 +134,14 @@ impl History {
         recorded
     }
 
-    /// Stores the history if it has changed.
-    pub(crate) fn save(&mut self) {
+    /// Stores the history for the next daemon.
+    pub(crate) fn close(&mut self) {
+        self.save();
+        self.spool.flush();
+    }
+
+    /// Queues the history for writing if it has changed.
+    fn save(&mut self) {
         let Some(names) = &self.names else { return };
         let Recorded { rows, since } = self.traffic.recorded();
         let present = Stored {
@@ -136,9 +153,7 @@ impl History {
             return;
         }
         let bytes = serde_json::to_vec(&present).expect("plain data with string keys");
-        if let Err(error) = whole_file::replace(&self.path, &bytes, 0o600) {
-            debug!(%error, "can't store what the policy has recorded");
-        }
+        self.spool.push(bytes);
         self.stored = present;
     }
 }

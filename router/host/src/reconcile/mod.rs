@@ -8,6 +8,7 @@ mod fast_path;
 mod flows;
 pub mod history;
 pub mod host_facts;
+pub mod host_record;
 pub(crate) mod lookups;
 pub mod pace;
 mod published_path;

@@ -34,12 +34,14 @@ use super::fast_path::FastPathState;
 use super::flows::Flows;
 use super::history::{History, SharedLookups};
 use super::host_facts;
+use super::host_record::{HostRecord, Saver, is_deferred};
 use super::pace::{RESYNC_INTERVAL, resync_interval};
 use super::published_path::PublishedPathState;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
 use crate::core_thread::{Clock, Core};
+use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
 
 /// Changes within this time are applied together.
@@ -115,15 +117,6 @@ impl ReconcileStatus {
     }
 }
 
-/// Saves the host's original settings on disk.
-pub(crate) type Save = Box<dyn FnMut(&HostState) -> std::io::Result<()> + Send>;
-
-/// The host's settings before weft changed them.
-pub struct HostRecord {
-    pub state: HostState,
-    pub save: Save,
-}
-
 impl Kernel {
     /// Starts the thread. `ports`: ports on which other nodes reach this one.
     pub fn start(
@@ -143,6 +136,8 @@ impl Kernel {
             names_applied: Arc::default(),
         };
         let ipv6 = weft_kernel::ipv6_available();
+        let handle = kernel.clone();
+        let saver = Saver::start(record.file.clone(), move || handle.trigger())?;
         let worker = Worker {
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
@@ -152,6 +147,7 @@ impl Kernel {
             weft_netns,
             host,
             record,
+            saver,
             core,
             kernel: kernel.clone(),
             ports,
@@ -162,7 +158,7 @@ impl Kernel {
             bandwidth: BandwidthLimits::default(),
             connection_limits: ConnectionLimits::default(),
             open_connections: OpenConnections::default(),
-            history: History::new(state_dir, kernel.lookups.clone()),
+            history: History::new(state_dir, kernel.lookups.clone())?,
             container_connections: 0,
             netns_table: Rules::default(),
             services: ServiceTable::default(),
@@ -267,6 +263,7 @@ struct Worker {
     weft_netns: Arc<WeftNetns>,
     host: Arc<Host>,
     record: HostRecord,
+    saver: Saver,
     core: Core,
     vxlan: VxlanDevices,
     fast: FastPathState,
@@ -302,16 +299,20 @@ impl Worker {
     fn run(mut self, queue: &Receiver<Job>) -> HostState {
         prefer_this_thread();
         self.serve(queue);
-        self.history.save();
+        self.history.close();
+        self.saver.flush();
         self.record.state
     }
 
     fn serve(&mut self, queue: &Receiver<Job>) {
         // The first pass replaces an earlier daemon's rules, so it waits until everything is known.
         let mut next = Instant::now() + RESYNC_INTERVAL;
+        let deadline = Deadline::of_loop("kernel");
+        let mut waiting = Vec::new();
         loop {
-            let mut waiting = Vec::new();
-            match queue.recv_timeout(next.saturating_duration_since(Instant::now())) {
+            let pause = next.saturating_duration_since(Instant::now());
+            deadline.renew(pause);
+            match queue.recv_timeout(pause) {
                 Ok(Job::Apply(sender)) => waiting.extend(sender),
                 Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {}
@@ -319,6 +320,8 @@ impl Worker {
             if !collect_jobs(queue, &mut waiting) {
                 return;
             }
+
+            deadline.renew(Duration::ZERO);
             let begun = Instant::now();
             let outcome = self.reconcile();
             let members = self.core.view().map_or(0, |view| view.members.len());
@@ -329,8 +332,13 @@ impl Worker {
             self.remember(&outcome);
             let applied = &self.kernel.names_applied;
             applied.store(self.names_revision, Ordering::Release);
+
+            if self.saver.end_pass() && outcome.is_ok() {
+                next = begun + RESYNC_INTERVAL;
+                continue;
+            }
             let outcome = outcome.map_err(|refused| refused.to_string());
-            for sender in waiting {
+            for sender in waiting.drain(..) {
                 let _ = sender.send(outcome.clone());
             }
         }
@@ -458,11 +466,14 @@ impl Worker {
                 .wireguard_port
                 .map(|port| (Proto::Udp, port)),
         );
-        let HostRecord { state, save } = &mut self.record;
-        let done = self
+        let mut done = self
             .host
-            .reconcile(plan, &ports, state, &mut **save)
+            .reconcile(plan, &ports, &mut self.record.state, &mut |state| {
+                self.saver.save(state)
+            })
             .map_err(|error| Refused::at(Part::Host, &error))?;
+        done.report.failures.retain(|error| !is_deferred(error));
+
         let mut status = self.kernel.status.lock();
         status.host_changes = done.host_changes;
         status.lans.clone_from(&self.own_networks);

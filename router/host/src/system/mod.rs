@@ -2,6 +2,7 @@
 
 pub mod clients;
 pub mod connections;
+pub mod deadlines;
 pub mod host_addresses;
 pub(crate) mod in_netns;
 pub mod listeners;
@@ -13,5 +14,7 @@ pub mod saved_text;
 pub mod service_manager;
 pub mod signals;
 pub mod socket_timeout;
+pub mod spool;
+pub mod threads;
 pub mod tls;
 pub mod whole_file;

@@ -6,7 +6,10 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use tracing::{debug, warn};
+use weft_host::system::spool::Spool;
 use weft_model::events::Event;
 
 /// Name of the file in the state directory.
@@ -18,18 +21,21 @@ const MAX: u64 = 1 << 20;
 /// Number of events in memory, about as many as the files hold.
 const AT_HAND: usize = 4096;
 
-#[derive(Debug)]
 pub(super) struct Journal {
-    directory: PathBuf,
     events: VecDeque<Event>,
     next: u64,
+    pub(super) spool: Arc<Spool<Vec<u8>>>,
+}
+
+struct Files {
+    directory: PathBuf,
     /// File with its size. `None` while it can't be written.
     file: Option<(File, u64)>,
 }
 
 impl Journal {
     /// Opens the files of an earlier daemon.
-    pub(super) fn open(directory: &Path) -> Self {
+    pub(super) fn open(directory: &Path) -> io::Result<Self> {
         let mut events = VecDeque::new();
         for name in [OLDER, FILE] {
             let bytes = fs::read(directory.join(name)).unwrap_or_default();
@@ -40,12 +46,29 @@ impl Journal {
             events.pop_front();
         }
         let last = events.iter().map(|event| event.seq).max();
-        Self {
+
+        let mut files = Files {
             directory: directory.to_owned(),
+            file: None,
+        };
+        let spool = Spool::start(
+            directory.join(FILE),
+            AT_HAND,
+            move |line: Vec<u8>, dropped| {
+                if dropped > 0 {
+                    warn!(dropped, "the disk was too slow to store all events");
+                }
+                if let Err(error) = files.append(&line) {
+                    debug!(%error, "can't store an event on disk; it is lost when the daemon ends");
+                }
+            },
+        )?;
+
+        Ok(Self {
             next: last.map_or(1, |last| last + 1),
             events,
-            file: None,
-        }
+            spool: Arc::new(spool),
+        })
     }
 
     /// Returns the events after this number, or all.
@@ -55,7 +78,7 @@ impl Journal {
     }
 
     /// Adds an event and assigns its number. If it can't be written, it is kept in memory only.
-    pub(super) fn add(&mut self, mut event: Event) -> io::Result<()> {
+    pub(super) fn add(&mut self, mut event: Event) {
         event.seq = self.next;
         self.next += 1;
         let mut line = serde_json::to_vec(&event).expect("a plain struct with string keys");
@@ -64,12 +87,18 @@ impl Journal {
         if self.events.len() > AT_HAND {
             self.events.pop_front();
         }
+        self.spool.push(line);
+    }
+}
+
+impl Files {
+    fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let (mut file, written) = match self.file.take() {
             Some((_, written)) if written >= MAX => self.put_aside()?,
             Some(file) => file,
             None => self.present()?,
         };
-        file.write_all(&line)?;
+        file.write_all(line)?;
         self.file = Some((file, written + line.len() as u64));
         Ok(())
     }
@@ -110,6 +139,11 @@ mod tests {
         }
     }
 
+    fn store(journal: &mut Journal, text: &str) {
+        journal.add(event(text));
+        while !journal.spool.flush() {}
+    }
+
     fn numbers(journal: &Journal, after: Option<u64>) -> Vec<u64> {
         journal.after(after).map(|event| event.seq).collect()
     }
@@ -117,16 +151,16 @@ mod tests {
     #[test]
     fn numbers_continue_after_restarts_and_truncated_lines() {
         let dir = tempfile::tempdir().unwrap();
-        let mut journal = Journal::open(dir.path());
-        journal.add(event("one")).unwrap();
-        journal.add(event("two")).unwrap();
+        let mut journal = Journal::open(dir.path()).unwrap();
+        store(&mut journal, "one");
+        store(&mut journal, "two");
         let path = dir.path().join(FILE);
         let whole = fs::read(&path).unwrap();
         fs::write(&path, &whole[..whole.len() - 9]).unwrap();
-        let mut journal = Journal::open(dir.path());
+        let mut journal = Journal::open(dir.path()).unwrap();
         assert_eq!(numbers(&journal, None), [1]);
-        journal.add(event("three")).unwrap();
-        let journal = Journal::open(dir.path());
+        store(&mut journal, "three");
+        let journal = Journal::open(dir.path()).unwrap();
         assert_eq!(numbers(&journal, None), [1, 2]);
         assert_eq!(numbers(&journal, Some(1)), [2]);
         assert_eq!(journal.after(Some(1)).next().unwrap().text, "three");
@@ -135,22 +169,22 @@ mod tests {
     #[test]
     fn files_and_memory_are_limited() {
         let dir = tempfile::tempdir().unwrap();
-        let mut journal = Journal::open(dir.path());
+        let mut journal = Journal::open(dir.path()).unwrap();
         let long = "x".repeat(1000);
         for _ in 0..5000 {
-            journal.add(event(&long)).unwrap();
+            store(&mut journal, &long);
         }
         assert_eq!(journal.after(None).count(), AT_HAND);
         let sizes = [FILE, OLDER].map(|name| fs::metadata(dir.path().join(name)).unwrap().len());
         assert!(sizes.iter().all(|size| *size <= MAX + 2000), "{sizes:?}");
-        let again = Journal::open(dir.path());
+        let again = Journal::open(dir.path()).unwrap();
         assert_eq!(again.after(None).last().unwrap().seq, 5000);
     }
 
     #[test]
     fn events_are_kept_in_memory_if_the_disk_refuses_them() {
-        let mut journal = Journal::open(Path::new("/nowhere"));
-        assert!(journal.add(event("one")).is_err());
+        let mut journal = Journal::open(Path::new("/nowhere")).unwrap();
+        store(&mut journal, "one");
         assert_eq!(numbers(&journal, None), [1]);
     }
 }

@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
-use tracing::debug;
 use weft_host::address_owner::node_name;
 use weft_host::core_thread::{Clock, Core};
 use weft_host::error::ApiError;
@@ -57,12 +56,18 @@ pub struct EventLog {
 
 impl EventLog {
     /// Opens the events that an earlier daemon stored.
-    pub fn open(core: Core, state_dir: &Path) -> Self {
-        Self {
+    pub fn open(core: Core, state_dir: &Path) -> std::io::Result<Self> {
+        Ok(Self {
             core,
-            journal: Mutex::new(Journal::open(state_dir)),
+            journal: Mutex::new(Journal::open(state_dir)?),
             last: watch::Sender::default(),
-        }
+        })
+    }
+
+    /// Blocks until the events are stored for the next daemon, but only for a few seconds.
+    pub fn flush(&self) {
+        let spool = self.lock().spool.clone();
+        spool.flush();
     }
 
     /// Returns when a host went down, in seconds since 1970, if this one saw it.
@@ -110,9 +115,7 @@ impl EventLog {
             text: warning.text,
             fields: warning.fields,
         };
-        if let Err(error) = self.lock().add(event) {
-            debug!(%error, "can't store an event on disk; it is lost when the daemon ends");
-        }
+        self.lock().add(event);
         self.last.send_replace(());
     }
 

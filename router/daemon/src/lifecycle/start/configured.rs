@@ -1,6 +1,5 @@
 //! Last phases: sets up interfaces, routes, rules and names, and then opens the control socket.
 
-use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
@@ -23,12 +22,11 @@ use weft_host::packets::Packets;
 use weft_host::publish::container_ports::runtime_ports;
 use weft_host::publish::placeholders::Placeholders;
 use weft_host::reconcile::host_facts::addresses;
-use weft_host::reconcile::thread::{HostRecord, Kernel};
+use weft_host::reconcile::host_record::{self, HostRecord};
+use weft_host::reconcile::thread::Kernel;
 use weft_host::store::disk::Disk;
-use weft_host::system::whole_file;
 use weft_host::warning::{DaemonWarning, Reported, name_shared, to_warning};
 use weft_inspect::events::EventLog;
-use weft_kernel::HostState;
 use weft_model::control::{SOCKET, Warning};
 use weft_model::objects::{
     EPHEMERAL_LABEL, Endpoint, EndpointKind, Liveness, Member, default_network,
@@ -218,7 +216,7 @@ impl Configured {
             names: self.names,
             names_inside: self.names_inside,
             placeholders: Arc::new(tokio::sync::Mutex::new(self.placeholders)),
-            event_log: Arc::new(EventLog::open(self.core.clone(), &config.state_dir)),
+            event_log: Arc::new(EventLog::open(self.core.clone(), &config.state_dir)?),
             stop: Stop::default(),
             ended: Arc::default(),
             metrics: Reported::default(),
@@ -341,16 +339,8 @@ fn host_record(state_dir: &Path, lost_files: &mut Vec<DaemonWarning>) -> HostRec
     let (state, lost) = stop::load_host_state(state_dir);
     if let Some(cause) = lost {
         // If this fails, the next start reports the loss again.
-        let _ = save_host_state(&path, &state);
+        let _ = host_record::write(&path, &state);
         lost_files.push(cause);
     }
-    HostRecord {
-        state,
-        save: Box::new(move |state| save_host_state(&path, state)),
-    }
-}
-
-fn save_host_state(path: &Path, state: &HostState) -> io::Result<()> {
-    let bytes = serde_json::to_vec(state).map_err(io::Error::other)?;
-    whole_file::replace(path, &bytes, 0o600)
+    HostRecord { state, file: path }
 }

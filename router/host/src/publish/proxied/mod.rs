@@ -230,7 +230,7 @@ impl ProxyListeners {
             let access = ContainerAccess::new(netns, self.worker()?, &frontend);
             let made = ProxyListener::make(access, number, frontend.clone()).await?;
             // Written first, so that the rules are found again however the daemon ends.
-            self.save(id, made.0.ports())?;
+            self.save(id, made.0.ports().0).await?;
             Ok(made)
         };
         let made: io::Result<_> = made.await;
@@ -260,17 +260,20 @@ impl ProxyListeners {
 
     fn forget(&self, id: EndpointId) {
         if let Some(dir) = self.dir.get() {
-            let _ = fs::remove_file(dir.join(id.to_string()));
-            // Fails while other containers have files there.
-            let _ = fs::remove_dir(dir);
+            // If the disk hangs, another thread takes over the runtime's other tasks.
+            tokio::task::block_in_place(|| {
+                let _ = fs::remove_file(dir.join(id.to_string()));
+                // Fails while other containers have files there.
+                let _ = fs::remove_dir(dir);
+            });
         }
         self.replace(id, None);
     }
 
-    fn save(&self, id: EndpointId, (port, _): (u16, Option<u16>)) -> io::Result<()> {
+    async fn save(&self, id: EndpointId, port: u16) -> io::Result<()> {
         let dir = self.dir.get().ok_or(io::ErrorKind::NotFound)?;
-        fs::create_dir_all(dir)?;
-        fs::write(dir.join(id.to_string()), port.to_string())
+        tokio::fs::create_dir_all(dir).await?;
+        tokio::fs::write(dir.join(id.to_string()), port.to_string()).await
     }
 
     fn saved(&self) -> Vec<EndpointId> {

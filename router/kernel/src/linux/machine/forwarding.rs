@@ -309,7 +309,10 @@ fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<boo
     sysctl::write(FORWARD6, "1")?;
     put_back(&switched.before)?;
     switched.minimal = true;
-    note(state, Family::V6, switched, save)?;
+
+    // The change is complete, even if the write that says so is not.
+    state.v6 = Some(switched);
+    save(state).map_err(SwitchError::Save)?;
     Ok(true)
 }
 
