@@ -15,6 +15,7 @@ lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins
     musl-gcc:musl-tools ufw:ufw firewalld:firewalld prometheus:prometheus nfcapd:nfdump haproxy:haproxy redis-server:redis-server
     "${wireguard_packages[@]}" bird:bird2 dnsmasq:dnsmasq-base zbarimg:zbar-tools
+    mkfs.ext4:e2fsprogs
 )
 declare -A app_packages=(
     [discovery]='serf avahi-daemon avahi-utils dbus libjgroups-java default-jre-headless cyclonedds-tools'

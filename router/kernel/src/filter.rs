@@ -16,6 +16,7 @@
 //! | `base_lookups`, `base_answers` | from `base_plain`; output, raw | DNS over UDP to weft's name server is not tracked; queries to the host's resolvers are redirected to it (`filter/lookups.rs`) |
 //! | `base_dns` | prerouting, dstnat - 10 | the same redirection for DNS over TCP |
 //! | `base_errors`, `base_related` | output, mangle; from `base_forward` | ICMP errors reach other hosts, but not clients of virtual IPs (`filter/icmp_errors.rs`) |
+//! | `base_ended`, `base_ended_replies` | prerouting; output | see `filter/ended.rs` |
 //! | `base_mss` | from `base_forward` | clamps the TCP segment size to the routes of both directions, and to IPv6 paths with less than the minimum MTU |
 //! | `base_input` | input, filter | accepts only DNS, echo requests and replies |
 //! | `base_forward` | forward, filter | no transit between peers; from peers only traffic to this host's containers; containers reach each other only within a network |
@@ -42,6 +43,7 @@
 //! has at most one chain there. Chains of type `nat` only see the first packet of a connection.
 
 mod connection_limit;
+mod ended;
 pub(crate) mod fastpath;
 mod host;
 mod icmp_errors;
@@ -64,6 +66,7 @@ use weft_model::view::View;
 
 pub(crate) use self::connection_limit::CROWDED;
 pub use self::connection_limit::connection_limit_filter;
+pub use self::ended::ended_filter;
 pub use self::host::{Guard, host_filter};
 pub use self::netns::netns_filter;
 pub(crate) use self::policy::{UNMATCHED, name_set};

@@ -281,6 +281,11 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     if current.foreground {
         let status: Status = client.get("/v1/status")?;
         if service::runs(status.pid) {
+            // The daemon could neither end nor start.
+            let mut warnings = status.warning_details.iter();
+            if let Some(stalled) = warnings.find(|warning| warning.code == "disk-stalled") {
+                bail!("{}; the running daemon continues", stalled.text);
+            }
             service::restart(None)?;
             return show_running(&client, args.json.json);
         }

@@ -43,6 +43,7 @@ pub use containerd::Containerd;
 pub use conversation::{
     MARKER, answers, by_carrier, capture_conversation, converse, has_marker, hold, wait_for_answers,
 };
+pub use disk::Disk;
 pub use engine::Engine;
 pub use firewall::Firewall;
 pub use forged::{Forged, TIMES, forged_file, vxlan_mac};

@@ -248,6 +248,7 @@ impl Cluster {
             }
             Input::Persisted(id) => self.on_persisted(now, id, out),
             Input::DiskRefuses(why) => self.on_disk(why, out),
+            Input::DiskLags => self.on_records(now, out),
             Input::PathMtu { addr, mtu } => {
                 self.sessions
                     .limit_mtu(addr, mtu, &mut self.events.sessions);

@@ -109,6 +109,9 @@ pub enum Input<'a> {
     Persisted(u64),
     /// The disk accepts no writes, for the given reason; `None` once it does again. The shell keeps the batches and retries.
     DiskRefuses(Option<String>),
+    /// A batch is overdue. The view then shows this node's changes, although peers don't get them
+    /// yet.
+    DiskLags,
     /// Reading of the wall clock. The shell sends it at least every few seconds.
     Wall(WallMicros),
     /// The machine may be a copy of one that still runs, as after resuming a snapshot or when the clock jumped. The node

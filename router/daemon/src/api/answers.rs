@@ -31,7 +31,7 @@ const REKEYING: Duration = Duration::from_secs(5);
 impl Daemon {
     pub(crate) async fn status(&self) -> Result<Status, ApiError> {
         let mut others = self.containers.lock().warnings();
-        others.extend(self.disk.refusal());
+        others.extend(self.disk.warnings());
         others.extend(self.metrics.present());
         others.extend(self.own_names.present());
         others.extend(self.confinement.present());

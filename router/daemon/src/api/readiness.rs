@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use weft_host::system::deadlines::late_loop;
 use weft_model::control::Readiness;
 use weft_model::objects::Liveness;
 use weft_model::view::View;
@@ -11,12 +12,15 @@ use crate::Daemon;
 
 /// Time after which the core's thread counts as stuck.
 const CORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time after which the kernel's rules count as outdated, because a pass does not end.
+const LOOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Daemon {
     pub(crate) async fn readiness(&self) -> Readiness {
         if tokio::time::timeout(CORE_TIMEOUT, self.core.peers())
             .await
             .is_err()
+            || late_loop(LOOP_TIMEOUT).is_some()
         {
             return Readiness::no("not-answering", "the daemon is stuck or overloaded");
         }

@@ -452,7 +452,8 @@ async fn handover(daemon: Shared, mut request: Request) -> Answer {
     // The next daemon has to write at its start, and would fail when this one has already stopped.
     if let Some(refusal) = daemon
         .disk
-        .refusal()
+        .probe()
+        .await
         .or_else(|| daemon.setup.original.loss())
     {
         return Err(ApiError::new(ErrorKind::Unavailable, refusal.to_string()));

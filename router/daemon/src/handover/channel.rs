@@ -112,10 +112,16 @@ impl Channel {
 
     /// Kills the process at the other end.
     pub(super) fn kill_peer(&self) -> io::Result<()> {
-        // The process may be unknown, for example in another pid namespace. Pid 0 would be this process's own group.
+        Ok(kill(self.peer()?, Signal::SIGKILL)?)
+    }
+
+    /// Returns the process at the other end.
+    pub(super) fn peer(&self) -> io::Result<Pid> {
+        // The process may be unknown, for example in another pid namespace. Pid 0 would be this
+        // process's own group.
         let pid = self.stream.peer_cred()?.pid().filter(|pid| *pid > 1);
-        let pid = pid.ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))?;
-        Ok(kill(Pid::from_raw(pid), Signal::SIGKILL)?)
+        pid.map(Pid::from_raw)
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     async fn next(&mut self) -> io::Result<(Message, Option<OwnedFd>)> {

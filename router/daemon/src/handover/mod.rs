@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use http_body_util::{BodyExt, Empty};
@@ -38,6 +38,7 @@ use tracing::warn;
 use weft_carrier::Descriptors;
 use weft_host::containers::names_inside::{NamespaceSockets, Purpose};
 use weft_host::publish::relays::Relays;
+use weft_host::system::threads;
 use weft_model::control::{ErrorBody, SOCKET};
 use weft_model::objects::Published;
 
@@ -54,6 +55,8 @@ const RELEASE: Duration = Duration::from_secs(30);
 /// Timeout for the successor to open the database, which takes milliseconds. Meanwhile, this node does not answer gossip, and
 /// members would consider it dead after a few seconds.
 const PREPARE: Duration = Duration::from_secs(5);
+/// Interval for checking whether a successor that prepares is slow or hangs.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for the rest of the successor's start.
 const START: Duration = Duration::from_secs(90);
 
@@ -264,8 +267,26 @@ impl Successor {
             self.0.send(&message, Some(part.fd.as_fd())).await?;
         }
         self.0.send(&Message::Released, None).await?;
-        let ready = self.0.expect(Message::Take, PREPARE).await;
+        let ready = self.prepared().await;
         self.kill_if_late(ready)
+    }
+
+    /// Waits for the successor to open the database. Time in which it needs a processor or the disk
+    /// does not count towards `PREPARE`, because this daemon could not resume any faster.
+    async fn prepared(&mut self) -> io::Result<()> {
+        let begun = Instant::now();
+        let mut idle = Duration::ZERO;
+
+        while idle < PREPARE && begun.elapsed() < START {
+            match self.0.expect(Message::Take, CHECK_INTERVAL).await {
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+                outcome => return outcome,
+            }
+            if !self.0.peer().is_ok_and(threads::is_busy) {
+                idle += CHECK_INTERVAL;
+            }
+        }
+        Err(io::ErrorKind::TimedOut.into())
     }
 
     /// Confirms that this process no longer reads the descriptors, and waits for the end of the successor's start.

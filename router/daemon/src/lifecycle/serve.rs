@@ -170,7 +170,9 @@ pub(super) async fn serve(
         host_changed.clone(),
     ));
     let (event_sender, events) = mpsc::unbounded_channel();
-    let watch = watch_kernel(&daemon, has_vxlan, host_changed, event_sender);
+    let veth_gone = Arc::new(Notify::new());
+    tasks.spawn(daemon.attacher().refuse_ended(veth_gone.clone()));
+    let watch = watch_kernel(&daemon, has_vxlan, host_changed, veth_gone, event_sender);
     tasks.spawn(handle_kernel_events(daemon.clone(), events));
     info!(node = %summary.node, cluster = %summary.cluster, "up");
     service_manager::ready();
@@ -494,6 +496,7 @@ fn watch_kernel(
     daemon: &Daemon,
     has_vxlan: bool,
     host_changed: Arc<Notify>,
+    veth_gone: Arc<Notify>,
     sender: mpsc::UnboundedSender<KernelEvent>,
 ) -> Option<Watch> {
     let (weft_netns, host) = (daemon.weft_netns.clone(), daemon.host.clone());
@@ -502,6 +505,7 @@ fn watch_kernel(
         match event {
             KernelEvent::EspPort(peer, from) => return core.tell(Message::EspPort(peer, from)),
             KernelEvent::HostAddresses => return host_changed.notify_one(),
+            KernelEvent::VethGone(_) => veth_gone.notify_one(),
             KernelEvent::Host => carrier.iter().for_each(|carrier| carrier.update_routes()),
             KernelEvent::HostRules if has_vxlan => vxlan::close_unguarded(&weft_netns, &host),
             _ => {}

@@ -8,6 +8,7 @@ pub(crate) mod reattach;
 pub(crate) mod removed_offline;
 pub(crate) mod several_networks;
 pub(crate) mod stopped;
+mod unstored;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -436,7 +437,10 @@ impl Attacher {
             .map(|id| (id, self.core.ask(Command::Release(*id))))
             .collect();
         for (id, released) in released {
-            note_release(id, released.await);
+            tokio::select! {
+                released = released => note_release(id, released),
+                () = self.released_in_memory(*id) => {}
+            }
         }
         let applied = self.kernel.apply().await;
         self.kernel

@@ -83,7 +83,24 @@ impl Attacher {
     /// Removes the names and labels of a stopped container. After the start of a daemon, this waits until the host may write,
     /// which can take half a minute. If the container has started again by then, it keeps them.
     pub(crate) async fn remove_names(&self, id: EndpointId) {
+        let attacher = self.clone();
+        let removal = tokio::spawn(async move { attacher.store_without_names(id).await });
+
+        // The removal continues if the disk is frozen or full.
+        tokio::select! {
+            _ = removal => {}
+            () = self.disk.lagging() => {}
+        }
+    }
+
+    async fn store_without_names(&self, id: EndpointId) {
         self.core.may_write().await;
+        if self.disk.refusal().is_some() {
+            self.disk.written().await;
+            // The core learns of the write before it answers.
+            self.core.peers().await;
+        }
+
         let mut is_stopped = false;
         self.kernel
             .change(|inputs| is_stopped = inputs.leaving.contains(&id));

@@ -22,6 +22,7 @@ use weft_model::{Now, WallMicros};
 use super::clock::Clock;
 use super::{Mark, Message, Notice, QUEUE};
 use crate::store::disk::Disk;
+use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
 use crate::warning::to_warning;
 
@@ -67,6 +68,8 @@ pub(super) struct Worker {
     mark: Arc<Mark>,
     /// Batches up to this number are known to be on disk.
     acknowledged: u64,
+    /// The node was last told that the disk refuses writes.
+    disk_refuses: bool,
     probes: Devices<Arc<VxlanProbes>>,
     /// Sessions whose path the kernel was asked about since the last housekeeping, by their local index.
     measured: BTreeSet<(u32, UdpEnds)>,
@@ -119,6 +122,7 @@ impl Worker {
             vm,
             mark,
             acknowledged: 0,
+            disk_refuses: false,
             probes: Devices::default(),
             measured: BTreeSet::new(),
             created_twice: Vec::new(),
@@ -131,7 +135,9 @@ impl Worker {
         let mut out = Vec::new();
         self.node.start(self.clock.now(), Clock::wall(), &mut out);
         self.perform(&mut out);
+        let progress = Deadline::of_loop("cluster");
         loop {
+            progress.renew(HOUSEKEEPING);
             self.show();
             let now = self.clock.now();
             self.notice_copy(&mut out);
@@ -164,9 +170,17 @@ impl Worker {
 
     /// Tells the node which batches are on disk now, and whether the disk accepts writes.
     fn acknowledge(&mut self, out: &mut Vec<Output>) {
-        if self.mark.turned.swap(false, Ordering::AcqRel) {
-            let refusal = self.disk.refusal().map(|cause| cause.to_string());
-            match refusal {
+        if self.disk.lags() {
+            self.node.handle(self.clock.now(), Input::DiskLags, out);
+            self.perform(out);
+        }
+
+        // The disk thread can't report a write that hangs.
+        let has_turned = self.mark.turned.swap(false, Ordering::AcqRel);
+        let refusal = self.disk.refusal();
+        if has_turned || refusal.is_some() != self.disk_refuses {
+            self.disk_refuses = refusal.is_some();
+            match refusal.map(|cause| cause.to_string()) {
                 // A node can't become a member without a working disk.
                 Some(why) if self.node.cluster().is_none() => self.fatal(why),
                 refusal => {

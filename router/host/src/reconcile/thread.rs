@@ -21,6 +21,7 @@ use weft_kernel::{
 };
 use weft_model::host::{LocalFacts, Publishing};
 use weft_model::layout::VXLAN_PORT;
+use weft_model::nftables::Table;
 use weft_model::objects::OpenPorts;
 use weft_model::outside::Outside;
 use weft_model::view::View;
@@ -69,6 +70,8 @@ pub struct LocalInputs {
     pub container_connections: u32,
     /// Endpoints that are being detached. They get no more traffic, although the view still has them.
     pub(crate) leaving: BTreeSet<EndpointId>,
+    /// A container has ended, and other hosts can't learn that until the disk has stored it.
+    pub(crate) refuses_ended: bool,
     /// Multicast flows that no policy rule allows, with their number.
     pub unmatched: BTreeMap<UnmatchedFlow, u64>,
 }
@@ -508,11 +511,16 @@ impl Worker {
         }
         let filter = filter::netns_filter(view, facts, self.fast.memory());
         let crowd = filter::connection_limit_filter(self.container_connections);
+        let ended = if self.kernel.inputs.lock().refuses_ended {
+            filter::ended_filter(view)
+        } else {
+            Table::default()
+        };
         let result = self
             .netns_table
             .reconcile(
                 nft::Where::Netns(&self.weft_netns),
-                &[&filter, &crowd, &balance.netns_rules],
+                &[&filter, &crowd, &ended, &balance.netns_rules],
             )
             .map_err(|error| Refused::at(Part::NetnsRules, &error));
         if self.netns_table.was_changed() {

@@ -4,23 +4,33 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use redb::Database;
+use tokio::sync::watch;
 use tracing::{info, warn};
 use weft_core::store::{Batch, Key, Stored};
 
 use super::database::{commit, open_or_create, read_all, reopen, way_back};
 use super::witness::Witness;
+use crate::system::deadlines::{Deadline, stalled_writes};
 use crate::warning::DaemonWarning;
 
 /// Delay before a failed write is repeated.
 const RETRY: Duration = Duration::from_secs(2);
+/// Age of an unwritten row from which this host acts on its changes before other hosts learn them.
+const LAG: Duration = Duration::from_secs(1);
+/// Duration of a write that causes a warning.
+const STALL: Duration = Duration::from_secs(5);
+/// Duration of a write after which changes are refused. A busy SD card takes several seconds, and
+/// clients give up after a minute.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Handle to the disk thread.
 pub struct Disk {
+    path: PathBuf,
     shared: Arc<Shared>,
     thread: Mutex<Option<JoinHandle<()>>>,
     witness: Option<Arc<Witness>>,
@@ -32,6 +42,8 @@ struct Shared {
     database: Mutex<Option<Database>>,
     state: Mutex<State>,
     changed: Condvar,
+    /// When the oldest unfinished write was requested. Changes only while `state` is locked.
+    oldest: watch::Sender<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -49,6 +61,8 @@ struct Queue {
     rows: BTreeMap<Key, Option<Vec<u8>>>,
     /// Highest number of the batches.
     last: Option<u64>,
+    /// When a write was first requested. `None` if none is needed.
+    since: Option<Instant>,
 }
 
 impl Queue {
@@ -93,6 +107,7 @@ impl Disk {
             .context("can't start the disk thread")?;
         let thread = Mutex::new(Some(thread));
         let disk = Self {
+            path: path.to_owned(),
             shared,
             thread,
             witness: None,
@@ -116,13 +131,57 @@ impl Disk {
 
     /// Queues a batch. Numbers increase, and are reported once the batch is on disk.
     pub fn write(&self, id: Option<u64>, batch: Batch) {
-        self.shared.lock().waiting.add(id, batch);
-        self.shared.changed.notify_one();
+        let mut state = self.shared.lock();
+        state.waiting.add(id, batch);
+        if !state.waiting.rows.is_empty() {
+            self.shared.request_write(&mut state);
+        }
+    }
+
+    /// Tests the disk with a write. Returns the reason if the write does not succeed soon.
+    pub async fn probe(&self) -> Option<DaemonWarning> {
+        if let Some(refusal) = self.refusal() {
+            return Some(refusal);
+        }
+
+        self.shared.request_write(&mut self.shared.lock());
+        tokio::time::timeout(STALL, self.written()).await.err()?;
+        self.refusal().or_else(|| Some(stalled(&self.path)))
+    }
+
+    /// Waits until the rows that are queued now are on disk.
+    pub async fn written(&self) {
+        let now = Instant::now();
+        let mut oldest = self.shared.oldest.subscribe();
+        let _ = oldest
+            .wait_for(|since| since.is_none_or(|since| since > now))
+            .await;
+    }
+
+    /// Whether a row has waited for longer than a working disk takes.
+    pub fn lags(&self) -> bool {
+        self.shared
+            .oldest
+            .borrow()
+            .is_some_and(|since| since.elapsed() >= LAG)
+    }
+
+    /// Waits until the disk [lags](Self::lags).
+    pub async fn lagging(&self) {
+        let mut oldest = self.shared.oldest.subscribe();
+        while !self.lags() {
+            let since = *oldest.borrow_and_update();
+            match since {
+                Some(since) => tokio::time::sleep_until((since + LAG).into()).await,
+                None => drop(oldest.changed().await),
+            }
+        }
     }
 
     /// Returns all rows as of the last write. Blocks.
     pub fn snapshot(&self) -> Result<Stored> {
-        let database = self.shared.database();
+        let database = self.shared.database.try_lock_for(WRITE_TIMEOUT);
+        let database = database.with_context(|| stalled(&self.path))?;
         read_all(
             database
                 .as_ref()
@@ -132,7 +191,24 @@ impl Disk {
 
     /// Returns the error because of which nothing can be written at the moment.
     pub fn refusal(&self) -> Option<DaemonWarning> {
+        if self.lags() && stalled_writes(WRITE_TIMEOUT).contains(&self.path) {
+            return Some(stalled(&self.path));
+        }
         self.shared.lock().refusal.clone()
+    }
+
+    /// Returns the database's error, and one warning for each directory in which writes hang.
+    pub fn warnings(&self) -> Vec<DaemonWarning> {
+        let mut files = stalled_writes(STALL);
+        files.sort_by(|a, b| a.parent().cmp(&b.parent()));
+        files.dedup_by(|a, b| a.parent() == b.parent());
+
+        let refusal = self.shared.lock().refusal.clone();
+        files
+            .iter()
+            .map(|file| stalled(file))
+            .chain(refusal)
+            .collect()
     }
 
     /// Writes what is queued and closes the file, so that another process can open it. Later writes are ignored.
@@ -165,18 +241,33 @@ impl Shared {
         self.state.lock()
     }
 
+    fn request_write(&self, state: &mut State) {
+        let since = *state.waiting.since.get_or_insert_with(Instant::now);
+        if self.oldest.borrow().is_none() {
+            self.oldest.send_replace(Some(since));
+        }
+        self.changed.notify_one();
+    }
+
+    /// Notes a successful write. Returns whether the previous write had failed.
+    fn on_written(&self) -> bool {
+        let mut state = self.lock();
+        self.oldest.send_replace(state.waiting.since);
+        state.refusal.take().is_some()
+    }
+
     /// Returns the next rows to write, and whether they are the last. `None` at the end. Waits after a failed write.
     fn next(&self) -> Option<(Queue, bool)> {
         let mut state = self.lock();
         if state.refusal.is_none() {
-            let is_idle = |state: &mut State| !state.closing && state.waiting.rows.is_empty();
+            let is_idle = |state: &mut State| !state.closing && state.waiting.since.is_none();
             self.changed.wait_while(&mut state, is_idle);
         } else {
             self.changed
                 .wait_while_for(&mut state, |state| !state.closing, RETRY);
         }
         let waiting = std::mem::take(&mut state.waiting);
-        if waiting.rows.is_empty() {
+        if waiting.since.is_none() {
             None
         } else {
             Some((waiting, state.closing))
@@ -195,7 +286,7 @@ impl<F: Fn(DiskEvent)> Writer<F> {
         while let Some((waiting, is_last)) = self.shared.next() {
             match self.commit(&waiting.rows) {
                 Ok(()) => {
-                    if self.shared.lock().refusal.take().is_some() {
+                    if self.shared.on_written() {
                         info!(file = %self.path.display(), "the disk can be written again");
                         (self.tell)(DiskEvent::Refusal);
                     }
@@ -213,6 +304,7 @@ impl<F: Fn(DiskEvent)> Writer<F> {
 
     fn commit(&self, rows: &BTreeMap<Key, Option<Vec<u8>>>) -> Result<()> {
         let mut open = self.shared.database();
+        let _deadline = Deadline::of_write(&self.path);
         let database = match open.take() {
             Some(database) => database,
             None => reopen(&self.path)?,
@@ -232,6 +324,12 @@ impl<F: Fn(DiskEvent)> Writer<F> {
             warn!("{cause}");
         }
         (self.tell)(DiskEvent::Refusal);
+    }
+}
+
+fn stalled(file: &Path) -> DaemonWarning {
+    DaemonWarning::DiskStalled {
+        file: file.to_owned(),
     }
 }
 

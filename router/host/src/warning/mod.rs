@@ -101,6 +101,8 @@ pub enum DaemonWarning {
         /// Free space of that file system.
         free_mib: Option<u64>,
     },
+    /// A write to a file or to the log has not returned for several seconds.
+    DiskStalled { file: PathBuf },
     /// Docker's containers can't join a network.
     DockerNetwork {
         network: String,
@@ -465,6 +467,13 @@ DaemonWarning::Stack(warning) => warning.fmt(f),
                     ". Everything that runs keeps working; changes are refused until the disk can be written again",
                 )
             }
+            DaemonWarning::DiskStalled { file } => write!(
+                f,
+                "a write to {} hangs: the disk or pipe behind it is frozen or too slow. Running \
+                 containers keep working; changes that need this file take effect when it can be \
+                 written again",
+                file.display()
+            ),
             DaemonWarning::DockerNetwork { why, .. } => f.write_str(why),
             DaemonWarning::MetricsRefused { at, why } => {
                 write!(f, "can't serve metrics at {at}: {why}; weft keeps trying")

@@ -32,6 +32,7 @@ mod external;
 mod firewalls;
 mod flood;
 mod flows;
+mod frozen;
 mod health;
 mod host_ports;
 mod in_use;
