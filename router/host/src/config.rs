@@ -36,8 +36,6 @@ pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
 pub const DEFAULT_RUN_DIR: &str = "/run/weft";
 /// UDP port for all traffic between nodes except VXLAN.
 pub(crate) const DEFAULT_PORT: u16 = 6783;
-/// Connections that one container may have open. The kernel's table has room for some tens of thousands in total.
-const CONTAINER_CONNECTIONS: u32 = 8192;
 /// `tracing` filter. hickory would log two lines for every DNS query.
 pub(crate) const DEFAULT_LOG: &str = "info,hickory_server=warn,hickory_proto=warn";
 
@@ -80,8 +78,8 @@ pub struct UpConfig {
     pub source_ports: u8,
     /// Number of packet threads in each direction.
     pub queues: u8,
-    /// Number of connections that a container may have open.
-    pub container_connections: u32,
+    /// Number of connections that a container may have open. The default depends on the machine.
+    pub container_connections: Option<u32>,
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
     /// `tracing` filter.
@@ -202,7 +200,7 @@ impl Options {
             docker: *options.docker.get_or_insert_default(),
             source_ports,
             queues,
-            container_connections: file.container_connections.unwrap_or(CONTAINER_CONNECTIONS),
+            container_connections: file.container_connections,
             state_dir,
             run_dir,
             log: log.clone(),

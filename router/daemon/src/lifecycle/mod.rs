@@ -13,6 +13,7 @@ mod start;
 mod state;
 pub(crate) mod stop;
 pub(crate) mod stored;
+mod watchdog;
 
 pub use choice::other_cluster;
 pub use run::run;

@@ -22,12 +22,15 @@ use super::start::{Context as StartContext, Facts, Prepared, bring_up};
 use super::state::{self, HOST_STATE, StateDir};
 use super::stop::{self, Underway};
 use super::stored::from_service_manager;
+use super::watchdog;
 use crate::background::Ready;
 use crate::handover::{Inheritance, Outcome, Predecessor};
 use crate::logfile;
 
 /// Wanted limit for open descriptors. Most are for connections that the daemon relays.
 const DESCRIPTORS: u64 = 1 << 16;
+/// As `OOMScoreAdjust=` in the unit. With -1000, the kernel could not end a daemon that leaks.
+const OOM_SCORE_ADJUST: &str = "-900";
 
 /// Runs a daemon until it is asked to stop.
 pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
@@ -47,12 +50,20 @@ pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
     // If the directory above belongs to a user, this needs a capability that is dropped next.
     state::create_directory(&config.state_dir)?;
     allow_bpf_maps();
+    if let Err(error) = outlive_containers() {
+        debug!(%error, "can't protect the daemon from the OOM killer");
+    }
     if let Err(error) = keep_memory_out_of_swap() {
         debug!(%error, "can't keep the daemon's memory out of swap");
     }
     capabilities::drop_unneeded().context("can't drop unneeded capabilities")?;
 
     logfile::start_thread().context("can't start the log's thread")?;
+    // Nothing would start a daemon in the background again.
+    if config.options.foreground {
+        watchdog::start().context("can't start the watchdog")?;
+    }
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .thread_name("weft")
@@ -86,6 +97,15 @@ fn raise_descriptors() {
     if let Err(error) = raised {
         warn!(%error, "can't raise the limit of open files");
     }
+}
+
+/// Has the kernel end other processes first when memory runs out, unless a score was set already.
+fn outlive_containers() -> io::Result<()> {
+    let file = "/proc/self/oom_score_adj";
+    if fs::read_to_string(file)?.trim() == "0" {
+        fs::write(file, OOM_SCORE_ADJUST)?;
+    }
+    Ok(())
 }
 
 /// Before Linux 5.11, the BPF maps of the fast path count as locked memory. Only root with all capabilities can raise the limit.

@@ -21,6 +21,7 @@ use weft_host::reconcile::host_facts::{addresses, underlay};
 use weft_host::reconcile::pace::ViewPasses;
 use weft_host::reconcile::vxlan;
 use weft_host::services::{declared, families, health};
+use weft_host::system::deadlines::Deadline;
 use weft_host::system::service_manager;
 use weft_host::system::signals::Signals;
 use weft_host::{docker, lost, multicast, name_server};
@@ -49,6 +50,9 @@ const SETTLING: Duration = Duration::from_millis(200);
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 /// How long a handover waits for containers that are being attached.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Interval at which the main loop shows that the runtime still works.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A daemon that has started.
 pub(super) struct Running {
@@ -179,8 +183,11 @@ pub(super) async fn serve(
     ready.up(summary);
     let mut failure = None;
     let mut successor = None;
+    let progress = Deadline::of_loop("main");
     loop {
+        progress.renew(PROGRESS_INTERVAL);
         tokio::select! {
+            () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
             () = signals.received() => break daemon.names_inside.private.inspected().await,
             () = daemon.stop.requested() => {
                 let Some(asking) = daemon.stop.take_successor() else { break };
@@ -249,6 +256,8 @@ pub(super) async fn serve(
             },
         }
     }
+    drop(progress);
+
     daemon.docker_api.close().await;
     daemon.externals.close();
     drop(watch);

@@ -17,6 +17,7 @@ use weft_model::Proto;
 use weft_model::waits::{Limit, Usage};
 
 use super::proxied::ProxyListeners;
+use crate::system::machine_size;
 use crate::system::signals::Signals;
 use crate::warning::DaemonWarning;
 
@@ -56,7 +57,7 @@ struct LimitInUse {
 impl Default for Relays {
     fn default() -> Self {
         let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
-        let max = max_relays(descriptors);
+        let max = max_relays(descriptors, machine_size::memory());
         Self {
             count: Arc::new(watch::Sender::new(0)),
             slots: Arc::new(Semaphore::new(max)),
@@ -68,8 +69,11 @@ impl Default for Relays {
 }
 
 /// Limit for connections. Each takes two descriptors, and half of all descriptors are reserved for everything else.
-fn max_relays(descriptors: u64) -> usize {
-    usize::try_from(descriptors / 4).map_or(MAX_RELAYS, |max| max.clamp(2, MAX_RELAYS))
+/// Their buffers may take an eighth of the `memory`, which is in bytes.
+fn max_relays(descriptors: u64, memory: u64) -> usize {
+    let by_memory = memory / 8 / (2 * BUFFER as u64);
+    usize::try_from(by_memory.min(descriptors / 4))
+        .map_or(MAX_RELAYS, |max| max.clamp(2, MAX_RELAYS))
 }
 
 /// A relayed connection.
@@ -257,9 +261,10 @@ mod tests {
 
     #[test]
     fn half_of_the_descriptors_are_reserved() {
-        assert_eq!(max_relays(1024), 256);
-        assert_eq!(max_relays(1 << 16), MAX_RELAYS);
-        assert_eq!(max_relays(u64::MAX), MAX_RELAYS);
+        assert_eq!(max_relays(1024, 1 << 30), 256);
+        assert_eq!(max_relays(1 << 16, 1 << 30), 2048);
+        assert_eq!(max_relays(1 << 16, 4 << 30), MAX_RELAYS);
+        assert_eq!(max_relays(u64::MAX, u64::MAX), MAX_RELAYS);
     }
 
     #[tokio::test]

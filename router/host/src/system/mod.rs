@@ -7,6 +7,7 @@ pub mod host_addresses;
 pub(crate) mod in_netns;
 pub mod listeners;
 pub mod lookup;
+pub mod machine_size;
 pub mod port_owner;
 pub mod priority;
 pub mod probe;

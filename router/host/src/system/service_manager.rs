@@ -4,6 +4,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use rustix::process::{ForeignRawFd, PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
@@ -132,6 +133,20 @@ fn remove(name: &str) {
 
 pub fn ready() {
     tell(sd_notify::notify(&[NotifyState::Ready]));
+}
+
+/// Has the service manager expect [`alive`] within the returned time: `WatchdogSec=`, or else
+/// `default`. The shipped unit sets none, because it must also run versions without a watchdog.
+pub fn enable_watchdog(default: Duration) -> Duration {
+    sd_notify::watchdog_enabled().unwrap_or_else(|| {
+        let request = format!("WATCHDOG_USEC={}", default.as_micros());
+        tell(sd_notify::notify(&[NotifyState::Custom(&request)]));
+        default
+    })
+}
+
+pub fn alive() {
+    tell(sd_notify::notify(&[NotifyState::Watchdog]));
 }
 
 pub fn stopping() {

@@ -90,5 +90,6 @@ mod ui;
 mod unit;
 mod upgrade;
 mod uplinks;
+mod watchdog;
 mod why;
 mod wire;

@@ -25,6 +25,7 @@ use weft_host::reconcile::host_facts::addresses;
 use weft_host::reconcile::host_record::{self, HostRecord};
 use weft_host::reconcile::thread::Kernel;
 use weft_host::store::disk::Disk;
+use weft_host::system::machine_size;
 use weft_host::warning::{DaemonWarning, Reported, name_shared, to_warning};
 use weft_inspect::events::EventLog;
 use weft_model::control::{SOCKET, Warning};
@@ -134,7 +135,9 @@ impl Joined {
         placeholders.update(&view, &runtime_ports(&view, &attachments));
         kernel.change(|inputs| {
             inputs.publishing = placeholders.publishing();
-            inputs.container_connections = config.container_connections;
+            inputs.container_connections = config
+                .container_connections
+                .unwrap_or_else(machine_size::container_connections);
             inputs.host_addrs = addresses(host);
             inputs.kube_proxy = config.options.kube_proxy;
             inputs.host_ports.clone_from(&config.allow_host);
