@@ -25,6 +25,7 @@ use weft_model::{EndpointId, Proto};
 
 use self::redirected::{Link, Redirected};
 use crate::names::{Names, ViewSource};
+use crate::overflow::Overflow;
 use crate::pending::PendingQueries;
 use crate::pipeline::Pipeline;
 use crate::resolve::Resolver;
@@ -223,6 +224,7 @@ impl<S: OtherServers> Container<S> {
     ) -> JoinSet<()> {
         let mut buffer = vec![0; usize::from(MAX_QUERY)];
         let mut waiting = JoinSet::new();
+        let mut overflow = Overflow::of(&socket);
         loop {
             let received = tokio::select! {
                 _ = stop.changed() => return waiting,
@@ -233,6 +235,8 @@ impl<S: OtherServers> Container<S> {
                 sleep(ACCEPT_PAUSE).await;
                 continue;
             };
+            self.count_dropped(overflow.take(&socket));
+
             // Without permits, the container still gets the answers that need no wait.
             let permits = permits(&self.waiting, &self.shared.waiting);
             let link = Link::Udp {
@@ -252,8 +256,22 @@ impl<S: OtherServers> Container<S> {
                         drop(permits);
                     });
                 }
-                Outcome::Done(None) | Outcome::Waiting(_) => {}
+                Outcome::Waiting(_) => self.count_dropped(1),
+                Outcome::Done(None) => {}
             }
+        }
+    }
+
+    fn count_dropped(&self, queries: u64) {
+        if queries == 0 {
+            return;
+        }
+
+        let resolver = &self.shared.resolver;
+        let zone = resolver.names.zone();
+        let client = self.endpoints.with(|ids| zone.client_with(ids));
+        if let Some(ip) = client.addresses.first() {
+            resolver.counters.count_dropped((*ip).into(), queries);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Receives and sends many datagrams with one system call each: most of a query's cost is in the kernel.
 //!
-//! Sending blocks, which never takes long; receiving does not.
+//! Sending on the shared socket blocks, which never takes long; receiving does not.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -12,7 +12,7 @@ use nix::sys::socket::{
 };
 
 /// Number of datagrams received with one call.
-const MAX_DATAGRAMS: usize = 32;
+pub(crate) const MAX_DATAGRAMS: usize = 32;
 
 pub(crate) struct Inbox {
     headers: MultiHeaders<SockaddrStorage>,
@@ -59,6 +59,14 @@ fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
     v4.or_else(|| Some(SocketAddr::V6((*address.as_sockaddr_in6()?).into())))
 }
 
+/// Sends one reply. If that fails, it is lost like any datagram, and the client retries.
+pub(crate) fn send_reply(socket: &UdpSocket, reply: &[u8], client: SocketAddr) {
+    // A connected socket first reports the ICMP error that an earlier reply has caused.
+    if socket.send_to(reply, client).is_err() {
+        let _ = socket.send_to(reply, client);
+    }
+}
+
 /// Sends replies. Replies of equal length to one client, such as another name server, leave as one buffer that the
 /// kernel splits (`UDP_SEGMENT`). That costs a fraction of sending each.
 pub(crate) struct Outbox {
@@ -96,7 +104,7 @@ impl Outbox {
         // Devices without checksum offload refuse segmented buffers.
         if self.replies.len() <= self.each || self.send_in_one(socket).is_err() {
             for reply in self.replies.chunks(self.each.max(1)) {
-                let _ = socket.send_to(reply, self.client);
+                send_reply(socket, reply, self.client);
             }
         }
         self.replies.clear();

@@ -11,6 +11,7 @@
 
 mod arpa;
 mod cache;
+mod client_sockets;
 #[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))] // Exported by `fuzz`.
 mod cluster_space;
 pub mod container;
@@ -24,6 +25,7 @@ pub mod fuzz;
 mod limits;
 mod names;
 mod openings;
+mod overflow;
 mod pending;
 mod pipeline;
 mod prepared;
@@ -39,6 +41,7 @@ mod udp;
 mod upstreams;
 pub mod zone;
 
+pub use client_sockets::{SocketSource, unbound_socket};
 pub use counters::{Counters, Snapshot};
 pub use limits::Limits;
 pub use names::ViewSource;

@@ -59,7 +59,7 @@ impl Resolver {
         let mut rate = self.rate.lock();
         let admits = rate.allow(from.ip(), self.started.elapsed());
         if !admits {
-            count(&self.counters.rate_dropped);
+            self.counters.count_dropped(from.ip(), 1);
         }
         admits
     }
@@ -133,6 +133,7 @@ impl Resolver {
         let ip = from.addresses.first().map_or(source, |ip| (*ip).into());
         let Some(turn) = self.queue.take(ip).await else {
             count(&self.counters.busy);
+            self.counters.note_excess(ip, 1);
             return reply::bare(request, ResponseCode::ServFail);
         };
         // Another client may have asked the same question in the meantime.

@@ -8,6 +8,7 @@ use tokio::runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::client_sockets::SocketSource;
 use crate::counters::{Counters, Snapshot};
 use crate::limits::{Limits, Slots};
 use crate::names::{Names, ViewSource};
@@ -58,6 +59,7 @@ impl Sockets {
 
 pub struct Config {
     pub sockets: Sockets,
+    pub socket_source: SocketSource,
     pub view: ViewSource,
     /// Resolvers for names outside the cluster.
     pub upstreams: Upstreams,
@@ -135,8 +137,9 @@ pub fn serve(config: Config) -> Result<Handle, ServeError> {
         socket.set_nonblocking(false).map_err(ServeError::Socket)?;
         let stopping = stopping.try_clone().map_err(ServeError::Socket)?;
         let (pipeline, runtime) = (pipeline.clone(), runtime::Handle::current());
+        let source = config.socket_source.clone();
         listeners.spawn_blocking(move || {
-            let ended = udp::listen(socket, &pipeline, &stopping, &runtime);
+            let ended = udp::listen(socket, &source, &pipeline, &stopping, &runtime);
             ended.unwrap_or_else(|error| {
                 tracing::warn!(%error, "the DNS server's UDP socket broke");
                 JoinSet::new()

@@ -79,6 +79,7 @@ async fn no_question_is_lost_while_ten_thousand_names_change() {
     let sockets = Sockets::bind(&[IpAddr::from(Ipv4Addr::LOCALHOST)], 0).unwrap();
     let server: SocketAddr = sockets.udp[0].local_addr().unwrap();
     let handle = serve(Config {
+        socket_source: Arc::new(weft_dns::unbound_socket),
         sockets,
         view: Arc::new(move || source.lock().unwrap().clone()),
         upstreams: Upstreams::new(ResolvConf::of(Vec::new())),

@@ -68,6 +68,7 @@ async fn an_address_that_was_known_outlives_resolvers_that_fail() {
     let view = Arc::new(View::empty(NodeId([1; 32]), cluster, plan));
     let upstreams = Upstreams::new(ResolvConf::of(vec![upstream]));
     let handle = serve(Config {
+        socket_source: Arc::new(weft_dns::unbound_socket),
         sockets,
         view: Arc::new(move || view.clone()),
         upstreams: upstreams.clone(),

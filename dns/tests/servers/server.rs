@@ -77,6 +77,7 @@ fn start_with(conf: ResolvConf, limits: Limits) -> Rig {
     let addr = sockets.udp[0].local_addr().unwrap();
     let view = Arc::new(view());
     let handle = serve(Config {
+        socket_source: Arc::new(weft_dns::unbound_socket),
         sockets,
         view: Arc::new(move || view.clone()),
         upstreams: Upstreams::new(conf),

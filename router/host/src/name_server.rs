@@ -1,6 +1,7 @@
 //! Starts the name server. Its sockets are in weft's network namespace; its queries to the host's resolvers are sent from the
 //! host.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -20,6 +21,7 @@ use crate::core_thread::Core;
 use crate::reconcile::thread::Kernel;
 use crate::system::host_addresses::resolv_conf;
 use crate::system::service_manager;
+use crate::warning::DaemonWarning;
 
 const PORT: u16 = 53;
 
@@ -74,9 +76,19 @@ pub fn duplicate(sockets: &Sockets) -> io::Result<Sockets> {
     })
 }
 
-fn serve(view: ViewSource, state: &NameServerState, sockets: Sockets) -> Result<Handle> {
+fn serve(
+    weft_netns: Arc<WeftNetns>,
+    view: ViewSource,
+    state: &NameServerState,
+    sockets: Sockets,
+) -> Result<Handle> {
     Ok(weft_dns::serve(Config {
         sockets,
+        socket_source: Arc::new(move |ip| {
+            weft_netns
+                .run(|| weft_dns::unbound_socket(ip))
+                .map_err(io::Error::other)?
+        }),
         view,
         upstreams: state.upstreams.clone(),
         limits: Limits::default(),
@@ -125,6 +137,30 @@ impl NameServerState {
         })
     }
 
+    /// Returns warnings for the containers that lose queries because they send too many.
+    pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
+        let mut by_address = BTreeMap::new();
+        for (client, queries) in self.counters.excess() {
+            let ip = match client {
+                IpAddr::V4(ip) => Some(ip),
+                IpAddr::V6(ip) => view.plan.v4_of(ip),
+            };
+            *by_address.entry(ip).or_default() += queries;
+        }
+
+        by_address
+            .into_iter()
+            .filter_map(|(ip, dropped)| {
+                let sender = view.endpoint_at(ip?)?;
+                Some(DaemonWarning::TooManyQueries {
+                    container: sender.called(),
+                    ip: sender.ip.into(),
+                    dropped,
+                })
+            })
+            .collect()
+    }
+
     /// Returns the number of queries by result.
     pub fn questions(&self) -> Questions {
         let counts = self.counters.snapshot();
@@ -147,7 +183,7 @@ pub fn current_view_source(core: &Core, first: Arc<View>) -> ViewSource {
 /// Starts a name server for the core's current view. `given`: sockets of an earlier one. Also returns duplicates of its
 /// sockets.
 pub fn start(
-    weft_netns: &WeftNetns,
+    weft_netns: &Arc<WeftNetns>,
     core: &Core,
     state: &NameServerState,
     inherited: Sockets,
@@ -156,7 +192,12 @@ pub fn start(
     let sockets = sockets(weft_netns, &first.plan, inherited)?;
     let duplicates = duplicate(&sockets)?;
     service_manager::store_name_server(&duplicates);
-    let server = serve(current_view_source(core, first), state, sockets)?;
+    let server = serve(
+        weft_netns.clone(),
+        current_view_source(core, first),
+        state,
+        sockets,
+    )?;
     Ok((server, duplicates))
 }
 

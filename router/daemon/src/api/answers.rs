@@ -62,6 +62,7 @@ impl Daemon {
             .change(|inputs| lacks_kube_proxy &= !inputs.kube_proxy);
         others.extend(lacks_kube_proxy.then_some(DaemonWarning::Stack(StackWarning::KubeProxyOff)));
         others.extend(relays.warnings());
+        others.extend(self.names.warnings(&view));
         others.extend(self.multicast.warnings(&view));
         others.extend(hosts_down(&view, |host| self.event_log.down_since(host)));
         others.extend(uplinks::failed(&self.core.peers().await));

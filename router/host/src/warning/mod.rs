@@ -66,6 +66,12 @@ pub enum DaemonWarning {
         /// Packets that were dropped since it started.
         dropped: u64,
     },
+    /// A container has lost DNS queries in the last minute, because it sends too many.
+    TooManyQueries {
+        container: Label,
+        ip: IpAddr,
+        dropped: u64,
+    },
     /// None of several other nodes answers: more likely this one is cut off than all of them are down.
     CutOff { nodes: usize },
     /// No host answers on the main uplink any more. Another one is in use.
@@ -415,6 +421,11 @@ DaemonWarning::Stack(warning) => warning.fmt(f),
                 f,
                 "container {container} sends more than {limit} of multicast, and {dropped} packets were dropped; if it needs more, \
                 set its label weft.limit-multicast"
+            ),
+            DaemonWarning::TooManyQueries { container, ip, dropped } => write!(
+                f,
+                "{container} ({ip}) sends more DNS queries than this host can answer, and has lost \
+                 {dropped} of them; let it cache the answers"
             ),
             DaemonWarning::CutOff { nodes } => write!(
                 f,

@@ -52,6 +52,7 @@ mod mtu;
 mod multicast;
 mod names;
 mod names_inside;
+mod neighbours;
 mod networks;
 mod offloads;
 mod packages;

@@ -83,6 +83,7 @@ const USAGE: &str = "usage:
   lab-tool replay FILE [--flip|--exact]         sends recorded IPv4 packets (with --exact IPv6, too) again without their UDP checksums, with one bit
                                                 changed, or to the last byte as they are
   lab-tool payload FILE ADDR:PORT N             the file's bytes in one datagram, N times, as any user may
+  lab-tool burst FILE ADDR:PORT N               the same without pauses
   lab-tool find NAME...                         looks names up with the C library, for ever; ends when one is not found or
                                                 took a timeout of 30 s; prints `found N` as it goes
   lab-tool visit-names THREADS NAME...          each thread connects to port 80 of all; prints `connected N failed M`
@@ -179,7 +180,10 @@ fn run(words: &[&str]) -> Result<()> {
         ["manage", socket, command @ ..] => manager::manage(socket, command),
         ["garbage", to, n, seed] => garbage(to.parse()?, n.parse()?, seed.parse()?),
         ["replay", file, rest @ ..] => replay(file, rest),
-        ["payload", file, to, n] => payload(file, to.parse()?, n.parse()?),
+        ["payload", file, to, n] => {
+            payload(file, to.parse()?, n.parse()?, Duration::from_millis(1))
+        }
+        ["burst", file, to, n] => payload(file, to.parse()?, n.parse()?, Duration::ZERO),
         ["find", names @ ..] => dns::find(names),
         ["visit-names", threads, names @ ..] => dns::visit(threads.parse()?, names),
         ["dns", at] => dns::serve(at.parse()?, &[Ipv4Addr::new(198, 18, 0, 1)]),
@@ -622,14 +626,14 @@ fn replay(file: &str, flags: &[&str]) -> Result<()> {
     Ok(())
 }
 
-fn payload(file: &str, to: SocketAddr, n: u32) -> Result<()> {
+fn payload(file: &str, to: SocketAddr, n: u32, pause: Duration) -> Result<()> {
     let bytes = std::fs::read(file)?;
     let socket = udp_socket(to, None)?;
     let mut sent = 0;
     for _ in 0..n {
         // The host's filter rejects some with an error, which the scenario expects.
         sent += u32::from(socket.send_to(&bytes, to).is_ok());
-        std::thread::sleep(Duration::from_millis(1));
+        std::thread::sleep(pause);
     }
     say(&sent.to_string());
     Ok(())
