@@ -95,9 +95,20 @@ pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::
         true => Path::new("/dev/stdin"),
         false => &args.file,
     };
-    let node = weft_daemon::restore_backup(file, &environment.state_dir(&args.state)?)?.short();
-    show::data(args.json.json, &json!({ "node": node }), |_| {
-        format!("restored node {node}; to start it: weft up")
-    });
+    let state_dir = environment.state_dir(&args.state)?;
+    let node = weft_daemon::restore_backup(file, &state_dir)?.short();
+
+    let flags = weft_daemon::restored_options(&state_dir)
+        .unwrap_or_default()
+        .flags();
+    let options = match flags.as_slice() {
+        [] => String::new(),
+        flags => format!(" with {}", flags.join(" ")),
+    };
+    show::data(
+        args.json.json,
+        &json!({ "node": node, "flags": flags }),
+        |_| format!("restored node {node}{options}; to start it: weft up"),
+    );
     Ok(())
 }

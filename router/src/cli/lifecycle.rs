@@ -54,9 +54,15 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         if let Err(error) = service::leave_down() {
             eprintln!("weft: note: weft won't start after a reboot: {error:#}");
         }
-        let all = options
-            .clone()
-            .over(&service::stored_flags(&config.state_dir));
+    }
+
+    let stored = if by_service {
+        Some(service::stored_flags(&config.state_dir))
+    } else {
+        weft_daemon::restored_options(&config.state_dir)
+    };
+    if let Some(stored) = stored {
+        let all = options.clone().over(&stored);
         let file = match &all.file {
             Some(path) => FileConfig::load(Some(path))?,
             None => environment.file,

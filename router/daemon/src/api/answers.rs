@@ -99,7 +99,11 @@ impl Daemon {
     }
 
     pub(crate) async fn backup(self: Arc<Self>) -> Result<Vec<u8>, ApiError> {
-        let archive = move || self.setup.original.archive(self.disk.snapshot()?);
+        let archive = move || {
+            self.setup
+                .original
+                .archive(self.disk.snapshot()?, &self.setup.requested)
+        };
         Ok(tokio::task::spawn_blocking(archive)
             .await
             .map_err(anyhow::Error::from)??)

@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tar::{Archive, Builder, Header};
 use weft_core::node;
 use weft_core::store::Stored;
+use weft_host::config::Options;
 use weft_host::store::database;
 use weft_host::system::whole_file;
 use weft_host::warning::DaemonWarning;
@@ -20,7 +21,7 @@ use weft_model::NodeId;
 use super::machine::{BOARD, MACHINE};
 use super::membership;
 use super::membership::MEMBER;
-use super::state::{DATABASE, IDENTITY, REPLACED, StateDir, parse_identity};
+use super::state::{DATABASE, IDENTITY, REPLACED, RESTORED, StateDir, parse_identity};
 use crate::service;
 
 /// Files of a backup besides the database.
@@ -68,10 +69,13 @@ impl Original {
         Some(DaemonWarning::StateDeleted { file })
     }
 
-    pub(crate) fn archive(&self, rows: Stored) -> Result<Vec<u8>> {
+    /// `requested`: the daemon's flags and environment variables.
+    pub(crate) fn archive(&self, rows: Stored, requested: &Options) -> Result<Vec<u8>> {
         let mut files = self.files.clone();
-        // Only the flags change while the daemon runs.
-        files.extend(read_small_files(&self.directory).remove_entry(service::FLAGS));
+        files.insert(
+            service::FLAGS,
+            serde_json::to_vec(&portable(requested.clone()))?,
+        );
         files.insert(DATABASE, database::to_bytes(rows)?);
         let mut archive = Builder::new(Vec::new());
         for (name, bytes) in files {
@@ -89,6 +93,29 @@ impl Original {
         }
         Ok(archive.into_inner()?)
     }
+}
+
+/// Removes the options that say where and how one process runs, and those that the database has.
+fn portable(options: Options) -> Options {
+    Options {
+        name: None,
+        range: None,
+        state_dir: None,
+        run_dir: None,
+        foreground: false,
+        ..options
+    }
+}
+
+/// Returns the options of a backup that was restored since the last start.
+pub fn restored_options(directory: &Path) -> Option<Options> {
+    let is_restored = directory.join(RESTORED).exists();
+    is_restored.then(|| portable(service::stored_flags(directory)))
+}
+
+/// Notes that a daemon has started, and passes its options on as usual.
+pub(super) fn end_restore(directory: &Path) {
+    let _ = fs::remove_file(directory.join(RESTORED));
 }
 
 /// Reads and checks a backup. Returns its files and its node.
@@ -135,6 +162,10 @@ pub fn restore(backup: &Path, directory: &Path) -> Result<NodeId> {
     match fs::rename(state.database(), directory.join(REPLACED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}
+    }
+
+    if files.contains_key(service::FLAGS) {
+        whole_file::replace(&directory.join(RESTORED), b"", 0o600)?;
     }
     for (name, bytes) in files {
         whole_file::replace(&directory.join(name), &bytes, 0o600)?;

@@ -16,6 +16,7 @@ use weft_host::system::signals::Signals;
 use weft_kernel::{Host, HostState};
 use weft_model::control::SOCKET;
 
+use super::backup;
 use super::capabilities;
 use super::serve::{self, End};
 use super::start::{Context as StartContext, Facts, Prepared, bring_up};
@@ -192,6 +193,7 @@ async fn one_life(
     };
     match outcome {
         Ok(running) => {
+            backup::end_restore(&config.state_dir);
             if let Some(predecessor) = predecessor.take() {
                 predecessor.finish().await;
             }

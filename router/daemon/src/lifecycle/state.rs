@@ -37,11 +37,14 @@ pub(super) const PENDING: &str = "identity.pending";
 pub(super) const DATABASE: &str = "weft.redb";
 /// The database that `weft restore` has replaced.
 pub(super) const REPLACED: &str = "replaced.redb";
+/// Exists from `weft restore` until the next start, which takes the options of the backup.
+pub(super) const RESTORED: &str = "restored";
 /// Original settings of the host that weft has changed.
 pub(crate) const HOST_STATE: &str = "host-state.json";
 
 /// All files that weft keeps in its state directory.
-const FILES: [&str; 15] = [
+const FILES: [&str; 16] = [
+    RESTORED,
     REPLACED,
     LOCK,
     IDENTITY,
@@ -59,7 +62,8 @@ const FILES: [&str; 15] = [
     history::FILE,
 ];
 /// Files with the node's identity and data, which `weft reset` removes.
-const FORGOTTEN: [&str; 13] = [
+const FORGOTTEN: [&str; 14] = [
+    RESTORED,
     REPLACED,
     IDENTITY,
     PENDING,

@@ -146,3 +146,29 @@ fn the_last_host_recovers_from_a_lost_majority() {
     new.weft(&["network", "create", "blue"]).ok();
     new.serve_in("blue", "first");
 }
+
+#[test]
+fn a_restored_host_has_the_options_of_its_backup() {
+    let lab = Lab::new("options");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&["--port", "6790", "--respect-firewall"]);
+    let file = backup(&host);
+    let flags = host.weft(&["down"]).ok();
+    assert!(flags.contains("--port 6790 --respect-firewall"), "{flags}");
+
+    assert!(host.weft(&["restore", &file]).ok().contains("--port 6790"));
+    host.weft(&["up"]).ok();
+    assert_eq!(host.status()["port"], 6790);
+    assert_eq!(host.status()["name"], "h1");
+    assert_eq!(host.weft(&["down"]).ok(), flags);
+
+    host.weft(&["restore", &file]).ok();
+    host.up(&["--port", "6791"]);
+    assert_eq!(
+        host.weft(&["down"]).ok(),
+        flags.replace("--port 6790", "--port 6791")
+    );
+
+    host.up(&[]);
+    assert_eq!(host.status()["port"], 6783, "only the first start has them");
+}
