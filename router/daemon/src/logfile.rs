@@ -126,6 +126,10 @@ impl LogFile {
 
     fn rotate(&mut self) -> io::Result<()> {
         std::fs::rename(&self.path, self.path.with_extension("log.1"))?;
+        self.reopen()
+    }
+
+    fn reopen(&mut self) -> io::Result<()> {
         let (file, written) = open(&self.path)?;
         nix::unistd::dup2_stderr(&file)?;
         self.file = file;
@@ -146,6 +150,10 @@ fn open(path: &Path) -> io::Result<(File, u64)> {
 
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // Another program may have deleted the file.
+        if !self.path.exists() {
+            let _ = self.reopen();
+        }
         // If the file can't be renamed, it grows further: a full disk must not silence the daemon.
         if self.written >= MAX_BYTES {
             let _ = self.rotate();

@@ -5,7 +5,9 @@ mod members;
 pub(crate) mod metrics;
 mod readiness;
 mod routes;
+mod socket;
 mod status;
 
-pub(crate) use routes::{listen, serve};
+pub(crate) use routes::listen;
+pub(crate) use socket::ControlSocket;
 pub(crate) use status::starting;

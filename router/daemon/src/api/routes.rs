@@ -95,7 +95,7 @@ pub(crate) fn listen(
 }
 
 /// Serves clients until the task is dropped.
-pub(crate) async fn serve(listener: UnixListener, daemon: Arc<Daemon>) {
+pub(super) async fn serve(listener: UnixListener, daemon: Arc<Daemon>) {
     CLIENTS.serve(&listener, router(daemon)).await;
 }
 

@@ -36,7 +36,7 @@ use weft_model::view::View;
 
 use super::state::HOST_STATE;
 use super::stop::{self, Underway};
-use crate::api::{self, metrics};
+use crate::api::{ControlSocket, metrics};
 use crate::background::{Ready, Summary};
 use crate::handover::{Handing, Inheritance};
 use crate::{Daemon, service};
@@ -102,7 +102,8 @@ pub(super) async fn serve(
     } = running;
     let docker_socket = docker::open_socket(run_config.docker).await;
     let mut tasks = tokio::task::JoinSet::new();
-    tasks.spawn(api::serve(control_acceptor, daemon.clone()));
+    let control = ControlSocket::new(run_config.run_dir.clone(), control_listener);
+    tasks.spawn(control.clone().serve(control_acceptor, daemon.clone()));
     tasks.spawn(watch_view(daemon.clone()));
     tasks.spawn(daemon.externals.clone().watch());
     tasks.spawn(health::watch(daemon.services()));
@@ -192,7 +193,7 @@ pub(super) async fn serve(
             () = daemon.stop.requested() => {
                 let Some(asking) = daemon.stop.take_successor() else { break };
                 daemon.names_inside.private.inspected().await;
-                match duplicate_descriptors(&daemon, &control_listener, &name_sockets).await {
+                match duplicate_descriptors(&daemon, &control, &name_sockets).await {
                     Ok(inheritance) => {
                         successor = Some((asking, inheritance));
                         break;
@@ -261,7 +262,8 @@ pub(super) async fn serve(
     daemon.docker_api.close().await;
     daemon.externals.close();
     drop(watch);
-    drop((control_listener, name_sockets));
+    drop(name_sockets);
+    control.release();
     if let Some((successor, inheritance)) = successor {
         info!("handing over to another daemon");
         let (carrier, placeholders) = stop_for_successor(&daemon, tasks, underway).await;
@@ -290,7 +292,7 @@ pub(super) async fn serve(
 /// Duplicates all descriptors for a successor. This daemon keeps its own until the other one is ready.
 async fn duplicate_descriptors(
     daemon: &Daemon,
-    control_listener: &UnixListener,
+    control: &ControlSocket,
     name_sockets: &weft_dns::Sockets,
 ) -> Result<Inheritance> {
     let carrier = daemon
@@ -301,7 +303,7 @@ async fn duplicate_descriptors(
     let placeholders = daemon.placeholders.lock().await;
     Ok(Inheritance {
         carrier: carrier.descriptors()?,
-        control: Some(control_listener.try_clone()?.into()),
+        control: Some(control.duplicate()?),
         dns_udp: udp.into_iter().map(Into::into).collect(),
         dns_tcp: tcp.into_iter().map(Into::into).collect(),
         placeholders: placeholders.descriptors()?,

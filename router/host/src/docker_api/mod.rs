@@ -31,6 +31,7 @@ use weft_model::view::View;
 use crate::containers::Containers;
 use crate::core_thread::Core;
 use crate::system::clients::Clients;
+use crate::system::deleted::deleted;
 use crate::warning::stack::StackWarning;
 use crate::warning::{DaemonWarning, Reported};
 use fetch::Fetcher;
@@ -86,17 +87,34 @@ impl DockerApi {
     /// Runs for as long as the daemon lives.
     pub async fn serve(self: Arc<Self>, run_dir: PathBuf) {
         let directory = run_dir.join(DIRECTORY);
-        match listen(&directory) {
-            Ok(listener) => drop(tokio::join!(
-                CLIENTS.serve(&listener, routes::router(self.clone())),
-                self.maintain()
-            )),
-            Err(error) => {
-                let why = format!(
-                    "can't listen in {}: {error}; to try again: weft restart",
-                    directory.display()
-                );
-                self.report(vec![StackWarning::ListUnavailable { why }]);
+        let maintaining = async {
+            self.maintain().await;
+            std::future::pending().await
+        };
+        let error = tokio::select! {
+            biased;
+            error = self.accept(&directory) => error,
+            never = maintaining => never,
+        };
+
+        let why = format!(
+            "can't listen in {}: {error}; to try again: weft restart",
+            directory.display()
+        );
+        self.report(vec![StackWarning::ListUnavailable { why }]);
+    }
+
+    /// Serves clients, on a new socket each time that another program deletes it.
+    async fn accept(self: &Arc<Self>, directory: &Path) -> io::Error {
+        let socket = directory.join(SOCKET);
+        loop {
+            let listener = match tokio::task::block_in_place(|| listen(directory)) {
+                Ok(listener) => listener,
+                Err(error) => return error,
+            };
+            tokio::select! {
+                () = CLIENTS.serve(&listener, routes::router(self.clone())) => {}
+                () = deleted(&socket) => {}
             }
         }
     }

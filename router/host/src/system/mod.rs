@@ -3,6 +3,7 @@
 pub mod clients;
 pub mod connections;
 pub mod deadlines;
+pub mod deleted;
 pub mod host_addresses;
 pub(crate) mod in_netns;
 pub mod listeners;

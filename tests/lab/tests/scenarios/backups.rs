@@ -172,3 +172,36 @@ fn a_restored_host_has_the_options_of_its_backup() {
     host.up(&[]);
     assert_eq!(host.status()["port"], 6783, "only the first start has them");
 }
+
+#[test]
+fn a_deleted_run_directory_returns() {
+    let lab = Lab::new("rundir");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&["--docker-api"]);
+    let pid = host.daemon_pid();
+
+    // In one step, so that the daemon can't create a file in between.
+    let deleted = host.dir().join("deleted");
+    fs::rename(host.run_dir(), &deleted).unwrap();
+    fs::remove_dir_all(deleted).unwrap();
+
+    let list = host
+        .run_dir()
+        .join("cluster/docker.sock")
+        .display()
+        .to_string();
+    lab.wait("sockets and log are back", 20, || {
+        host.weft(&["status"]).is_ok()
+            && host
+                .run(&["curl", "-sf", "--unix-socket", &list, "http://weft/_ping"])
+                .is_ok()
+            && host.log().contains("created it again")
+    });
+    assert_eq!(host.daemon_pid(), pid);
+    assert_eq!(fs::metadata(host.run_dir()).unwrap().mode() & 0o777, 0o700);
+
+    host.weft(&["restart"]).ok();
+    assert_ne!(host.daemon_pid(), pid);
+    host.weft(&["down"]).ok();
+    assert!(!host.socket().exists());
+}
