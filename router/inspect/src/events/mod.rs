@@ -7,6 +7,7 @@
 mod changes;
 mod journal;
 mod kind;
+mod order;
 mod policy;
 mod refused;
 
@@ -133,9 +134,7 @@ impl EventLog {
                 self.ask_others(&view, &request.after, &mut found).await;
             }
             if !found.events.is_empty() || tokio::time::Instant::now() >= end {
-                found
-                    .events
-                    .sort_by_key(|e| (e.time_ms, e.node_id.clone(), e.seq));
+                found.events = order::merge(found.events);
                 return Ok(found);
             }
             let next_query = if request.cluster {

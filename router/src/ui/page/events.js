@@ -17,12 +17,22 @@ let stored = [];
 /** Last event number of each host, after which the next answer starts. */
 export const last = {};
 
-/** Adds new events, and returns all sorted by time. */
+/** Sorts as the daemon does: an event can't be later than its host's next one. */
+function merge(events) {
+  const next = {};
+  const timed = events.sort((a, b) => b.seq - a.seq).map((event) => {
+    next[event.node_id] = Math.min(next[event.node_id] ?? Infinity, event.time_ms);
+    return { event, time: next[event.node_id] };
+  });
+  return timed.reverse().sort((a, b) => a.time - b.time).map(({ event }) => event);
+}
+
+/** Adds new events, and returns all in the order in which they happened. */
 export function add(events) {
   const known = new Set(stored.map((event) => `${event.node_id} ${event.seq}`));
   const fresh = events.filter((event) => !known.has(`${event.node_id} ${event.seq}`));
   for (const { node_id: node, seq } of fresh) last[node] = Math.max(last[node] ?? 0, seq);
-  if (fresh.length) stored = [...stored, ...fresh].sort((a, b) => a.time_ms - b.time_ms).slice(-MAX_EVENTS);
+  if (fresh.length) stored = merge([...stored, ...fresh]).slice(-MAX_EVENTS);
   return stored;
 }
 

@@ -83,3 +83,31 @@ fn events_are_ordered_and_kept() {
     let text = h1.weft(&["events"]).ok();
     assert!(text.contains("  h1  node-down  h2 is down"), "{text}");
 }
+
+#[test]
+fn events_keep_their_order_after_a_clock_was_ahead() {
+    let lab = Lab::new("eventclock");
+    let [h1, h2] = lab.two();
+    h1.own_clock();
+    lab.cluster(&[h1.clone(), h2.clone()]);
+
+    for (name, ahead) in [("first", 10 * 365 * 86_400), ("second", 0), ("third", 0)] {
+        h1.set_clock(ahead);
+        h2.weft(&["service", "create", name, "--port", "80"]).ok();
+        lab.wait("both have the event", 30, || {
+            [&h1, &h2]
+                .iter()
+                .all(|host| has(host, "service-created", ("service", name)))
+        });
+    }
+
+    assert!(events(&h1, &[]).is_sorted_by_key(|event| event["seq"].as_u64()));
+    lab.wait("both hosts' latest events come last", 30, || {
+        let mut all = events(&h2, &["--cluster"]);
+        all.retain(|event| event["event"] == "service-created");
+        all.len() == 6
+            && all[4..]
+                .iter()
+                .all(|event| event["fields"]["service"] == "third")
+    });
+}
