@@ -69,6 +69,7 @@ pub use self::connection_limit::connection_limit_filter;
 pub use self::ended::ended_filter;
 pub use self::host::{Guard, host_filter};
 pub use self::netns::netns_filter;
+pub use self::policy::MAX_UNMATCHED;
 pub(crate) use self::policy::{UNMATCHED, name_set};
 
 /// Sets the maximum segment size of TCP SYN packets. The kernel only ever lowers it.

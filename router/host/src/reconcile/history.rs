@@ -117,9 +117,15 @@ impl History {
         self.traffic.on_networks(view, now);
         match view.has_policy().then(|| netns.unmatched()) {
             Some(Ok(mut counted)) => {
+                let surplus = UnmatchedTraffic::surplus(&counted);
                 counted.extend(distributed);
                 self.traffic
                     .on_counters(view, &self.lookups.lock(), counted, now);
+
+                match netns.forget_unmatched(&surplus) {
+                    Ok(()) => self.traffic.on_forgotten(&surplus),
+                    Err(error) => debug!(%error, "can't make room to record more connections"),
+                }
             }
             Some(Err(error)) => {
                 debug!(%error, "can't read which connections no policy rule allows")

@@ -11,6 +11,8 @@ use weft_model::objects::Domain;
 use weft_model::outside::named_addresses;
 use weft_model::view::View;
 
+use super::fair_share;
+
 /// How long an address can be used after its TTL. Programs keep addresses, too. In seconds.
 const LONGER: u64 = 60;
 /// How long the addresses that an earlier daemon left in the packet filter can be used.
@@ -140,8 +142,13 @@ impl Lookups {
         if self.sites.len() >= MAX_NAMES && !self.sites.contains_key(&name) {
             // A quarter at once, so that a flood of names costs little for each.
             let mut all = Vec::from_iter(std::mem::take(&mut self.sites));
-            all.sort_by_key(|(_, site)| site.last_seen);
-            self.sites = all.into_iter().skip(MAX_NAMES / 4).collect();
+            fair_share::shrink(
+                &mut all,
+                MAX_NAMES / 4 * 3,
+                |(_, site)| site.clients.first().copied(),
+                |(_, site)| site.last_seen,
+            );
+            self.sites = all.into_iter().collect();
         }
         let site = self.sites.entry(name).or_default();
         merge(&mut site.addresses, addresses, MAX_OTHER_ADDRESSES, now);

@@ -4,6 +4,7 @@ pub(crate) mod balance;
 mod bandwidth;
 mod connection_limits;
 mod external_rules;
+mod fair_share;
 mod fast_path;
 mod flows;
 pub mod history;

@@ -10,9 +10,10 @@ use weft_model::reach::Traffic;
 use weft_model::rule_advice::{allowing, selector_of};
 use weft_model::view::View;
 
+use super::fair_share;
 use super::lookups::{Lookups, RefusedNames};
 
-/// Limit of the rows. The oldest ones are dropped first.
+/// Limit of the rows. The client with the most rows loses its oldest ones first.
 const MAX_ROWS: usize = 4096;
 /// Limit of the names that are suggested for one address.
 const MAX_SITES: usize = 8;
@@ -92,6 +93,24 @@ impl UnmatchedTraffic {
         self.add(rows_of(view, lookups, grown), now);
     }
 
+    /// Returns recorded flows that the kernel should forget, because its sets are half full.
+    pub(super) fn surplus(counted: &[(UnmatchedFlow, u64)]) -> Vec<UnmatchedFlow> {
+        let capacity = weft_kernel::filter::MAX_UNMATCHED as usize;
+        if counted.len() < capacity / 2 {
+            return Vec::new();
+        }
+
+        let mut flows: Vec<UnmatchedFlow> = counted.iter().map(|(flow, _)| *flow).collect();
+        fair_share::shrink(&mut flows, capacity / 4, |flow| flow.from, |_| 0)
+    }
+
+    /// Notes that the kernel counts these flows from zero again.
+    pub(super) fn on_forgotten(&mut self, flows: &[UnmatchedFlow]) {
+        for flow in flows {
+            self.counters.0.remove(flow);
+        }
+    }
+
     /// Adds the connections that an earlier daemon left in the kernel and had not stored.
     pub(super) fn on_left_counters(
         &mut self,
@@ -145,8 +164,13 @@ impl UnmatchedTraffic {
         }
         if rows.len() > MAX_ROWS {
             let mut all = Vec::from_iter(std::mem::take(rows));
-            all.sort_by_key(|(_, row)| std::cmp::Reverse(row.last));
-            rows.extend(all.into_iter().take(MAX_ROWS));
+            fair_share::shrink(
+                &mut all,
+                MAX_ROWS,
+                |(rule, _)| rule.from.clone(),
+                |(_, row)| row.last,
+            );
+            rows.extend(all);
         }
     }
 }

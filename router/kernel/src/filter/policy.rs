@@ -35,7 +35,7 @@ use super::{address_sets, both, for_host, pair_sets};
 /// Sets of client, server, protocol and port of recent connections that no rule allows, with counters, for IPv4 and IPv6.
 pub(crate) const UNMATCHED: [&str; 2] = ["base_unruled4", "base_unruled6"];
 /// Most elements of each set, and how long one is kept.
-const MAX_UNMATCHED: u32 = 4096;
+pub const MAX_UNMATCHED: u32 = 4096;
 const KEPT: &str = "1d";
 
 /// A direction of connections, with the words of its rules.

@@ -85,3 +85,36 @@ fn only_the_sender_of_too_many_queries_loses_some() {
         host.weft(&["restart"]).ok();
     }
 }
+
+#[test]
+fn a_container_that_uses_many_ports_hides_no_suggestion_of_another() {
+    let lab = Lab::new("noisyports");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let [noisy, quiet, db] = ["noisy", "quiet", "db"].map(|name| host.serve(name, &[]));
+    host.weft(&["policy", "watch", "default"]).ok();
+    let suggests = |rule: &str| {
+        host.weft(&["policy", "suggest", "default"])
+            .ok()
+            .contains(rule)
+    };
+    let send = |client: &Container, ports: &str| {
+        let script = format!(
+            "for port in {ports}; do echo >/dev/udp/{}/$port; done",
+            db.ip()
+        );
+        client.run(&["bash", "-c", &script]).ok();
+    };
+    let record = |port: &str| {
+        lab.wait("the connection is recorded", 30, || {
+            send(&quiet, port);
+            std::thread::sleep(std::time::Duration::from_millis(500));
+            suggests(&format!("quiet db:{port}/udp"))
+        });
+    };
+
+    record("81");
+    send(&noisy, "{1000..5200}");
+    record("82");
+    assert!(suggests("quiet db:81/udp"));
+}

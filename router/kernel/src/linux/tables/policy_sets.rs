@@ -14,6 +14,7 @@ use crate::filter::{UNMATCHED, name_set};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
 use crate::linux::netlink::raw::{ip_address, protocol};
+use crate::linux::nftables::command::feed;
 
 /// Client, server and port of connections that no rule allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +36,27 @@ impl WeftNetns {
         Ok(all
             .filter_map(|(key, counted)| Some((parse(&key)?, counted.packets)))
             .collect())
+    }
+
+    /// Removes flows that [`Self::unmatched`] has returned, to make room for others.
+    pub fn forget_unmatched(&self, flows: &[UnmatchedFlow]) -> Result<()> {
+        // In a user namespace, nft can't enlarge its socket for a long transaction.
+        for flows in flows.chunks(512) {
+            let mut text = String::new();
+            for flow in flows {
+                let UnmatchedFlow {
+                    from,
+                    to,
+                    proto,
+                    port,
+                } = flow;
+                let set = UNMATCHED[usize::from(from.is_ipv6())];
+                let element = format!("{from} . {to} . {proto} . {port}");
+                text += &format!("delete element inet {NFT_TABLE} {set} {{ {element} }}\n");
+            }
+            self.run(|| feed(&text))??;
+        }
+        Ok(())
     }
 
     /// Returns the cluster addresses and TCP ports of recent connections to this host's outside targets.
