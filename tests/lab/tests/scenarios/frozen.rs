@@ -118,6 +118,35 @@ fn a_backend_that_ends_on_a_frozen_disk_refuses_connections() {
 }
 
 #[test]
+fn forwarding_waits_for_the_disk_but_other_changes_of_the_kernel_do_not() {
+    let lab = Lab::new("frozenfwd");
+    let [h1, h2] = lab.two();
+    let disk = h1.own_disk();
+    lab.cluster(&[h1.clone(), h2.clone()]);
+    let forwards = || {
+        h1.run(&["sysctl", "-n", "net.ipv4.conf.eth0.forwarding"])
+            .ok()
+            .trim()
+            == "1"
+    };
+
+    disk.freeze();
+    h2.publish_web();
+    let web = h2.serve("backend", &["web"]);
+    let service = service_address(&lab, &web, "A");
+    lab.wait("the host reaches the new service", 30, || {
+        h1.tool(&["ask", "tcp", &service]).is_ok()
+    });
+    assert!(!forwards(), "the old setting is not stored yet");
+
+    disk.thaw();
+    lab.wait("it forwards", 30, forwards);
+    h1.kill9();
+    h1.weft(&["down"]).ok();
+    assert!(!forwards());
+}
+
+#[test]
 fn a_restart_is_refused_on_a_frozen_disk() {
     let lab = Lab::new("frozenup");
     let host = lab.host("h1", &lab.subnet("a"));

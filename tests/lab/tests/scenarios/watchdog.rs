@@ -61,7 +61,7 @@ fn a_daemon_whose_kernel_thread_hangs_is_not_ready_and_is_restarted() {
 
 #[test]
 #[ignore = "takes minutes"]
-fn the_shipped_unit_replaces_a_stopped_daemon() {
+fn the_shipped_unit_replaces_a_stopped_daemon_but_no_older_version() {
     let lab = Lab::new("watchstop");
     let server = installed(&lab);
     server.sh("weft up --esp never").ok();
@@ -70,6 +70,17 @@ fn the_shipped_unit_replaces_a_stopped_daemon() {
         .sh("systemctl kill --kill-who main --signal STOP weft")
         .ok();
     wait_for_restart(&lab, &server);
+
+    // Like versions before 0.5.0, this program reports only that it is ready.
+    let older = "[Service]\nNotifyAccess=all\nExecStart=\n\
+                 ExecStart=/bin/sh -c 'systemd-notify --ready; exec sleep 600'\n";
+    server.sh("mkdir /etc/systemd/system/weft.service.d").ok();
+    server.write("/etc/systemd/system/weft.service.d/older.conf", older);
+    assert_eq!(property(&server, "WatchdogUSec"), "1min");
+    server
+        .sh("systemctl daemon-reload && systemctl restart weft")
+        .ok();
+    assert_eq!(property(&server, "WatchdogUSec"), "0");
 }
 
 #[test]
