@@ -1,8 +1,8 @@
-//! Gives each client that causes a backlog a socket of its own, so that it fills only its own queue.
+//! Gives each client that causes a backlog its own socket, so that it fills only its own queue.
 //!
-//! The socket has the server's address, and is connected to port 0 of the client. Linux then prefers
-//! it for datagrams from any port of that client. The sockets end with the server, so the next daemon
-//! inherits only the shared socket.
+//! The socket has the server's address, and is connected to port 0 of the client. Linux then
+//! prefers it for datagrams from any port of that client. The sockets end with the server, so the
+//! next daemon inherits only the shared socket.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
