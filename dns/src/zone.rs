@@ -16,6 +16,8 @@
 //! | reverse names of the range and of the cluster's IPv6 prefix | the service, the host, or the first of the endpoint's names that stands for this address: `all.NAME` behind a service |
 //! | `localhost` | loopback (RFC 6761 §6.3) |
 //!
+//! Endpoints of a host that went down keep their names for a minute, unless live ones have them.
+//!
 //! An unknown name of one label does not exist. It is never forwarded, because short names are internal. Only queries
 //! about top-level domains as such (NS, SOA, DS, DNSKEY) are forwarded. A name of two labels is forwarded if the
 //! cluster does not have it.
@@ -129,6 +131,9 @@ impl ClientKind {
 
 /// Index of all names of one view.
 pub struct Zone {
+    /// The view that the zone was built from.
+    source: Arc<View>,
+    /// The same view with the endpoints of hosts that have just gone down.
     view: Arc<View>,
     /// Does weft's network namespace have IPv6? Otherwise overlay addresses get no AAAA records.
     ipv6: bool,
@@ -140,8 +145,10 @@ pub struct Zone {
 
 impl Zone {
     /// Indexes a view. Without `ipv6`, overlay addresses get no AAAA records.
-    pub fn new(view: Arc<View>, ipv6: bool) -> Self {
+    pub fn new(source: Arc<View>, ipv6: bool) -> Self {
+        let view = source.with_awaited();
         Self {
+            source,
             inside: ClusterSpace::of(&view),
             index: Index::new(&view),
             reverse: OnceLock::new(),
@@ -156,7 +163,7 @@ impl Zone {
 
     /// Was it built from this view?
     pub(crate) fn is_of(&self, view: &Arc<View>) -> bool {
-        Arc::ptr_eq(&self.view, view)
+        Arc::ptr_eq(&self.source, view)
     }
 
     pub(crate) fn claimed(&self) -> &ClusterSpace {
@@ -328,8 +335,12 @@ impl Zone {
         let found = match below {
             [name] => return self.named(client_kind, &plain(name)),
             [name, "node"] => {
-                let hosts = self.index.nodes.get(*name)?;
-                return Some(Addresses::of(hosts.iter().copied()));
+                let addresses = self.index.nodes.get(*name)?.iter();
+                let mut hosts = addresses
+                    .filter_map(|ip| self.view.endpoint_at(*ip))
+                    .collect();
+                prefer(&mut hosts, |host| self.index.is_up(host));
+                return Some(Addresses::of(hosts.iter().map(|host| host.ip)));
             }
             ["all", name] => self.every(client_kind, &plain(name)),
             ["nearest", name] => self.nearest(client_kind, &plain(name)),
@@ -392,7 +403,11 @@ impl Zone {
 
     fn internal_backends(&self, client_kind: &ClientKind, service: &Service) -> Vec<&Endpoint> {
         let sees = |endpoint: &Endpoint| self.index.sees(client_kind, endpoint);
-        self.view.internal_backends(service, sees)
+        let mut internal = self.view.internal_backends(service, sees);
+        if !internal.is_empty() && self.view.can_take_over(service) {
+            internal.retain(|e| self.index.is_up(e));
+        }
+        internal
     }
 
     fn service(&self, name: &str) -> Option<&Service> {
@@ -418,10 +433,12 @@ impl Zone {
     }
 
     fn every(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        match self.service(name) {
+        let mut endpoints = match self.service(name) {
             Some(service) => self.view.selected(service),
             None => self.index.seen(&self.view, client_kind, name).collect(),
-        }
+        };
+        prefer(&mut endpoints, |e| self.index.is_up(e));
+        endpoints
     }
 
     fn nearest(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {

@@ -27,6 +27,7 @@ pub(super) struct Index {
     /// Position of this host.
     pub(super) own_host: Option<Ipv4Addr>,
     alive: BTreeSet<NodeId>,
+    down: BTreeSet<NodeId>,
     pub(super) own_pods: BTreeSet<Ipv4Addr>,
     /// Subnets of this host's LANs, each with the address of its endpoint.
     pub(super) own_lans: Vec<(IpNet, Ipv4Addr)>,
@@ -63,6 +64,7 @@ impl Index {
         containers.sort_unstable();
         let members = view.members.iter();
         let alive = members.filter(|m| m.liveness == Liveness::Alive);
+        let down = view.members.iter().filter(|m| m.liveness == Liveness::Down);
         Self {
             containers,
             hash,
@@ -70,6 +72,7 @@ impl Index {
             hosts,
             own_host,
             alive: alive.map(|m| m.id).collect(),
+            down: down.map(|m| m.id).collect(),
             own_pods: view.own_pods().collect(),
             own_lans: view
                 .own_externals()
@@ -122,9 +125,14 @@ impl Index {
         if let ClientKind::Project(_, project) = client_kind {
             prefer(&mut used, |e| e.labels.get(PROJECT_LABEL) == Some(project));
         }
+        prefer(&mut used, |e| self.is_up(e));
         prefer(&mut used, |e| !view.is_draining(e));
         prefer(&mut used, |e| self.alive.contains(&e.node));
         used
+    }
+
+    pub(super) fn is_up(&self, endpoint: &Endpoint) -> bool {
+        !self.down.contains(&endpoint.node)
     }
 
     pub(super) fn is_host(&self, ip: Ipv4Addr) -> bool {

@@ -607,3 +607,33 @@ fn each_backend_of_a_service_has_a_record_of_its_own() {
     };
     assert_eq!(all.len(), 2 * backends.len());
 }
+
+#[test]
+fn awaited_endpoints_keep_the_names_that_no_live_endpoint_has() {
+    let mut view = view();
+    view.members[1].liveness = Liveness::Down;
+    view.awaited = view
+        .endpoints
+        .extract_if(.., |e| e.node != view.me)
+        .collect();
+    view.draining.insert(view.me);
+
+    let zone = Zone::new(Arc::new(view.clone()), true);
+    for name in ["far", "all.far", "nearest.far", "far.default"] {
+        assert_eq!(sorted(ask(&zone, name, Kind::A)), [v4(13)], "{name}");
+    }
+    for name in ["db", "all.db", "nearest.db", "db.default"] {
+        assert_eq!(
+            sorted(ask(&zone, name, Kind::A)),
+            [v4(10), v4(11)],
+            "{name}"
+        );
+    }
+    assert_eq!(sorted(ask(&zone, "beta.node", Kind::A)), [v4(2)]);
+    let reverse = sorted(ask(&zone, "13.0.32.10.in-addr.arpa", Kind::Ptr));
+    assert_eq!(reverse, [Data::Ptr("far.weft.internal".to_owned())]);
+
+    view.awaited.clear();
+    let zone = Zone::new(Arc::new(view), true);
+    assert_eq!(ask(&zone, "far", Kind::A), Answer::NoName(None));
+}

@@ -3,6 +3,7 @@
 //! The core creates a new [`View`] after every change. It contains only *visible* objects: records of nodes that are down
 //! or removed are hidden, but not deleted.
 
+mod awaited;
 mod backends;
 mod external;
 mod selection;
@@ -72,6 +73,12 @@ pub struct View {
     pub endpoints: Vec<Endpoint>,
     /// Endpoints of nodes that are down or removed. They get no traffic, but their state explains errors.
     pub away: Vec<Away>,
+    /// Endpoints of members that went down less than a minute ago. They get no new connections,
+    /// but keep their names and open connections while nothing replaces them.
+    pub awaited: Vec<Endpoint>,
+    /// A member went down, and this host has no steady contact with any other member since. So
+    /// the fault may be here, and members that still count as alive may be unreachable too.
+    pub may_be_cut_off: bool,
     /// Hosts that are being drained: their containers get no new connections.
     pub draining: BTreeSet<NodeId>,
     /// Services in the order of their names. An unchanged service is the same object in memory as in the previous view.
@@ -152,6 +159,8 @@ impl View {
             members: Vec::new(),
             endpoints: Vec::new(),
             away: Vec::new(),
+            awaited: Vec::new(),
+            may_be_cut_off: false,
             draining: BTreeSet::new(),
             services: Vec::new(),
             container_ports: Vec::new(),

@@ -34,7 +34,7 @@ pub(crate) struct Figures {
     pub(crate) round_trip_micros: u64,
     /// Throughput between containers on two hosts.
     pub(crate) mbit_per_second: f64,
-    /// Seconds from a host's failure until its names were removed everywhere.
+    /// Seconds from a host's failure until all other hosts have declared it down.
     pub(crate) death_secs: f64,
     /// Seconds from the failure until the virtual address answered all requests again.
     pub(crate) recovery_secs: f64,
@@ -380,7 +380,7 @@ impl Story {
                 if recovery.is_none() && self.is_whole()? {
                     recovery = Some(start.elapsed().as_secs_f64());
                 }
-                if death.is_none() && self.is_forgotten()? {
+                if death.is_none() && self.all_see(&["alpha", "gamma"], 2)? {
                     death = Some(start.elapsed().as_secs_f64());
                 }
                 Ok(recovery.is_some() && death.is_some())
@@ -398,7 +398,7 @@ impl Story {
             "http://web/ answers {QUESTIONS} of {QUESTIONS} requests from alpha; complete after {recovery:.1} s"
         ));
         self.success(&format!(
-            "the name web-beta was removed after {death:.1} s; it will return with beta"
+            "the other hosts declared beta down after {death:.1} s"
         ));
         for host in ["alpha", "gamma"] {
             let addr = &self.testbed.site(host).addr;
@@ -413,10 +413,6 @@ impl Story {
     fn is_whole(&self) -> anyhow::Result<bool> {
         let responses = self.testbed.part("gamma", "get web:80 8 250")?;
         Ok(responses.lines().all(|response| parse(response).is_some()))
-    }
-
-    fn is_forgotten(&self) -> anyhow::Result<bool> {
-        Ok(self.all_see(&["alpha", "gamma"], 2)? && self.lookup("web-beta").is_err())
     }
 
     fn wait_for_ctrl_c(&self) {

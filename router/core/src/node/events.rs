@@ -167,6 +167,7 @@ impl Cluster {
     ) {
         match message {
             Message::Membership(bytes) => {
+                self.changes.mark_view_if(self.peers.outages.on_gossip(now));
                 self.peers
                     .membership
                     .handle(now, peer, &bytes, &mut self.events.membership);
@@ -217,6 +218,7 @@ impl Cluster {
                 self.changes.mark_view();
                 self.space.wake(now);
                 self.peers.set_silent(id, false);
+                self.peers.outages.on_down(now, id);
                 self.stop_sync(now, &id);
                 if self.peers.membership.is_sparse() {
                     self.sessions.give_up(&id, &mut self.events.sessions);

@@ -83,7 +83,7 @@ impl Cluster {
     pub(super) fn view(&mut self) -> View {
         let services = self.services();
         let hidden = self.hidden();
-        let endpoints = self.endpoints(&hidden);
+        let endpoints = self.validated(self.catalog.endpoints(&hidden));
         let vip = self.space.plan.container_ports4();
         View {
             revision: self.changes.revision,
@@ -94,6 +94,8 @@ impl Cluster {
             members: self.members(),
             container_ports: services_of_containers(&self.me.id(), vip, &endpoints),
             away: self.away(&hidden),
+            awaited: self.awaited(&hidden),
+            may_be_cut_off: self.peers.outages.may_be_cut_off(),
             draining: drained_nodes(&endpoints),
             endpoints,
             services,
@@ -240,8 +242,7 @@ impl Cluster {
 
     /// Endpoints whose addresses belong to their nodes, so that no node can take another's address by writing a record. Own
     /// endpoints are always included: this node must see them to give them new addresses.
-    fn endpoints(&self, hidden: &BTreeSet<NodeId>) -> Vec<Endpoint> {
-        let mut endpoints = self.catalog.endpoints(hidden);
+    fn validated(&self, mut endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
         endpoints.retain(|endpoint| !self.life.is_released(&endpoint.id));
         for endpoint in &mut endpoints {
             if !self.roster().rights_of(&endpoint.node).has(Rights::PUBLISH) {
@@ -257,6 +258,14 @@ impl Cluster {
                 || self.space.ring.owner(endpoint.ip) == Some(endpoint.node)
         });
         endpoints
+    }
+
+    fn awaited(&self, hidden: &BTreeSet<NodeId>) -> Vec<Endpoint> {
+        let endpoints = hidden
+            .iter()
+            .filter(|id| self.peers.outages.is_awaited(id) && self.roster().is_member(id))
+            .flat_map(|id| self.catalog.endpoints_of(id));
+        self.validated(endpoints.cloned().collect())
     }
 
     fn away(&self, hidden: &BTreeSet<NodeId>) -> Vec<Away> {

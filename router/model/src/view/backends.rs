@@ -62,6 +62,8 @@ impl View {
     fn best<'a>(&self, service: &Service, mut backends: Vec<&'a Endpoint>) -> Vec<&'a Endpoint> {
         if backends.iter().any(|e| self.answers(&e.node)) {
             backends.retain(|e| self.answers(&e.node));
+        } else if backends.iter().any(|e| !self.is_down(e)) {
+            backends.retain(|e| !self.is_down(e));
         }
         let rank = |e: &&Endpoint| (!self.is_healthy(service, e), self.is_draining(e));
         let best = backends.iter().map(rank).min();
@@ -159,7 +161,7 @@ impl View {
         first.is_some_and(|first| !self.is_healthy(service, first))
     }
 
-    fn is_healthy(&self, service: &Service, endpoint: &Endpoint) -> bool {
+    pub(super) fn is_healthy(&self, service: &Service, endpoint: &Endpoint) -> bool {
         self.checked(service, endpoint).result.condition == Condition::Ready
     }
 

@@ -1,4 +1,4 @@
-//! A node fails: its containers and names are hidden everywhere, and return with it.
+//! A node fails: its backends are hidden everywhere, and return with it.
 
 use weft_lab::{Container, Host, Lab};
 
@@ -22,7 +22,7 @@ fn backends(host: &Host, service: &str) -> usize {
 }
 
 #[test]
-fn names_and_backends_vanish_with_a_node_and_return_with_it() {
+fn backends_vanish_with_a_node_and_return_with_it() {
     let lab = Lab::new("vanish");
     let [h1, h2, h3] = lab.trio();
     let (x, y) = (h1.serve("x", &["web"]), h2.serve("y", &["web"]));
@@ -39,11 +39,13 @@ fn names_and_backends_vanish_with_a_node_and_return_with_it() {
     );
 
     h2.isolate();
-    lab.wait("the name is gone at both survivors", 20, || {
-        addresses(&client, "y.weft.internal").is_empty()
-            && addresses(&x, "y.weft.internal").is_empty()
+    lab.wait("both survivors list only the live backend", 20, || {
+        [&client, &x]
+            .iter()
+            .all(|from| addresses(from, "all.web.weft.internal") == [x.ip().to_string()])
     });
-    lab.wait("so is the backend", 5, || {
+    assert_eq!(addresses(&client, "y.weft.internal"), [y.ip().to_string()]);
+    lab.wait("the backend is gone", 5, || {
         backends(&h1, "web") == 1 && backends(&h3, "web") == 1
     });
     for _ in 0..20 {
@@ -53,8 +55,8 @@ fn names_and_backends_vanish_with_a_node_and_return_with_it() {
     assert_eq!(h1.alive(), 2);
 
     h2.reconnect();
-    lab.wait("the name is back", 30, || {
-        addresses(&client, "y.weft.internal") == [y.ip().to_string()]
+    lab.wait("the address is back", 30, || {
+        addresses(&client, "all.web.weft.internal").len() == 2
     });
     lab.wait("and the backend", 10, || backends(&h3, "web") == 2);
     let mut seen = std::collections::BTreeSet::new();

@@ -5,6 +5,7 @@ pub(super) mod carriers;
 mod large;
 pub(super) mod lost;
 pub(super) mod numbers;
+mod outages;
 mod returning;
 pub(super) mod unheard;
 
@@ -19,6 +20,7 @@ use crate::session::transport::Transport;
 use crate::store::Stored;
 use addresses::Reflexive;
 use numbers::Numbers;
+use outages::Outages;
 use unheard::Unheard;
 use weft_model::objects::Liveness;
 use weft_model::underlay::UnderlayAddr;
@@ -31,6 +33,7 @@ pub(super) struct Peers {
     pub(super) membership: Membership,
     pub(super) carriers: Carriers,
     pub(super) numbers: Numbers,
+    pub(super) outages: Outages,
     /// Sessions that still accept packets, by their local index.
     receivers: BTreeMap<u32, Arc<Transport>>,
     /// Peers that this host has not heard for more than a second.
@@ -62,6 +65,7 @@ impl Peers {
             membership,
             carriers,
             numbers: Numbers::restore(stored),
+            outages: Outages::new(others.iter().copied(), now),
             receivers: BTreeMap::new(),
             silent: BTreeSet::new(),
             unheard: Unheard::new(others, now),
@@ -156,6 +160,7 @@ impl Peers {
     pub(super) fn on_alive(&mut self, peer: &NodeId) -> bool {
         self.down_since.remove(peer);
         self.absent.remove(peer);
+        self.outages.on_up(peer);
         self.unheard.remove(peer)
     }
 
@@ -164,14 +169,17 @@ impl Peers {
         self.unheard.deadline()
     }
 
-    /// Returns whether peers that were too early to judge now count as down.
+    /// Returns whether the view changes: peers count as down, or are no longer awaited.
     pub(super) fn expire(&mut self, now: Now) -> bool {
-        self.unheard.expire(now)
+        self.unheard.expire(now) | self.outages.expire(now)
     }
 
     pub(super) fn deadline(&self) -> Option<Now> {
         let [membership, carriers] = [self.membership.deadline(), self.carriers.deadline()];
         let unheard = self.unheard.deadline();
-        [membership, carriers, unheard].into_iter().flatten().min()
+        [membership, carriers, unheard, self.outages.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
