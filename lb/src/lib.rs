@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+mod destinations;
 pub mod maglev;
 mod plan;
 mod render;
@@ -18,6 +19,7 @@ mod shares;
 mod sources;
 mod stale;
 
+pub use destinations::Destinations;
 pub use plan::{Balance, Frontend, LbPlan, PreviousPlan, next_plan, plan};
 pub use render::HASH_SEED;
 pub use render::host::host_fragment;
@@ -25,4 +27,4 @@ pub use render::netns::{
     ASKS_HOST, ASKS_VIP, PUBLISHED_RANGES, PUBLISHED4, PUBLISHED6, netns_fragment,
 };
 pub use sources::{Sources, Target};
-pub use stale::{CurrentRules, existing_addresses, may_move_flows};
+pub use stale::{CurrentRules, may_move_flows};

@@ -5,7 +5,9 @@
 //! | event | UDP | TCP |
 //! |---|---|---|
 //! | the backend is excluded, not ready or silent | moves to another backend | stays |
-//! | the backend is gone, or its host is down | moves to another backend | is reset |
+//! | its host is down, and no other backend is ready | stays if there is no other | stays |
+//! | its host is down, and another backend is ready or a minute has passed | moves | is reset |
+//! | the backend is gone, or its host was removed | moves to another backend | is reset |
 //! | the service or port was added or changed after the flow began | moves there | stays |
 
 use std::collections::BTreeSet;
@@ -16,20 +18,14 @@ use weft_model::Proto;
 use weft_model::host::Tracked;
 use weft_model::objects::Published;
 use weft_model::reach;
-use weft_model::view::View;
 
+use crate::destinations::Destinations;
 use crate::plan::{Balance, Frontend, LbPlan};
 
 /// The current rules, for comparison with tracked flows.
 pub struct CurrentRules<'a> {
     plan: &'a LbPlan,
-    /// Addresses of all existing endpoints, whether or not they get new connections.
-    existing: &'a BTreeSet<Ipv4Addr>,
-}
-
-/// Returns the addresses of all endpoints, for [`CurrentRules`].
-pub fn existing_addresses(view: &View) -> BTreeSet<Ipv4Addr> {
-    view.endpoints.iter().map(|endpoint| endpoint.ip).collect()
+    destinations: &'a Destinations,
 }
 
 /// Whether the change between two plans may have made flows stale. Only UDP matters, because TCP flows end with their
@@ -73,9 +69,8 @@ fn udp(plan: &LbPlan) -> impl Iterator<Item = (&Frontend, &Arc<Balance>)> {
 }
 
 impl<'a> CurrentRules<'a> {
-    /// Combines a plan with the addresses from [`existing_addresses`].
-    pub fn new(plan: &'a LbPlan, existing: &'a BTreeSet<Ipv4Addr>) -> Self {
-        Self { plan, existing }
+    pub fn new(plan: &'a LbPlan, destinations: &'a Destinations) -> Self {
+        Self { plan, destinations }
     }
 
     /// Whether a flow in weft's namespace no longer matches the rules.
@@ -84,10 +79,12 @@ impl<'a> CurrentRules<'a> {
         let is_led =
             flow.translated_to != flow.to && translated_to.is_some_and(|ip| !self.is_virtual(ip));
         if flow.proto == Proto::Tcp {
-            return is_led && translated_to.is_some_and(|ip| !self.existing.contains(&ip));
+            return is_led
+                && translated_to.is_some_and(|ip| !self.destinations.exists(ip))
+                && !self.awaits_backend(flow);
         }
         match self.frontend(flow.proto, flow.to) {
-            None => is_led && self.is_ours(flow.to.ip()),
+            None => is_led && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
                 let is_backend = translated_to.is_some_and(|ip| balance.table.contains(&ip));
                 !is_backend || target != flow.translated_to.port()
@@ -116,7 +113,7 @@ impl<'a> CurrentRules<'a> {
         if flow.proto == Proto::Tcp {
             // Was translated directly to a container that is gone.
             return translated_to
-                .is_some_and(|ip| !self.is_virtual(ip) && !self.existing.contains(&ip));
+                .is_some_and(|ip| !self.is_virtual(ip) && !self.destinations.exists(ip));
         }
         match self.published(flow.proto, flow.to) {
             Some((vip, port)) => (translated_to, flow.translated_to.port()) != (Some(vip), port),
@@ -124,14 +121,25 @@ impl<'a> CurrentRules<'a> {
         }
     }
 
+    fn awaits_backend(&self, flow: &Tracked) -> bool {
+        let vip = self.vip_and_port(flow.proto, flow.to).map(|(vip, _)| vip);
+        // The ports that containers publish themselves share one VIP.
+        let service = vip.filter(|vip| *vip != self.plan.plan.container_ports4());
+        let backend = self.inside(flow.translated_to.ip());
+        backend.is_some_and(|ip| self.destinations.awaits(ip, service))
+    }
+
     /// Returns the backends for an address, and their port.
     fn frontend(&self, proto: Proto, to: SocketAddr) -> Option<(&Balance, u16)> {
-        let vip = self.inside(to.ip()).filter(|ip| self.is_virtual(*ip));
-        let (vip, port) = match vip {
-            Some(vip) => (vip, to.port()),
-            None => self.published(proto, to)?,
-        };
+        let (vip, port) = self.vip_and_port(proto, to)?;
         self.plan.balance(vip, proto, port)
+    }
+
+    fn vip_and_port(&self, proto: Proto, to: SocketAddr) -> Option<(Ipv4Addr, u16)> {
+        match self.inside(to.ip()).filter(|ip| self.is_virtual(*ip)) {
+            Some(vip) => Some((vip, to.port())),
+            None => self.published(proto, to),
+        }
     }
 
     /// Returns the VIP and port behind a published port of this host.
@@ -168,7 +176,11 @@ impl<'a> CurrentRules<'a> {
 #[cfg(test)]
 mod tests {
     use weft_model::host::LocalFacts;
-    use weft_model::objects::{Endpoint, Member, ServicePort, ServiceSpec};
+    use weft_model::objects::{
+        Abilities, Check, Endpoint, HEALTH_LABEL, HealthCheck, Liveness, Member, ServicePort,
+        ServiceSpec,
+    };
+    use weft_model::view::View;
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
 
     use super::*;
@@ -214,21 +226,86 @@ mod tests {
             client: "198.51.100.9:40000".parse().unwrap(),
             to: to.parse().unwrap(),
             translated_to: translated_to.parse().unwrap(),
+            translated_from: "198.51.100.9:40000".parse().unwrap(),
+            phase: None,
         }
     }
 
     fn is_stale(view: &View, proto: Proto, to: &str, translated_to: &str) -> bool {
-        let (plan, existing) = (planned(view), existing_addresses(view));
-        CurrentRules::new(&plan, &existing).is_stale(&flow(proto, to, translated_to))
+        let plan = planned(view);
+        CurrentRules::new(&plan, &Destinations::of(view)).is_stale(&flow(proto, to, translated_to))
+    }
+
+    /// Returns the view after the host of 10.32.0.7 went down. 10.32.0.8 fails its health check.
+    fn outage() -> View {
+        let mut view = view();
+        let mut host = Member::new(NodeId([2; 32]), Label::parse("far").unwrap());
+        host.liveness = Liveness::Down;
+        view.endpoints[0].node = host.id;
+        view.members.push(host);
+        view.awaited.push(view.endpoints.remove(0));
+
+        view.abilities.insert(ME, Abilities::OURS);
+        Arc::make_mut(&mut view.services[0]).spec.health = Some(HealthCheck::new(Check::Tcp));
+        set_health(&mut view, "log=failing@1");
+        view
+    }
+
+    fn set_health(view: &mut View, health: &str) {
+        view.endpoints[0]
+            .labels
+            .insert(HEALTH_LABEL.to_owned(), health.to_owned());
+    }
+
+    /// Asserts that the change ends connections to 10.32.0.7, by the VIP and the published port.
+    #[track_caller]
+    fn assert_ends(before: &View, after: &View, proto: Proto) {
+        for to in ["10.47.0.2:53", "192.0.2.1:5353"] {
+            assert!(!is_stale(before, proto, to, "10.32.0.7:1053"));
+            assert!(is_stale(after, proto, to, "10.32.0.7:1053"));
+        }
+        assert!(Destinations::of(after).may_end_flows(&Destinations::of(before)));
+        assert!(!Destinations::of(after).may_end_flows(&Destinations::of(after)));
+    }
+
+    #[test]
+    fn connections_wait_until_a_replica_is_promoted_also_on_the_last_host() {
+        let mut promoted = outage();
+        set_health(&mut promoted, "log=ready@2");
+        promoted.may_be_cut_off = true;
+        assert_ends(&outage(), &promoted, Proto::Tcp);
+    }
+
+    #[test]
+    fn flows_to_the_only_backend_stay_while_it_is_awaited() {
+        let mut awaited = outage();
+        awaited.endpoints.clear();
+        let mut expired = awaited.clone();
+        expired.awaited.clear();
+        assert_ends(&awaited, &expired, Proto::Tcp);
+        assert_ends(&awaited, &expired, Proto::Udp);
+    }
+
+    #[test]
+    fn a_host_that_may_be_cut_off_does_not_count_on_other_hosts() {
+        let mut connected = outage();
+        let third = Member::new(NodeId([3; 32]), Label::parse("third").unwrap());
+        connected.endpoints[0].node = third.id;
+        connected.members.push(third);
+        set_health(&mut connected, "log=ready@2");
+
+        let mut cut_off = connected.clone();
+        cut_off.may_be_cut_off = true;
+        assert_ends(&cut_off, &connected, Proto::Tcp);
     }
 
     #[test]
     fn the_host_deletes_connections_to_containers_that_are_gone() {
         let mut view = view();
         let is_stale = |view: &View, translated_to: &str| {
-            let (plan, existing) = (planned(view), existing_addresses(view));
+            let plan = planned(view);
             let flow = flow(Proto::Tcp, "192.0.2.1:5353", translated_to);
-            CurrentRules::new(&plan, &existing).is_stale_on_host(&flow)
+            CurrentRules::new(&plan, &Destinations::of(view)).is_stale_on_host(&flow)
         };
         let led = ["10.32.0.7:1053", "10.47.0.2:53", "172.17.0.7:80"];
         assert_eq!(led.map(|to| is_stale(&view, to)), [false; 3]);
@@ -243,10 +320,9 @@ mod tests {
         for proto in [Proto::Udp, Proto::Tcp] {
             assert!(!is_stale(&all, proto, vip, seven));
         }
-        one.endpoints[0].labels.insert(
-            weft_model::objects::HEALTH_LABEL.to_owned(),
-            "*=draining@1".to_owned(),
-        );
+        one.endpoints[0]
+            .labels
+            .insert(HEALTH_LABEL.to_owned(), "*=draining@1".to_owned());
         assert!(is_stale(&one, Proto::Udp, vip, seven));
         assert!(!is_stale(&one, Proto::Tcp, vip, seven));
         one.endpoints.remove(0);
@@ -288,9 +364,9 @@ mod tests {
     fn on_the_host_udp_flows_follow_the_published_ports() {
         let mut view = view();
         let stale = |view: &View, translated_to: &str| {
-            let (plan, existing) = (planned(view), existing_addresses(view));
+            let plan = planned(view);
             let flow = flow(Proto::Udp, "192.0.2.1:5353", translated_to);
-            CurrentRules::new(&plan, &existing).is_stale_on_host(&flow)
+            CurrentRules::new(&plan, &Destinations::of(view)).is_stale_on_host(&flow)
         };
         assert!(!stale(&view, "10.47.0.2:53"));
         assert!(stale(&view, "192.0.2.1:5353"));

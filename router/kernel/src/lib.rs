@@ -55,6 +55,7 @@ pub use linux::container::dns_redirect::{DnsRedirect, RedirectTarget, unredirect
 pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
 pub use linux::container::engine_veth::complete_engine_veth;
 pub use linux::container::group_socket::GroupSocket;
+pub use linux::container::half_open::HalfOpen;
 pub use linux::container::limits::LimitReport;
 pub use linux::container::routes::{
     apply_container_routes, container_defects, has_other_default_route, other_routes,

@@ -31,6 +31,18 @@ pub struct Tracked {
     pub to: SocketAddr,
     /// Address that the destination is translated to.
     pub translated_to: SocketAddr,
+    /// Source address that the server sees.
+    pub translated_from: SocketAddr,
+    /// `None` for UDP, and for a connection that is not open yet or has ended.
+    pub phase: Option<TcpPhase>,
+}
+
+/// State of an open TCP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TcpPhase {
+    Established,
+    /// One end has closed the connection. The other end may not know that yet.
+    Closing,
 }
 
 /// How a host serves the cluster's published ports.

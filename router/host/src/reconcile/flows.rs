@@ -1,27 +1,33 @@
 //! Removes connection tracking entries that lead to backends which no longer exist ([`weft_lb::CurrentRules`]), and those of
 //! connections that policies no longer allow.
 
+mod half_open;
+mod notifier;
+mod returns;
+
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
-use weft_lb::{CurrentRules, existing_addresses};
-use weft_model::host::LocalVeth;
-use weft_model::objects::{PolicyMode, Rule};
+use weft_lb::{CurrentRules, Destinations};
+use weft_model::host::{LocalVeth, TcpPhase, Tracked};
+use weft_model::objects::{EndpointKind, PolicyMode, Rule};
 use weft_model::outside::Outside;
 use weft_model::refusals::Refusals;
 use weft_model::view::View;
 
 use super::balance::Balance;
 use super::external_rules::ExternalRules;
+use notifier::Notifier;
 
 /// State of the last pass.
 pub(super) struct Flows {
     weft_netns: Arc<WeftNetns>,
     host: Arc<Host>,
-    existing: BTreeSet<Ipv4Addr>,
+    notifier: Notifier,
+    destinations: Destinations,
     /// This host's containers.
     here: BTreeSet<Ipv4Addr>,
     /// A container has left since the host's own connections were checked, which may lead to it directly.
@@ -36,48 +42,54 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    pub(super) fn new(weft_netns: Arc<WeftNetns>, host: Arc<Host>) -> Self {
-        Self {
+    pub(super) fn new(weft_netns: Arc<WeftNetns>, host: Arc<Host>) -> std::io::Result<Self> {
+        Ok(Self {
+            notifier: Notifier::start(weft_netns.clone())?,
             weft_netns,
             host,
-            existing: BTreeSet::new(),
+            destinations: Destinations::default(),
             here: BTreeSet::new(),
             left_here: false,
             is_settled: false,
             policy: Default::default(),
             led_hosts: None,
             external: ExternalRules::default(),
-        }
+        })
     }
 
     /// Must be called when the rules are in force. Entries that are removed earlier would be created again by the old rules.
     pub(super) fn update(
         &mut self,
-        view: &View,
+        view: &Arc<View>,
         outside: &Outside,
         veths: &[LocalVeth],
         balance: &mut Balance,
     ) {
+        self.notifier.update(view, Vec::new());
         if let Err(error) = self.forget_external(view) {
             warn!(%error, "can't remove outdated connections of external endpoints; trying again");
         }
-        let existing = existing_addresses(view);
-        let somebody_left = !self.existing.is_subset(&existing);
-        self.existing = existing;
+
+        let destinations = Destinations::of(view);
+        let may_end_flows = destinations.may_end_flows(&self.destinations);
+        self.destinations = destinations;
         let here = veths.iter().map(|veth| veth.ip).collect();
         self.left_here |= !self.here.is_subset(&here);
         self.here = here;
+
         let networks = view.networks.iter().map(|n| (n.internal, n.policy));
         let policy = (view.rules.clone(), networks.collect());
-        let refusals = (self.policy != policy).then(|| Refusals::new(view, outside));
+        let policed = (self.policy != policy).then(|| view.with_awaited());
+        let refusals = policed.as_ref().map(|view| Refusals::new(view, outside));
         let backends_moved = balance.take_moves();
-        if backends_moved || somebody_left || refusals.is_some() {
+        if backends_moved || may_end_flows || refusals.is_some() {
             self.is_settled = false;
         }
         if self.is_settled {
             return;
         }
-        match self.forget(veths, balance, refusals.as_ref()) {
+
+        match self.forget(view, veths, balance, refusals.as_ref()) {
             Ok(count) => {
                 self.is_settled = true;
                 self.policy = policy;
@@ -103,14 +115,17 @@ impl Flows {
 
     fn forget(
         &mut self,
+        view: &Arc<View>,
         veths: &[LocalVeth],
         balance: &Balance,
         refusals: Option<&Refusals<'_>>,
     ) -> Result<usize, KernelError> {
-        let leads = CurrentRules::new(&balance.plan, &self.existing);
+        let leads = CurrentRules::new(&balance.plan, &self.destinations);
         let inside = self.weft_netns.forget_flows(|flow| {
             leads.is_stale(flow) || refusals.is_some_and(|refusals| refusals.contains(flow))
         })?;
+        self.notify_ends(view, veths, &inside);
+
         let leads_hosts = leads.concern_host();
         let may_have_led = leads_hosts
             || self.led_hosts != Some(false)
@@ -123,10 +138,31 @@ impl Flows {
         };
         self.led_hosts = Some(leads_hosts);
         self.left_here = false;
-        // The packets are balanced again, and the new backend resets connections that it doesn't know.
-        if let Err(error) = self.weft_netns.probe_stale_tcp(veths, &inside) {
-            debug!(%error, "can't notify containers of broken connections; they will time out");
-        }
         Ok(inside.len() + outside.len())
     }
+
+    /// Makes both ends of deleted connections notice. The client's answer to a probe is balanced
+    /// again, and the new backend resets the connection, which it doesn't know.
+    fn notify_ends(&self, view: &Arc<View>, veths: &[LocalVeth], ended: &[Tracked]) {
+        let mut through_host = ended.to_vec();
+        through_host.retain(|flow| {
+            flow.phase == Some(TcpPhase::Established) && entered_through_host(view, flow)
+        });
+        let containers = self.weft_netns.probe_stale_tcp(veths, ended);
+        let others = self.weft_netns.probe_clients_of_host(&through_host);
+        if let Err(error) = containers.and(others) {
+            debug!(%error, "can't notify clients of broken connections; they will time out");
+        }
+
+        self.notifier.update(view, ended.to_vec());
+    }
+}
+
+/// Whether this host balanced the flow for its own programs, or for a client outside the cluster.
+fn entered_through_host(view: &View, flow: &Tracked) -> bool {
+    flow.to != flow.translated_to
+        && view.overlay_ip(flow.client.ip()).is_none_or(|ip| {
+            let client = view.endpoint_at(ip);
+            client.is_some_and(|client| client.kind == EndpointKind::Host)
+        })
 }

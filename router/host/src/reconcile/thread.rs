@@ -145,7 +145,7 @@ impl Kernel {
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
-            flows: Flows::new(weft_netns.clone(), host.clone()),
+            flows: Flows::new(weft_netns.clone(), host.clone())?,
             _gro_thread: weft_netns.gather()?,
             weft_netns,
             host,
@@ -363,17 +363,20 @@ impl Worker {
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
         self.fast.prepare(&view, &facts, &balance.plan);
+        // Without its awaited endpoints, a policy would reset their connections.
+        let policed = view.with_awaited();
         // Filters come first: an address must not work before it is policed, and nothing is forwarded unfiltered.
-        let netns_rules = self.netns_rules(&view, &facts, &balance);
+        let netns_rules = self.netns_rules(&policed, &facts, &balance);
         let host_plan = plan_host(&view, &facts);
-        let host_rules = self.host_rules(&view, &facts, &host_plan, &balance);
+        let host_rules = self.host_rules(&policed, &facts, &host_plan, &balance);
         let rules = netns_rules.clone().and(host_rules.clone());
         if rules.is_ok() {
             let known = Outside {
                 names: self.kernel.lookups.lock().known(&view),
                 lans: facts.outside.lans.clone(),
             };
-            self.flows.update(&view, &known, &facts.veths, &mut balance);
+            self.flows
+                .update(&reachable, &known, &facts.veths, &mut balance);
         }
         self.balance = Some(balance);
         let rules = rules.map_err(|refused| refused.to_string());

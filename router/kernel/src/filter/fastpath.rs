@@ -61,7 +61,8 @@ pub struct FastMemory {
 impl FastMemory {
     /// Adds the current state.
     pub fn note(&mut self, view: &View, backends: impl Iterator<Item = Backend>) {
-        let known: BTreeSet<Ipv4Addr> = view.endpoints.iter().map(|e| e.ip).collect();
+        let endpoints = view.endpoints.iter().chain(&view.awaited);
+        let known: BTreeSet<Ipv4Addr> = endpoints.map(|e| e.ip).collect();
         self.translated
             .retain(|backend| known.contains(&backend.ip));
         self.translated.extend(backends);

@@ -4,6 +4,7 @@ pub(crate) mod dns_redirect;
 pub(crate) mod engine_resolver;
 pub(crate) mod engine_veth;
 pub(crate) mod group_socket;
+pub(crate) mod half_open;
 pub(crate) mod limits;
 pub(crate) mod routes;
 pub(crate) mod stale_tcp;

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use weft_model::host::{LocalVeth, Tracked};
 use weft_model::layout::{DEVICE_MTU, GATEWAY_MAC, VETH_PREFIX, container_mac};
 use weft_model::objects::{Limits, NetworkView};
-use weft_model::{AddressPlan, EndpointId};
+use weft_model::{AddressPlan, EndpointId, Proto};
 
 use crate::error::{Doing, KernelError, Result};
 use crate::linux::container::limits;
@@ -183,7 +183,12 @@ impl WeftNetns {
 
     /// Returns the UDP flows tracked in weft's namespace.
     pub fn datagrams(&self) -> Result<Vec<Tracked>> {
-        self.run(crate::linux::netlink::conntrack::datagrams)?
+        self.flows(Proto::Udp)
+    }
+
+    /// Returns the flows of one protocol that are tracked in weft's namespace.
+    pub fn flows(&self, proto: Proto) -> Result<Vec<Tracked>> {
+        self.run(|| crate::linux::netlink::conntrack::flows(proto))?
             .doing(|| "list the tracked flows in weft's network namespace".into())
     }
 

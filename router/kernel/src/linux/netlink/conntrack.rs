@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use nix::sys::socket::SockProtocol;
 use weft_model::Proto;
-use weft_model::host::Tracked;
+use weft_model::host::{TcpPhase, Tracked};
 
 use crate::linux::netlink::raw::{
     ACK, DUMP, Message, RawSocket, attribute, attributes, ip_address, protocol, push,
@@ -23,6 +23,9 @@ pub(crate) const CTA_TUPLE_REPLY: u16 = 2;
 const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`, which nft's `ct count` does not count.
 const TCP_CLOSED: [&[u8]; 2] = [&[7], &[8]];
+/// `TCP_CONNTRACK_ESTABLISHED`, and the range from `_FIN_WAIT` to `_LAST_ACK`.
+const TCP_ESTABLISHED: u8 = 3;
+const TCP_CLOSING: std::ops::RangeInclusive<u8> = 4..=6;
 pub(crate) const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
@@ -48,8 +51,9 @@ pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
     if gone.is_empty() {
         return Ok(0);
     }
-    forget_if(|original, reply| {
-        let mut addresses = [original, reply].into_iter().flat_map(addresses);
+    forget_if(|entry| {
+        let tuples = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].map(|which| attribute(entry, which));
+        let mut addresses = tuples.into_iter().flatten().flat_map(addresses);
         addresses.any(|ip| gone.contains(&ip))
     })
 }
@@ -57,16 +61,16 @@ pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
 /// Deletes the TCP and UDP flows in the calling thread's namespace for which `is_stale` returns true. Returns them.
 pub(crate) fn forget_flows(is_stale: impl Fn(&Tracked) -> bool) -> io::Result<Vec<Tracked>> {
     let mut stale = Vec::new();
-    forget_if(|original, reply| {
-        let found = tracked(original, reply).filter(&is_stale);
+    forget_if(|entry| {
+        let found = tracked(entry).filter(&is_stale);
         stale.extend(found);
         found.is_some()
     })?;
     Ok(stale)
 }
 
-/// Returns all UDP flows of the calling thread's namespace.
-pub(crate) fn datagrams() -> io::Result<Vec<Tracked>> {
+/// Returns all flows of one protocol in the calling thread's namespace.
+pub(crate) fn flows(proto: Proto) -> io::Result<Vec<Tracked>> {
     let mut found = Vec::new();
     if count() == Some(0) {
         return Ok(found);
@@ -74,13 +78,11 @@ pub(crate) fn datagrams() -> io::Result<Vec<Tracked>> {
     let socket = RawSocket::open(SockProtocol::NetlinkNetFilter)?;
     // The kernel only filters by protocol if the request names an IP version.
     for family in [libc::AF_INET, libc::AF_INET6] {
-        let request = of_protocol(family as u8, Proto::Udp);
+        let request = of_protocol(family as u8, proto);
         socket.each(kind(IPCTNL_MSG_CT_GET), DUMP, &request, |answer| {
-            let tuple = |which| attribute(answer.body.get(HEADER..)?, which);
-            let both = tuple(CTA_TUPLE_ORIG).zip(tuple(CTA_TUPLE_REPLY));
-            let flow = both.and_then(|(original, reply)| tracked(original, reply));
+            let flow = answer.body.get(HEADER..).and_then(tracked);
             // Kernels before Linux 5.8 ignore the filter.
-            found.extend(flow.filter(|flow| flow.proto == Proto::Udp));
+            found.extend(flow.filter(|flow| flow.proto == proto));
         })?;
     }
     Ok(found)
@@ -130,7 +132,7 @@ fn count() -> Option<usize> {
     count.ok()??.parse().ok()
 }
 
-fn forget_if(mut is_to_go: impl FnMut(&[u8], &[u8]) -> bool) -> io::Result<usize> {
+fn forget_if(mut is_to_go: impl FnMut(&[u8]) -> bool) -> io::Result<usize> {
     if count() == Some(0) {
         return Ok(0);
     }
@@ -150,13 +152,12 @@ fn forget_if(mut is_to_go: impl FnMut(&[u8], &[u8]) -> bool) -> io::Result<usize
     Ok(forgotten)
 }
 
-/// Builds the request to delete a connection if `is_to_go` returns true for its two tuples. The attributes that
+/// Builds the request to delete a connection if `is_to_go` returns true for its entry. The attributes that
 /// identify it are copied from the kernel's message.
-fn deletion(body: &[u8], is_to_go: &mut impl FnMut(&[u8], &[u8]) -> bool) -> Option<Vec<u8>> {
+fn deletion(body: &[u8], is_to_go: &mut impl FnMut(&[u8]) -> bool) -> Option<Vec<u8>> {
     let (family, attributes) = (*body.first()?, body.get(HEADER..)?);
     let original = attribute(attributes, CTA_TUPLE_ORIG)?;
-    let reply = attribute(attributes, CTA_TUPLE_REPLY)?;
-    if !is_to_go(original, reply) {
+    if !is_to_go(attributes) {
         return None;
     }
     let mut request = vec![family, 0, 0, 0];
@@ -169,19 +170,31 @@ fn deletion(body: &[u8], is_to_go: &mut impl FnMut(&[u8], &[u8]) -> bool) -> Opt
     Some(request)
 }
 
-/// Combines both tuples of a connection. Returns `None` for protocols without ports.
-fn tracked(original: &[u8], reply: &[u8]) -> Option<Tracked> {
+/// Parses the attributes of an entry. Returns `None` for protocols without ports.
+fn tracked(entry: &[u8]) -> Option<Tracked> {
+    let original = attribute(entry, CTA_TUPLE_ORIG)?;
+    let reply = attribute(entry, CTA_TUPLE_REPLY)?;
     let number = attribute(attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?;
     let proto = protocol(number)?;
     let [client, to] = addresses(original)[..] else {
         return None;
     };
-    let translated_to = *addresses(reply).first()?;
+    let [translated_to, translated_from] = addresses(reply)[..] else {
+        return None;
+    };
+    let phase = match TCP_STATE.into_iter().try_fold(entry, attribute) {
+        Some([TCP_ESTABLISHED]) => Some(TcpPhase::Established),
+        Some([state]) if TCP_CLOSING.contains(state) => Some(TcpPhase::Closing),
+        _ => None,
+    };
+
     Some(Tracked {
         proto,
         client: SocketAddr::new(client, port(original, CTA_PROTO_SRC_PORT)?),
         to: SocketAddr::new(to, port(original, CTA_PROTO_DST_PORT)?),
         translated_to: SocketAddr::new(translated_to, port(reply, CTA_PROTO_SRC_PORT)?),
+        translated_from: SocketAddr::new(translated_from, port(reply, CTA_PROTO_DST_PORT)?),
+        phase,
     })
 }
 
@@ -261,7 +274,10 @@ mod tests {
         let backend = SocketAddr::from(([10, 32, 0, 9], 5353));
         let original = tuple(Proto::Udp, client, vip);
         let reply = tuple(Proto::Udp, backend, client);
-        let flow = tracked(&original, &reply).unwrap();
+        let mut entry = Vec::new();
+        push(&mut entry, CTA_TUPLE_ORIG | NLA_F_NESTED, &original);
+        push(&mut entry, CTA_TUPLE_REPLY | NLA_F_NESTED, &reply);
+        let flow = tracked(&entry).unwrap();
         assert_eq!((flow.to, flow.translated_to), (vip, backend));
         assert_eq!((flow.proto, flow.client), (Proto::Udp, client));
     }
