@@ -182,7 +182,8 @@ step_large() {
 
 step_vm() {
     export WEFT_VM_SECONDS=${WEFT_VM_SECONDS:-3600}
-    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/vm/run "${filters[@]}" || return
+    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
+    packaging/need "${wireguard_packages[@]}" && tests/vm/run "${filters[@]}" || return
     ((${#filters[@]})) || tests/vm/run --without-ipv6
 }
 

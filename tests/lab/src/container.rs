@@ -162,6 +162,14 @@ impl Container {
         assert_eq!(output, format!("{} bytes, whole", mib << 20), "{to}");
     }
 
+    /// Number of its established TCP connections.
+    pub fn connections(&self) -> usize {
+        self.run(&["ss", "-Htn", "state", "established"])
+            .ok()
+            .lines()
+            .count()
+    }
+
     /// Requests that the container's server has logged.
     pub fn server_log(&self) -> String {
         self.weft.stdout()

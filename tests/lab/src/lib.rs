@@ -14,6 +14,7 @@
 mod capture;
 mod clock;
 mod command;
+mod comparison;
 mod container;
 mod containerd;
 mod conversation;
@@ -38,6 +39,7 @@ mod uplinks;
 
 pub use capture::{Capture, Frame};
 pub use command::{Out, Spawned, run_command, signal};
+pub use comparison::{Comparison, Side, Site};
 pub use container::Container;
 pub use containerd::Containerd;
 pub use conversation::{

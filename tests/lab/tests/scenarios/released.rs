@@ -2,6 +2,7 @@
 //! version with the daemon of another, and hosts that are upgraded and downgraded under load.
 
 mod cleanup;
+mod outages;
 
 use std::collections::BTreeSet;
 

@@ -8,12 +8,12 @@ use weft_lab::Lab;
 use crate::pair::{containers, hosts};
 
 /// The kernel's previous limit.
-struct Limit(String);
+pub(crate) struct Limit(String);
 
 const LIMIT: &str = "/proc/sys/net/netfilter/nf_conntrack_max";
 
 impl Limit {
-    fn lower() -> Self {
+    pub(crate) fn lower() -> Self {
         let before = fs::read_to_string(LIMIT).unwrap();
         fs::write(LIMIT, "1").unwrap();
         Self(before)

@@ -30,7 +30,7 @@ fn sealing_by(lab: &Lab, version: impl Fn(&Host)) -> [Host; 2] {
     hosts
 }
 
-fn wait_carrier(lab: &Lab, hosts: &[Host; 2], carrier: &str) {
+pub(crate) fn wait_carrier(lab: &Lab, hosts: &[Host; 2], carrier: &str) {
     lab.wait(&format!("both hosts use {carrier}"), 90, || {
         hosts
             .iter()

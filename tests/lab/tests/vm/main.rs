@@ -3,6 +3,7 @@
 // The whole file is test code, but the lint recognizes only functions marked as tests.
 #![allow(clippy::unwrap_used)]
 
+mod comparison;
 mod connections;
 mod esp;
 mod limits;

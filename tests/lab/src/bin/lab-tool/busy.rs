@@ -63,7 +63,7 @@ fn round(name: &str, server: SocketAddr) -> Result<()> {
 }
 
 /// Looks up an IPv4 address with a single query (RFC 1035 §4.1), without retries.
-fn look_up(name: &str, server: SocketAddr) -> Result<IpAddr> {
+pub(super) fn look_up(name: &str, server: SocketAddr) -> Result<IpAddr> {
     let mut query = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
         query.push(u8::try_from(label.len())?);

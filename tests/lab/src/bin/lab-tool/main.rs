@@ -6,6 +6,7 @@ mod busy;
 mod bytes;
 mod crowd;
 mod dns;
+mod endure;
 mod enter;
 mod groups;
 mod idle;
@@ -41,6 +42,8 @@ const USAGE: &str = "usage:
   lab-tool reuse tcp|udp CLIENT N ADDR:PORT...  N questions, to each server in turn from one port of that address, then from
                                                 the next; prints `answered N failed M slowest T ms`
   lab-tool linger ADDR:PORT                     one TCP connection and question, then waits for more to come
+  lab-tool endure FILE 'KIND LABEL=ADDR:PORT'...
+                                                clients (busy, idle, new, lookup) until FILE exists
   lab-tool count ADDR:PORT N [--text T]         N numbered datagrams, no answer awaited
   lab-tool throw ADDR:PORT N                    N datagrams of all lengths, some in a row of one length
   lab-tool catch PORT N                         takes those of `throw`; prints `N whole, B broken, late: [], lost: []`
@@ -114,6 +117,7 @@ fn run(words: &[&str]) -> Result<()> {
         ["reuse", proto, client, n, servers @ ..] => {
             reuse::reuse(proto, client.parse()?, n.parse()?, servers)
         }
+        ["endure", stop, clients @ ..] => endure::endure(stop.as_ref(), clients),
         ["linger", to] => linger(to.parse()?),
         ["join", group] => groups::join(group.parse()?),
         ["count-group", group] => groups::count_group(group.parse()?),
@@ -414,6 +418,7 @@ fn hold(to: SocketAddr, from: Option<SocketAddr>) -> Result<()> {
 
 fn linger(to: SocketAddr) -> Result<()> {
     let mut stream = connect(to, None, Duration::from_secs(10))?;
+    stream.set_read_timeout(None)?;
     writeln!(stream, "who")?;
     let mut reader = BufReader::new(stream);
     for _ in 0..2 {

@@ -1,5 +1,9 @@
 //! PostgreSQL: a leader and two replicas, which follow it by name.
 
+use std::time::{Duration, Instant};
+
+use weft_lab::{Container, Lab, Out};
+
 use super::{App, Gaps, Server, Site};
 
 const POSTGRES: App = App {
@@ -64,11 +68,65 @@ fn postgres_accepts_writes_and_replicates_while_containers_and_hosts_fail() {
     for host in &site.hosts {
         host.weft(&["restart"]).ok();
     }
-    let code = load.wait(std::time::Duration::from_secs(20));
+    let code = load.wait(Duration::from_secs(20));
     assert_eq!(code, 0, "{}", load.stderr());
     site.endures();
     let count = "select count(*) > 0 from asked where at >= now() - interval '1 minute'";
     site.lab.wait("the replica has the latest rows", 60, || {
         ask(&site, "postgres-3", count) == "t"
     });
+}
+
+fn query(from: &Container, host: &str, sql: &str) -> Out {
+    from.run(&["psql", "--host", host, "--user", "postgres", "-qAtc", sql])
+}
+
+#[test]
+fn a_lock_is_released_when_its_silent_host_returns() {
+    let lab = Lab::new("postgres-lock");
+    let [h1, h2, h3] = lab.trio();
+    let first = POSTGRES.servers[0].start(1, &h1);
+    let client = h3.serve("client", &[]);
+    h3.weft(&[
+        "service",
+        "create",
+        "postgres",
+        "--port=5432",
+        "--health=tcp",
+    ])
+    .ok();
+    lab.wait("the table exists", 60, || {
+        query(
+            &client,
+            "postgres",
+            "create table stock as select 1 as amount",
+        )
+        .is_ok()
+    });
+
+    let session = "psql --host postgres --user postgres \
+                   -c begin -c 'update stock set amount = 2' -c '\\! sleep 600'";
+    let mut session = client.spawn(&h3, "session", &["sh", "-c", session]);
+    session.wait_for("UPDATE 1", Duration::from_secs(20));
+    let _second = POSTGRES.servers[0].start(2, &h2);
+    lab.wait("both backends are ready", 60, || {
+        let service = h3
+            .weft(&["service", "inspect", "postgres", "--json"])
+            .json();
+        service["backends"].as_array().unwrap().len() == 2
+    });
+
+    h1.isolate();
+    std::thread::sleep(Duration::from_secs(10));
+    lab.wait("the client is reset", 5, || client.connections() == 0);
+    let lock = "select amount from stock for update nowait";
+    let refusal = query(&first, "127.0.0.1", lock).fails_with(1);
+    assert!(refusal.contains("could not obtain lock"), "{refusal}");
+
+    h1.reconnect();
+    let returned = Instant::now();
+    lab.wait("the transaction is rolled back", 5, || {
+        query(&first, "127.0.0.1", lock).stdout.trim() == "1"
+    });
+    println!("the lock was free after {:.1?}", returned.elapsed());
 }

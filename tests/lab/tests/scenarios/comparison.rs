@@ -1,0 +1,231 @@
+//! weft is never worse than wireguard-go with one DNAT rule. Each row disturbs both at the same
+//! time. The rows that need a kernel of their own are in `tests/vm/comparison.rs`.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::Signal;
+use weft_lab::{Comparison, Host, Lab, Side, signal};
+
+use Disturbance::{Loss, Outage, Pause, Queue};
+
+macro_rules! rows {
+    (#[$attribute:meta] $($name:ident: $disturbance:expr, $side:ident, $setup:ident;)*) => {$(
+        #[test]
+        #[$attribute]
+        fn $name() {
+            compare($disturbance, Side::$side, Setup::$setup);
+        }
+    )*};
+}
+
+rows! {
+    /// Part of every run.
+    outage_with_a_policy: Outage(5), Server, Policy;
+    outage_with_vxlan: Outage(5), Client, Vxlan;
+}
+
+rows! {
+    #[ignore = "takes minutes"]
+    outage_of_the_client_for_2_s: Outage(2), Client, Usual;
+    outage_of_the_server_for_2_s: Outage(2), Server, Usual;
+    outage_of_the_client_for_5_s: Outage(5), Client, Usual;
+    outage_of_the_server_for_5_s: Outage(5), Server, Usual;
+    outage_of_the_client_for_20_s: Outage(20), Client, Usual;
+    outage_of_the_server_for_20_s: Outage(20), Server, Usual;
+    pause_of_the_client_for_2_s: Pause(2), Client, Usual;
+    pause_of_the_server_for_2_s: Pause(2), Server, Usual;
+    pause_of_the_client_for_5_s: Pause(5), Client, Usual;
+    pause_of_the_server_for_5_s: Pause(5), Server, Usual;
+    pause_of_the_client_for_20_s: Pause(20), Client, Usual;
+    pause_of_the_server_for_20_s: Pause(20), Server, Usual;
+    outage_with_relayed_ports: Outage(5), Server, RespectFirewall;
+    loss_of_20_percent: Loss, Server, Usual;
+    queue_of_one_second: Queue, Client, Usual;
+}
+
+#[derive(Clone, Copy)]
+enum Disturbance {
+    /// The host loses all packets for this many seconds.
+    Outage(u64),
+    /// Its daemon is stopped for this many seconds.
+    Pause(u64),
+    Loss,
+    /// A download fills the queue of its modem.
+    Queue,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Setup {
+    Usual,
+    Policy,
+    Vxlan,
+    RespectFirewall,
+}
+
+/// Duration of the disturbances during which packets still arrive.
+const STRAIN: Duration = Duration::from_secs(20);
+
+fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
+    let lab = Lab::new("comparison");
+    let subnet = lab.subnet("a");
+    let hosts = ["h1", "h2"].map(|name| lab.host(name, &subnet));
+    start_cluster(&lab, &hosts, setup);
+    let comparison = Comparison::start(&lab, &hosts);
+
+    let scene = Scene {
+        lab: &lab,
+        comparison: &comparison,
+        side,
+    };
+    match disturbance {
+        Outage(seconds) => scene.outage(seconds),
+        Pause(seconds) => scene.pause(seconds),
+        Loss => scene.loss(),
+        Queue => scene.queue(),
+    }
+
+    comparison.finish(match disturbance {
+        // A stopped daemon is also a stopped name server.
+        Pause(_) if side == Side::Client => &["new", "lookup"],
+        // weft refuses new connections to a host that is down, and the tunnel lets them wait.
+        Outage(_) | Pause(_) => &["new"],
+        _ => &[],
+    });
+}
+
+fn start_cluster(lab: &Lab, hosts: &[Host; 2], setup: Setup) {
+    let flags: &[&str] = match setup {
+        Setup::Usual | Setup::Policy => &[],
+        Setup::Vxlan => &["--trusted-subnet", "192.0.2.0/24"],
+        Setup::RespectFirewall => &["--respect-firewall"],
+    };
+    lab.cluster_with(hosts, [flags, flags]);
+
+    if setup == Setup::Policy {
+        hosts[0].weft(&["policy", "allow", "client", "web"]).ok();
+        hosts[0].weft(&["policy", "enforce", "default"]).ok();
+    }
+    if setup == Setup::Vxlan {
+        lab.wait("both hosts use VXLAN", 30, || {
+            hosts
+                .iter()
+                .all(|host| host.only_peer()["carrier"] == "vxlan")
+        });
+    }
+}
+
+struct Scene<'a> {
+    lab: &'a Lab,
+    comparison: &'a Comparison<'a>,
+    side: Side,
+}
+
+/// Stopped processes, which continue when this is dropped.
+struct Stopped([u32; 2]);
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        for pid in self.0 {
+            signal(pid, Signal::SIGCONT);
+        }
+    }
+}
+
+impl Scene<'_> {
+    /// Returns the disturbed hosts, weft's first.
+    fn hosts(&self) -> [&Host; 2] {
+        self.comparison.sites(self.side).map(|site| &site.host)
+    }
+
+    fn other_side(&self) -> Side {
+        match self.side {
+            Side::Client => Side::Server,
+            Side::Server => Side::Client,
+        }
+    }
+
+    /// Returns weft's undisturbed host.
+    fn observer(&self) -> &Host {
+        &self.comparison.sites(self.other_side())[0].host
+    }
+
+    fn outage(&self, seconds: u64) {
+        self.hosts().into_iter().for_each(Host::isolate);
+        self.observe_silence(seconds);
+        self.hosts().into_iter().for_each(Host::reconnect);
+    }
+
+    fn pause(&self, seconds: u64) {
+        let stopped = Stopped(self.comparison.sites(self.side).map(|site| site.daemon));
+        for pid in stopped.0 {
+            signal(pid, Signal::SIGSTOP);
+        }
+        self.observe_silence(seconds);
+    }
+
+    fn observe_silence(&self, seconds: u64) {
+        let start = Instant::now();
+        if seconds >= 5 {
+            self.lab.wait("status shows the outage", 10, || {
+                self.observer().alive() == 1
+            });
+            self.lab.wait("the other host is ready", 10, || {
+                self.observer().weft(&["ready"]).is_ok()
+            });
+            self.comparison
+                .wait_for_why(self.other_side(), false, "host-down");
+        }
+        sleep(Duration::from_secs(seconds).saturating_sub(start.elapsed()));
+    }
+
+    fn observe_strain(&self) {
+        sleep(STRAIN);
+        self.comparison.wait_until_reported_working();
+    }
+
+    fn loss(&self) {
+        for host in self.hosts() {
+            host.drop_percent(20);
+        }
+        self.observe_strain();
+
+        for host in self.hosts() {
+            host.drop_percent(0);
+        }
+    }
+
+    fn queue(&self) {
+        let outside = &self.comparison.outside;
+        // BBR would keep the queue short.
+        outside
+            .netns()
+            .sysctl("net.ipv4.tcp_congestion_control", "reno");
+        let _downloads = self.hosts().map(|host| {
+            let add = [
+                "tc",
+                "qdisc",
+                "add",
+                "dev",
+                &host.router_interface(),
+                "root",
+            ];
+            let modem = ["tbf", "rate", "2mbit", "burst", "10k", "latency", "1s"];
+            self.lab.router().run(&[&add[..], &modem].concat()).ok();
+
+            let mut receiver = host.spawn_tool("download", &["follow", "9000"]);
+            receiver.wait_for("ready", Duration::from_secs(10));
+            let flow = ["flow", &format!("{}:9000", host.v4())];
+            [receiver, outside.spawn_tool(host.name(), &flow)]
+        });
+
+        for host in self.hosts() {
+            self.lab.wait("the queue is more than half full", 20, || {
+                !outside
+                    .run(&["ping", "-c1", "-W0.5", &host.v4().to_string()])
+                    .is_ok()
+            });
+        }
+        self.observe_strain();
+    }
+}
