@@ -426,6 +426,16 @@ fn nobody_behind(view: &View, service: &Service) -> Step {
     if let Some(step) = none_ready(view, service, &view.selected(service)) {
         return step;
     }
+
+    let mut down = view.away.iter().filter(|away| !away.is_removed);
+    if let Some(backend) = down.find(|away| service.selects(&away.endpoint)) {
+        let fault = Fault::HostDown {
+            host: backend.host.clone(),
+            tried: Vec::new(),
+        };
+        return fault.at(Stage::Path, backend.host.clone());
+    }
+
     let name = service.spec.name.clone();
     let labels = service.spec.selector.iter();
     let labels: String = labels.map(|(k, v)| format!("--label {k}={v} ")).collect();
