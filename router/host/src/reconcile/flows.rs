@@ -3,6 +3,7 @@
 
 mod half_open;
 mod notifier;
+mod probes;
 mod returns;
 
 use std::collections::BTreeSet;
@@ -12,8 +13,8 @@ use std::sync::Arc;
 use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
 use weft_lb::{CurrentRules, Destinations};
-use weft_model::host::{LocalVeth, TcpPhase, Tracked};
-use weft_model::objects::{EndpointKind, PolicyMode, Rule};
+use weft_model::host::LocalVeth;
+use weft_model::objects::{PolicyMode, Rule};
 use weft_model::outside::Outside;
 use weft_model::refusals::Refusals;
 use weft_model::view::View;
@@ -89,7 +90,7 @@ impl Flows {
             return;
         }
 
-        match self.forget(view, veths, balance, refusals.as_ref()) {
+        match self.forget(view, balance, refusals.as_ref()) {
             Ok(count) => {
                 self.is_settled = true;
                 self.policy = policy;
@@ -116,7 +117,6 @@ impl Flows {
     fn forget(
         &mut self,
         view: &Arc<View>,
-        veths: &[LocalVeth],
         balance: &Balance,
         refusals: Option<&Refusals<'_>>,
     ) -> Result<usize, KernelError> {
@@ -124,7 +124,8 @@ impl Flows {
         let inside = self.weft_netns.forget_flows(|flow| {
             leads.is_stale(flow) || refusals.is_some_and(|refusals| refusals.contains(flow))
         })?;
-        self.notify_ends(view, veths, &inside);
+        probes::probe_local_ends(&self.weft_netns, view, &inside);
+        self.notifier.update(view, inside.clone());
 
         let leads_hosts = leads.concern_host();
         let may_have_led = leads_hosts
@@ -140,29 +141,4 @@ impl Flows {
         self.left_here = false;
         Ok(inside.len() + outside.len())
     }
-
-    /// Makes both ends of deleted connections notice. The client's answer to a probe is balanced
-    /// again, and the new backend resets the connection, which it doesn't know.
-    fn notify_ends(&self, view: &Arc<View>, veths: &[LocalVeth], ended: &[Tracked]) {
-        let mut through_host = ended.to_vec();
-        through_host.retain(|flow| {
-            flow.phase == Some(TcpPhase::Established) && entered_through_host(view, flow)
-        });
-        let containers = self.weft_netns.probe_stale_tcp(veths, ended);
-        let others = self.weft_netns.probe_clients_of_host(&through_host);
-        if let Err(error) = containers.and(others) {
-            debug!(%error, "can't notify clients of broken connections; they will time out");
-        }
-
-        self.notifier.update(view, ended.to_vec());
-    }
-}
-
-/// Whether this host balanced the flow for its own programs, or for a client outside the cluster.
-fn entered_through_host(view: &View, flow: &Tracked) -> bool {
-    flow.to != flow.translated_to
-        && view.overlay_ip(flow.client.ip()).is_none_or(|ip| {
-            let client = view.endpoint_at(ip);
-            client.is_some_and(|client| client.kind == EndpointKind::Host)
-        })
 }

@@ -1,4 +1,4 @@
-//! The thread that ends half-open connections when a host returns after an outage. It waits for
+//! The thread that makes sure that both ends learn of an ended connection. It waits for
 //! answers from other hosts, which the thread that reconciles the kernel must not do.
 
 use std::io;
@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 use weft_kernel::{KernelError, WeftNetns};
-use weft_model::host::{LocalFacts, TcpPhase, Tracked};
+use weft_model::host::{LocalFacts, Tracked};
 use weft_model::view::View;
 use weft_model::{NodeId, Proto};
 
 use super::half_open::HalfOpenQueue;
+use super::probes::{Repeats, is_established, probe_local_ends};
 use super::returns::Returns;
 
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(500);
@@ -45,6 +46,7 @@ impl Notifier {
 fn run(netns: &WeftNetns, updates: &Receiver<Update>) {
     let mut half_open = HalfOpenQueue::default();
     let mut returns = Returns::default();
+    let mut repeats = Repeats::default();
     let mut latest = None;
     let mut pause = Duration::MAX;
     loop {
@@ -54,6 +56,7 @@ fn run(netns: &WeftNetns, updates: &Receiver<Update>) {
         }
         for Update { view, ended } in first.into_iter().chain(updates.try_iter()) {
             half_open.add(&view, &ended);
+            repeats.add(&ended, Instant::now());
             returns.observe(&view.members, Instant::now());
             latest = Some(view);
         }
@@ -61,15 +64,16 @@ fn run(netns: &WeftNetns, updates: &Receiver<Update>) {
             continue;
         };
 
+        probe_local_ends(netns, view, &repeats.take_due(Instant::now()));
         if let Err(error) = probe_containers(netns, view, &returns.take_due(Instant::now())) {
             warn!(%error, "can't check the connections with a host that has returned");
         }
 
         let batch = half_open.next_batch(view);
         if batch.is_empty() {
-            pause = returns
-                .time_to_next(Instant::now())
-                .unwrap_or(Duration::MAX);
+            let now = Instant::now();
+            let timers = [returns.time_to_next(now), repeats.time_to_next(now)];
+            pause = timers.into_iter().flatten().min().unwrap_or(Duration::MAX);
             continue;
         }
         pause = match netns.reset_half_open(&batch) {
@@ -98,7 +102,7 @@ fn probe_containers(netns: &WeftNetns, view: &View, hosts: &[NodeId]) -> Result<
         let mut ends = [flow.client, flow.translated_to]
             .into_iter()
             .filter_map(|end| view.endpoint_at(view.overlay_ip(end.ip())?));
-        flow.phase == Some(TcpPhase::Established) && ends.any(|end| hosts.contains(&end.node))
+        is_established(flow) && ends.any(|end| hosts.contains(&end.node))
     });
     netns.probe_stale_tcp(&LocalFacts::from_view(view).veths, &flows)
 }
