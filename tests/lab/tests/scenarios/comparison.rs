@@ -5,9 +5,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use weft_lab::{Comparison, Host, Lab, Side, signal};
+use weft_lab::{Comparison, Disk, Host, Lab, Side, signal};
 
-use Disturbance::{Loss, Outage, Pause, Queue};
+use crate::disks::warning;
+use Disturbance::{FrozenDisk, FullDisk, Loss, Outage, Pause, Queue, ReadOnlyDisk};
 
 macro_rules! rows {
     (#[$attribute:meta] $($name:ident: $disturbance:expr, $side:ident, $setup:ident;)*) => {$(
@@ -42,6 +43,12 @@ rows! {
     outage_with_relayed_ports: Outage(5), Server, RespectFirewall;
     loss_of_20_percent: Loss, Server, Usual;
     queue_of_one_second: Queue, Client, Usual;
+    frozen_disk_of_the_client: FrozenDisk, Client, Usual;
+    frozen_disk_of_the_server: FrozenDisk, Server, Usual;
+    read_only_disk_of_the_client: ReadOnlyDisk, Client, Usual;
+    read_only_disk_of_the_server: ReadOnlyDisk, Server, Usual;
+    full_disk_of_the_client: FullDisk, Client, Usual;
+    full_disk_of_the_server: FullDisk, Server, Usual;
 }
 
 #[derive(Clone, Copy)]
@@ -53,6 +60,10 @@ enum Disturbance {
     Loss,
     /// A download fills the queue of its modem.
     Queue,
+    /// wireguard-go stores nothing, so only weft has a disk to disturb.
+    FrozenDisk,
+    ReadOnlyDisk,
+    FullDisk,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -70,6 +81,11 @@ fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
     let lab = Lab::new("comparison");
     let subnet = lab.subnet("a");
     let hosts = ["h1", "h2"].map(|name| lab.host(name, &subnet));
+    let disturbed = &hosts[side as usize];
+    let disk = matches!(disturbance, FrozenDisk | ReadOnlyDisk).then(|| disturbed.own_disk());
+    if matches!(disturbance, FullDisk) {
+        disturbed.small_disks(1024);
+    }
     start_cluster(&lab, &hosts, setup);
     let comparison = Comparison::start(&lab, &hosts);
 
@@ -83,6 +99,9 @@ fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
         Pause(seconds) => scene.pause(seconds),
         Loss => scene.loss(),
         Queue => scene.queue(),
+        FrozenDisk => scene.frozen_disk(disk.unwrap()),
+        ReadOnlyDisk => scene.read_only_disk(),
+        FullDisk => scene.full_disk(),
     }
 
     comparison.finish(match disturbance {
@@ -182,6 +201,43 @@ impl Scene<'_> {
     fn observe_strain(&self) {
         sleep(STRAIN);
         self.comparison.wait_until_reported_working();
+    }
+
+    fn frozen_disk(&self, disk: Disk) {
+        disk.freeze();
+        self.observe_disk("disk-stalled");
+        disk.thaw();
+    }
+
+    fn read_only_disk(&self) {
+        // ext4 then refuses all writes, as after an I/O error. Open files prevent `remount,ro`.
+        let [host, _] = self.hosts();
+        let disk = host.state_dir();
+        host.run(&["mount", "-o", "remount,abort", disk.to_str().unwrap()])
+            .ok();
+        self.observe_disk("disk-refuses");
+    }
+
+    fn full_disk(&self) {
+        let [host, _] = self.hosts();
+        host.fill_disks();
+        self.observe_disk("disk-refuses");
+        host.free_disks();
+    }
+
+    /// Gives the host records to store until it warns.
+    fn observe_disk(&self, code: &str) {
+        let mut count = 0;
+        self.lab.wait("status names the disk", 60, || {
+            count += 1;
+            let create = ["service", "create", &format!("s{count}"), "--port=80"];
+            let description = ["--description", &"d".repeat(200)];
+            self.observer()
+                .weft(&[&create[..], &description].concat())
+                .ok();
+            warning(self.hosts()[0], code).is_some()
+        });
+        self.observe_strain();
     }
 
     fn loss(&self) {

@@ -104,21 +104,24 @@ fn a_lock_is_released_when_its_silent_host_returns() {
         .is_ok()
     });
 
-    let session = "psql --host postgres --user postgres \
+    let session = "echo ready; psql --host postgres --user postgres \
                    -c begin -c 'update stock set amount = 2' -c '\\! sleep 600'";
-    let mut session = client.spawn(&h3, "session", &["sh", "-c", session]);
-    session.wait_for("UPDATE 1", Duration::from_secs(20));
+    let mut session = Container::start(&h3, "session", &[], &["sh", "-c", session]);
+    session
+        .weft_run()
+        .wait_for("UPDATE 1", Duration::from_secs(20));
     let _second = POSTGRES.servers[0].start(2, &h2);
     lab.wait("both backends are ready", 60, || {
         let service = h3
             .weft(&["service", "inspect", "postgres", "--json"])
             .json();
-        service["backends"].as_array().unwrap().len() == 2
+        let states = service["states"].as_array().unwrap().iter();
+        states.filter(|state| state["state"] == "ready").count() == 2
     });
 
     h1.isolate();
     std::thread::sleep(Duration::from_secs(10));
-    lab.wait("the client is reset", 5, || client.connections() == 0);
+    lab.wait("the client is reset", 5, || session.connections() == 0);
     let lock = "select amount from stock for update nowait";
     let refusal = query(&first, "127.0.0.1", lock).fails_with(1);
     assert!(refusal.contains("could not obtain lock"), "{refusal}");
