@@ -171,7 +171,7 @@ impl Scene<'_> {
 
     fn outage(&self, seconds: u64) {
         self.hosts().into_iter().for_each(Host::isolate);
-        self.observe_silence(seconds);
+        self.observe_silence(seconds, "host-down");
         self.hosts().into_iter().for_each(Host::reconnect);
     }
 
@@ -180,10 +180,10 @@ impl Scene<'_> {
         for pid in stopped.0 {
             signal(pid, Signal::SIGSTOP);
         }
-        self.observe_silence(seconds);
+        self.observe_silence(seconds, "its daemon is stuck");
     }
 
-    fn observe_silence(&self, seconds: u64) {
+    fn observe_silence(&self, seconds: u64, cause: &str) {
         let start = Instant::now();
         if seconds >= 5 {
             self.lab.wait("status shows the outage", 10, || {
@@ -193,7 +193,7 @@ impl Scene<'_> {
                 self.observer().weft(&["ready"]).is_ok()
             });
             self.comparison
-                .wait_for_why(self.other_side(), false, "host-down");
+                .wait_for_why(self.other_side(), false, cause);
         }
         sleep(Duration::from_secs(seconds).saturating_sub(start.elapsed()));
     }
