@@ -16,6 +16,7 @@
 //!
 //! INVARIANT: this node's sequence never starts again. [`Catalog::restore`] reads it from disk, and [`crate::sync`] fetches
 //! records that a restored disk has lost before the node writes anything.
+//! If a member does not answer, the node skips the sequences that it may have used (`gaps.rs`).
 //!
 //! INVARIANT: how a record counts follows from the number of its kind ([`weft_model::objects::Kind`]), so that versions
 //! that don't know the kind compute the same sums.
@@ -26,6 +27,7 @@
 
 mod changes;
 mod former;
+mod gaps;
 mod log;
 mod order;
 mod read;
@@ -53,11 +55,11 @@ use weft_model::{AddressPlan, ClusterId, Generation, NodeId, Stamp, WallMicros};
 pub(crate) use changes::Changes;
 use changes::{Account, Tracker};
 pub(crate) use former::Retention;
+use gaps::Gaps;
 use log::{Log, Slot, slot_of};
 pub use read::Duplicate;
 use services::Services;
 pub use sums::{SHARED, WriterState};
-pub(crate) use sweeps::MANY_TOMBSTONES;
 pub use sweeps::Settled;
 use vips::Vips;
 
@@ -149,6 +151,9 @@ pub struct Catalog {
     overwritten: Vec<Record>,
     /// Own swept records that a peer still has.
     returned: BTreeMap<Slot, Record>,
+    gaps: Gaps,
+    /// See [`Self::set_cut_off`].
+    is_cut_off: bool,
     tracker: Tracker,
     vips: Vips,
     services: Services,
@@ -177,6 +182,8 @@ impl Catalog {
             collided: false,
             overwritten: Vec::new(),
             returned: BTreeMap::new(),
+            gaps: Gaps::default(),
+            is_cut_off: false,
             tracker: Tracker::default(),
             vips: Vips::default(),
             services: Services::default(),
@@ -206,6 +213,7 @@ impl Catalog {
                 self.apply_checkpoint(&writer, &mut Batch::new());
             }
         }
+        self.gaps = Gaps::restore(stored);
         self.exclude_old_tombstones(wall);
     }
 
@@ -273,6 +281,20 @@ impl Catalog {
 
     /// Adds a record of any writer, in any order.
     pub fn insert(
+        &mut self,
+        record: &Record,
+        roster: &Roster,
+        wall: WallMicros,
+    ) -> Result<Applied, DropReason> {
+        let own_top = self.last_sequence(&self.me);
+        let mut applied = self.check_and_hold(record, roster, wall)?;
+        if record.writer() == self.me {
+            applied.batch.append(self.adopt_gap(record, own_top, wall));
+        }
+        Ok(applied)
+    }
+
+    fn check_and_hold(
         &mut self,
         record: &Record,
         roster: &Roster,
@@ -526,6 +548,7 @@ impl Catalog {
                 self.note_space(&replaced);
             }
             self.tracker.note(&replaced, Account::Out);
+            self.note_replaced(&replaced, batch);
         }
         self.shared_sum ^= before ^ self.mark(&slot);
         self.apply_checkpoint(&writer, batch);

@@ -26,6 +26,7 @@ pub mod secrets;
 pub mod session;
 pub mod store;
 pub mod sync;
+pub mod thresholds;
 pub mod token;
 pub mod vm;
 pub mod voters;

@@ -66,6 +66,10 @@ pub enum Mutation {
     OldAtOnce,
     /// Waits are not reported.
     HideWaits,
+    /// A host with an old disk uses the sequences of its lost records again, and sweeps them.
+    SweepUnseen,
+    /// After a start, all removed nodes count as having been down.
+    ForgetRunning,
 }
 
 impl Mutation {
@@ -78,7 +82,7 @@ impl Mutation {
     ];
 
     /// The others.
-    pub const ALL: [Mutation; 24] = [
+    pub const ALL: [Mutation; 26] = [
         Mutation::ActBeforePersisted,
         Mutation::AcceptStaleSequence,
         Mutation::SkipRest,
@@ -103,6 +107,8 @@ impl Mutation {
         Mutation::ForgetWitnesses,
         Mutation::KeepBranch,
         Mutation::CountThePresent,
+        Mutation::SweepUnseen,
+        Mutation::ForgetRunning,
     ];
 }
 

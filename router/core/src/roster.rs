@@ -30,6 +30,7 @@ use crate::crypto::{Random, memo};
 use crate::identity::Identity;
 use crate::mutation::{self, Mutation};
 use crate::store::{Batch, Stored, Table};
+use crate::thresholds::Thresholds;
 use weft_model::digest::sha256;
 use weft_model::objects::older;
 use weft_model::wire;
@@ -294,7 +295,8 @@ impl Roster {
     /// Whether so many nodes were removed that their records slow down a new member.
     pub(crate) fn is_old(&self) -> bool {
         older::is_current()
-            && (self.revoked().len() > SMALL_CLUSTER || mutation::is_on(Mutation::OldAtOnce))
+            && (self.revoked().len() > Thresholds::current().removed_nodes
+                || mutation::is_on(Mutation::OldAtOnce))
     }
 
     /// Status of `id`, which decides whether its records count.

@@ -204,6 +204,10 @@ impl Sync {
         self.past = past;
     }
 
+    pub(crate) fn past(&self) -> Past {
+        self.past
+    }
+
     /// Latest time at which the node becomes ready.
     pub fn ready_by(&self) -> Now {
         self.started.plus(match self.past {

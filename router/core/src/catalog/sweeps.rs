@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use super::gaps::Gaps;
 use super::log::{Entry, Log, Slot, slot_of};
 use super::order::is_covered;
 use super::read::decode;
@@ -12,14 +13,15 @@ use super::{Catalog, Written};
 use crate::identity::Identity;
 use crate::record::{Draft, Record};
 use crate::store::Batch;
+use crate::thresholds::Thresholds;
 use weft_model::objects::{Kind, Lineage, Object, Sweep, WriteError, older};
 use weft_model::{NodeId, Stamp, WallMicros};
 
 /// Limit of the swept records that are remembered because a peer still has them.
 const MAX_RETURNED: usize = 512;
 
-/// Number of tombstones from which a sweep does not wait for the next minute.
-pub(crate) const MANY_TOMBSTONES: usize = 64;
+/// Number of parts that the longest sweep stays below.
+const MAX_PARTS: u64 = 64;
 
 /// What all members are known to have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +48,13 @@ fn voids(sweep: &Record, record: &Record) -> bool {
     !record.kind().is_voidable()
         && record.generation() <= sweep.generation()
         && as_sweep(sweep).is_some_and(|sweep| sweep.voids(record.sequence()))
+}
+
+/// Returns the number of a sweep's first part. A gap may hide a lost sweep. A part with the same
+/// number would replace that sweep, and the objects that it deleted would exist again.
+fn first_part(gaps: &Gaps) -> u8 {
+    gaps.end()
+        .map_or(0, |end| (MAX_PARTS + end % (2 * MAX_PARTS - 1)) as u8)
 }
 
 impl Log {
@@ -82,17 +91,24 @@ impl Catalog {
 
     /// Whether a writer has many tombstones, and has used half of a limit.
     pub(crate) fn is_filling(&self, writer: &NodeId) -> bool {
+        let thresholds = Thresholds::current();
         let log = self
             .logs
             .get(writer)
-            .filter(|log| log.lasting_tombstones >= MANY_TOMBSTONES);
-        log.is_some_and(|log| log.usage().iter().any(|usage| usage.reaches(50)))
+            .filter(|log| log.lasting_tombstones >= thresholds.sweep_tombstones);
+        log.is_some_and(|log| {
+            log.usage()
+                .iter()
+                .any(|usage| usage.reaches(thresholds.urgent_percent))
+        })
     }
 
-    /// Deletes the own records that have no effect on any member.
+    /// Deletes the own records that have no effect on any member. `settled` may leave out members
+    /// that are down. `unanimous` is the revision that these members have, too.
     pub fn sweep(
         &mut self,
         settled: Settled,
+        unanimous: u64,
         identity: &Identity,
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
@@ -103,7 +119,7 @@ impl Catalog {
         let all = log.slots.iter();
         let all = all.filter(|(slot, _)| !slot.0.is_voidable() && slot.0 != Kind::SWEEP);
         let (obsolete, valid): (Vec<_>, Vec<_>) =
-            all.partition(|(slot, stored)| self.is_obsolete(slot, stored, settled));
+            all.partition(|(slot, stored)| self.is_obsolete(slot, stored, settled, unanimous));
         let valid = BTreeSet::from_iter(valid.iter().map(|(_, stored)| stored.record.sequence()));
         // After a collision, two records may have one sequence.
         let is_void = |record: &&Record| !valid.contains(&record.sequence());
@@ -116,7 +132,13 @@ impl Catalog {
         if void.is_empty() {
             return Ok(written);
         }
-        let parts = Sweep::parts(valid.iter().copied(), self.next_sequence()?);
+
+        let gaps = self.gaps_without(log.of_kind(Kind::SWEEP).chain(void.iter().copied()));
+        let stored = valid
+            .iter()
+            .map(|sequence| *sequence..sequence.saturating_add(1));
+        let spared = stored.chain(gaps.ranges().iter().cloned()).collect();
+        let parts = Sweep::sparing(spared, self.next_sequence()?, first_part(&gaps));
         let parts = parts.into_iter().map(Object::Sweep);
         let parts = Vec::from_iter(parts.map(|part| (part.key(), part.encode(Lineage::default()))));
         let length = parts.iter().map(|(key, value)| Record::length(key, value));
@@ -124,6 +146,8 @@ impl Catalog {
         if !log.has_room_instead_of(freed, length.sum()) {
             return Err(WriteError::FullOfDescriptions);
         }
+
+        self.set_gaps(gaps, &mut written.batch);
         for (key, value) in parts {
             self.append(
                 &(Kind::SWEEP, key),
@@ -137,12 +161,26 @@ impl Catalog {
         Ok(written)
     }
 
-    fn is_obsolete(&self, slot: &Slot, own: &Entry, settled: Settled) -> bool {
+    /// Returns the gaps that remain if these records are void, and all that sweeps among them void.
+    fn gaps_without<'a>(&self, void: impl Iterator<Item = &'a Record>) -> Gaps {
+        let mut gaps = self.gaps.clone();
+        for record in void {
+            gaps.remove_record(record);
+            for range in as_sweep(record).into_iter().flat_map(Sweep::void_ranges) {
+                gaps.remove(range);
+            }
+        }
+        gaps
+    }
+
+    fn is_obsolete(&self, slot: &Slot, own: &Entry, settled: Settled, unanimous: u64) -> bool {
         let record = &own.record;
         if record.sequence() > settled.sequence || own.needed_until > settled.revision {
             return false;
         }
-        let has_no = |kind| self.winner(&(kind, slot.1.clone())).is_none();
+        // A lost companion record may return before its object.
+        let was_lost = self.gaps.contains(record.sequence());
+        let has_no = |kind| !was_lost && self.winner(&(kind, slot.1.clone())).is_none();
         match (slot.0, decode(record)) {
             (Kind::SERVICE_EXTRAS, Some(_)) => {
                 has_no(Kind::SERVICE) && own.since <= settled.revision
@@ -163,13 +201,13 @@ impl Catalog {
                 | Kind::RULE
                 | Kind::EXTENDED_RULE,
                 _,
-            ) => self.has_no_effect(slot, record, settled),
+            ) => self.has_no_effect(slot, record, settled, unanimous),
             _ => false,
         }
     }
 
     /// Whether the cluster-wide object is the same without this own record.
-    fn has_no_effect(&self, slot: &Slot, own: &Record, settled: Settled) -> bool {
+    fn has_no_effect(&self, slot: &Slot, own: &Record, settled: Settled, unanimous: u64) -> bool {
         let Some(winner) = self.winner(slot) else {
             return false;
         };
@@ -180,6 +218,12 @@ impl Catalog {
             return self
                 .all_in(slot)
                 .all(|other| other.is_tombstone() || other == winner);
+        }
+
+        // A member without the newer record would void it by removing its writer. This record is
+        // then all that remains of the object.
+        if !winner.is_tombstone() && self.since(winner, slot) > unanimous {
+            return false;
         }
         let replaces = |(_, theirs): &(Object, Lineage)| {
             is_covered(own, theirs) || decode(own).is_some_and(|(_, ours)| ours.born == theirs.born)

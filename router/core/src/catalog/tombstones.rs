@@ -1,16 +1,13 @@
 //! Deletes cluster-wide tombstones once all members have them and they are old enough.
 
-use std::time::Duration;
-
 use crate::record::Record;
 use crate::store::Batch;
+use crate::thresholds::Thresholds;
 use weft_model::{Stamp, WallMicros};
 
 use super::Catalog;
 use super::log::Slot;
 
-/// Minimum age of a cluster-wide tombstone before it is deleted.
-const TOMBSTONE_AGE: Duration = Duration::from_secs(3600);
 const MINUTE: u64 = 60_000_000;
 
 impl Catalog {
@@ -38,7 +35,8 @@ impl Catalog {
     /// Excludes old tombstones from the digest, because some members may have deleted them. Call it often: then all hosts
     /// with correct clocks exclude a tombstone at nearly the same moment.
     pub(crate) fn exclude_old_tombstones(&mut self, wall: WallMicros) {
-        let old = wall.0.saturating_sub(TOMBSTONE_AGE.as_micros() as u64);
+        let age = Thresholds::current().tombstone_age;
+        let old = wall.0.saturating_sub(age.as_micros() as u64);
         let forgettable = Stamp::at(WallMicros(old - old % MINUTE));
         if self.forgettable == forgettable {
             return;

@@ -9,6 +9,7 @@ use super::{Catalog, Written};
 use crate::identity::Identity;
 use crate::record::{Draft, Record, RecordError};
 use crate::store::Batch;
+use crate::thresholds::Thresholds;
 use weft_model::objects::older;
 use weft_model::objects::{
     BoundName, Kind, Lineage, ManualName, MoreAddresses, Network, NetworkExtras, NetworkSettings,
@@ -19,8 +20,9 @@ use weft_model::{Generation, NetworkName, WallMicros};
 
 /// Most records of other writers that a cluster-wide record names as known.
 const MAX_COVERS: usize = 8;
-/// Number of tombstones in the own log above which it is compacted.
-const MAX_TOMBSTONES: usize = 512;
+/// Factor by which a node that is cut off, and may have an old disk, postpones its checkpoint. A
+/// checkpoint can't spare the gaps of the log, so it would void the lost grants.
+const CHECKPOINT_DELAY: usize = 8;
 
 impl Catalog {
     /// Writes an own or cluster-wide object. Does nothing if the object is unchanged.
@@ -388,11 +390,20 @@ impl Catalog {
         if self
             .logs
             .get(&self.me)
-            .is_some_and(|log| log.tombstones > MAX_TOMBSTONES)
+            .is_some_and(|log| log.tombstones > self.max_tombstones())
         {
             self.compact(identity, wall, &mut written)?;
         }
         Ok(written)
+    }
+
+    fn max_tombstones(&self) -> usize {
+        let usual = Thresholds::current().checkpoint_tombstones;
+        if self.is_cut_off && self.gaps.end().is_some() {
+            usual * CHECKPOINT_DELAY
+        } else {
+            usual
+        }
     }
 
     /// Writes the next record of the own log.
@@ -423,7 +434,8 @@ impl Catalog {
 
     pub(super) fn next_sequence(&self) -> Result<u64, WriteError> {
         let last = self.last_sequence(&self.me);
-        last.checked_add(1).ok_or(WriteError::Full)
+        let next = last.checked_add(1).ok_or(WriteError::Full)?;
+        Ok(next.max(self.gaps.end().unwrap_or_default()))
     }
 
     pub(super) fn append_draft(
@@ -481,13 +493,27 @@ impl Catalog {
         written: &mut Written,
     ) -> Result<(), WriteError> {
         let value = (!record.is_tombstone()).then(|| record.value());
-        self.append(
-            &slot_of(record),
+        let slot = slot_of(record);
+
+        // With a new timestamp, the record would undo what other members have written since.
+        let stamp = match self.winner(&slot) {
+            Some(winner)
+                if winner.writer() != self.me && self.stored(&self.me, &slot) == Some(record) =>
+            {
+                record.stamp().min(winner.stamp().previous())
+            }
+            Some(_) if record.is_tombstone() => record.stamp(),
+            _ => return self.append(&slot, value, record.network(), identity, wall, written),
+        };
+        let draft = Draft {
+            generation: self.generation,
+            sequence: self.next_sequence()?,
+            stamp,
+            network: record.network(),
+            kind: slot.0,
+            key: &slot.1,
             value,
-            record.network(),
-            identity,
-            wall,
-            written,
-        )
+        };
+        self.append_draft(&draft, identity, wall, written)
     }
 }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::io::Output;
-use crate::catalog::{MANY_TOMBSTONES, Retention, Settled};
+use crate::catalog::{Retention, Settled};
 use crate::mutation;
 use crate::mutation::Mutation;
+use crate::sync::Past;
+use crate::thresholds::Thresholds;
 use weft_model::Now;
 use weft_model::objects::Abilities;
 
@@ -19,6 +21,8 @@ pub(super) struct Cleanup {
     /// What all members had at the last sweep.
     tried: Settled,
     next_question: Now,
+    /// Revision of the catalog when the machine was last resumed from a snapshot.
+    resumed_at: u64,
 }
 
 impl Cluster {
@@ -34,15 +38,53 @@ impl Cluster {
         )
     }
 
+    /// Returns the catalog's revision that all members have, also those that are down.
+    fn unanimous(&self) -> u64 {
+        let members = self.roster().members().map(|member| member.id);
+        self.sync.settled(&self.catalog, members).revision
+    }
+
+    /// Protects the records that an old disk may lack. Must precede the first write of a start.
+    pub(super) fn spare_lost_records(&mut self, now: Now, out: &mut Vec<Output>) {
+        if self.sync.past() == Past::Unsure && !self.has_all_own_records() {
+            let batch = self.catalog.leave_gap(self.time(now));
+            self.persist(now, batch, Vec::new(), out);
+        }
+        self.review_gaps(now, out);
+    }
+
+    /// Protects the records that the machine wrote after the snapshot from which it was resumed.
+    pub(super) fn spare_records_after_snapshot(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.upkeep.cleanup.resumed_at = self.catalog.revision();
+        let batch = self.catalog.leave_gap(self.time(now));
+        self.persist(now, batch, Vec::new(), out);
+    }
+
+    /// Whether each member has had the same records as this node. A node without other members
+    /// can't tell: its disk may be older than their admissions.
+    fn has_all_own_records(&self) -> bool {
+        self.roster().members().len() > 1 && self.unanimous() > self.upkeep.cleanup.resumed_at
+    }
+
+    fn review_gaps(&mut self, now: Now, out: &mut Vec<Output>) {
+        let is_cut_off = self.roster().members().len() > 1 && self.sync.agreed().is_none();
+        self.catalog.set_cut_off(is_cut_off);
+
+        if self.has_all_own_records() {
+            let batch = self.catalog.close_gaps();
+            self.persist(now, batch, Vec::new(), out);
+        }
+    }
+
     /// Deletes the tombstones and replaced records that all members have.
     pub(super) fn clean_up(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.review_gaps(now, out);
+
         // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of a removed node.
         let [records, ..] = self.catalog.usage();
         let may_sweep = self.all_understand(Abilities::CLEANUP);
-        if !may_sweep || records.reaches(50) {
-            let members = self.roster().members().map(|member| member.id);
-            let settled = self.sync.settled(&self.catalog, members);
-            let collected = self.catalog.collect(self.time(now), settled.revision);
+        if !may_sweep || records.reaches(Thresholds::current().urgent_percent) {
+            let collected = self.catalog.collect(self.time(now), self.unanimous());
             self.persist(now, collected, Vec::new(), out);
         }
         if !self.may_write() || self.writing.refusal().is_some() {
@@ -84,7 +126,8 @@ impl Cluster {
 
     /// Makes room before a command, if many objects were removed lately.
     pub(super) fn make_room(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.catalog.sweepable() < MANY_TOMBSTONES
+        let many = Thresholds::current().sweep_tombstones;
+        if self.catalog.sweepable() < many
             || now < self.upkeep.cleanup.next_question
             || !self.all_understand(Abilities::CLEANUP)
         {
@@ -95,7 +138,7 @@ impl Cluster {
         if self.upkeep.cleanup.tried != settled {
             self.sweep(now, settled, out);
         }
-        if self.catalog.sweepable() >= MANY_TOMBSTONES / 2 && !self.roster().is_large() {
+        if self.catalog.sweepable() >= many / 2 && !self.roster().is_large() {
             for peer in self.peers.alive() {
                 self.start_sync(now, peer);
             }
@@ -108,7 +151,9 @@ impl Cluster {
         }
         self.upkeep.cleanup.tried = settled;
         // Without room for the sweep itself, the limit's warning is shown.
-        let written = self.catalog.sweep(settled, &self.me, self.time(now));
+        let written = self
+            .catalog
+            .sweep(settled, self.unanimous(), &self.me, self.time(now));
         if let Some(written) = written.ok().filter(|written| !written.records.is_empty()) {
             self.publish(now, written, Vec::new(), out);
         }

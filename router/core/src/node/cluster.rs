@@ -291,7 +291,10 @@ impl Cluster {
             Input::Queried { request, answer } => self.on_queried(now, request, answer),
             Input::Conflicts(list) => self.set_conflicts(now, list, out),
             Input::Leave => self.leave(now, out),
-            Input::Snapshot(seed, vm) => self.rekey(now, seed, vm),
+            Input::Snapshot(seed, vm) => {
+                self.rekey(now, seed, vm);
+                self.spare_records_after_snapshot(now, out);
+            }
             Input::Wall(_) | Input::HostAddrs { .. } => {}
         }
         self.pump(now, out);

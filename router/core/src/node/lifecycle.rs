@@ -122,6 +122,7 @@ impl Cluster {
                 return;
             }
             self.end_pause(now, out);
+            self.spare_lost_records(now, out);
             self.life.ready = true;
             self.changes.mark_view();
             for endpoint in std::mem::take(&mut self.life.released) {

@@ -33,21 +33,31 @@ pub(super) struct StoredSweep {
 }
 
 impl Sweep {
-    /// Returns the parts that void all sequences below `end` except the `valid` ones, which must be in order.
+    /// Returns the parts that void all sequences below `end` except the `valid` ones.
     pub fn parts(valid: impl IntoIterator<Item = u64>, end: u64) -> Vec<Self> {
+        let single = |sequence: u64| sequence..sequence.saturating_add(1);
+        Self::sparing(valid.into_iter().map(single).collect(), end, 0)
+    }
+
+    /// Returns the parts that void all sequences below `end` except the `valid` ranges, which may
+    /// overlap. The parts are numbered from `first_part` on.
+    pub fn sparing(mut valid: Vec<Range<u64>>, end: u64, first_part: u8) -> Vec<Self> {
+        valid.sort_by_key(|range| range.start);
         let mut runs: Vec<Range<u64>> = Vec::new();
-        for sequence in valid.into_iter().filter(|sequence| *sequence < end) {
+        for range in valid.into_iter().filter(|range| range.start < end) {
+            let range = range.start..range.end.min(end);
             match runs.last_mut() {
-                Some(run) if sequence <= run.end => run.end = sequence + 1,
-                _ => runs.push(sequence..sequence + 1),
+                Some(run) if range.start <= run.end => run.end = run.end.max(range.end),
+                _ => runs.push(range),
             }
         }
+
         let empty = |part, start| Self {
             part,
             covered: start..end,
             valid: Vec::new(),
         };
-        let (mut parts, mut last, mut bytes) = (Vec::new(), empty(0, 0), 0);
+        let (mut parts, mut last, mut bytes) = (Vec::new(), empty(first_part, 0), 0);
         for run in runs {
             if bytes > PART_BYTES {
                 last.covered.end = run.start;
@@ -70,6 +80,20 @@ impl Sweep {
             .get(next)
             .is_some_and(|run| run.start <= sequence);
         self.covered.contains(&sequence) && !is_valid
+    }
+
+    /// Returns the sequences that this part voids. Some ranges may be empty.
+    pub fn void_ranges(&self) -> impl Iterator<Item = Range<u64>> {
+        let starts =
+            std::iter::once(self.covered.start).chain(self.valid.iter().map(|run| run.end));
+        let ends = self
+            .valid
+            .iter()
+            .map(|run| run.start)
+            .chain([self.covered.end]);
+        starts
+            .zip(ends)
+            .map(|(start, end)| start..end.min(self.covered.end))
     }
 
     pub(super) fn stored(&self) -> StoredSweep {

@@ -1,8 +1,8 @@
 //! Sessions on demand. In a large cluster a node keeps sessions with its [neighbours](crate::membership), and with members
 //! that it has traffic or requests for. The others end when they are idle.
 
-use crate::catalog::MANY_TOMBSTONES;
 use crate::node::cluster::Cluster;
+use crate::thresholds::Thresholds;
 use weft_model::objects::Liveness;
 use weft_model::{NodeId, Now};
 
@@ -74,7 +74,7 @@ impl Cluster {
         if !self.peers.membership.is_sparse() {
             return;
         }
-        let count = match self.catalog.sweepable() >= MANY_TOMBSTONES {
+        let count = match self.catalog.sweepable() >= Thresholds::current().sweep_tombstones {
             true => SETTLED_AT_ONCE,
             false => usize::from(self.catalog.sweepable() > 0 || self.catalog.has_collectable()),
         };
