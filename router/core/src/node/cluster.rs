@@ -151,7 +151,7 @@ impl Cluster {
             events: Events::default(),
             writing: Writing::new(next_persist),
             requests: Requests::default(),
-            removals: Removals::default(),
+            removals: Removals::restore(stored),
             upkeep: Upkeep::new(now),
             changes: Changes::default(),
             random,

@@ -57,7 +57,7 @@ impl Cluster {
         let members: Vec<NodeId> = self.meta.roster.members().map(|member| member.id).collect();
         self.add_peers(now, members, out);
         self.limit_roster();
-        self.classify_removals();
+        self.classify_removals(now, out);
         self.disconnect_removed(now, out);
         self.update_secret(now, out);
     }

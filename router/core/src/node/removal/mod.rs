@@ -3,6 +3,7 @@
 //! administrator declares the node destroyed.
 
 mod ephemeral;
+mod observed;
 mod pending;
 pub(super) mod refused;
 
@@ -16,9 +17,10 @@ use super::requests::{Purpose, fail};
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::roster::{Issued, RosterError};
-use crate::store::Batch;
+use crate::store::{Batch, Stored};
 use crate::sync::roster_frame;
-use weft_model::objects::{Liveness, Object, PendingRemoval, Vote};
+use observed::{Observations, Observed};
+use weft_model::objects::{Object, PendingRemoval, Vote};
 use weft_model::waits::Wait;
 use weft_model::warning::ClusterWarning;
 use weft_model::wire::Message;
@@ -48,18 +50,24 @@ pub(super) struct Removals {
     alarm_sent: bool,
     /// Revision of the roster for which this node has witnessed enough removals.
     witnessed: Option<u64>,
-    /// Removed nodes for which `found_down` was decided.
+    /// Removed nodes that this start knows of.
     pub(super) seen: BTreeSet<NodeId>,
     /// Revision of the roster for which `seen` is complete.
     classified: u64,
-    /// Nodes that were down when this node learned of their removal.
-    found_down: BTreeSet<NodeId>,
+    observations: Observations,
     first_seen: pending::FirstSeen,
     /// Number of approvals, and revision of the roster, for which this node's next revocation would wait.
     waits_at: Option<(usize, u64)>,
 }
 
 impl Removals {
+    pub(super) fn restore(stored: &Stored) -> Self {
+        Self {
+            observations: Observations::restore(stored),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn deadline(&self) -> Option<Now> {
         self.waiting.iter().map(|removing| removing.deadline).min()
     }
@@ -203,27 +211,61 @@ impl Cluster {
     }
 
     /// Notes which of the newly removed nodes are down.
-    pub(super) fn classify_removals(&mut self) {
+    pub(super) fn classify_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         let revision = self.roster().revision();
         if std::mem::replace(&mut self.removals.classified, revision) == revision {
             return;
         }
+
+        let has_caught_up =
+            self.sync.agreed().is_some() || mutation::is_on(Mutation::ForgetRunning);
+        let mut batch = Batch::new();
         for id in self.removed() {
-            if self.removals.seen.insert(id) && self.peers.liveness(&id) == Liveness::Down {
-                self.removals.found_down.insert(id);
+            if self.removals.seen.insert(id) {
+                let observed = Observed::of(self.peers.shown_liveness(&id), has_caught_up);
+                self.removals.observations.note(id, observed, &mut batch);
             }
         }
+        self.persist(now, batch, Vec::new(), out);
+    }
+
+    /// Whether this node approves a member's removal of `removed` without an administrator.
+    fn accepts_removal(&self, by: &NodeId, removed: &NodeId) -> bool {
+        match self.removals.observations.get(removed) {
+            Observed::Down => true,
+            Observed::Running => false,
+            // All witnesses may have been replaced since, and dead hosts must remain removable.
+            Observed::Unknown => self.waits_only_for_dead(by),
+        }
+    }
+
+    /// Whether all members that `by` waits to remove are down.
+    fn waits_only_for_dead(&self, by: &NodeId) -> bool {
+        let roster = self.roster();
+        let signed = roster
+            .pending()
+            .iter()
+            .filter(|pending| pending.issuer == *by);
+        let requested = self
+            .catalog
+            .pending_removals(by)
+            .map(|removal| removal.subject);
+        let subjects = requested.chain(signed.map(|pending| pending.subject));
+        let members: Vec<NodeId> = subjects.filter(|id| roster.is_member(id)).collect();
+        !members.is_empty() && members.iter().all(|id| self.is_down(id))
     }
 
     /// Approves removals of nodes that this node saw down by itself. A member's first removal takes effect at once; its next
     /// one waits until a majority approves the first.
     fn approve_dead_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         let pending = self.roster().pending().iter();
-        let records: Vec<[u8; 32]> = pending.map(|pending| pending.waits_for).collect();
-        for record in records {
+        let records: Vec<_> = pending
+            .map(|pending| (pending.issuer, pending.waits_for))
+            .collect();
+        for (by, record) in records {
             let mut revoked = self.roster().revoked().iter();
             let subject = revoked.find_map(|(id, end)| (end.record == record).then_some(*id));
-            if let Some(subject) = subject.filter(|id| self.removals.found_down.contains(id))
+            if let Some(subject) = subject.filter(|id| self.accepts_removal(&by, id))
                 && self.sees_majority(&subject, false)
             {
                 self.approve_removal(now, record, &subject, out);

@@ -234,7 +234,7 @@ impl Cluster {
         if now < turn {
             return self.space.wake(turn);
         }
-        if self.removals.found_down.contains(&subject) && self.sees_majority(&subject, is_forced) {
+        if self.accepts_removal(&by, &subject) && self.sees_majority(&subject, is_forced) {
             self.approve_removal(now, previous, &subject, out);
         }
     }

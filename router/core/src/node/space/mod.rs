@@ -186,7 +186,7 @@ impl Cluster {
         if !self.may_write() {
             return;
         }
-        self.classify_removals();
+        self.classify_removals(now, out);
         self.witness_removals(now, out);
         self.reclaim_granted(now, out);
         self.take_back(now, out);
