@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
+use crate::NetworkName;
 use crate::warning::{Node, Remedy};
 
 /// Number of hosts that a message names.
@@ -43,6 +44,11 @@ pub enum Wait {
         #[serde(serialize_with = "names")]
         older: Vec<Node>,
     },
+    /// Endpoints of this host have lost their addresses to another host, and have no new ones yet.
+    AddressesMissing {
+        network: NetworkName,
+        endpoints: usize,
+    },
     /// At least 80 % of a limit is used.
     LimitNear(Usage),
 }
@@ -53,7 +59,7 @@ impl Wait {
         match self {
             Wait::VotersMissing { silent, needed, .. } => &silent[..silent.len().min(*needed)],
             Wait::CleanupWaits { silent, .. } => silent,
-            Wait::RemovalPending { .. } | Wait::LimitNear(_) => &[],
+            Wait::RemovalPending { .. } | Wait::AddressesMissing { .. } | Wait::LimitNear(_) => &[],
         }
     }
 
@@ -144,6 +150,12 @@ impl fmt::Display for Wait {
                 }
                 Ok(())
             }
+            Wait::AddressesMissing { network, endpoints } => write!(
+                f,
+                "{endpoints} of this host's containers can't be reached: another host has taken \
+                 over their addresses, and this host has no free address in network \"{network}\". \
+                 If this lasts, stop other containers of that network"
+            ),
             Wait::LimitNear(Usage { limit, used, max }) => {
                 let (what, advice) = limit.texts();
                 write!(f, "{used} of {max} {what} are in use; {advice}")

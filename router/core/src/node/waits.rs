@@ -52,6 +52,7 @@ impl Cluster {
             }
         }
         waits.extend(self.cleanup_wait());
+        waits.extend(self.address_waits());
         waits
     }
 

@@ -25,6 +25,7 @@ use destroyed::Destroyed;
 use donations::SpaceRequest;
 use inheritance::Unfinished;
 use weft_model::objects::{Endpoint, Kind, Liveness, MAX_LOCKED, MAX_VOTERS, Object, Vote, Voters};
+use weft_model::waits::Wait;
 use weft_model::warning::ClusterWarning;
 use weft_model::{AddressPlan, EndpointId, NetworkName, NodeId, Now};
 
@@ -75,6 +76,8 @@ pub(super) struct Space {
     destroyed: Destroyed,
     /// Endpoints of this node whose addresses lie in another node's part, and since when.
     lost: BTreeMap<EndpointId, Now>,
+    /// Number of these endpoints, per network, for which this node has found no other address.
+    stranded: BTreeMap<NetworkName, usize>,
     /// Revisions of votes by force, of own votes, of sets of voters and of the roster, for which no promise was
     /// missing.
     promised: Option<(Option<u64>, u64, u64, u64)>,
@@ -101,6 +104,7 @@ impl Space {
             requests: Vec::new(),
             destroyed: Destroyed::default(),
             lost: BTreeMap::new(),
+            stranded: BTreeMap::new(),
             promised: None,
         }
     }
@@ -343,6 +347,7 @@ impl Cluster {
     /// loss must last for a while, or be confirmed by other nodes.
     fn readdress(&mut self, now: Now, out: &mut Vec<Output>) {
         let before = std::mem::take(&mut self.space.lost);
+        let mut stranded = BTreeMap::new();
         for (owner, endpoint) in self.own_endpoints_elsewhere() {
             let since = before.get(&endpoint.id).copied().unwrap_or(now);
             let agreed = self.sync.agreed().is_some_and(|at| at > since);
@@ -359,7 +364,7 @@ impl Cluster {
             let old = endpoint.ip;
             let Some(ip) = self.another_address(&endpoint.network) else {
                 self.space.lost.insert(endpoint.id, since);
-                self.request_first_space(now);
+                *stranded.entry(endpoint.network).or_default() += 1;
                 self.space.wake(now.plus(SETTLE));
                 continue;
             };
@@ -373,6 +378,22 @@ impl Cluster {
             let moved = Endpoint { ip, ..endpoint };
             let _ = self.put(now, &Object::Endpoint(moved), Vec::new(), out);
         }
+
+        for network in stranded.keys() {
+            self.request_more_space(now, network);
+        }
+        self.changes.mark_view_if(self.space.stranded != stranded);
+        self.space.stranded = stranded;
+    }
+
+    pub(super) fn address_waits(&self) -> impl Iterator<Item = Wait> {
+        self.space
+            .stranded
+            .iter()
+            .map(|(network, endpoints)| Wait::AddressesMissing {
+                network: network.clone(),
+                endpoints: *endpoints,
+            })
     }
 
     /// Own endpoints whose addresses belong to other nodes, with the owners.

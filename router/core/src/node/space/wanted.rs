@@ -13,7 +13,7 @@ use crate::node::durable::{AddressRequest, Then};
 use crate::node::io::{Answer, Output, Request};
 use crate::node::requests::{Purpose, fail};
 use weft_model::objects::{Liveness, Service, older};
-use weft_model::{ErrorKind, NodeId, Now};
+use weft_model::{ErrorKind, NetworkName, NodeId, Now};
 
 /// Pause after a refusal before the next member is asked for a first part.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
@@ -78,6 +78,24 @@ impl Cluster {
                 .collect();
             // The next check tries again.
             let _ = self.send_request(now, donor, &Request::SpaceIn(net), Purpose::Share(net));
+        }
+    }
+
+    /// Requests addresses of a network for endpoints that have lost theirs. The caller retries.
+    pub(super) fn request_more_space(&mut self, now: Now, network: &NetworkName) {
+        let Some(net) = self.network(network) else {
+            return;
+        };
+        if net == self.space.plan.default_network() {
+            return self.request_first_space(now);
+        }
+
+        let is_requested = self
+            .requests
+            .wait_for(|purpose| matches!(purpose, Purpose::Share(other) if *other == net));
+        if !is_requested && let Some(donor) = self.member_with_most_free(net, &BTreeSet::new()) {
+            let donors = BTreeSet::from([donor]);
+            let _ = self.send_request(now, donors, &Request::SpaceIn(net), Purpose::Share(net));
         }
     }
 
