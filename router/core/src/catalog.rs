@@ -16,7 +16,8 @@
 //!
 //! INVARIANT: this node's sequence never starts again. [`Catalog::restore`] reads it from disk, and [`crate::sync`] fetches
 //! records that a restored disk has lost before the node writes anything.
-//! If a member does not answer, the node skips the sequences that it may have used (`gaps.rs`).
+//! It may not get them all, so the node also skips the sequences that it may have used
+//! (`gaps.rs`).
 //!
 //! INVARIANT: how a record counts follows from the number of its kind ([`weft_model::objects::Kind`]), so that versions
 //! that don't know the kind compute the same sums.

@@ -183,6 +183,10 @@ impl Keys {
             [4, b's', ..] => plain::<Vec<[u8; 32]>>(value),
             // Name of the machine.
             [4, b'm', ..] => String::from_utf8(value.to_vec()).ok().map(Vec::from),
+            // Gaps in the own log.
+            [4, b'l', ..] => value.len().is_multiple_of(16).then(|| value.to_vec()),
+            // Whether a removed node was down.
+            [4, b'r', ..] => matches!(value, [0 | 1]).then(|| value.to_vec()),
             [4, ..] => (value.len() == 8).then(|| value.to_vec()),
             [5, ..] => (value.len() == 2).then(|| value.to_vec()),
             [6, ..] => Plain::Uses.reencode(value),

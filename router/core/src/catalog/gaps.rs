@@ -3,7 +3,9 @@
 //! A sweep voids records by their sequence. A host with an old disk would use the sequences of its
 //! lost records again, and sweep the lost records together with the new ones. So a host that may
 //! have an old disk leaves a gap in its log, and its sweeps list the gap as valid. The lost records
-//! return when checksums differ. The gaps end once all members have had the same records.
+//! return when checksums differ.
+//!
+//! A gap stays even if all members agree: the disk may be a copy whose original still writes.
 
 use std::ops::Range;
 
@@ -114,13 +116,6 @@ impl Catalog {
         batch
     }
 
-    /// Ends the gaps, because no member has an own record that this node lacks.
-    pub(crate) fn close_gaps(&mut self) -> Batch {
-        let mut batch = Batch::new();
-        self.set_gaps(Gaps::default(), &mut batch);
-        batch
-    }
-
     /// Sets whether the node has other members, and has compared its records with none of them.
     pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
         self.is_cut_off = is_cut_off;
@@ -142,8 +137,8 @@ impl Catalog {
         self.gaps.add(top + 1..record.sequence());
         self.gaps.save(&mut batch);
 
-        // More lost records may follow this one.
-        if self.first_own.is_some() && record.generation() < self.generation {
+        // More records of that state, or of a running copy, may follow this one.
+        if self.first_own.is_some() || record.generation() > self.generation {
             batch.append(self.leave_gap(wall));
         }
         batch

@@ -11,6 +11,7 @@ use weft_model::objects::{
 use weft_model::{EndpointId, Label, NetworkName, Proto};
 
 mod checkpoints;
+mod cleanup;
 mod clocks;
 mod copies;
 mod later;

@@ -21,8 +21,6 @@ pub(super) struct Cleanup {
     /// What all members had at the last sweep.
     tried: Settled,
     next_question: Now,
-    /// Revision of the catalog when the machine was last resumed from a snapshot.
-    resumed_at: u64,
 }
 
 impl Cluster {
@@ -46,39 +44,26 @@ impl Cluster {
 
     /// Protects the records that an old disk may lack. Must precede the first write of a start.
     pub(super) fn spare_lost_records(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.sync.past() == Past::Unsure && !self.has_all_own_records() {
-            let batch = self.catalog.leave_gap(self.time(now));
-            self.persist(now, batch, Vec::new(), out);
+        if self.sync.past() == Past::Unsure {
+            self.spare_records_after_snapshot(now, out);
         }
-        self.review_gaps(now, out);
+        self.note_cut_off();
     }
 
-    /// Protects the records that the machine wrote after the snapshot from which it was resumed.
+    /// Protects the records that this node wrote after its disk or its memory was copied.
     pub(super) fn spare_records_after_snapshot(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.upkeep.cleanup.resumed_at = self.catalog.revision();
         let batch = self.catalog.leave_gap(self.time(now));
         self.persist(now, batch, Vec::new(), out);
     }
 
-    /// Whether each member has had the same records as this node. A node without other members
-    /// can't tell: its disk may be older than their admissions.
-    fn has_all_own_records(&self) -> bool {
-        self.roster().members().len() > 1 && self.unanimous() > self.upkeep.cleanup.resumed_at
-    }
-
-    fn review_gaps(&mut self, now: Now, out: &mut Vec<Output>) {
+    fn note_cut_off(&mut self) {
         let is_cut_off = self.roster().members().len() > 1 && self.sync.agreed().is_none();
         self.catalog.set_cut_off(is_cut_off);
-
-        if self.has_all_own_records() {
-            let batch = self.catalog.close_gaps();
-            self.persist(now, batch, Vec::new(), out);
-        }
     }
 
     /// Deletes the tombstones and replaced records that all members have.
     pub(super) fn clean_up(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.review_gaps(now, out);
+        self.note_cut_off();
 
         // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of a removed node.
         let [records, ..] = self.catalog.usage();
