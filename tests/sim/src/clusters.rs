@@ -3,7 +3,9 @@
 
 mod commands;
 mod forks;
+mod objects;
 mod removals;
+mod theft;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +18,7 @@ use weft_core::catalog::Catalog;
 use weft_core::crypto::{Random, memo};
 use weft_core::roster::Roster;
 use weft_core::store::{Batch, Stored, Table};
+use weft_core::thresholds::Thresholds;
 use weft_model::objects::older;
 use weft_model::objects::{Kind as RecordKind, endpoint_key};
 use weft_model::view::ADDRESS_REST;
@@ -29,6 +32,7 @@ use crate::promises::Ledger;
 use crate::watch::{self, Watch};
 use crate::world::World;
 use commands::Pending;
+use objects::Created;
 use removals::Removal;
 
 /// Interval at which the driver checks all nodes. After each event it checks the affected one.
@@ -90,6 +94,7 @@ struct Cluster {
     /// Generation of each host whose leftovers were released.
     cleared: BTreeMap<usize, u64>,
     retry_at: BTreeMap<usize, Now>,
+    created: Vec<Created>,
     removals: Vec<Removal>,
     /// Digest of each host's roster when its membership was last checked.
     rosters: BTreeMap<usize, u64>,
@@ -130,9 +135,17 @@ pub fn plan_of(seed: u64, options: &Options) -> Plan {
 /// Runs one seed. Returns its result and the plan of its faults.
 pub fn run_with(seed: u64, options: &Options) -> (Verdict, Plan) {
     memo::enable_for_this_thread();
+    // Five has no factor in common with the other choices that depend on the seed.
+    let thresholds = if seed % 5 < 3 {
+        Thresholds::LOW
+    } else {
+        Thresholds::REAL
+    };
+    thresholds.select();
     let mut cluster = Cluster::new(seed, options);
     cluster.found_and_join();
     let whole_after = cluster.live_through();
+    Thresholds::REAL.select();
     memo::disable_for_this_thread();
     let Cluster {
         world,
@@ -195,6 +208,7 @@ impl Cluster {
             next: 1,
             cleared: BTreeMap::new(),
             retry_at: BTreeMap::new(),
+            created: Vec::new(),
             removals: Vec::new(),
             rosters: BTreeMap::new(),
             mint_at: Now::default(),
@@ -294,6 +308,9 @@ impl Cluster {
             for line in self.broken() {
                 self.violation(format!("in the end: {line}"));
             }
+        } else if self.forgers().is_empty() && !self.restored_alone {
+            self.check_objects();
+            self.remove_two_with_one_key();
         }
         agreed
     }
@@ -423,6 +440,10 @@ impl Cluster {
                 // A backup does not contain members that joined later.
                 self.count_uses_no_more(host);
                 self.taint_forgotten_gifts(host);
+                if self.plan.has(Kind::Stranded) {
+                    // No host tells it which addresses it has assigned or granted since the backup.
+                    self.ledger.taint([(0, u32::MAX)]);
+                }
                 let retained = stored(self.world.hosts[host].disk());
                 let is_kept = |id: &EndpointId| {
                     let key = [&[RecordKind::ENDPOINT.0], endpoint_key(id).as_slice()].concat();
@@ -606,7 +627,7 @@ impl Cluster {
             // Small ranges fill up, which is reported.
             ClusterWarning::NetworkNearlyFull { .. } => true,
             ClusterWarning::RosterForked { .. } => {
-                has(Kind::Clone) || has(Kind::Fork) || self.restored_alone
+                has(Kind::Clone) || has(Kind::Fork) || has(Kind::Stranded) || self.restored_alone
             }
             ClusterWarning::Removed { .. } => self.ledger.evicted.contains(&host),
             // A lying member may claim that it took over other hosts' space. That has an effect once the owner is
@@ -617,7 +638,7 @@ impl Cluster {
             ClusterWarning::ImpossibleVip { .. } => has(Kind::Liar),
             warning if says_twice(warning) => {
                 // Restored from a backup, and numbered its starts by a clock that was ahead.
-                let restored = has(Kind::Restore) && has(Kind::Clock);
+                let restored = (has(Kind::Restore) || has(Kind::Stranded)) && has(Kind::Clock);
                 has(Kind::Clone) || has(Kind::Liar) || restored
             }
             _ => false,

@@ -26,6 +26,8 @@ const YEAR_MILLIS: u64 = 365 * 86_400_000;
 const PUT_BACK: Duration = Duration::from_secs(5);
 /// Time without faults after a restore, in which the host learns from others what it forgot.
 const PEACE: Duration = Duration::from_secs(45);
+/// How long a stranded host is cut off. It waits half a minute for answers.
+const STRANDED: Duration = Duration::from_secs(60);
 
 /// An event that affects a host or the links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,7 +186,10 @@ impl Plan {
             let mut random = random.fork();
             let mut kind = kinds[random.range(kinds.len() as u64) as usize];
             // It takes more than a minute of virtual time, in which three other worlds could run.
-            if kind == Kind::Clone && kinds.len() > 3 && random.range(3) > 0 {
+            if matches!(kind, Kind::Clone | Kind::Stranded)
+                && kinds.len() > 3
+                && random.range(3) > 0
+            {
                 kind = kinds[random.range(kinds.len() as u64) as usize];
             }
             let start = from.plus(Duration::from_millis(random.range(SPREAD_MILLIS)));
@@ -259,7 +264,7 @@ impl Plan {
                 vec![(start, Action::Crash(one)), (stop, Action::Force(one))]
             }
             Kind::Wipe | Kind::Evict | Kind::Remove | Kind::Force => Vec::new(),
-            Kind::Restore => vec![
+            Kind::Restore | Kind::Stranded => vec![
                 (start, Action::Backup(one)),
                 (stop, Action::Restore(one)),
                 (stop.plus(PUT_BACK), Action::Boot(one)),
@@ -322,12 +327,21 @@ impl Plan {
         self.one_restore();
         let calm = self.last_cut(from);
         for fault in &mut self.faults {
-            if fault.kind == Kind::Restore && !fault.actions.is_empty() {
+            if fault.kind.restores() && !fault.actions.is_empty() {
                 // A node restored from a backup must hear from another host which space it granted since. Without an
                 // answer it continues after half a minute, and then a conflict can't be avoided.
                 let late = calm.since(fault.actions[1].0);
                 fault.actions[1].0 = fault.actions[1].0.plus(late);
                 fault.actions[2].0 = fault.actions[2].0.plus(late);
+                if fault.kind == Kind::Stranded {
+                    let (start, restore) = fault.actions[1];
+                    let host = restore.host();
+                    let others = (0..hosts).filter(|other| *other != host);
+                    let links = others.flat_map(|other| [(host, other), (other, host)]);
+                    fault
+                        .actions
+                        .extend(cut(links, start, start.plus(STRANDED)));
+                }
             }
         }
         // Nothing may restart a host after its death.
@@ -378,7 +392,13 @@ impl Plan {
         for fault in &mut self.faults {
             let ends_it = matches!(
                 fault.kind,
-                Kind::Wipe | Kind::Evict | Kind::Remove | Kind::Force | Kind::Restore | Kind::Leave
+                Kind::Wipe
+                    | Kind::Evict
+                    | Kind::Remove
+                    | Kind::Force
+                    | Kind::Restore
+                    | Kind::Stranded
+                    | Kind::Leave
             );
             if ends_it && fault.host() == cloned {
                 fault.actions.clear();
@@ -387,7 +407,7 @@ impl Plan {
         if let Some(host) = cloned {
             // Other hosts follow one of two copies. Records of the other copy, needed after a lost log, may not be
             // heard.
-            let restores = self.faults.iter_mut().filter(|f| f.kind == Kind::Restore);
+            let restores = self.faults.iter_mut().filter(|f| f.kind.restores());
             restores.for_each(|fault| fault.actions.clear());
             self.dead.remove(&host);
         }
@@ -396,7 +416,7 @@ impl Plan {
     /// Two hosts restored at the same time may both have forgotten a grant between them, which no third host has to
     /// know.
     fn one_restore(&mut self) {
-        let of_kind = |fault: &&mut Fault| fault.kind == Kind::Restore && !fault.actions.is_empty();
+        let of_kind = |fault: &&mut Fault| fault.kind.restores() && !fault.actions.is_empty();
         let restores = self.faults.iter_mut().filter(of_kind);
         restores.skip(1).for_each(|fault| fault.actions.clear());
     }
@@ -406,7 +426,7 @@ impl Plan {
         let cuts = self.faults.iter().filter(|fault| {
             !matches!(
                 fault.kind,
-                Kind::Restore | Kind::Clone | Kind::Liar | Kind::Newer
+                Kind::Restore | Kind::Stranded | Kind::Clone | Kind::Liar | Kind::Newer
             )
         });
         let ends = cuts.filter_map(|fault| fault.actions.last());

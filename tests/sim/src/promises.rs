@@ -1,6 +1,7 @@
 //! Everything that nodes confirmed to users.
 
 mod broken;
+mod objects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -10,6 +11,8 @@ use weft_core::crypto::Random;
 use weft_model::objects::Endpoint;
 use weft_model::view::ADDRESS_REST;
 use weft_model::{EndpointId, Label, NodeId, Now};
+
+use objects::Objects;
 
 /// First and last address of each interval.
 #[derive(Default)]
@@ -29,6 +32,7 @@ pub struct Ledger {
     pub endpoints: BTreeMap<EndpointId, (usize, Ipv4Addr)>,
     /// Confirmed services that were not removed: creator and address.
     pub services: BTreeMap<Label, (usize, Ipv4Addr)>,
+    pub objects: Objects,
     /// Earlier addresses of services.
     former: BTreeSet<(Label, Ipv4Addr)>,
     released: BTreeMap<Ipv4Addr, (usize, Now)>,
@@ -67,6 +71,7 @@ impl Ledger {
             range,
             endpoints: BTreeMap::new(),
             services: BTreeMap::new(),
+            objects: Objects::default(),
             former: BTreeSet::new(),
             released: BTreeMap::new(),
             sought: BTreeSet::new(),

@@ -49,6 +49,8 @@ pub(super) enum Subject {
     Edit,
     Unserve,
     Name,
+    /// A rule, a dotted name or a network.
+    Object,
     Rekey,
     Remove(NodeId),
 }
@@ -258,7 +260,14 @@ impl Cluster {
                     self.ledger.loosen(name);
                 }
             }
-            (Subject::Edit | Subject::Unserve | Subject::Release | Subject::Name, Ok(_)) => {}
+            (
+                Subject::Edit
+                | Subject::Unserve
+                | Subject::Release
+                | Subject::Name
+                | Subject::Object,
+                Ok(_),
+            ) => {}
             // The old invitation becomes void.
             (Subject::Rekey, Ok(_)) => self.mint(host),
             (Subject::Remove(id), Ok(_)) => self.on_removed(id),
@@ -286,13 +295,13 @@ impl Cluster {
     /// Runs a random command on a random host.
     pub(super) fn work(&mut self) {
         let able = self.able();
-        if able.is_empty() || self.random.range(3) != 0 {
+        if able.is_empty() || self.random.range(2) != 0 {
             return;
         }
         let Some(host) = self.one_of(&able) else {
             return;
         };
-        match self.random.range(20) {
+        match self.random.range(30) {
             0..=8 => self.attach(host, None),
             9..=10 => {
                 let ip = self.ledger.some_address(&mut self.random);
@@ -301,6 +310,8 @@ impl Cluster {
             11..=14 => self.release(host),
             15..=17 => self.serve(host),
             18 => self.unserve(host),
+            20..=25 => self.create_object(host),
+            26.. => self.delete_object(host),
             _ if self.next.is_multiple_of(3) && self.may_rekey() => {
                 self.ask(host, Subject::Rekey, Command::ReplaceSecret);
             }
@@ -410,23 +421,33 @@ impl Cluster {
             port = port.published(None, number);
         }
         let spec = ServiceSpec::new(name.clone(), vec![port]);
+        self.ledger
+            .objects
+            .create(RecordKind::SERVICE, label_key(&name), name.to_string());
         self.ask(host, Subject::Serve(name), Command::CreateService(spec));
     }
 
     fn unserve(&mut self, host: usize) {
         if let Some(name) = self.ledger.some_service(&mut self.random) {
             self.ledger.services.remove(&name);
+            self.ledger
+                .objects
+                .delete(RecordKind::SERVICE, label_key(&name));
             self.ask(host, Subject::Unserve, Command::RemoveService(name));
         }
     }
 
     fn name(&mut self, host: usize) {
-        let name = label(&format!("name-{}", self.random.range(10))).into();
+        let name = label(&format!("name-{}", self.random.range(10)));
+        self.ledger
+            .objects
+            .create(RecordKind::NAME, label_key(&name), name.to_string());
+        let name = name.into();
         let ip = some_address(self.random.range(60_000));
         self.ask(host, Subject::Name, Command::AddName(NameSpec { name, ip }));
     }
 }
 
-fn label(text: &str) -> Label {
+pub(super) fn label(text: &str) -> Label {
     Label::parse(text).expect("letters, digits and hyphens")
 }

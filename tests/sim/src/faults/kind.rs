@@ -24,6 +24,8 @@ pub enum Kind {
     Wipe,
     /// A host that is restored from a backup.
     Restore,
+    /// A host that is restored while it is cut off, for so long that it accepts commands alone.
+    Stranded,
     /// A host that dies and is removed.
     Remove,
     /// A host that dies and is removed with `--force`, on two sides at once.
@@ -48,7 +50,7 @@ pub enum Kind {
 
 impl Kind {
     /// All kinds with their descriptions.
-    pub const NAMES: [(Kind, &str, &str); 19] = [
+    pub const NAMES: [(Kind, &str, &str); 20] = [
         (
             Kind::Weather,
             "weather",
@@ -85,6 +87,11 @@ impl Kind {
             Kind::Restore,
             "restore",
             "back with the disk of some time ago",
+        ),
+        (
+            Kind::Stranded,
+            "stranded",
+            "restored while cut off, for a minute",
         ),
         (Kind::Remove, "remove", "dead for good, and removed"),
         (
@@ -127,8 +134,8 @@ impl Kind {
     ];
 
     /// All kinds.
-    pub const ALL: [Kind; 19] = {
-        let mut all = [Kind::Weather; 19];
+    pub const ALL: [Kind; 20] = {
+        let mut all = [Kind::Weather; 20];
         let mut at = 0;
         while at < all.len() {
             all[at] = Kind::NAMES[at].0;
@@ -152,6 +159,10 @@ impl Kind {
     pub fn help() -> String {
         let lines = Kind::NAMES.map(|(_, name, what)| format!("  {name:<10} {what}"));
         lines.join("\n")
+    }
+
+    pub(super) fn restores(self) -> bool {
+        matches!(self, Kind::Restore | Kind::Stranded)
     }
 
     fn name(self) -> &'static str {

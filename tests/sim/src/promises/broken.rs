@@ -9,6 +9,7 @@ use weft_core::hlc::MAX_AHEAD;
 use weft_core::roster::{Roster, Status};
 use weft_model::objects::{Liveness, Scope};
 use weft_model::view::View;
+use weft_model::waits::Wait;
 use weft_model::{EndpointId, NodeId, Now};
 
 use super::Ledger;
@@ -37,6 +38,15 @@ impl Ledger {
             .collect();
         let right = running.iter().filter(|off| off.abs() < CLOCK_TOLERATED);
         let most_clocks_are_right = right.count() * 2 > running.len();
+        let shells = world
+            .hosts
+            .iter_mut()
+            .filter_map(|host| host.machine.as_mut());
+        let surplus = if self.is_small() && !self.is_quiet() {
+            shells.filter_map(surplus_endpoints).flatten().collect()
+        } else {
+            BTreeSet::new()
+        };
         let mut lines = Vec::new();
         let mut digests = BTreeMap::new();
         let mut first: Option<(usize, View)> = None;
@@ -55,7 +65,7 @@ impl Ledger {
             };
             digests.insert(host, shell.digest());
             self.check_members(host, &view, &truth, &mut lines);
-            self.check_endpoints(host, &view, &truth, &mut lines);
+            self.check_endpoints(host, &view, &truth, &surplus, &mut lines);
             self.check_services(host, &view, dead, &mut lines);
             check_ring(host, shell, &view, &mut lines);
             if most_clocks_are_right {
@@ -104,12 +114,13 @@ impl Ledger {
         host: usize,
         view: &View,
         truth: &BTreeMap<NodeId, usize>,
+        surplus: &BTreeSet<EndpointId>,
         lines: &mut Vec<String>,
     ) {
         let shown: BTreeMap<EndpointId, Ipv4Addr> = view
             .endpoints
             .iter()
-            .filter(|endpoint| !self.is_tainted(endpoint.ip))
+            .filter(|endpoint| !self.is_tainted(endpoint.ip) && !surplus.contains(&endpoint.id))
             .filter(|endpoint| {
                 !self.liars.contains(&endpoint.node) || self.endpoints.contains_key(&endpoint.id)
             })
@@ -120,6 +131,7 @@ impl Ledger {
             .endpoints
             .iter()
             .filter(|(_, (owner, ip))| living.contains(owner) && !self.is_tainted(*ip))
+            .filter(|(id, _)| !surplus.contains(id))
             .map(|(id, (_, ip))| (*id, *ip))
             .collect();
         let missing = promised
@@ -230,6 +242,35 @@ impl Ledger {
             }
         }
     }
+}
+
+/// Returns a host's endpoints for which no address exists: both sides of a split took the same
+/// addresses by force, and together have more containers than fit. The host must report that.
+fn surplus_endpoints(shell: &mut Shell) -> Option<Vec<EndpointId>> {
+    let view = shell.view()?;
+    view.waits
+        .iter()
+        .find(|wait| matches!(wait, Wait::AddressesMissing { .. }))?;
+
+    let node = shell.node();
+    let ring = node.ring()?;
+    let removed = node.roster()?.revoked().keys().copied().collect();
+    let used = node.catalog()?.used_addresses(&removed);
+    let free = view
+        .plan
+        .default_network()
+        .hosts()
+        .filter(|ip| !used.contains(ip));
+    let mut donors = free.filter_map(|ip| view.member(&ring.owner(ip)?));
+    if donors.any(|donor| donor.liveness == Liveness::Alive) {
+        return None;
+    }
+
+    let displaced = view
+        .endpoints
+        .iter()
+        .filter(|endpoint| ring.owner(endpoint.ip) != Some(endpoint.node));
+    Some(displaced.map(|endpoint| endpoint.id).collect())
 }
 
 /// Logs and chains on which the nodes disagree.

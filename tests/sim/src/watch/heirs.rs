@@ -36,7 +36,11 @@ pub(super) fn inherits_by_right(
     if !ledger.liars.is_empty() || ledger.cloned.contains(&me) {
         return;
     }
-    let written = catalog.records_after(&me, before);
+    let mut written = catalog.records_after(&me, before);
+    // The records before a checkpoint repeat earlier decisions.
+    if let Some(checkpoint) = written.iter().rposition(|r| r.kind() == Kind::CHECKPOINT) {
+        written.drain(..checkpoint);
+    }
     for record in written
         .iter()
         .filter(|r| r.kind() == Kind::VOTE && r.generation() == node.generation())

@@ -32,7 +32,7 @@ pub(crate) fn done(cluster: &mut Cluster, host: usize, command: Command) -> Repl
     cluster.ask(host, command).unwrap().unwrap()
 }
 
-fn refused(cluster: &mut Cluster, host: usize, command: Command) -> String {
+pub(crate) fn refused(cluster: &mut Cluster, host: usize, command: Command) -> String {
     cluster.ask(host, command).unwrap().unwrap_err().text
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn view(cluster: &mut Cluster, host: usize) -> View {
         .unwrap()
 }
 
-fn rm(host: usize, force: bool) -> Command {
+pub(crate) fn rm(host: usize, force: bool) -> Command {
     let node = format!("host-{host}");
     Command::RemoveNode { node, force }
 }

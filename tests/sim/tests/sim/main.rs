@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod ageing;
+mod approvals;
 mod clocks;
 mod clusters;
 mod health;
@@ -13,6 +14,7 @@ mod mixed;
 mod mutations;
 mod networks;
 mod outages;
+mod records;
 mod removal;
 mod store;
 mod turnover;

@@ -23,6 +23,8 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
         Mutation::TellBeforeSynced => (vec![Crash, Partition], 4),
         Mutation::ForgetGrants => (vec![Crash, Partition, Late], 3),
         Mutation::IgnoreOwnLog => (vec![Restore], 4),
+        Mutation::SweepUnseen => (vec![Kind::Stranded], 3),
+        Mutation::ForgetRunning => (vec![Weather], 5),
         Mutation::EraseDown => (vec![Crash, Pause, Partition], 3),
         Mutation::GrantsOfNonOwners => (vec![Liar], 3),
         Mutation::TrustOwnClock => (vec![Clock], 4),
@@ -134,4 +136,24 @@ fn every_way_to_be_wrong_is_caught() {
         .map(|(mutation, _)| *mutation)
         .collect();
     assert!(blind.is_empty(), "nobody sees {blind:?}");
+}
+
+/// These mistakes were once released, because only directed faults could have shown them.
+#[test]
+#[ignore = "takes minutes"]
+fn ordinary_seeds_find_lost_objects_and_second_removals() {
+    let mistakes = [
+        (Mutation::SweepUnseen, "which no user deleted"),
+        (Mutation::ForgetRunning, "removed two running hosts"),
+    ];
+    for (mistake, text) in mistakes {
+        mutation::select(Some(mistake));
+        let seeds = (0..SEEDS).filter(|seed| {
+            let verdict = clusters::run(*seed, 3 + *seed as usize % 8, &Kind::ALL, false);
+            verdict.violations.concat().contains(text)
+        });
+        let seeds: Vec<u64> = seeds.take(3).collect();
+        println!("{mistake:?}: seeds {seeds:?}");
+        assert_eq!(seeds.len(), 3, "{mistake:?}");
+    }
 }
