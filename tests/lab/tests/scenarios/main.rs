@@ -66,6 +66,7 @@ mod process;
 mod proxy_protocol;
 mod queues;
 mod readdressed;
+mod records;
 mod rekeying;
 mod released;
 mod removal;
