@@ -36,6 +36,7 @@ pub struct Comparison<'a> {
 impl<'a> Comparison<'a> {
     /// `hosts` are the client's and the server's host, which are in one cluster.
     pub fn start(lab: &'a Lab, hosts: &[Host; 2]) -> Self {
+        println!("starting the plain tunnel and the containers");
         let outside = lab.client("outside", &lab.subnet("o"));
         let tunnel = PlainTunnel::start(lab, hosts.each_ref().map(Host::subnet));
         let containers = [
@@ -44,10 +45,13 @@ impl<'a> Comparison<'a> {
         ];
         hosts[0].publish_web();
 
+        println!("starting the clients");
         let mut weft = weft_stack(hosts, &containers);
         let mut plain = tunnel.stack();
         weft.start_clients(lab, &outside);
         plain.start_clients(lab, &outside);
+
+        println!("the disturbance begins");
         Self {
             lab,
             weft,
@@ -91,6 +95,7 @@ impl<'a> Comparison<'a> {
     /// Ends the clients after the disturbance, and prints their results. Panics if a client failed
     /// only with weft, unless its name begins with one of `excused`.
     pub fn finish(mut self, excused: &[&str]) {
+        println!("the disturbance is over");
         self.wait_until_reported_working();
         let weft = self.weft.stop_clients();
         let plain = self.plain.stop_clients();

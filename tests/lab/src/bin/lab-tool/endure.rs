@@ -12,6 +12,7 @@ use super::{Result, connect, say};
 
 /// Longer than any disturbance, and than TCP's next retransmission after it.
 const TIMEOUT: Duration = Duration::from_secs(150);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -77,7 +78,8 @@ impl<'a> Client<'a> {
     }
 
     fn run(self, stop: &Path) {
-        let pause = Duration::from_millis(if self.kind == Kind::New { 500 } else { 100 });
+        let min_pause = Duration::from_millis(if self.kind == Kind::New { 500 } else { 100 });
+        let mut pause = min_pause;
         let mut first_error = None;
         let mut slowest = Duration::ZERO;
         let mut is_last = false;
@@ -93,6 +95,8 @@ impl<'a> Client<'a> {
                 first_error.get_or_insert(error.to_string());
             }
             slowest = slowest.max(start.elapsed());
+            // A fixed rate would saturate an emulated machine.
+            pause = (start.elapsed() * 20).clamp(min_pause, MAX_PAUSE);
         }
 
         let result =
