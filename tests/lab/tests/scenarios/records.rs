@@ -23,26 +23,30 @@ fn has_shop(host: &Host) -> bool {
 fn a_host_that_is_restored_while_cut_off_deletes_no_newer_service() {
     let lab = Lab::new("restored-sweep");
     let [h1, h2] = lab.pair();
-    assert!(apply_rules(&h1, 0..300));
+    restore_and_sweep_while_cut_off(&lab, &h1, &h2);
+}
+
+pub(crate) fn restore_and_sweep_while_cut_off(lab: &Lab, h1: &Host, h2: &Host) {
+    assert!(apply_rules(h1, 0..300));
     let backup = h1.dir().join("weft.tar").display().to_string();
     h1.weft(&["backup", &backup]).ok();
     h1.weft(&["service", "create", "shop", "--port", "80"]).ok();
-    lab.wait("the other host has the service", 30, || has_shop(&h2));
+    lab.wait("the other host has the service", 30, || has_shop(h2));
 
     h1.weft(&["down"]).ok();
     h1.isolate();
     h1.weft(&["restore", &backup]).ok();
     h1.up(&[]);
     lab.wait("it accepts commands alone", 90, || {
-        apply_rules(&h1, 100..300)
+        apply_rules(h1, 100..300)
     });
-    assert!(!has_shop(&h1));
+    assert!(!has_shop(h1));
     // These rules fit only after a sweep.
-    lab.wait("it has swept", 120, || apply_rules(&h1, 100..430));
+    lab.wait("it has swept", 120, || apply_rules(h1, 100..430));
 
     h1.reconnect();
     lab.wait("both have the rules and the service", 120, || {
-        [&h1, &h2].iter().all(|host| {
+        [h1, h2].iter().all(|host| {
             host.weft(&["policy", "export"]).ok().lines().count() == 330 && has_shop(host)
         })
     });

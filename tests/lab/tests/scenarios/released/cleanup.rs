@@ -84,3 +84,23 @@ fn hosts_of_0_3_0_work_in_a_cluster_that_has_replaced_many_hosts() {
         assert!(!has(host, &["status"], "was removed"));
     }
 }
+
+#[test]
+fn hosts_of_0_4_0_read_and_continue_a_log_with_a_gap() {
+    let lab = Lab::new("released-gaps");
+    let [h1, h2] = lab.pair();
+    let go_back = |host: &Host| {
+        host.weft(&["down"]).ok();
+        host.install(Release::Fourth);
+        host.up(&[]);
+    };
+    go_back(&h2);
+    crate::records::restore_and_sweep_while_cut_off(&lab, &h1, &h2);
+
+    go_back(&h1);
+    h1.weft(&["service", "create", "blog", "--port", "80"]).ok();
+    lab.wait("the other host has both services", 30, || {
+        let services = h2.weft(&["service", "ls"]).ok();
+        services.contains("shop") && services.contains("blog")
+    });
+}
