@@ -57,23 +57,26 @@ fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
 /// Seed that found it when this was written, which is tried first. The output has the current one.
 fn last_caught(mutation: Mutation) -> u64 {
     match mutation {
-        Mutation::ForgetTokenUses | Mutation::SkipMajority => 1,
-        Mutation::LastComerWins => 9,
-        Mutation::AcceptRevoked => 10,
+        Mutation::ForgetTokenUses
+        | Mutation::SkipMajority
+        | Mutation::ForgetGrants
+        | Mutation::TrustOwnClock
+        | Mutation::SweepUnseen => 1,
+        Mutation::LastComerWins | Mutation::ForgetRunning => 2,
         Mutation::NoAntiEntropy => 3,
-        Mutation::BelieveTheFuture
+        Mutation::AcceptRevoked
+        | Mutation::BelieveTheFuture
         | Mutation::IgnoreOwnLog
-        | Mutation::KeepFalseStamps
         | Mutation::CountThePresent => 5,
-        Mutation::StampsAlone => 13,
+        Mutation::KeepFalseStamps => 16,
         Mutation::KeepBranch => 18,
+        Mutation::StampsAlone => 22,
         Mutation::TellBeforeSynced => 32,
-        Mutation::ReuseGeneration => 41,
-        Mutation::NewcomersVote => 36,
-
-        Mutation::GrantsOfNonOwners => 80,
         Mutation::AcceptStaleSequence => 39,
-        Mutation::ForgetWitnesses => 198,
+        Mutation::ReuseGeneration => 54,
+        Mutation::GrantsOfNonOwners => 80,
+        Mutation::NewcomersVote => 87,
+        Mutation::ForgetWitnesses => 285,
         _ => 0,
     }
 }
