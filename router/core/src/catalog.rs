@@ -446,6 +446,10 @@ impl Catalog {
         let is_void = |record: &&Record| record.sequence() > last || !may_write(record, rights);
         let void = Vec::from_iter(log.after(0).filter(is_void).map(slot_of));
         log.cut(last);
+        // The records that a void checkpoint has deleted count again. The remover still has them.
+        if void.iter().any(|slot| slot.0 == Kind::CHECKPOINT) {
+            log.floor = 0;
+        }
         for slot in void {
             self.erase(writer, &slot, batch);
         }

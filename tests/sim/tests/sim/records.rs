@@ -190,6 +190,22 @@ fn a_restored_host_that_is_cut_off_postpones_its_checkpoint() {
     assert_eq!(view(&mut cluster, 0).endpoints, [container]);
 }
 
+#[test]
+fn hosts_agree_after_a_removal_has_voided_a_checkpoint() {
+    Thresholds::LOW.select();
+    let mut cluster = Cluster::settled(1, 3).unwrap();
+    set_links(&mut cluster, 2, Action::Block);
+    for _ in 0..10 {
+        let endpoint = start(&mut cluster, 0, "default").unwrap();
+        run_all(&mut cluster, 0, [Command::Release(endpoint.id)]);
+    }
+
+    cluster.world.act(Action::Crash(0));
+    done(&mut cluster, 2, rm(0, true));
+    set_links(&mut cluster, 2, Action::Unblock);
+    assert!(cluster.until(3 * MINUTE, Cluster::agrees).is_some());
+}
+
 fn start(cluster: &mut Cluster, host: usize, network: &str) -> Option<Endpoint> {
     match cluster.ask(host, attach(network))? {
         Ok(Reply::Attached(endpoint)) => Some(endpoint),
