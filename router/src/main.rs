@@ -18,6 +18,17 @@ use clap::Parser;
 use weft_host::error::one_line;
 
 fn main() -> ExitCode {
+    let code = run();
+    match show::output::failure() {
+        Some(error) => {
+            eprintln!("weft: can't write the output: {error}");
+            ExitCode::FAILURE
+        }
+        None => code,
+    }
+}
+
+fn run() -> ExitCode {
     cli::words::clean_environment();
     let words = cli::words::join_split_words(std::env::args_os());
     let done = if cli::Inner::is_meant(&words) {
@@ -33,10 +44,11 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             // Help and version go to standard output and are a success.
-            let _ = error.print();
+            let printed = error.print();
             if error.use_stderr() {
                 ExitCode::from(2)
             } else {
+                printed.unwrap_or_else(show::output::record_error);
                 ExitCode::SUCCESS
             }
         }

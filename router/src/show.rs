@@ -1,10 +1,10 @@
 //! Output of commands: aligned tables, units, and JSON with `--json`.
 
+pub(crate) mod output;
 mod services;
 mod table;
 
 use std::collections::BTreeMap;
-use std::io::Write;
 
 use clap::Args;
 use serde::Serialize;
@@ -19,13 +19,9 @@ use weft_model::objects::{
 };
 use weft_model::underlay::{Offload, OffloadState};
 
+pub(crate) use output::line;
 pub(crate) use services::{drained, service, services};
 pub(crate) use table::{screen, table};
-
-/// Prints a line on standard output. A closed pipe (`weft ps | head`) is not an error.
-pub(crate) fn line(text: &str) {
-    let _ = writeln!(std::io::stdout().lock(), "{text}");
-}
 
 /// Prints `value` as JSON, or as the text that `words` makes of it.
 pub(crate) fn data<T: Serialize>(json: bool, value: &T, words: impl FnOnce(&T) -> String) {

@@ -74,6 +74,10 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
                 line(event)
             });
         }
+        if show::output::is_lost() {
+            return Ok(());
+        }
+
         found = next(client, &request)?;
         note(&mut request, &found.events);
     }

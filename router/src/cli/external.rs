@@ -15,7 +15,8 @@ use weft_host::core_thread::os_seed;
 use weft_model::Secret;
 use weft_model::layout::{WIREGUARD_MTU, WIREGUARD_PORT};
 use weft_model::objects::{
-    Domain, External, ExternalAttached, ExternalRequest, OutsideTarget, PublicKey,
+    DetachRequest, Detached, Domain, External, ExternalAttached, ExternalRequest, OutsideTarget,
+    PublicKey, Which,
 };
 use weft_model::outside::Outside;
 
@@ -137,6 +138,15 @@ pub(super) fn attach(
             .clone()
             .unwrap_or_else(|| summary(&request.target, &output.attached))
     });
+    if *wireguard && secret.is_some() && show::output::failure().is_some() {
+        let id = output.attached.id;
+        let which = Which::Id(id);
+        client
+            .post::<Detached>("/v1/detach", &DetachRequest { which })
+            .with_context(|| format!("the device's private key is lost; run: weft detach {id}"))?;
+        anyhow::bail!("the device is not attached, because its private key could not be saved");
+    }
+
     if let Some(configuration) = output.configuration.filter(|_| secret.is_some() && !json) {
         if std::io::stdout().is_terminal() {
             show::line(&qr_code(&configuration)?);

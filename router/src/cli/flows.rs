@@ -94,7 +94,7 @@ pub(super) fn top(args: &TopArgs, client: &Client) -> anyhow::Result<()> {
             show::data(false, &lines, |lines| table(lines));
         }
         left = left.map(|left| left - 1);
-        left != Some(0)
+        left != Some(0) && !show::output::is_lost()
     };
     Ok(client.stream(args.every, "/v1/top", &request, show)?)
 }

@@ -155,6 +155,10 @@ impl Sink for Lines {
     fn put(&mut self, frame: &[u8]) -> io::Result<()> {
         let time = humantime::format_rfc3339_millis(SystemTime::now());
         show::line(&format!("{time}  {}", describe(frame)));
+        if show::output::is_lost() {
+            // The cause is reported when the command ends.
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
         Ok(())
     }
 

@@ -57,6 +57,7 @@ mod neighbours;
 mod networks;
 mod offloads;
 mod outages;
+mod output;
 mod packages;
 mod paths;
 mod podman;

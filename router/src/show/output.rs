@@ -1,0 +1,33 @@
+//! Standard output. A command finishes its work although its output can't be written, and then
+//! fails. A closed pipe (`weft ps | head`) is no failure.
+
+use std::io::{self, Write};
+use std::sync::OnceLock;
+
+/// The first error of a write.
+static ERROR: OnceLock<io::Error> = OnceLock::new();
+
+pub(crate) fn line(text: &str) {
+    if let Err(error) = writeln!(io::stdout().lock(), "{text}") {
+        record_error(error);
+    }
+}
+
+pub(crate) fn record_error(error: io::Error) {
+    let _ = ERROR.set(error);
+}
+
+/// Whether output was lost, also to a closed pipe. Commands that print for ever end then.
+pub(crate) fn is_lost() -> bool {
+    ERROR.get().is_some()
+}
+
+/// Returns the error that makes the command fail.
+pub(crate) fn failure() -> Option<&'static io::Error> {
+    if let Err(error) = io::stdout().flush() {
+        record_error(error);
+    }
+    ERROR
+        .get()
+        .filter(|error| error.kind() != io::ErrorKind::BrokenPipe)
+}
