@@ -101,7 +101,10 @@ fn flaw_of_name(view: &View, name: &BoundName) -> Option<String> {
 pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
     let unselected = |at: &Selector| {
         let is_empty = view.containers_of(at).is_empty();
-        is_empty.then(|| format!("{at} selects no container yet"))
+        is_empty.then(|| match likely_mistake(view, at) {
+            Some(mistake) => format!("{at} selects no container yet; {mistake}"),
+            None => format!("{at} selects no container yet"),
+        })
     };
     let at = &rule.to.at;
     let of_servers = match (at, at.domain()) {
@@ -129,6 +132,53 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
         .chain(of_target)
         .chain(of_lan)
         .collect()
+}
+
+/// Returns the probable reason why a selector selects nothing.
+fn likely_mistake(view: &View, selector: &Selector) -> Option<String> {
+    let mut conditions = selector.conditions().into_iter();
+    let text = conditions
+        .find(|condition| view.containers_of(condition).is_empty())?
+        .to_string();
+
+    if text.contains(['"', '\'', '\u{2018}', '\u{2019}', '\u{201c}', '\u{201d}']) {
+        return Some("quotes count as part of a label, so remove them".to_owned());
+    }
+    if let Some(odd) = text.chars().find(|c| !c.is_ascii() && !c.is_alphanumeric()) {
+        let code = u32::from(odd);
+        return Some(format!(
+            "it contains the invisible or unusual character U+{code:04X}"
+        ));
+    }
+
+    let mut known: Vec<String> = view
+        .services
+        .iter()
+        .map(|s| s.spec.name.to_string())
+        .collect();
+    known.extend(
+        view.networks
+            .iter()
+            .map(|network| format!("network={}", network.name)),
+    );
+    for endpoint in &view.endpoints {
+        known.extend(endpoint.names.iter().map(ToString::to_string));
+        known.extend(
+            endpoint
+                .labels
+                .iter()
+                .map(|(key, value)| format!("{key}={value}")),
+        );
+    }
+    if known.contains(&text) {
+        return None;
+    }
+    let similar = known.iter().find(|known| {
+        let is_typo =
+            known.len().abs_diff(text.len()) <= 1 && strsim::osa_distance(known, &text) == 1;
+        is_typo || known.eq_ignore_ascii_case(&text)
+    })?;
+    Some(format!("did you mean {}?", similar.escape_debug()))
 }
 
 fn ambiguity(view: &View, name: &Domain) -> Option<String> {

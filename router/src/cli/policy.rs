@@ -270,9 +270,19 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
         lenient: true,
     };
     let rows: Vec<RuleRow> = client.post("/v1/policy/changes", &request)?;
-    for RuleRow { rule, warning, .. } in rows {
+    for RuleRow {
+        rule,
+        warning,
+        notes,
+        ..
+    } in rows
+    {
         if let Some(why) = warning {
             eprintln!("weft: warning: the rule \"{rule}\" never matches: {why}");
+            continue;
+        }
+        for note in notes {
+            eprintln!("weft: warning: the rule \"{rule}\": {note}");
         }
     }
     show::data(args.json.json, &request.changes, |changes| changed(changes));

@@ -125,6 +125,7 @@ impl Policy {
                 Entry::Occupied(mut entry) => {
                     let known = entry.get_mut();
                     known.connections += row.connections;
+                    known.refused &= row.refused;
                     known.last = known.last.max(row.last);
                 }
             }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_kernel::UnmatchedFlow;
-use weft_model::NetworkName;
-use weft_model::objects::{Endpoint, EndpointKind, Rule, Selector, Servers, UnmatchedRow};
+use weft_model::objects::{Endpoint, EndpointKind, Rule, Selector, Servers, Span, UnmatchedRow};
 use weft_model::reach::Traffic;
 use weft_model::rule_advice::{allowing, selector_of};
 use weft_model::view::View;
+use weft_model::{NetworkName, Proto};
 
 use super::fair_share;
 use super::lookups::{Lookups, RefusedNames};
@@ -158,7 +158,9 @@ impl UnmatchedTraffic {
         }
         let rows = Arc::make_mut(&mut self.recorded.rows);
         for (row, more) in new {
+            let refused = row.refused;
             let known = rows.entry(row.rule.clone()).or_insert(row);
+            known.refused &= refused;
             known.connections += more;
             known.last = now;
         }
@@ -231,7 +233,32 @@ fn rows(
         // The backends of a published port.
         ends.extend(view.containers_of(&rule.to.at));
     }
-    rules.into_iter().map(|rule| row(rule, &ends)).collect()
+
+    let refused = container(to).is_some_and(|to| is_kept_out(view, from, to, proto, port));
+    rules
+        .into_iter()
+        .map(|rule| UnmatchedRow {
+            refused,
+            ..row(rule, &ends)
+        })
+        .collect()
+}
+
+/// Whether the client is in another network, and has no way to this port without a rule.
+fn is_kept_out(view: &View, client: &Endpoint, server: &Endpoint, proto: Proto, port: u16) -> bool {
+    if client.network == server.network {
+        return false;
+    }
+    if view.closed_network(client.ip).is_some() || view.closed_network(server.ip).is_some() {
+        return true;
+    }
+
+    // Services work across networks, and the kernel records their backends.
+    !view
+        .balanced()
+        .filter(|service| service.selects(server))
+        .flat_map(|service| &service.spec.ports)
+        .any(|ports| Span::new(ports.proto, ports.target, ports.count).has(proto, port))
 }
 
 fn row(rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
@@ -240,6 +267,7 @@ fn row(rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
         unnamed: is_network(&rule.from) || is_network(&rule.to.at),
         networks: ends.iter().map(|end| end.network.clone()).collect(),
         rule,
+        refused: false,
         connections: 0,
         last: 0,
     }

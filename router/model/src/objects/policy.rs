@@ -124,6 +124,9 @@ pub struct UnmatchedRow {
     /// An end has no name, so the rule selects its whole network.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unnamed: bool,
+    /// The client is in another network than the server, and all its connections were refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
 }
 
 /// Answer of `weft policy suggest`.

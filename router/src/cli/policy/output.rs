@@ -52,6 +52,9 @@ fn suggestion(row: &UnmatchedRow) -> String {
         row.rule.command("allow"),
         row.connections
     );
+    if row.refused {
+        return format!("# {line}; refused, because the client is in another network");
+    }
     match row.unnamed {
         true => {
             format!("# {line}; a container has no name: give it one, or allow its whole network")

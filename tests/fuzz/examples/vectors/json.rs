@@ -132,6 +132,7 @@ fn answers() -> Vec<Json> {
         connections: 3,
         last: 1_800_000_000,
         unnamed: false,
+        refused: false,
     });
     let mut answers = vec![
         Json::Way(Observations {

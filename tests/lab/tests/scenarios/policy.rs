@@ -4,6 +4,7 @@ mod changes;
 mod forms;
 mod generated;
 mod lookups;
+mod mistakes;
 mod published;
 mod sandbox;
 mod starts;
