@@ -3,6 +3,7 @@
 pub(crate) mod backlog;
 pub(crate) mod control;
 pub(crate) mod id;
+pub(crate) mod overflow;
 pub(crate) mod peer_sockets;
 pub(crate) mod readiness;
 pub(crate) mod route_sources;

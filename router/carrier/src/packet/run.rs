@@ -34,3 +34,12 @@ pub(crate) enum Sent {
     /// Datagram by datagram, because the kernel refused to segment the run.
     OneByOne,
 }
+
+/// How far a send queue exceeds its limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fill {
+    Normal,
+    /// Only small packets fit.
+    High,
+    Full,
+}

@@ -19,7 +19,7 @@ use crate::counters::Dropped;
 use crate::packet::bundle::{ITEM_HEAD, MAX_ITEM, write_head};
 use crate::packet::fragments::{self, Fragmented, MAX_WHOLE};
 use crate::packet::parts::Parts;
-use crate::packet::run::{Run, Sent};
+use crate::packet::run::{Fill, Run, Sent};
 use crate::path::route::{Destination, RELAY_LEAD, Relayed, Route, seal_relayed};
 use crate::path::shared::{CarrierEvent, Shared};
 
@@ -39,6 +39,10 @@ pub(crate) trait Wire {
     fn send(&self, destination: Destination, run: Run<'_>) -> io::Result<Sent>;
     /// Whether the send queue is too long. Returns true once for each packet that should be marked or dropped.
     fn take_congestion(&self, destination: Destination) -> bool;
+    /// How far the send queue exceeds its limit.
+    fn fill(&self, _destination: Destination) -> Fill {
+        Fill::Normal
+    }
 }
 
 /// Returns the maximum number of datagrams in one run to this peer.
@@ -114,6 +118,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count == 0 && self.bundle.is_none()
+    }
+
     pub(crate) fn new() -> Self {
         Self {
             buffer: vec![0; ROOM].into_boxed_slice(),

@@ -8,6 +8,7 @@ use weft_model::layout;
 use crate::counters::Dropped;
 use crate::packet::ecn;
 use crate::packet::inner::{self, Inner};
+use crate::packet::run::Fill;
 use crate::packet::segment::{self, Prepared};
 use crate::packet::vnet::{FRAME_HEAD, VNET_LEN, VnetHeader, ether_type};
 use crate::path::batch::{Batch, Packet, Wire};
@@ -18,7 +19,7 @@ use crate::path::waiting::Waiting;
 /// Maximum number of peers with open batches; one more sends the oldest batch.
 const MAX_BATCHES: usize = 8;
 
-/// Packets up to this length are never marked or dropped because of a long queue: large packets cause it.
+/// Packets up to this length are dropped only if a queue is full: large packets make it long.
 const MAX_SPARED: usize = 256;
 
 struct Slot {
@@ -100,6 +101,16 @@ impl Outbound {
         };
         let tos = ecn::outer(shared.dscp, tos);
         let batch = self.batch_for((index, route.destination.source), table, shared, wire);
+
+        // TCP heeds CoDel. Asking once per batch is enough, and keeps small datagrams fast.
+        if inner.protocol != inner::TCP
+            && batch.is_empty()
+            && !fits(packet.len(), wire.fill(route.destination))
+        {
+            shared.count_drop(peer, Dropped::Congested, 1);
+            return Ok(());
+        }
+
         match prepared {
             Prepared::Single { .. } if lost > 0 => {}
             Prepared::Single { partial } => {
@@ -208,6 +219,15 @@ fn find_peer(table: &Table, frame: &[u8]) -> Result<(VnetHeader, usize), Dropped
         .and_then(|number| table.index_of(number))
         .ok_or(Dropped::NotAPeer)?;
     Ok((vnet, index))
+}
+
+/// Whether a packet of this length may enter a send queue.
+fn fits(len: usize, fill: Fill) -> bool {
+    match fill {
+        Fill::Normal => true,
+        Fill::High => len <= MAX_SPARED,
+        Fill::Full => false,
+    }
 }
 
 /// Signals congestion to the sender of `packet`, by a mark or by dropping the first segment. Returns the packet's new

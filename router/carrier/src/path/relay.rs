@@ -3,6 +3,7 @@
 use weft_model::wire::RelayHead;
 
 use crate::counters::Dropped;
+use crate::packet::run::Fill;
 use crate::path::batch::{Batch, Wire};
 use crate::path::route::{Relayed, Route};
 use crate::path::shared::{CarrierEvent, Shared};
@@ -37,6 +38,10 @@ impl RelayBatch {
             .ok_or(Dropped::NotRelayed)?;
         self.next = Some(next);
         let batch = self.batch.get_or_insert_with(Batch::new);
+        if batch.is_empty() && wire.fill(route.destination) == Fill::Full {
+            return Err(Dropped::Congested);
+        }
+
         let head = relayed.head.next();
         batch.pass_on(route, shared, wire, Relayed { head, ..relayed });
         Ok(())

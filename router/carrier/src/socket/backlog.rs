@@ -4,6 +4,9 @@
 
 use std::time::{Duration, Instant};
 
+use crate::packet::run::Fill;
+use crate::socket::overflow::Overflow;
+
 /// Acceptable delay (RFC 8289 §3.2).
 const TARGET: Duration = Duration::from_millis(5);
 /// How long the delay may exceed [`TARGET`] before packets are marked or dropped (RFC 8289 §3.2).
@@ -33,6 +36,9 @@ pub(crate) struct Backlog {
     /// Number of packets marked or dropped since then.
     count: u32,
     last_drop: Option<Instant>,
+    overflow: Overflow,
+    /// As of the last query.
+    fill: Fill,
 }
 
 /// Bytes since `start`.
@@ -58,6 +64,8 @@ impl Backlog {
             next_drop: None,
             count: 0,
             last_drop: None,
+            overflow: Overflow::new(now),
+            fill: Fill::Normal,
         }
     }
 
@@ -70,6 +78,7 @@ impl Backlog {
         waiting: impl FnOnce() -> u64,
     ) -> bool {
         self.window.sent += bytes as u64;
+        self.overflow.on_sent(bytes as u64);
         self.max += bytes as u64 + SEND_OVERHEAD;
         // A small backlog needs no query to the kernel.
         if now < self.next_check || self.max <= MIN_BACKLOG {
@@ -78,6 +87,7 @@ impl Backlog {
         self.next_check = now + POLL_INTERVAL;
         let waiting = waiting();
         self.max = waiting;
+        self.fill = self.overflow.on_waiting(now, waiting);
         self.measure(now, waiting);
         let delay = match self.rate {
             0 => Duration::ZERO,
@@ -90,6 +100,10 @@ impl Backlog {
         }
         let too_long_at = *self.too_long_at.get_or_insert(now + INTERVAL);
         now >= too_long_at && self.is_drop_due(now)
+    }
+
+    pub(crate) fn fill(&self) -> Fill {
+        self.fill
     }
 
     fn measure(&mut self, now: Instant, waiting: u64) {

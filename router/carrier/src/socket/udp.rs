@@ -11,7 +11,7 @@ use quinn_udp::{RecvMeta, UdpSocketState};
 use socket2::{Domain, MsgHdr, Protocol, SockAddr, Socket, Type};
 use weft_model::underlay::{UdpEnds, UnderlayAddr};
 
-use crate::packet::run::{Run, Sent};
+use crate::packet::run::{Fill, Run, Sent};
 use crate::socket::backlog::Backlog;
 use crate::socket::control::Control;
 use crate::system::descriptors::lives_in;
@@ -37,6 +37,8 @@ pub(crate) struct UdpPort {
     backlog: Mutex<Backlog>,
     /// Whether a packet should be marked or dropped because the queue is too long.
     congested: AtomicBool,
+    /// Whether the queue exceeded its hard limit at the last query.
+    overflows: AtomicBool,
 }
 
 impl UdpPort {
@@ -105,6 +107,7 @@ impl UdpPort {
             peer,
             state,
             backlog: Mutex::new(Backlog::new(Instant::now())),
+            overflows: AtomicBool::new(false),
             congested: AtomicBool::new(false),
         })
     }
@@ -141,11 +144,24 @@ impl UdpPort {
         result
     }
 
-    fn watch_backlog(&self, bytes: usize) {
+    fn watch_backlog(&self, bytes: usize) -> Fill {
         let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
         let waiting = || sys::unsent(self.as_fd()).unwrap_or(0);
         if backlog.on_sent(Instant::now(), bytes, waiting) {
             self.congested.store(true, Ordering::Relaxed);
+        }
+
+        let fill = backlog.fill();
+        self.overflows.store(fill > Fill::Normal, Ordering::Relaxed);
+        fill
+    }
+
+    pub(crate) fn fill(&self) -> Fill {
+        if self.overflows.load(Ordering::Relaxed) {
+            // No send updates the backlog while all packets are dropped.
+            self.watch_backlog(0)
+        } else {
+            Fill::Normal
         }
     }
 

@@ -13,7 +13,7 @@ use weft_model::underlay::{Offload, OffloadState, UdpEnds};
 
 use crate::error::CarrierError;
 use crate::packet::offload::Offloads;
-use crate::packet::run::{Run, Sent};
+use crate::packet::run::{Fill, Run, Sent};
 use crate::socket::id::{Family, SocketId};
 use crate::socket::peer_sockets::{PeerSocket, PeerSockets};
 use crate::socket::route_sources::RouteSources;
@@ -166,6 +166,16 @@ impl Underlay {
             || self
                 .leaving(to.to, source)
                 .is_ok_and(UdpPort::take_congestion)
+    }
+
+    /// How far the queue to `to` exceeds its limit.
+    pub(crate) fn fill_towards(&self, to: UdpEnds, source: u8) -> Fill {
+        match self.peers_own(to, source) {
+            Some(own) => own.fill(),
+            None => self
+                .leaving(to.to, source)
+                .map_or(Fill::Normal, UdpPort::fill),
+        }
     }
 
     /// Returns the peer's connected socket. These only exist for the main port.

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use weft_model::underlay::UnderlayAddr;
 
-use crate::packet::run::{Run, Sent};
+use crate::packet::run::{Fill, Run, Sent};
 use crate::path::batch::Wire;
 use crate::path::route::Destination;
 use crate::path::shared::{CarrierEvent, Shared};
@@ -38,6 +38,12 @@ impl Wire for Underlay {
             Some(ends) => self.send_run(ends, source, run),
             None => self.streams.send(to.socket(), run),
         }
+    }
+
+    fn fill(&self, Destination { to, source }: Destination) -> Fill {
+        // A TCP connection limits its own queue.
+        to.ends()
+            .map_or(Fill::Normal, |ends| self.fill_towards(ends, source))
     }
 
     fn take_congestion(&self, Destination { to, source }: Destination) -> bool {
