@@ -204,15 +204,28 @@ impl Namespace {
             wanted.routes.contains_key(key)
                 || device_of(route).is_none_or(|d| !is_container_veth(d))
         });
-        for neighbour in self.rtnl.neighbours()? {
-            let Some(name) = names.get(&neighbour.device) else {
-                continue;
-            };
-            let key = (name.clone(), neighbour.ip);
-            if wanted.neighbours.contains_key(&key) || is_ours(name, kind) {
-                kernel.neighbours.insert(key, neighbour.mac);
+
+        // All namespaces share one table, and a list skips entries if others change it meanwhile.
+        // A missing entry would be blamed on another program, so a second list must confirm it.
+        for _ in 0..2 {
+            for neighbour in self.rtnl.neighbours()? {
+                let Some(name) = names.get(&neighbour.device) else {
+                    continue;
+                };
+                let key = (name.clone(), neighbour.ip);
+                if wanted.neighbours.contains_key(&key) || is_ours(name, kind) {
+                    kernel.neighbours.insert(key, neighbour.mac);
+                }
+            }
+            if wanted
+                .neighbours
+                .keys()
+                .all(|key| kernel.neighbours.contains_key(key))
+            {
+                break;
             }
         }
+
         if kind == NetnsKind::Weft
             && links
                 .iter()
