@@ -25,6 +25,14 @@ pub(super) fn resync_interval(members: usize) -> Duration {
     (RESYNC_INTERVAL_PER_MEMBER * members).clamp(RESYNC_INTERVAL, MAX_RESYNC_INTERVAL)
 }
 
+/// Returns the time from the end of a pass that took this long until the next complete check. A
+/// host that is short of CPU time checks less often, and so has time to catch up.
+pub(super) fn resync_pause(interval: Duration, took: Duration) -> Duration {
+    (took * 20)
+        .min(MAX_RESYNC_INTERVAL)
+        .max(interval.saturating_sub(took))
+}
+
 /// Returns the pause after a pass that took this long.
 fn pause(members: usize, took: Duration) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);

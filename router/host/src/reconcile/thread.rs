@@ -37,6 +37,7 @@ use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
 use super::pace::{RESYNC_INTERVAL, resync_interval};
+use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
 use super::routed::Routed;
 use super::unmatched::Recorded;
@@ -328,10 +329,10 @@ impl Worker {
             let begun = Instant::now();
             let outcome = self.reconcile();
             let members = self.core.view().map_or(0, |view| view.members.len());
-            next = begun
-                + outcome
-                    .as_ref()
-                    .map_or(RESYNC_INTERVAL, |()| resync_interval(members));
+            let interval = outcome
+                .as_ref()
+                .map_or(RESYNC_INTERVAL, |()| resync_interval(members));
+            next = Instant::now() + resync_pause(interval, begun.elapsed());
             self.remember(&outcome);
             let applied = &self.kernel.names_applied;
             applied.store(self.names_revision, Ordering::Release);
