@@ -89,15 +89,18 @@ impl Clocks {
         moved
     }
 
-    /// Sets a peer's clock reading. Returns whether that changes anything.
+    /// Sets a peer's clock reading. Returns whether it is the first, or changes [`Self::wrong`].
     pub(crate) fn set_peer(&mut self, now: Now, peer: NodeId, reads: WallMicros) -> bool {
         let known = self.peers.get(&peer);
         let same = known.is_some_and(|known| known.micros(now).0.abs_diff(reads.0) <= JITTER);
-        if !same {
-            self.peers.insert(peer, Wall::new(reads, now));
-            self.compare(now);
+        if same {
+            return false;
         }
-        !same
+
+        let wrong = self.wrong();
+        let earlier = self.peers.insert(peer, Wall::new(reads, now));
+        self.compare(now);
+        earlier.is_none() || self.wrong() != wrong
     }
 
     /// Forgets the clock of a lost peer.

@@ -12,6 +12,7 @@
 //! - *Clean renewal* (`engine`): a node that was declared dead continues under a new identity, with a new foca.
 //! - *Only proven starts count*: information about a generation that no handshake or signed record has shown is dropped,
 //!   and the node itself is asked.
+//! - *Local health* (`health`): a node that is slow, or hears nobody, suspects others later.
 //! - *Neighbours* (`neighbours`): in a large cluster, a node probes only a few members, and gossips only with them.
 //!
 //! ```text
@@ -27,6 +28,7 @@
 
 mod checks;
 mod engine;
+mod health;
 mod hello;
 mod ident;
 mod neighbours;
@@ -46,6 +48,7 @@ use weft_model::{Generation, NodeId, Now};
 
 use self::checks::Check;
 use self::engine::{Probe, Task};
+use self::health::Health;
 use self::ident::{Ident, Life, Plain};
 use self::neighbours::Neighbours;
 use self::pace::Pace;
@@ -76,6 +79,8 @@ const MAX_REMOVED: usize = 64;
 pub enum MembershipEvent {
     /// Send these bytes inside a session with `to`, which is established if necessary. At most [`MAX_DATAGRAM`] bytes.
     Send { to: NodeId, bytes: Vec<u8> },
+    /// The same for a node that has been down for long, and is worth only little traffic.
+    Seek { to: NodeId, bytes: Vec<u8> },
     /// A node is alive, or was restarted without having been down.
     Up {
         id: NodeId,
@@ -120,7 +125,7 @@ struct Peer {
     proven: Option<Generation>,
     /// When the last authenticated datagram arrived.
     last_seen: Option<Now>,
-    /// Until when it gets hellos after it went down, before it must wait for a turn.
+    /// Until when it is worth complete handshakes after it went down.
     sought_until: Now,
     /// Earliest time for another hello that the node didn't request.
     next_hello: Now,
@@ -160,6 +165,9 @@ pub struct Membership {
     foca: Engine,
     random: Random,
     pace: Pace,
+    health: Health,
+    /// When the process last continued after it was suspended.
+    resumed_at: Option<Now>,
     peers: BTreeMap<NodeId, Peer>,
     /// foca's members by id. foca itself searches them one by one, and each datagram needs some.
     members: BTreeMap<NodeId, Member<Ident>>,
@@ -173,11 +181,9 @@ pub struct Membership {
     gossip_timers: Vec<Timer<Ident>>,
     /// Token bucket of renewals: time until which the past ones count.
     renewals_paid: Now,
-    eager_until: Now,
+    started: Now,
     /// Nodes that were probably up at this start.
     likely: Vec<NodeId>,
-    /// Nodes that have been lost for long and get hellos now, with the end of their turn.
-    turns: BTreeMap<NodeId, Now>,
     /// In a large cluster, earliest time for another unrequested list to any node.
     next_list: Now,
     /// `None` if this node talks to all members.
@@ -200,13 +206,15 @@ impl Membership {
             },
         };
         let pace = Pace::default();
-        let foca = Foca::new(me, pace.config(), random.fork(), Plain);
+        let foca = Foca::new(me, Pace::config(), random.fork(), Plain);
         let mut machine = Self {
             me,
             incarnation: 0,
             foca,
             random,
             pace,
+            health: Health::new(now),
+            resumed_at: None,
             peers: BTreeMap::new(),
             members: BTreeMap::new(),
             visible: BTreeMap::new(),
@@ -217,9 +225,8 @@ impl Membership {
             gossip_scheduled: false,
             gossip_timers: Vec::new(),
             renewals_paid: now,
-            eager_until: now.plus(hello::EAGER),
+            started: now,
             likely: Vec::new(),
-            turns: BTreeMap::new(),
             next_list: now,
             neighbours: None,
             unproven: BTreeMap::new(),
@@ -308,12 +315,23 @@ impl Membership {
             return;
         };
         peer.last_seen = Some(now);
+        self.health.on_seen(now);
         self.answer_probe(now, from, out);
         self.end_check(now, from, out);
     }
 
     pub fn expire(&mut self, now: Now, out: &mut Vec<MembershipEvent>) {
+        let Some(due) = self.deadline().filter(|due| *due <= now) else {
+            return;
+        };
+        self.health.on_timer(now, due);
+        self.pace.local = self.health.stretch();
+
         self.detect_suspension(now, out);
+        if self.health.is_isolated(now, self.visible.len()) {
+            self.excuse_probe(now, out);
+        }
+
         while let Some(entry) = self.timers.first_entry() {
             if entry.key().0 > now {
                 return;
@@ -362,15 +380,31 @@ impl Membership {
         &self.drops
     }
 
-    /// Sets the smoothed round-trip time of the farthest peers. All timers depend on it.
-    pub fn set_rtt(&mut self, now: Now, smoothed: Duration, out: &mut Vec<MembershipEvent>) {
-        if self.left {
+    /// Sets the smoothed round-trip times of the peers. All timers depend on them.
+    pub fn set_rtts(&mut self, mut rtts: Vec<Duration>) {
+        rtts.sort_unstable();
+        let Some(farthest) = rtts.last() else {
             return;
-        }
-        if let Some(pace) = self.pace.for_rtt(smoothed) {
-            self.pace = pace;
-            self.rebuild(now, out);
-        }
+        };
+        self.pace = self.pace.for_rtt(*farthest).unwrap_or(self.pace);
+        self.health.set_rtt(rtts[(rtts.len() - 1) / 2]);
+    }
+
+    /// Factor by which this node slows down because it is slow itself; normally 1.
+    pub(crate) fn stretch(&self) -> u32 {
+        self.health.stretch()
+    }
+
+    /// Whether this node's timers have been late for seconds.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.health.is_overloaded()
+    }
+
+    /// Whether a datagram that is handled now may have waited for long.
+    pub(crate) fn is_behind(&self, now: Now) -> bool {
+        self.stretch() > 1
+            || self.deadline().is_some_and(|at| now.since(at) > SUSPENDED)
+            || self.resumed_at.is_some_and(|at| now.since(at) < SUSPENDED)
     }
 
     /// Sends a farewell to the members. After that nothing is sent.

@@ -4,6 +4,7 @@
 //! sends encrypted echo requests along them and selects the best path that replies. Each side selects for itself. An address
 //! counts only once it answered an echo request, or a complete handshake went through it.
 
+mod history;
 pub(crate) mod mtu;
 pub(crate) mod paths;
 pub(crate) mod rtt;
@@ -15,6 +16,8 @@ use ipnet::IpNet;
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{MAX_STREAMED, RELAY_OVERHEAD, STREAM_HEAD};
+
+pub use history::LOSS_WINDOW;
 
 /// Header lengths by RFC 791, RFC 8200 and RFC 768.
 const IPV4_HEADER: u16 = 20;

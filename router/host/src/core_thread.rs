@@ -59,6 +59,8 @@ pub enum Message {
     Found(NodeId, Vec<SocketAddr>),
     /// Search for lost members at these broadcast or multicast addresses.
     Seek(Vec<SocketAddr>),
+    /// Send an echo request to this peer.
+    Probe(NodeId),
     /// Active devices of the `vxlan` carrier with their probe senders, or why there are none.
     Vxlan(Devices<Arc<VxlanProbes>>),
     /// Keys for ESP that the kernel has.

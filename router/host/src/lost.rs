@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(1);
 /// by its name within seconds.
 const LATER: Duration = Duration::from_secs(5);
 /// Interval of later broadcasts. A returning member sends its own.
-const CALLS_LATER: Duration = Duration::from_secs(30);
+const CALLS_LATER: Duration = Duration::from_secs(180);
 /// How long after a change the short intervals apply.
 const EAGER_FOR: Duration = Duration::from_secs(30);
 

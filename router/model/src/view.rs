@@ -107,6 +107,8 @@ pub struct View {
     pub abilities: BTreeMap<NodeId, Abilities>,
     /// Alarms about wrong clocks.
     pub clocks: Vec<ClusterWarning>,
+    /// Warnings that this host is overloaded, or that peers don't receive its packets.
+    pub strains: Vec<ClusterWarning>,
     /// What waits for other hosts.
     pub waits: Vec<Wait>,
     /// Use of the limits that fill up over time.
@@ -175,6 +177,7 @@ impl View {
             admissions: BTreeMap::new(),
             abilities: BTreeMap::new(),
             clocks: Vec::new(),
+            strains: Vec::new(),
             waits: Vec::new(),
             usage: Vec::new(),
             selection: Selection::default(),

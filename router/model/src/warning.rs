@@ -8,8 +8,12 @@ use ipnet::Ipv4Net;
 use serde::ser::SerializeStruct;
 use serde::{Serialize, Serializer};
 
+use crate::control::PeerRow;
 use crate::objects::{BoundName, NetworkView, Object, WriteError};
 use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, NodeName, ServiceName};
+
+/// Loss in percent that is reported: three of the 32 requests of a measurement.
+const NOTABLE_LOSS: u8 = 9;
 
 /// A way to fix a problem.
 pub trait Remedy {
@@ -95,6 +99,12 @@ pub enum ClusterWarning {
         /// Seconds that its clock is ahead of this host's; negative if it is behind.
         ahead: i64,
     },
+    /// The daemon's timers have been late for seconds.
+    Overloaded,
+    /// A peer's packets arrive, but it replies to none of this host's.
+    PeerDeaf { node: Node },
+    /// Many echo requests to a peer, or their replies, were lost.
+    PacketLoss { node: NodeName, percent: u8 },
 }
 
 /// A node as it was known when the alarm was raised.
@@ -106,6 +116,13 @@ pub struct Node {
 }
 
 impl ClusterWarning {
+    /// The warning for a peer whose current path loses many packets.
+    pub fn packet_loss(peer: &PeerRow) -> Option<Self> {
+        let percent = peer.paths.iter().find(|path| path.in_use)?.loss_percent?;
+        let node = peer.name.clone();
+        (percent >= NOTABLE_LOSS).then_some(Self::PacketLoss { node, percent })
+    }
+
     /// The alarm for a network that is [nearly full](NetworkView::low).
     pub fn nearly_full(network: &NetworkView) -> Self {
         ClusterWarning::NetworkNearlyFull {
@@ -230,6 +247,21 @@ impl fmt::Display for ClusterWarning {
                 f,
                 "{} admits {} with other keys than it has",
                 issuer.id, subject.id
+            ),
+            ClusterWarning::Overloaded => write!(
+                f,
+                "this host is overloaded: weft gets too little CPU time, so it notices failures \
+                 of other hosts later; check the load, swapping and CPU quotas"
+            ),
+            ClusterWarning::PeerDeaf { node } => write!(
+                f,
+                "packets of {node} arrive, but it answers none of this host's; check that the \
+                 firewalls on the way to it admit weft's port"
+            ),
+            ClusterWarning::PacketLoss { node, percent } => write!(
+                f,
+                "packet loss: {percent} % of the echo requests to {node} got no reply; check the \
+                 network between the hosts: weft path {node}"
             ),
             ClusterWarning::TooManyPeers => {
                 write!(f, "this host can't have more than 4,094 peers")

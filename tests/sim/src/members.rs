@@ -76,7 +76,7 @@ impl Gossiper {
     fn carry_out(&mut self, events: Vec<MembershipEvent>, fx: &mut Effects<()>) {
         for event in events {
             match event {
-                MembershipEvent::Send { to, bytes } => {
+                MembershipEvent::Send { to, bytes } | MembershipEvent::Seek { to, bytes } => {
                     let mut sealed = self.generation.0.to_be_bytes().to_vec();
                     sealed.extend(bytes);
                     fx.sends.push((address_of(host_with(&to)), sealed));
@@ -98,10 +98,8 @@ impl Gossiper {
     }
 
     /// Round-trip time that the sessions would have measured.
-    pub fn set_rtt(&mut self, now: Now, rtt: Duration, fx: &mut Effects<()>) {
-        let mut out = Vec::new();
-        self.membership.set_rtt(now, rtt, &mut out);
-        self.carry_out(out, fx);
+    pub fn set_rtt(&mut self, rtt: Duration) {
+        self.membership.set_rtts(vec![rtt]);
     }
 }
 

@@ -182,6 +182,15 @@ impl Membership {
         let Some(stored) = stored.filter(|stored| *stored.id() == check.subject) else {
             return;
         };
+        if self.health.is_isolated(now, self.visible.len()) {
+            // This time does not count as the suspect's silence.
+            let pause = self.pace.watch_interval();
+            check.since = check.since.plus(pause);
+            check.suspected = check.suspected.map(|since| since.plus(pause));
+            peer.check = Some(check);
+            return self.arm(now.plus(pause), Task::Check(id, serial));
+        }
+
         match self.verdict(now, &check, stored.incarnation()) {
             Verdict::Dead => self.declare_dead(now, &stored, out),
             Verdict::Dropped => {}

@@ -10,6 +10,7 @@ use weft_model::{NodeId, Now};
 
 use super::hello::{SOUGHT_FOR, digest_of};
 use super::ident::{Ident, Plain};
+use super::pace::Pace;
 use super::wire::{Body, Datagram};
 use super::{
     DropReason, Engine, Membership, MembershipEvent, RENEWAL_BURST, RENEWAL_GAP, RENEWALS_AHEAD,
@@ -83,7 +84,7 @@ impl Membership {
         out.push(MembershipEvent::Send { to, bytes });
     }
 
-    fn encode(&self, body: Body) -> Vec<u8> {
+    pub(super) fn encode(&self, body: Body) -> Vec<u8> {
         let datagram = Datagram {
             digest: self.digest,
             life: self.me.life,
@@ -178,7 +179,7 @@ impl Membership {
                     incarnation,
                     ..
                 } => suspects.push((member_id, incarnation)),
-                timer => self.arm(now.plus(after), Task::Foca(timer)),
+                timer => self.arm(now.plus(self.pace.stretched(after)), Task::Foca(timer)),
             }
         }
         if self.foca.updates_backlog() > 0 {
@@ -314,7 +315,13 @@ impl Membership {
         if !late {
             return;
         }
+        self.resumed_at = Some(now);
         self.restart_checks(now);
+        self.excuse_probe(now, out);
+    }
+
+    /// Ends the current probe without a suspicion.
+    pub(super) fn excuse_probe(&mut self, now: Now, out: &mut Vec<MembershipEvent>) {
         if let Some(target) = self.probe.as_ref().map(|probe| probe.target.id) {
             self.answer_probe(now, target, out);
         }
@@ -378,7 +385,7 @@ impl Membership {
     pub(super) fn schedule_gossip(&mut self, now: Now) {
         if !self.gossip_scheduled {
             self.gossip_scheduled = true;
-            self.arm(now.plus(NEWS), Task::News);
+            self.arm(now.plus(NEWS * self.pace.local.pow(2)), Task::News);
         }
     }
 
@@ -389,8 +396,13 @@ impl Membership {
         suspected: Incarnation,
         out: &mut Vec<MembershipEvent>,
     ) {
+        // foca would gossip again for each late copy of a refuted suspicion.
+        if suspected < self.incarnation {
+            return;
+        }
+
         // foca computes the same value, but shows it only in messages.
-        if suspected >= self.incarnation && suspected < Incarnation::MAX {
+        if suspected < Incarnation::MAX {
             self.incarnation = suspected + 1;
         }
         self.apply(
@@ -433,7 +445,7 @@ impl Membership {
     /// Creates a new foca with the live members, but without queued rumours and old timers.
     pub(super) fn rebuild(&mut self, now: Now, out: &mut Vec<MembershipEvent>) {
         let members: Vec<Member<Ident>> = self.foca.iter_members().cloned().collect();
-        self.foca = Foca::new(self.me, self.pace.config(), self.random.fork(), Plain);
+        self.foca = Foca::new(self.me, Pace::config(), self.random.fork(), Plain);
         self.members.clear();
         self.timers
             .retain(|_, task| !matches!(task, Task::Foca(_) | Task::RepeatProbe(_)));
@@ -444,7 +456,8 @@ impl Membership {
             foca.apply_many(members.into_iter(), false, rt)
         });
         if self.incarnation > 0 {
-            self.refute(now, self.incarnation - 1, out);
+            self.incarnation -= 1;
+            self.refute(now, self.incarnation, out);
         }
         self.schedule_gossip(now);
         self.call_foca(now, &[], out, |foca, rt| foca.gossip(rt));

@@ -20,15 +20,11 @@ const CALM_TICK: Duration = Duration::from_secs(2);
 /// decides how long a split lasts after its cause is gone.
 const TICKS_PER_HELLO: u64 = 4;
 /// How long after its start a node without members sends two hellos per tick.
-pub(super) const EAGER: Duration = Duration::from_secs(3);
+const EAGER: Duration = Duration::from_secs(3);
 /// Up to this many lost nodes, random hellos find the live ones in that time.
 const FEW_LOST: usize = 8;
-/// How long a node that went down gets hellos all the time. Then it takes turns with other such nodes, because a hello causes
-/// handshakes for half a minute, and a cluster may have hundreds of dead members.
-pub(super) const SOUGHT_FOR: Duration = Duration::from_secs(120);
-/// Number and length of the turns at a time.
-const TURNS: usize = 3;
-const TURN: Duration = Duration::from_secs(30);
+/// How long hellos to a node that went down may cause handshakes, which last for half a minute.
+pub(super) const SOUGHT_FOR: Duration = Duration::from_secs(60);
 /// Shortest time between hellos to one node, apart from those of ticks.
 pub(super) const HELLO_GAP: Duration = Duration::from_millis(200);
 /// Shortest time between lists to one node because of different digests. It grows while the lists don't help.
@@ -71,12 +67,21 @@ impl Membership {
             now.plus(if is_calm { CALM_TICK } else { TICK }),
             Task::Hello,
         );
-        let company = self.visible.len() as u64 + 1;
-        let eager = self.visible.is_empty() && now < self.eager_until;
+        let company = (self.visible.len() as u64 + 1) * u64::from(self.pace.local);
+        let eager = self.visible.is_empty() && now.since(self.started) < EAGER;
         if lost == 0 || (!eager && self.random.range(TICKS_PER_HELLO * company) >= lost) {
             return;
         }
-        let lost = self.sought(now);
+
+        let (lost, long_lost): (Vec<NodeId>, Vec<NodeId>) = self
+            .known()
+            .filter(|id| !self.visible.contains_key(id))
+            .partition(|id| self.may_return_soon(now, id));
+        if let Some(to) = self.one_of(&long_lost) {
+            let bytes = self.encode(Body::Hello(self.state_for(&to)));
+            out.push(MembershipEvent::Seek { to, bytes });
+        }
+
         let Some(first) = self.one_of(&lost) else {
             return;
         };
@@ -93,23 +98,12 @@ impl Membership {
         }
     }
 
-    /// Returns the lost nodes that get hellos now. A node without members seeks all of them.
-    fn sought(&mut self, now: Now) -> Vec<NodeId> {
-        let mut lost = Vec::from_iter(self.peers.keys().copied());
-        lost.retain(|id| !self.visible.contains_key(id));
-        let (mut recent, mut old): (Vec<NodeId>, Vec<NodeId>) = lost
-            .iter()
-            .partition(|id| now < self.peers[id].sought_until);
-        if old.len() <= TURNS || self.visible.is_empty() {
-            return lost;
-        }
-        self.turns.retain(|id, end| now < *end && old.contains(id));
-        while self.turns.len() < TURNS {
-            let next = old.swap_remove(self.random.range(old.len() as u64) as usize);
-            self.turns.entry(next).or_insert(now.plus(TURN));
-        }
-        recent.extend(self.turns.keys());
-        recent
+    /// Whether a node went down lately, or this start can't know that yet.
+    fn may_return_soon(&self, now: Now, id: &NodeId) -> bool {
+        let has_few_lost = self.peers.len() <= self.visible.len() + FEW_LOST;
+        let is_starting = now.since(self.started) < SOUGHT_FOR;
+        now < self.peers[id].sought_until
+            || (is_starting && (has_few_lost || self.visible.is_empty()))
     }
 
     fn one_of(&mut self, ids: &[NodeId]) -> Option<NodeId> {
@@ -128,7 +122,7 @@ impl Membership {
             return;
         };
         if now >= peer.next_hello {
-            peer.next_hello = now.plus(HELLO_GAP);
+            peer.next_hello = now.plus(HELLO_GAP * self.pace.local);
             self.send_hello(id, out);
         }
     }
@@ -206,11 +200,11 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&to) else {
             return;
         };
-        let crowded = self.visible.len() > CROWD && now < self.next_list;
+        let crowded = (self.visible.len() > CROWD || self.pace.local > 1) && now < self.next_list;
         if now < peer.next_list || crowded {
             return;
         }
-        self.next_list = now.plus(CROWD_GAP);
+        self.next_list = now.plus(CROWD_GAP * self.pace.local.pow(2));
         peer.next_list = now.plus(peer.list_gap);
         peer.list_gap = (peer.list_gap * 3 / 2).min(LIST_GAP_MAX);
         self.send_list(to, true, LIST * LIST_PARTS, out);

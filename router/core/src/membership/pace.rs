@@ -13,15 +13,20 @@ const NEAR: Duration = Duration::from_millis(150);
 /// trips of seconds for minutes, which must not delay the detection of other deaths to a quarter of a minute.
 const SLOWEST: u32 = 2;
 
-/// All times, stretched by a small factor that follows the round-trip time.
+/// All times, stretched by a small factor that follows the round-trip time and this node's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pace {
     stretch: u32,
+    /// Stretch that this node's own slowness needs.
+    pub(super) local: u32,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { stretch: 1 }
+        Self {
+            stretch: 1,
+            local: 1,
+        }
     }
 }
 
@@ -38,16 +43,26 @@ impl Pace {
         };
         let (needed, relaxed) = (fits(rtt), fits(rtt + rtt / 2));
         if needed > self.stretch {
-            Some(Self { stretch: needed })
+            Some(Self {
+                stretch: needed,
+                ..self
+            })
         } else if relaxed < self.stretch {
-            Some(Self { stretch: relaxed })
+            Some(Self {
+                stretch: relaxed,
+                ..self
+            })
         } else {
             None
         }
     }
 
     fn millis(self, millis: u64) -> Duration {
-        Duration::from_millis(millis) * self.stretch
+        self.stretched(Duration::from_millis(millis))
+    }
+
+    pub(super) fn stretched(self, time: Duration) -> Duration {
+        time * self.stretch.max(self.local)
     }
 
     /// Period in which one member is probed.
@@ -94,17 +109,20 @@ impl Pace {
     /// Configuration of foca. Its periodic announcements are off: they stop just when two nodes lose each other (foca 2.0
     /// lib.rs:1336), and `super::hello` replaces them. It doesn't notify dead members either: a hello does, and contains
     /// their identity.
-    pub(super) fn config(self) -> Config {
+    ///
+    /// Its times are not stretched, because foca can't change them. Its timers are.
+    pub(super) fn config() -> Config {
+        let pace = Self::default();
         let four = NonZeroUsize::new(4).expect("not zero");
         let three = NonZeroUsize::new(3).expect("not zero");
         Config {
-            probe_period: self.probe_period(),
-            probe_rtt: self.millis(250),
+            probe_period: pace.probe_period(),
+            probe_rtt: pace.millis(250),
             num_indirect_probes: four,
             // With foca's own value, 2 for three nodes, news is lost on the way (p99 of a known death 45 s instead of 12).
             max_transmissions: NonZeroU8::new(15).expect("not zero"),
             // Never reached: `super::checks` decides, with its own times.
-            suspect_to_down_after: self.millis(1),
+            suspect_to_down_after: pace.millis(1),
             // Never: a dead node stays known until a later life of it appears, and the roster limits their number.
             remove_down_after: None,
             max_packet_size: NonZeroUsize::new(super::MAX_DATAGRAM).expect("not zero"),
@@ -112,7 +130,7 @@ impl Pace {
             periodic_announce: None,
             periodic_announce_to_down_members: None,
             periodic_gossip: Some(PeriodicParams {
-                frequency: self.gossip_period(),
+                frequency: pace.gossip_period(),
                 num_members: three,
             }),
         }

@@ -85,7 +85,7 @@ impl Wire {
                     node.downs += 1;
                     assert!(node.seen.remove(&id).is_some());
                 }
-                MembershipEvent::Send { to, bytes } => {
+                MembershipEvent::Send { to, bytes } | MembershipEvent::Seek { to, bytes } => {
                     assert!(bytes.len() <= MAX_DATAGRAM);
                     self.flying
                         .push_back((now.plus(WIRE), of, to, node.generation, bytes));
@@ -395,8 +395,8 @@ fn after_its_own_suspension_a_node_blames_no_other() {
 fn longer_round_trips_slow_detection_down_and_keep_all_members() {
     let mut wire = Wire::of(3);
     for number in 1..=3 {
-        wire.with(id(number), |machine, now, out| {
-            machine.set_rtt(now, Duration::from_millis(320), out);
+        wire.with(id(number), |machine, _, _| {
+            machine.set_rtts(vec![Duration::from_millis(320)]);
         });
     }
     wire.run(20_000);

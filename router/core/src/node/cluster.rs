@@ -259,6 +259,7 @@ impl Cluster {
             }
             Input::MachineName(name) => self.on_machine_name(now, name, out),
             Input::Found { peer, at } => self.on_found(now, peer, &at),
+            Input::Probe(peer) => self.sessions.probe(now, &peer, &mut self.events.sessions),
             Input::Seek(links) => self.search(now, &links),
             Input::PathSource { addr, source } => self.set_path_source(addr, source),
             Input::VxlanDevices(devices) => {
@@ -307,9 +308,7 @@ impl Cluster {
         self.admissions
             .responder
             .expire(now, &mut self.events.joins);
-        self.peers
-            .membership
-            .expire(now, &mut self.events.membership);
+        self.expire_membership(now);
         self.peers.carriers.expire(now, &mut self.events.carriers);
         self.with_sync(now, |sync, stores, out| sync.expire(now, stores, out));
         if self.upkeep.pause.deadline().is_some_and(|at| at <= now) {

@@ -105,16 +105,10 @@ impl Cluster {
                     .on_seen(now, peer, &mut self.events.membership)
             }
             SessionEvent::Rtt { .. } => {
-                let slowest = self
-                    .sessions
-                    .peers()
-                    .filter_map(|peer| peer.rtt)
-                    .max()
-                    .unwrap_or_default();
-                self.peers
-                    .membership
-                    .set_rtt(now, slowest, &mut self.events.membership);
+                let rtts = self.sessions.peers().filter_map(|peer| peer.rtt);
+                self.peers.membership.set_rtts(rtts.collect());
             }
+            SessionEvent::Deaf { .. } => self.changes.mark_view(),
             SessionEvent::Silent { peer } => {
                 self.changes.mark_view_if(self.peers.set_silent(peer, true))
             }
@@ -200,6 +194,16 @@ impl Cluster {
     ) {
         match event {
             MembershipEvent::Send { to, bytes } => self.send(now, &to, &Message::Membership(bytes)),
+            MembershipEvent::Seek { to, bytes } => {
+                let hello = Message::Membership(bytes);
+                self.sessions.seek(
+                    now,
+                    &to,
+                    &hello,
+                    &self.meta.roster,
+                    &mut self.events.sessions,
+                );
+            }
             MembershipEvent::Up { id, was_down, .. } => {
                 self.changes.mark_view();
                 let is_first = self.peers.on_alive(&id);

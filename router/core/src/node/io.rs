@@ -135,6 +135,8 @@ pub enum Input<'a> {
     },
     /// Search for unreachable members at these broadcast or multicast addresses, one per link.
     Seek(Vec<SocketAddr>),
+    /// Request to send an echo request to this peer, to measure its path.
+    Probe(NodeId),
     /// Path MTU towards a peer's address.
     PathMtu {
         addr: UnderlayAddr,

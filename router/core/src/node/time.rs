@@ -1,5 +1,7 @@
 //! Applies the cluster's clock: alarms for wrong clocks, and new stamps for records that were stamped in the future.
 
+use std::time::Duration;
+
 use super::cluster::Cluster;
 use super::io::Output;
 use crate::clocks::{TOLERANCE, Wall, Wrong};
@@ -8,6 +10,8 @@ use weft_model::{NodeId, Now, WallMicros};
 
 /// Most alarms for wrong clocks at a time.
 const MAX_WARNINGS: usize = 16;
+/// Longest time that a datagram is assumed to wait for a slow host.
+const MAX_QUEUED: Duration = Duration::from_secs(600);
 
 impl Cluster {
     /// The cluster's time.
@@ -20,6 +24,12 @@ impl Cluster {
     }
 
     pub(super) fn on_peer_clock(&mut self, now: Now, of: NodeId, reads: WallMicros) {
+        // A reading that has waited in a queue looks like a clock that is behind.
+        let behind = Duration::from_micros(self.time(now).0.saturating_sub(reads.0));
+        if (TOLERANCE..MAX_QUEUED).contains(&behind) && self.peers.membership.is_behind(now) {
+            return;
+        }
+
         self.changes
             .mark_view_if(self.clocks.set_peer(now, of, reads));
     }

@@ -110,6 +110,7 @@ impl Cluster {
             vxlan: self.peers.carriers.view(),
             abilities: self.abilities(),
             clocks: self.clock_warnings(),
+            strains: self.strains(),
             waits: self.waits(),
             usage: self.usage(),
             selection: Selection::stored(),

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 
 use self::known::{Known, Origin};
 use super::Class;
+use crate::path::history::History;
 use crate::path::rtt::Rtt;
 use weft_model::path::{Path, PathInfo, PathState};
 use weft_model::underlay::UnderlayAddr;
@@ -27,9 +28,11 @@ pub(crate) const MAX_RELAYS: usize = 3;
 /// Interval of echo requests to an address from which the peer was heard. An attacker between the hosts could choose such an
 /// address, so the rate is limited.
 const HEARD_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval of echo requests along a path that may replace the current one at once: better paths at first, and all paths while
-/// the current one is silent.
+/// First interval of echo requests along a path that may replace the current one at once: better
+/// paths, and all paths while the current one is silent.
 const REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
+/// Longest interval of echo requests to a silent peer.
+const MAX_SILENT_INTERVAL: Duration = Duration::from_secs(4);
 /// Longest interval of echo requests along better paths, under traffic and without.
 const BETTER_BUSY: Duration = Duration::from_secs(30);
 const BETTER_IDLE: Duration = Duration::from_secs(300);
@@ -45,6 +48,16 @@ const SAMPLES: u32 = 3;
 const DOUBT: Duration = Duration::from_millis(200);
 /// Unanswered probes in a row after which a path counts as broken in this direction, although packets of the peer arrive.
 const ONE_WAY: u32 = 4;
+/// Time that these probes must span, besides the round-trip time.
+const ONE_WAY_AFTER: Duration = Duration::from_millis(350);
+/// Time beyond twice the path's own round trip that shows a queue or a slow host.
+const QUEUED: Duration = Duration::from_millis(100);
+
+/// Interval of echo requests to a silent peer, after this many got no reply.
+pub(crate) fn silent_interval(missed: u32) -> Duration {
+    let doublings = missed.saturating_sub(2).min(10);
+    (REPLACEMENT_INTERVAL * (1 << doublings)).min(MAX_SILENT_INTERVAL)
+}
 
 /// State of the link that the choice of paths depends on.
 #[derive(Clone, Copy, Debug, Default)]
@@ -67,6 +80,8 @@ pub(crate) struct Paths {
     /// Since when the peer has sent from elsewhere without an answer along the current path.
     unconfirmed: Option<Now>,
     last_seen: Option<Now>,
+    /// Extra time that replies get while this host is slow.
+    grace: Duration,
 }
 
 impl Paths {
@@ -229,7 +244,7 @@ impl Paths {
                 .map(|rtt| u64::try_from(rtt.as_micros()).unwrap_or(u64::MAX)),
             unanswered: known.missed,
             answered: known.proven.is_some() || known.samples > 0,
-            loss_percent: known.history.loss_percent(),
+            loss_percent: known.history.loss_percent(known.rtt.slack()),
             mtu: known.mtu.size(),
             state: self.state(known),
         };
@@ -292,7 +307,7 @@ impl Paths {
         let asked_lately = |known: &Known| {
             known
                 .requested
-                .is_some_and(|(_, at)| now.since(at) < HEARD_INTERVAL)
+                .is_some_and(|at| now.since(at) < HEARD_INTERVAL)
                 || known.is_proven(now)
         };
         if let Some(known) = self.find(path) {
@@ -329,7 +344,10 @@ impl Paths {
     /// Whether echo requests along the current path get no reply, even if the peer is heard along it.
     pub(crate) fn is_one_way(&self) -> bool {
         let current = self.current.and_then(|path| self.look_up(path));
-        current.is_some_and(|known| known.missed >= ONE_WAY)
+        current.is_some_and(|known| {
+            known.missed >= ONE_WAY
+                && known.history.unanswered_for() >= ONE_WAY_AFTER + self.slack()
+        })
     }
 
     /// Whether the current path answered within the last `time`.
@@ -349,9 +367,8 @@ impl Paths {
         let is_due = |known: &&Known| {
             let every = self.interval(known, activity);
             Some(known.path) != self.current
-                && every.is_some_and(|every| {
-                    known.requested.is_none_or(|(_, at)| now.since(at) >= every)
-                })
+                && every
+                    .is_some_and(|every| known.requested.is_none_or(|at| now.since(at) >= every))
         };
         self.known
             .iter()
@@ -368,7 +385,7 @@ impl Paths {
             return (known.samples < SAMPLES).then_some(backed_off.min(BETTER_BUSY));
         }
         if activity.silent {
-            return Some(REPLACEMENT_INTERVAL);
+            return Some(silent_interval(known.missed));
         }
         if known.origin == Origin::OtherSource {
             return None;
@@ -376,7 +393,7 @@ impl Paths {
         if known.path.tcp().is_some() && !self.wants_tcp(current.path) {
             return None;
         }
-        let is_promising = known.is_answered && known.samples < SAMPLES && known.is_faster(current);
+        let is_promising = known.missed == 0 && known.samples < SAMPLES && known.is_faster(current);
         if is_promising {
             return Some(REPLACEMENT_INTERVAL);
         }
@@ -422,8 +439,8 @@ impl Paths {
     /// Size of the next MTU probe along the current path, if one is due.
     pub(crate) fn size_due(&mut self, now: Now, activity: Activity) -> Option<(Path, u16)> {
         let path = self.current.filter(|_| activity.busy && !activity.silent)?;
+        let slack = self.slack();
         let known = self.find(path)?;
-        let slack = known.rtt.slack();
         Some((path, known.mtu.due(now, slack)?))
     }
 
@@ -437,10 +454,9 @@ impl Paths {
     /// An echo request with this nonce was sent along `path`.
     pub(crate) fn on_request(&mut self, now: Now, path: Path, nonce: u64) {
         if let Some(known) = self.find(path) {
-            known.requested = Some((nonce, now));
-            known.is_answered = false;
+            known.requested = Some(now);
             known.missed = known.missed.saturating_add(1);
-            known.history.on_request();
+            known.history.on_request(now, nonce);
         }
     }
 
@@ -454,14 +470,11 @@ impl Paths {
             known.proven = Some(now);
             return true;
         }
-        let Some((_, sent)) = known.requested.filter(|(requested, _)| *requested == nonce) else {
+        let Some(rtt) = known.history.on_reply(now, nonce) else {
             return false;
         };
-        if !std::mem::replace(&mut known.is_answered, true) {
-            let rtt = now.since(sent);
-            known.measure(rtt);
-            known.history.on_answered();
-        }
+
+        known.measure(rtt);
         known.proven = Some(now);
         known.missed = 0;
         if current == Some(path) {
@@ -499,14 +512,14 @@ impl Paths {
         let Some(current) = self.current.and_then(|path| self.look_up(path)) else {
             return false;
         };
-        let slack = current.rtt.slack() + DOUBT;
+        let slack = self.slack() + DOUBT;
         let is_doubtful = self.unconfirmed.is_some_and(|at| now.since(at) >= slack);
-        let is_gone = activity.silent || is_doubtful;
+        // After an outage any path may answer first. Without traffic, the current one gets time.
+        let is_urgent = activity.silent && activity.busy;
+        let is_gone = is_urgent || is_doubtful;
+
         // A peer that is down answers nowhere. So a path counts only if it has answered since the current one was last probed.
-        let since = current
-            .requested
-            .filter(|_| activity.silent)
-            .map(|(_, at)| at);
+        let since = current.requested.filter(|_| is_urgent);
         let works = |known: &Known| known.is_proven(now) && known.proven >= since;
         let best = self
             .known
@@ -538,6 +551,7 @@ impl Paths {
         for known in &mut self.known {
             known.proven = None;
             known.requested = None;
+            known.history = History::default();
             known.missed = 0;
         }
         self.unconfirmed.get_or_insert(now);
@@ -557,6 +571,29 @@ impl Paths {
     pub(crate) fn rtt(&self) -> Rtt {
         let current = self.current.and_then(|path| self.look_up(path));
         current.map(|known| known.rtt).unwrap_or_default()
+    }
+
+    pub(crate) fn set_grace(&mut self, grace: Duration) {
+        self.grace = grace;
+    }
+
+    /// Time after which a reply along the current path is late.
+    pub(crate) fn slack(&self) -> Duration {
+        self.rtt().slack().max(self.grace)
+    }
+
+    /// Whether the round-trip time of the current path includes a delay that may be over.
+    pub(crate) fn is_rtt_inflated(&self) -> bool {
+        let current = self.current.and_then(|path| self.look_up(path));
+        current.is_some_and(|known| {
+            // A single sample may itself have been delayed.
+            let own = if known.samples < SAMPLES {
+                Duration::ZERO
+            } else {
+                known.minimum
+            };
+            known.rtt.smoothed() > Some(own * 2 + QUEUED)
+        })
     }
 
     fn find(&mut self, path: Path) -> Option<&mut Known> {

@@ -2,14 +2,37 @@
 
 use std::time::Duration;
 
+/// Longest time that an answer may take before it is late.
+const MAX_SLACK: Duration = Duration::from_secs(8);
+/// Samples in a row that differ from the estimate by more than a factor of two, after which the
+/// estimate starts again. Smoothing would remember one pause of a peer for dozens of samples.
+const MAX_OUTLIERS: u32 = 3;
+
 /// Estimator of RFC 6298 §2. Without its minimum of 1 s, because it times no retransmissions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rtt {
     smoothed: Option<(Duration, Duration)>,
+    shorter: u32,
+    longer: u32,
 }
 
 impl Rtt {
     pub(crate) fn sample(&mut self, rtt: Duration) {
+        let estimate = self.smoothed().unwrap_or(rtt);
+        self.shorter = if rtt * 2 < estimate {
+            self.shorter + 1
+        } else {
+            0
+        };
+        self.longer = if rtt > estimate * 2 {
+            self.longer + 1
+        } else {
+            0
+        };
+        if self.shorter.max(self.longer) >= MAX_OUTLIERS {
+            *self = Self::default();
+        }
+
         self.smoothed = Some(match self.smoothed {
             None => (rtt, rtt / 2),
             Some((srtt, var)) => ((srtt * 7 + rtt) / 8, (var * 3 + srtt.abs_diff(rtt)) / 4),
@@ -20,17 +43,31 @@ impl Rtt {
         self.smoothed.map(|(srtt, _)| srtt)
     }
 
+    /// Whether the last sample was far below the estimate.
+    pub(crate) fn is_falling(&self) -> bool {
+        self.shorter > 0
+    }
+
     /// Time after which an answer is late.
     pub(crate) fn slack(&self) -> Duration {
         self.smoothed
             .map_or(Duration::ZERO, |(srtt, var)| srtt + var * 4)
-            .min(Duration::from_secs(2))
+            .min(MAX_SLACK)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_of_the_peer_is_forgotten_after_three_samples() {
+        let mut rtt = Rtt::default();
+        for millis in [1, 9000, 8000, 7000, 1, 1, 1] {
+            rtt.sample(Duration::from_millis(millis));
+        }
+        assert_eq!(rtt.smoothed(), Some(Duration::from_millis(1)));
+    }
 
     #[test]
     fn the_estimator_follows_rfc_6298() {

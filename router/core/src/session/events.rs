@@ -119,6 +119,8 @@ pub enum SessionEvent {
     },
     /// A peer with traffic has not replied for more than half a second.
     Silent { peer: NodeId },
+    /// [`SessionInfo::is_deaf`] has changed.
+    Deaf { peer: NodeId },
     /// A silent peer replies again.
     Answering { peer: NodeId },
     /// The session ended, or could not be established. The next message or packet starts a new handshake.
@@ -166,6 +168,8 @@ pub struct SessionInfo {
     pub transport: Arc<Transport>,
     /// The peer owes a reply.
     pub silent: bool,
+    /// The peer is heard, but has not replied for several seconds.
+    pub is_deaf: bool,
 }
 
 impl SessionInfo {

@@ -174,6 +174,7 @@ impl Sessions {
                     arrived,
                     from,
                     since,
+                    is_called_back: false,
                 });
                 return Ok(());
             };

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use super::budget::{Cost, Urgency};
 use super::cookie::{MacKeys, Verdict, index_at};
 use super::drops::DropReason;
 use super::handshake::{
@@ -10,13 +11,26 @@ use super::handshake::{
 };
 use super::hybrid::Offer;
 use super::link::{ATTEMPTS, Answer, Attempt, Live, Pending};
-use super::timers::{COOKIE_USE, INSIST_TIME, retry_after};
+use super::timers::{COOKIE_USE, INSIST_TIME, POLL, retry_after};
 use super::transport::Transport;
 use super::{MAX_HALF_OPEN, SessionEvent, Sessions, Trust, extra, link_at};
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
 use weft_model::wire::{MAX_DATAGRAM, MAX_RELAYED};
 use weft_model::{NodeId, Now, Secret};
+
+/// Tries along each path after which a handshake counts towards the host's budget.
+const FREE_ROUNDS: u32 = 3;
+
+/// The ways to send a handshake initiation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    Complete,
+    /// Complete, to a broadcast or multicast address.
+    Broadcast,
+    /// Without the key share and the chain of admissions.
+    Knock,
+}
 
 impl Sessions {
     pub(super) fn dial(
@@ -48,6 +62,7 @@ impl Sessions {
         let Some(link) = self.links.get_mut(peer) else {
             return;
         };
+        let urgency = link.urgency(now);
         let noise_key = trust.noise_key(peer).filter(|_| trust.is_member(peer));
         let (Some(noise_key), Some(dial)) = (noise_key, &mut link.dial) else {
             if link.close(&mut self.registry, out) {
@@ -59,13 +74,22 @@ impl Sessions {
         let count = paths.len().max(1);
         let tries = dial.tries as usize;
         let rounds = (tries / count) as u32;
-        dial.next = now.plus(retry_after(rounds, &mut self.registry.random));
+        let pause = retry_after(rounds, &mut self.registry.random);
+        dial.next = now.plus(pause + self.registry.grace());
+
+        let is_unpromising = path.is_none() && (dial.is_for_silence || rounds >= FREE_ROUNDS);
+        if is_unpromising && !self.registry.spend(now, Cost::Handshake, urgency) {
+            // The next check of the links wakes this host anyway.
+            dial.next = self.next_poll.max(now).plus(POLL);
+            return;
+        }
+
         let next = paths.get(tries % count).copied();
         let Some(to) = path.or(next).filter(|_| !is_full) else {
             return;
         };
         dial.tries = dial.tries.saturating_add(1);
-        self.send_initiation(now, peer, (&noise_key, to), false, trust, out);
+        self.send_initiation(now, peer, (&noise_key, to), Form::Complete, trust, out);
     }
 
     /// Sends handshake initiations to all of these addresses at once.
@@ -101,23 +125,27 @@ impl Sessions {
         else {
             return;
         };
+        if !self.registry.spend(now, Cost::Handshake, Urgency::Traffic) {
+            return;
+        }
+
         for everybody in links.iter().take(ATTEMPTS) {
             let to = Path::from(*everybody);
-            self.send_initiation(now, peer, (&noise_key, to), true, trust, out);
+            self.send_initiation(now, peer, (&noise_key, to), Form::Broadcast, trust, out);
         }
     }
 
     /// Sends a handshake initiation and its key share to a peer along a path.
-    fn send_initiation(
+    pub(super) fn send_initiation(
         &mut self,
         now: Now,
         peer: &NodeId,
         to: (&[u8; 32], Path),
-        is_broadcast: bool,
+        form: Form,
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
-        let datagrams = self.initiation(now, peer, to, is_broadcast, trust);
+        let datagrams = self.initiation(now, peer, to, form, trust);
         for datagram in datagrams.into_iter().flatten() {
             out.push(SessionEvent::send(to.1, *peer, datagram));
         }
@@ -129,7 +157,7 @@ impl Sessions {
         now: Now,
         peer: &NodeId,
         (noise_key, to): (&[u8; 32], Path),
-        is_broadcast: bool,
+        form: Form,
         trust: &impl Trust,
     ) -> Option<Vec<Vec<u8>>> {
         let capabilities = self.capabilities();
@@ -148,7 +176,10 @@ impl Sessions {
             counter: self.counter,
             instance: self.instance,
             capabilities,
-            chain: trust.admit_chain(&self.registry.me),
+            chain: match form {
+                Form::Complete | Form::Broadcast => trust.admit_chain(&self.registry.me),
+                Form::Knock => Vec::new(),
+            },
             extra: extra::ours(),
         };
         let offer = link.offer.as_ref();
@@ -169,13 +200,18 @@ impl Sessions {
             self.registry.release(index);
             return None;
         };
-        let share = offer.map(|offer| offer.share.to_datagram(&initiation.macs));
+        let share = match form {
+            Form::Complete | Form::Broadcast => {
+                offer.map(|offer| offer.share.to_datagram(&initiation.macs))
+            }
+            Form::Knock => None,
+        };
         let attempt = Attempt {
             index,
             noise: initiation.noise,
             mac1: initiation.mac1,
             to,
-            is_broadcast,
+            is_broadcast: form == Form::Broadcast,
             sent: now,
             answer: None,
         };

@@ -27,7 +27,7 @@ use super::hybrid::{self, Accepted, Offer, ShareId};
 use super::noise::Noise;
 use super::registry::Registry;
 use super::starts::Starts;
-use super::timers::{Dial, KEEP_REPLACED, KEEPALIVE_BUSY, SIMULTANEOUS, YIELD_TIME};
+use super::timers::{Dial, KEEP_REPLACED, KEEPALIVE_BUSY, OUTAGE, SIMULTANEOUS, YIELD_TIME};
 use super::transport::{Counters, Transport};
 use crate::path::paths::Paths;
 use weft_model::objects::Abilities;
@@ -126,6 +126,8 @@ pub(super) struct Incomplete {
     pub(super) arrived: Received,
     pub(super) from: Path,
     pub(super) since: Now,
+    /// This node has given up waiting, and has begun a handshake itself.
+    pub(super) is_called_back: bool,
 }
 
 /// An own handshake initiation, until its response and the peer's key share arrive.
@@ -190,6 +192,8 @@ pub(super) struct Link {
     /// When the peer last sent an echo request.
     last_request: Option<Now>,
     last_seen: Now,
+    /// When the peer was first heard after its last outage.
+    heard_since: Now,
     last_used: Now,
     last_packet: Option<Now>,
     /// Echo requests since the peer was last heard.
@@ -201,6 +205,8 @@ pub(super) struct Link {
     fast_since: Option<Now>,
     /// [`SessionEvent::Silent`] was sent: new connections avoid the peer.
     reported_silent: bool,
+    /// [`SessionEvent::Deaf`] was sent.
+    pub(super) reported_deaf: bool,
     /// The peer is silent, so other paths are tried.
     pub(super) silent: bool,
     /// When relays were last offered.
@@ -229,6 +235,7 @@ impl Link {
             last_probe: None,
             last_request: None,
             last_seen: now,
+            heard_since: now,
             last_used: now,
             last_packet: None,
             unanswered: None,
@@ -236,6 +243,7 @@ impl Link {
             awaiting_since: None,
             fast_since: None,
             reported_silent: false,
+            reported_deaf: false,
             silent: false,
             offered: None,
             behind_nat: false,
@@ -270,7 +278,10 @@ impl Link {
 
     /// Starts to establish a session, unless that is in progress.
     pub(super) fn start_dial(&mut self, now: Now) {
-        if self.dial.is_some_and(|dial| !dial.is_for_other) {
+        if let Some(dial) = &mut self.dial
+            && !dial.is_for_other
+        {
+            dial.is_for_silence = false;
             return;
         }
         let is_answered = self
@@ -287,6 +298,7 @@ impl Link {
             next,
             tries: 0,
             is_for_other: false,
+            is_for_silence: false,
         });
     }
 
@@ -502,10 +514,14 @@ impl Link {
     /// Handles the arrival of any authenticated datagram.
     pub(super) fn on_received(&mut self, now: Now, out: &mut Vec<SessionEvent>) {
         let peer = self.peer;
+        if now.since(self.last_seen) >= OUTAGE {
+            self.heard_since = now;
+        }
         self.last_seen = now;
         self.unanswered = None;
         self.awaiting_since = None;
         self.silent = false;
+        self.dial.take_if(|dial| dial.is_for_silence);
         if self.unreplied.is_none() && std::mem::take(&mut self.reported_silent) {
             out.push(SessionEvent::Answering { peer });
         }
@@ -547,6 +563,7 @@ impl Link {
         self.last_probe = None;
         self.last_request = None;
         self.reported_silent = false;
+        self.reported_deaf = false;
         self.silent = false;
         had
     }

@@ -8,6 +8,7 @@
 //! senders without the cluster's secret get no answer; rate and cookie; Diffie-Hellman; roster; (generation, counter).
 //! `handshake.rs` and `hybrid.rs` describe the exchange, `initiation.rs` when a node starts one, and `link.rs` what happens over time.
 
+mod budget;
 mod cookie;
 pub mod drops;
 mod events;
@@ -18,6 +19,7 @@ pub mod handshake;
 mod hybrid;
 mod initiation;
 pub mod join;
+mod knock;
 mod link;
 mod links;
 mod noise;
@@ -42,6 +44,7 @@ use cookie::{Gate, Keyring};
 use drops::{DropReason, Drops};
 use handshake::{Capabilities, Context};
 use hybrid::EarlyShares;
+use knock::Knocks;
 use link::{Action, Link};
 use links::Links;
 use refusal::Refused;
@@ -78,7 +81,10 @@ pub struct Sessions {
     links: Links,
     early: EarlyShares,
     refused: Refused,
+    knocks: Knocks,
     next_poll: Now,
+    /// Number of polls so far. Each begins with another link, so that all share the budget.
+    polls: usize,
     /// Sessions that only control messages have used end early.
     is_on_demand: bool,
 }
@@ -96,7 +102,9 @@ impl Sessions {
             links: Links::default(),
             early: EarlyShares::default(),
             refused: Refused::default(),
+            knocks: Knocks::default(),
             next_poll: now,
+            polls: 0,
             is_on_demand: false,
             config,
         }
@@ -255,6 +263,20 @@ impl Sessions {
         self.is_on_demand = is_on_demand;
     }
 
+    /// Sets the factor by which this host slows down because it is overloaded.
+    pub(crate) fn set_stretch(&mut self, stretch: u32) {
+        self.registry.stretch = stretch.max(1);
+    }
+
+    /// Sends an echo request to a peer with a session, to measure the current path.
+    pub(crate) fn probe(&mut self, now: Now, peer: &NodeId, out: &mut Vec<SessionEvent>) {
+        if let Some(link) = self.links.get_mut(peer)
+            && link.current.is_some()
+        {
+            link.probe(now, &mut self.registry, out);
+        }
+    }
+
     /// Stops trying to establish a session with a peer that is down.
     pub(crate) fn give_up(&mut self, peer: &NodeId, out: &mut Vec<SessionEvent>) {
         let is_in_vain = |link: &Link| link.current.is_none() && link.pending.is_empty();
@@ -327,6 +349,7 @@ impl Sessions {
             } else {
                 POLL
             });
+            self.call_back(now, trust, out);
             self.offer_relays(now, trust, out);
             self.measure_relayed(out);
         }
@@ -369,6 +392,7 @@ impl Sessions {
                 is_post_quantum: live.is_post_quantum,
                 transport: live.transport.clone(),
                 silent: link.silent,
+                is_deaf: link.reported_deaf,
             })
         })
     }
@@ -455,7 +479,13 @@ impl Sessions {
     fn poll(&mut self, now: Now, out: &mut Vec<SessionEvent>) {
         let sessions = self.links.active().filter(|link| link.current.is_some());
         let idle = keepalive_idle(sessions.count());
-        for link in self.links.active_mut() {
+
+        let mut links: Vec<&mut Link> = self.links.active_mut().collect();
+        self.polls = self.polls.wrapping_add(1);
+        let first = self.polls % links.len().max(1);
+        links.rotate_left(first);
+
+        for link in links {
             let action = link.poll(now, idle, &mut self.registry, out);
             let is_spare = self.is_on_demand && link.is_spare(now);
             if is_spare {

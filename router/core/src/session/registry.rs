@@ -1,22 +1,27 @@
-//! State that all links of a node share: random generator, session indices and drop counters.
+//! State that all links of a node share: random generator, session indices, budget, drop counters.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::IpNet;
 
 use super::SessionEvent;
+use super::budget::{Budget, Cost, Urgency};
 use super::drops::Drops;
 use super::link::Live;
 use crate::crypto::Random;
-use weft_model::NodeId;
+use weft_model::{NodeId, Now};
 
 /// Marks the indices of sessions with joining nodes.
 pub(super) const JOIN_BIT: u32 = 1 << 31;
 
 /// Largest reserved index. The index is also the session's SPI for ESP, and RFC 4303 §2.1 reserves the first 256.
 const RESERVED: u32 = 255;
+
+/// Extra time for replies, per step of [`Registry::stretch`].
+const GRACE: Duration = Duration::from_millis(400);
 
 pub(super) struct Registry {
     pub(super) me: NodeId,
@@ -26,6 +31,9 @@ pub(super) struct Registry {
     pub(super) trusted: Arc<[IpNet]>,
     /// This host's global addresses.
     pub(super) own: Vec<IpAddr>,
+    /// Factor by which this host slows down because it is overloaded; normally 1.
+    pub(super) stretch: u32,
+    budget: Budget,
     indices: BTreeMap<u32, NodeId>,
 }
 
@@ -37,8 +45,20 @@ impl Registry {
             drops: Drops::default(),
             trusted,
             own: Vec::new(),
+            stretch: 1,
+            budget: Budget::default(),
             indices: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether the host's budget permits this datagram.
+    pub(super) fn spend(&mut self, now: Now, cost: Cost, urgency: Urgency) -> bool {
+        self.budget.spend(now, cost, urgency, self.stretch)
+    }
+
+    /// Time that a reply may wait on this host before it is read.
+    pub(super) fn grace(&self) -> Duration {
+        GRACE * (self.stretch - 1)
     }
 
     /// A new, unpredictable index for a session with `peer`.

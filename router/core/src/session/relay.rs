@@ -100,7 +100,12 @@ impl Sessions {
         out: &mut Vec<SessionEvent>,
     ) {
         if !trust.is_large() && self.links.get(peer).is_none_or(|link| !link.is_unreachable) {
-            self.on_wanted(now, peer, trust, out);
+            if self
+                .link(now, *peer)
+                .is_some_and(|link| link.current.is_none())
+            {
+                self.dial(now, peer, trust, out);
+            }
         } else if self
             .link(now, *peer)
             .is_some_and(|l| l.current.is_none() && l.dial.is_none())

@@ -26,6 +26,12 @@ pub(super) const REPORT_SILENT_PROBES: u32 = 3;
 /// The same two for a peer that is heard but does not reply. They are higher, because a congested path also loses replies.
 pub(super) const DEAF_AFTER: Duration = Duration::from_millis(1000);
 pub(super) const DEAF_PROBES: u32 = 6;
+/// Time without a reply after which the user is warned of such a peer.
+pub(super) const WARN_DEAF_AFTER: Duration = Duration::from_secs(8);
+/// Silence after which that time starts again. A peer that receives nothing probes more often.
+pub(super) const OUTAGE: Duration = Duration::from_secs(6);
+/// Interval at which an idle link measures a round-trip time again that was unusually long.
+pub(super) const REMEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Silence after which other paths are tried. Shorter silence may only mean a restart of the peer's daemon. Then its kernel
 /// still forwards packets, but only along the current path.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -91,6 +97,8 @@ pub(super) struct Dial {
     /// Only another member needs the session, and the cluster is large or the peer was unreachable. It then uses no relays, or
     /// all nodes would ask each other to reach a dead one, for ever.
     pub(super) is_for_other: bool,
+    /// The only reason is that the peer is silent, so its next datagram ends the tries.
+    pub(super) is_for_silence: bool,
 }
 
 #[cfg(test)]

@@ -238,6 +238,7 @@ impl Worker {
             Message::MachineName(name) => self.node.handle(now, Input::MachineName(name), out),
             Message::Found(peer, at) => self.node.handle(now, Input::Found { peer, at }, out),
             Message::Seek(links) => self.node.handle(now, Input::Seek(links), out),
+            Message::Probe(peer) => self.node.handle(now, Input::Probe(peer), out),
             Message::Vxlan(devices) => {
                 let input = Input::VxlanDevices(devices.states());
                 self.probes = devices;
@@ -331,6 +332,11 @@ impl Worker {
     /// Renews all keys after the wall clock jumped. Many hypervisors don't report that a snapshot was resumed, but the clock
     /// jumps when it is set again.
     fn notice_jump(&mut self, now: Now, wall: WallMicros, out: &mut Vec<Output>) {
+        // An overloaded host may have stood still between the two readings.
+        if self.clock.now().since(now) > JUMP / 2 {
+            return;
+        }
+
         let last = std::mem::replace(&mut self.clocks, (now, wall));
         if let Some(jump) = jump(last, self.clocks) {
             let seconds = jump.as_secs();

@@ -225,6 +225,7 @@ pub fn causes(
     let mut all = begun.to_vec();
     all.extend(warnings.into_iter().map(DaemonWarning::Kernel));
     all.extend(cluster_warnings.into_iter().map(DaemonWarning::Cluster));
+    all.extend(view.strains.iter().cloned().map(DaemonWarning::Cluster));
     all.extend(view.clocks.iter().cloned().map(DaemonWarning::Cluster));
     all.extend(
         low.map(ClusterWarning::nearly_full)

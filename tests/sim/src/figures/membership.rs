@@ -47,7 +47,7 @@ pub fn settled(seed: u64, hosts: usize, one_way: Duration) -> World<Gossiper> {
 }
 
 fn tell_rtt(world: &mut World<Gossiper>, host: usize, one_way: Duration) {
-    world.with(host, |node, now, fx| node.set_rtt(now, one_way * 2, fx));
+    world.with(host, |node, _, _| node.set_rtt(one_way * 2));
 }
 
 /// Advances the time until the condition holds. Returns the seconds that took.

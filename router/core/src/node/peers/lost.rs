@@ -51,6 +51,11 @@ impl Cluster {
             return;
         }
         let at: Vec<UnderlayAddr> = at.iter().take(MAX_FOUND).map(|at| (*at).into()).collect();
+        if self.peers.found.get(&peer) == Some(&at) {
+            // The usual search includes these addresses.
+            return;
+        }
+
         self.peers.found.insert(peer, at.clone());
         self.update_addresses(now, peer);
         self.initiate_at(now, &peer, &at);
@@ -122,6 +127,7 @@ impl Cluster {
             let mut addresses = [member.udp(), member.tcp()].concat();
             addresses.truncate(2 * MAX_FOUND);
             batch.append(self.meta.remember(member.id, addresses));
+            self.peers.found.remove(&member.id);
             self.on_found(now, member.id, &member.addresses);
         }
         self.persist(now, batch, vec![Then::Reply(id, Reply::Done)], out);

@@ -7,6 +7,7 @@ pub(super) mod lost;
 pub(super) mod numbers;
 mod outages;
 mod returning;
+mod strain;
 pub(super) mod unheard;
 
 use std::collections::{BTreeMap, BTreeSet};

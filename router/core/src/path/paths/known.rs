@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::path::history::History;
 use crate::path::mtu::Mtu;
 use crate::path::rtt::Rtt;
 use weft_model::Now;
@@ -35,45 +36,17 @@ pub(super) struct Known {
     /// Shortest round trips of the current and the previous group. Longer ones say more about the load of the hosts than
     /// about the path.
     pub(super) shortest: [Option<Duration>; 2],
+    /// Shortest round trip ever.
+    pub(super) minimum: Duration,
     pub(super) samples: u32,
     /// When the path last answered.
     pub(super) proven: Option<Now>,
-    /// Nonce and time of the last echo request.
-    pub(super) requested: Option<(u64, Now)>,
-    pub(super) is_answered: bool,
+    /// Time of the last echo request.
+    pub(super) requested: Option<Now>,
     /// Echo requests since the last answer.
     pub(super) missed: u32,
     pub(super) history: History,
     pub(super) mtu: Mtu,
-}
-
-/// The last 32 echo requests: a set bit was answered, and the lowest bit is the latest.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct History {
-    answered: u32,
-    requested: u32,
-}
-
-impl History {
-    pub(super) fn on_request(&mut self) {
-        self.answered <<= 1;
-        self.requested = self.requested.saturating_add(1);
-    }
-
-    pub(super) fn on_answered(&mut self) {
-        self.answered |= 1;
-    }
-
-    /// Lost requests in percent. The latest request counts only once it is answered, because the answer may be in flight.
-    pub(super) fn loss_percent(&self) -> Option<u8> {
-        let (answered, requested) = match self.answered & 1 {
-            1 => (self.answered, self.requested.min(32)),
-            _ => (self.answered >> 1, self.requested.saturating_sub(1).min(31)),
-        };
-        let lost = requested.checked_sub(answered.count_ones())?;
-        let percent = (lost * 100).checked_div(requested)?;
-        u8::try_from(percent).ok()
-    }
 }
 
 impl Known {
@@ -83,10 +56,10 @@ impl Known {
             origin,
             rtt: Rtt::default(),
             shortest: [None; 2],
+            minimum: Duration::MAX,
             samples: 0,
             proven: None,
             requested: None,
-            is_answered: false,
             missed: 0,
             history: History::default(),
             mtu: super::super::initial_mtu(path),
@@ -99,6 +72,7 @@ impl Known {
 
     pub(super) fn measure(&mut self, rtt: Duration) {
         self.rtt.sample(rtt);
+        self.minimum = self.minimum.min(rtt);
         if self.samples.is_multiple_of(WINDOW) {
             self.shortest = [None, self.shortest[0]];
         }
@@ -117,27 +91,5 @@ impl Known {
             return false;
         };
         mine + FASTER < theirs && mine * 5 < theirs * 4
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn loss_excludes_a_request_in_flight() {
-        let mut history = History::default();
-        assert_eq!(history.loss_percent(), None);
-        history.on_request();
-        assert_eq!(history.loss_percent(), None);
-        history.on_answered();
-        assert_eq!(history.loss_percent(), Some(0));
-        history.on_request();
-        assert_eq!(history.loss_percent(), Some(0));
-        history.on_request();
-        history.on_answered();
-        assert_eq!(history.loss_percent(), Some(33));
-        (0..100).for_each(|_| history.on_request());
-        assert_eq!(history.loss_percent(), Some(100));
     }
 }

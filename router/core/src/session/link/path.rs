@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Link, Unanswered};
 use crate::path::headers;
 use crate::path::paths::{Activity, MAX_RELAYS};
+use crate::session::budget::Cost;
 use crate::session::registry::Registry;
 use crate::session::timers::KEEPALIVE_BUSY;
 use crate::session::{Probe, SessionEvent};
@@ -170,8 +171,15 @@ impl Link {
         }
         let activity = self.activity(now);
         for path in self.paths.due(now, activity) {
-            self.send_echo_request(now, path, registry, out);
+            let cost = match path {
+                Path::Direct(_) => Cost::Probe,
+                Path::Relayed(_) => Cost::RelayedProbe,
+            };
+            if registry.spend(now, cost, self.urgency(now)) {
+                self.send_echo_request(now, path, registry, out);
+            }
         }
+
         self.choose(now, activity, out);
         let before = self.paths.mtu();
         if let Some((path, size)) = self.paths.size_due(now, activity) {
@@ -280,6 +288,7 @@ impl Link {
         if is_hurried
             && !self.last_probe.is_some_and(asked_lately)
             && !self.paths.has_answered_within(now, KEEPALIVE_BUSY * 2)
+            && registry.spend(now, Cost::Probe, self.urgency(now))
         {
             self.probe(now, registry, out);
         }

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use super::{Action, Link, Live, Passed, Unanswered};
+use crate::path::paths::silent_interval;
 use crate::session::SessionEvent;
+use crate::session::budget::{Cost, Urgency};
 use crate::session::registry::Registry;
 use crate::session::timers::{
     BUSY_FOR, DEAF_AFTER, DEAF_PROBES, GIVE_UP_AFTER, HALF_OPEN, IDLE_AFTER, KEEP_REPLACED,
     KEEPALIVE_BUSY, KEEPALIVE_UNANSWERED, POLL, REINITIATE_AFTER, REKEY_AFTER, REKEY_GRACE,
-    REKEY_QUIET, REPORT_SILENT_AFTER, REPORT_SILENT_PROBES, SILENT_AFTER, SPARE_AFTER,
-    SPARE_IF_SILENT, keepalive_nat,
+    REKEY_QUIET, REMEASURE_INTERVAL, REPORT_SILENT_AFTER, REPORT_SILENT_PROBES, SILENT_AFTER,
+    SPARE_AFTER, SPARE_IF_SILENT, WARN_DEAF_AFTER, keepalive_nat,
 };
 use weft_model::Now;
 
@@ -22,9 +24,11 @@ impl Link {
         registry: &mut Registry,
         out: &mut Vec<SessionEvent>,
     ) -> Action {
+        self.paths.set_grace(registry.grace());
         self.check(now, registry, out);
         self.forget(now, registry, out);
         self.keep_alive(now, idle, registry, out);
+        self.report_silence(now, out);
         self.look_for_paths(now, registry, out);
         self.dial_if_due(now);
         let is_hopeless = self
@@ -139,40 +143,97 @@ impl Link {
             (since, _) if is_busy => Some(since.unwrap_or(now)),
             (_, overdue) => overdue,
         };
-        let in_vain = self.unanswered.is_none()
-            && self
-                .awaiting_since
-                .is_some_and(|at| now.since(at) >= KEEPALIVE_BUSY);
-        let due = match (self.fast_since, self.last_probe) {
-            (_, None) => true,
-            _ if in_vain => true,
-            (None, Some(probe)) if self.unreplied.is_some() => now.since(probe) >= KEEPALIVE_BUSY,
-            (Some(_), Some(probe)) if self.is_in_doubt(now) => {
-                now.since(probe) >= KEEPALIVE_UNANSWERED.max(self.paths.rtt().slack())
-            }
-            (Some(_), Some(probe)) => now.since(probe) >= KEEPALIVE_BUSY,
-            // Any authenticated datagram counts as a reply.
-            (None, Some(probe)) => {
-                let idle = if self.is_behind_nat() {
-                    keepalive_nat()
-                } else {
-                    idle
-                };
-                now.since(probe.max(self.last_seen)) >= idle
-            }
-        };
-        if due {
+
+        if self.is_keepalive_due(now, idle)
+            || (!is_busy
+                && self.is_idle_probe_due(now)
+                && registry.spend(now, Cost::Probe, Urgency::Idle))
+        {
             self.probe(now, registry, out);
         }
-        let is_asked_enough = self
-            .unanswered
-            .is_some_and(|requested| requested.count >= REPORT_SILENT_PROBES);
-        self.silent |= self.silence(now) > SILENT_AFTER;
-        let is_silent = is_asked_enough && self.silence(now) > REPORT_SILENT_AFTER;
+    }
+
+    /// Whether an echo request is due that no budget may delay: failover or a NAT depends on it.
+    fn is_keepalive_due(&self, now: Now, idle: Duration) -> bool {
+        let Some(probe) = self.last_probe else {
+            return true;
+        };
+
+        if self.is_in_doubt(now) {
+            let interval = self
+                .paths
+                .slack()
+                .clamp(KEEPALIVE_UNANSWERED, KEEPALIVE_BUSY);
+            now.since(probe) >= interval
+        } else if self.is_carrying(now) {
+            now.since(probe) >= KEEPALIVE_BUSY
+        } else if self.reported_silent && self.unanswered.is_none() {
+            // The peer is heard again, but gets no connections until it has replied.
+            now.since(probe) >= KEEPALIVE_BUSY + self.paths.slack()
+        } else {
+            let interval = if self.is_behind_nat() {
+                keepalive_nat()
+            } else {
+                idle
+            };
+            // Any authenticated datagram counts as a reply.
+            now.since(probe.max(self.last_seen)) >= interval
+        }
+    }
+
+    /// Whether a link without traffic has a reason to check its path.
+    fn is_idle_probe_due(&self, now: Now) -> bool {
+        let waited = now.since(self.last_probe.unwrap_or_default());
+        let timeout = KEEPALIVE_BUSY.max(self.paths.slack());
+
+        if let Some(requests) = self.unanswered {
+            return waited >= timeout.max(silent_interval(requests.count));
+        }
+        if self.unreplied.is_some() {
+            return waited >= timeout;
+        }
+        if self
+            .awaiting_since
+            .is_some_and(|at| now.since(at) >= timeout)
+        {
+            return true;
+        }
+        self.paths.is_rtt_inflated()
+            && (self.paths.rtt().is_falling() || waited >= REMEASURE_INTERVAL)
+    }
+
+    fn report_silence(&mut self, now: Now, out: &mut Vec<SessionEvent>) {
+        if self.current.is_none() {
+            return;
+        }
+        let peer = self.peer;
+        let unanswered = self.unanswered.map_or(0, |requests| requests.count);
+        self.silent |= unanswered > 1 && self.silence(now) > SILENT_AFTER;
+
+        let is_silent =
+            unanswered >= REPORT_SILENT_PROBES && self.silence(now) > REPORT_SILENT_AFTER;
         if !self.reported_silent && (is_silent || self.is_deaf(now)) {
             self.reported_silent = true;
-            let peer = self.peer;
             out.push(SessionEvent::Silent { peer });
+        }
+
+        let is_deaf = self.is_deaf(now)
+            && now.since(self.last_seen) < WARN_DEAF_AFTER
+            && self.unreplied.is_some_and(|requests| {
+                let heard_for = self.last_seen.since(requests.since.max(self.heard_since));
+                heard_for >= WARN_DEAF_AFTER
+            });
+        if self.reported_deaf != is_deaf {
+            self.reported_deaf = is_deaf;
+            out.push(SessionEvent::Deaf { peer });
+        }
+    }
+
+    pub(in crate::session) fn urgency(&self, now: Now) -> Urgency {
+        if self.is_carrying(now) {
+            Urgency::Traffic
+        } else {
+            Urgency::Idle
         }
     }
 
@@ -184,8 +245,7 @@ impl Link {
     }
 
     fn owes_reply_for(&self, now: Now, time: Duration) -> bool {
-        let is_late =
-            |requests: Unanswered| now.since(requests.since) >= time + self.paths.rtt().slack();
+        let is_late = |requests: Unanswered| now.since(requests.since) >= time + self.paths.slack();
         self.unreplied.is_some_and(is_late)
     }
 
@@ -215,7 +275,7 @@ impl Link {
         match (self.fast_since, self.unanswered) {
             (Some(since), Some(_)) => now
                 .since(self.last_seen.max(since))
-                .saturating_sub(self.paths.rtt().slack()),
+                .saturating_sub(self.paths.slack()),
             _ => Duration::ZERO,
         }
     }
@@ -233,8 +293,14 @@ impl Link {
         };
         // The initiator sees only its own counter, so the responder steps in when its own is used up.
         let is_old = now.since(live.since) >= due || live.transport.needs_rekey();
-        if is_old || self.silence(now) > REINITIATE_AFTER {
+
+        if is_old {
             self.start_dial(now);
+        } else if self.dial.is_none() && self.silent && self.silence(now) > REINITIATE_AFTER {
+            self.start_dial(now);
+            if let Some(dial) = &mut self.dial {
+                dial.is_for_silence = true;
+            }
         }
     }
 }

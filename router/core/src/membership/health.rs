@@ -1,0 +1,144 @@
+//! Estimates whether this node itself is the reason for the silence of others, after the idea of
+//! local health in Lifeguard (Dadgar, Phillips and Currey, 2018). Such a node must not accuse
+//! others: each false suspicion causes work on all hosts, and so more false suspicions.
+
+use std::time::Duration;
+
+use weft_model::Now;
+
+/// Number of timers whose median lateness counts. A single pause is no overload.
+const SAMPLES: usize = 9;
+/// Lateness of timers, and round-trip time of most peers, from which times are doubled. Each
+/// further doubling takes twice as much.
+const LATE: Duration = Duration::from_millis(50);
+const SLOW_REPLIES: Duration = Duration::from_millis(400);
+const MAX_STRETCH: u32 = 8;
+/// Time without a reason after which the stretch is halved.
+const RECOVERY: Duration = Duration::from_secs(3);
+/// How long timers must be late before the user is warned, and punctual before the warning ends.
+const WARN_AFTER: Duration = Duration::from_secs(3);
+
+/// Silence of all members from which a node assumes that its own network is out.
+const ISOLATED_AFTER: Duration = Duration::from_millis(900);
+/// Silence after which it suspects them nevertheless.
+const ISOLATED_UNTIL: Duration = Duration::from_secs(8);
+/// Fewer members may well fail together.
+const MIN_MEMBERS: usize = 5;
+
+#[derive(Debug)]
+pub(super) struct Health {
+    /// Lateness of the last timers, newest first.
+    lateness: [Duration; SAMPLES],
+    /// Median round-trip time of the peers.
+    rtt: Duration,
+    stretch: u32,
+    /// When the stretch last changed or was needed.
+    stretch_at: Now,
+    is_overloaded: bool,
+    /// When the timers last agreed with `is_overloaded`.
+    confirmed_at: Now,
+    /// When any peer was last heard.
+    last_seen: Now,
+}
+
+fn stretch_for(delay: Duration, unit: Duration) -> u32 {
+    let mut stretch = 1;
+    while stretch < MAX_STRETCH && delay >= unit * stretch {
+        stretch *= 2;
+    }
+    stretch
+}
+
+impl Health {
+    pub(super) fn new(now: Now) -> Self {
+        Self {
+            lateness: [Duration::ZERO; SAMPLES],
+            rtt: Duration::ZERO,
+            stretch: 1,
+            stretch_at: now,
+            is_overloaded: false,
+            confirmed_at: now,
+            last_seen: now,
+        }
+    }
+
+    pub(super) fn on_timer(&mut self, now: Now, due: Now) {
+        self.lateness.rotate_right(1);
+        self.lateness[0] = now.since(due);
+        let mut sorted = self.lateness;
+        sorted.sort_unstable();
+        let median = sorted[SAMPLES / 2];
+
+        let needed = stretch_for(median, LATE).max(stretch_for(self.rtt, SLOW_REPLIES));
+        if needed >= self.stretch || now.since(self.stretch_at) >= RECOVERY {
+            self.stretch = needed.max(self.stretch / 2);
+            self.stretch_at = now;
+        }
+
+        let is_late = median >= LATE;
+        if is_late == self.is_overloaded || now.since(self.confirmed_at) >= WARN_AFTER {
+            self.is_overloaded = is_late;
+            self.confirmed_at = now;
+        }
+    }
+
+    pub(super) fn set_rtt(&mut self, median: Duration) {
+        self.rtt = median;
+    }
+
+    pub(super) fn on_seen(&mut self, now: Now) {
+        self.last_seen = now;
+    }
+
+    /// Factor for all intervals and timeouts; 1 on a healthy node.
+    pub(super) fn stretch(&self) -> u32 {
+        self.stretch
+    }
+
+    pub(super) fn is_overloaded(&self) -> bool {
+        self.is_overloaded
+    }
+
+    /// Whether all of this many other members fell silent a few seconds ago.
+    pub(super) fn is_isolated(&self, now: Now, members: usize) -> bool {
+        let silence = now.since(self.last_seen);
+        members >= MIN_MEMBERS && (ISOLATED_AFTER..ISOLATED_UNTIL).contains(&silence)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(health: &mut Health, now: &mut Now, timers: usize, late_millis: u64) {
+        for _ in 0..timers {
+            let due = now.plus(Duration::from_millis(200));
+            *now = due.plus(Duration::from_millis(late_millis));
+            health.on_timer(*now, due);
+        }
+    }
+
+    #[test]
+    fn only_lasting_lateness_is_overload_and_it_ends() {
+        let mut now = Now::default();
+        let mut health = Health::new(now);
+
+        run(&mut health, &mut now, 1, 20_000);
+        assert_eq!((health.stretch(), health.is_overloaded()), (1, false));
+
+        run(&mut health, &mut now, 15, 300);
+        assert_eq!((health.stretch(), health.is_overloaded()), (8, true));
+
+        run(&mut health, &mut now, 55, 0);
+        assert_eq!((health.stretch(), health.is_overloaded()), (1, false));
+    }
+
+    #[test]
+    fn slow_replies_stretch_times_without_blaming_this_host() {
+        let mut now = Now::default();
+        let mut health = Health::new(now);
+        health.set_rtt(Duration::from_secs(1));
+        run(&mut health, &mut now, 50, 0);
+        assert_eq!((health.stretch(), health.is_overloaded()), (4, false));
+    }
+}

@@ -1,0 +1,116 @@
+//! The recent echo requests along one path. A reply counts however late it is, so that a slow
+//! path or host is not mistaken for one that loses packets.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use weft_model::Now;
+
+/// Number of requests from which the loss is computed.
+pub const LOSS_WINDOW: usize = 32;
+/// Time after which a request counts as lost, unless round trips take longer.
+const LOST_AFTER: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, Debug)]
+struct Request {
+    nonce: u64,
+    sent: Now,
+    is_answered: bool,
+}
+
+/// Requests, oldest first.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History(VecDeque<Request>);
+
+impl History {
+    pub(super) fn on_request(&mut self, now: Now, nonce: u64) {
+        if self.0.len() >= LOSS_WINDOW {
+            self.0.pop_front();
+        }
+        self.0.push_back(Request {
+            nonce,
+            sent: now,
+            is_answered: false,
+        });
+    }
+
+    /// Returns the round-trip time, unless the reply is unknown or a duplicate.
+    pub(super) fn on_reply(&mut self, now: Now, nonce: u64) -> Option<Duration> {
+        let request = self
+            .0
+            .iter_mut()
+            .find(|request| request.nonce == nonce && !request.is_answered)?;
+        request.is_answered = true;
+        Some(now.since(request.sent))
+    }
+
+    /// Time between the first and the last of the requests that follow the last answered one.
+    pub(super) fn unanswered_for(&self) -> Duration {
+        match (self.0.get(self.overtaken()), self.0.back()) {
+            (Some(first), Some(last)) => last.sent.since(first.sent),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Lost requests in percent, without those that may be in flight. `slack` is the time that a
+    /// reply may take.
+    pub(super) fn loss_percent(&self, slack: Duration) -> Option<u8> {
+        let latest = self.0.back()?.sent;
+        let timeout = LOST_AFTER.max(slack * 2);
+        let expired = self
+            .0
+            .partition_point(|request| latest.since(request.sent) >= timeout);
+        let decided = expired.max(self.overtaken());
+
+        let requests = self.0.iter().take(decided);
+        let lost = requests.filter(|request| !request.is_answered).count();
+        u8::try_from((lost * 100).checked_div(decided)?).ok()
+    }
+
+    /// Number of requests up to the last answered one.
+    fn overtaken(&self) -> usize {
+        let last = self.0.iter().rposition(|request| request.is_answered);
+        last.map_or(0, |index| index + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tick(number: u64) -> Now {
+        Now(Duration::from_millis(500 * number))
+    }
+
+    #[test]
+    fn late_replies_are_measured_and_not_lost() {
+        let mut history = History::default();
+        for number in 0..100 {
+            history.on_request(tick(number), number);
+            if let Some(earlier) = number.checked_sub(4) {
+                let rtt = history.on_reply(tick(number), earlier);
+                assert_eq!(rtt, Some(Duration::from_secs(2)));
+                assert_eq!(history.on_reply(tick(number), earlier), None);
+                assert_eq!(history.loss_percent(Duration::ZERO), Some(0));
+            }
+        }
+    }
+
+    #[test]
+    fn loss_excludes_requests_in_flight() {
+        let mut history = History::default();
+        for number in 0..4 {
+            history.on_request(tick(number), number);
+            assert_eq!(history.loss_percent(Duration::ZERO), None);
+        }
+
+        history.on_reply(tick(4), 0);
+        history.on_reply(tick(4), 2);
+        assert_eq!(history.loss_percent(Duration::ZERO), Some(33));
+
+        for number in 4..100 {
+            history.on_request(tick(number), number);
+        }
+        assert_eq!(history.loss_percent(Duration::ZERO), Some(100));
+    }
+}

@@ -1,0 +1,73 @@
+//! One limit for the probes and handshakes with which a host reacts to silent peers. Peers also
+//! seem silent when hosts are overloaded, and an unlimited reaction would keep them so.
+
+use std::time::Duration;
+
+use weft_model::Now;
+
+/// Time in which a host earns one echo request, unless it is slow.
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// Echo requests that may be sent at once.
+const IDLE_BURST: u32 = 30;
+const TRAFFIC_BURST: u32 = 120;
+
+/// Cost in echo requests.
+#[derive(Clone, Copy)]
+pub(super) enum Cost {
+    Probe = 1,
+    RelayedProbe = 2,
+    Handshake = 6,
+}
+
+/// Links with traffic have a reserve that idle links can't use.
+#[derive(Clone, Copy)]
+pub(super) enum Urgency {
+    Idle,
+    Traffic,
+}
+
+#[derive(Default)]
+pub(super) struct Budget {
+    /// Time at which everything that was spent is earned again.
+    earned_at: Now,
+}
+
+impl Budget {
+    /// Returns whether the datagram may be sent. A slow host pays `stretch` times the cost.
+    pub(super) fn spend(&mut self, now: Now, cost: Cost, urgency: Urgency, stretch: u32) -> bool {
+        let burst = match urgency {
+            Urgency::Idle => IDLE_BURST,
+            Urgency::Traffic => TRAFFIC_BURST,
+        };
+        if self.earned_at.since(now) >= PROBE_INTERVAL * burst {
+            return false;
+        }
+
+        let time = PROBE_INTERVAL * cost as u32 * stretch;
+        self.earned_at = self.earned_at.max(now).plus(time);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn probes(budget: &mut Budget, second: u64, urgency: Urgency, stretch: u32) -> usize {
+        let now = Now(Duration::from_secs(second));
+        let mut count = 0;
+        while budget.spend(now, Cost::Probe, urgency, stretch) {
+            count += 1;
+        }
+        count
+    }
+
+    #[test]
+    fn idle_links_leave_a_reserve_and_slow_hosts_send_less() {
+        let mut budget = Budget::default();
+        assert_eq!(probes(&mut budget, 0, Urgency::Idle, 1), 30);
+        assert_eq!(probes(&mut budget, 1, Urgency::Idle, 1), 10);
+        assert_eq!(probes(&mut budget, 2, Urgency::Idle, 2), 5);
+        assert_eq!(probes(&mut budget, 2, Urgency::Traffic, 1), 90);
+    }
+}
