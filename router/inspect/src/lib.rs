@@ -3,6 +3,7 @@
 pub mod bench;
 pub mod events;
 pub mod flows;
+mod loss;
 pub mod peers;
 pub mod uplinks;
 pub mod why;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_host::address_owner::node_name;
 use weft_host::core_thread::Core;
@@ -19,6 +20,8 @@ use weft_model::view::View;
 
 /// Limit for the number of hosts in an answer. The connections between more would exceed what a command can read.
 const MAX_HOSTS: usize = 80;
+/// Enough to measure the loss to some forty peers.
+const MEASURE_LIMIT: Duration = Duration::from_secs(3);
 
 /// Handles that are needed to describe the tunnels.
 pub struct Peers {
@@ -41,6 +44,17 @@ impl Peers {
             let counted = read.await.map_err(anyhow::Error::from)?.unwrap_or_default();
             rows::add_vxlan(&mut rows, vxlan, &counted);
         }
+        Ok(rows)
+    }
+
+    /// Measures the loss to the peers with a session, and returns the rows of the measured ones.
+    pub async fn measure(&self) -> Result<Vec<PeerRow>, ApiError> {
+        let view = self.core.current_view()?;
+        let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
+        let measured = crate::loss::measure(&self.core, &members, MEASURE_LIMIT).await;
+
+        let mut rows = self.rows().await?;
+        rows.retain(|row| measured.iter().any(|id| id.short() == row.node));
         Ok(rows)
     }
 

@@ -9,8 +9,10 @@ use std::path::Path;
 
 use serde::Serialize;
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
+use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Status, Warning};
 use weft_model::objects::{ServiceRow, ServiceSpec};
+use weft_model::warning::ClusterWarning;
 
 use crate::client::{Client, ClientError};
 use warning::DoctorWarning;
@@ -47,6 +49,11 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
     match (answer, &config) {
         (Some(Ok(answers)), _) => {
             findings.extend(running::findings(&answers.status, &answers.peers));
+            let lossy = answers
+                .measured
+                .iter()
+                .filter_map(ClusterWarning::packet_loss);
+            findings.extend(lossy.map(|warning| to_warning(&warning)));
             let services = answers.services.iter().map(|row| &row.spec);
             notes.extend(
                 published::past_firewall(services)
@@ -77,6 +84,8 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
 struct Answers {
     status: Status,
     peers: Vec<PeerRow>,
+    /// Peers whose loss was measured just now.
+    measured: Vec<PeerRow>,
     services: Vec<ServiceRow>,
 }
 
@@ -85,6 +94,11 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
     Ok(Answers {
         status: client.get("/v1/status")?,
         peers: client.get("/v1/peers")?,
+        measured: match client.get("/v1/peers/measured") {
+            // An older daemon, which is a finding of its own.
+            Err(error) if error.is_unknown_path() => Vec::new(),
+            answer => answer?,
+        },
         services: client.get("/v1/services")?,
     })
 }

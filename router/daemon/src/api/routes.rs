@@ -105,6 +105,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/ready", get(ready))
         .route("/v1/backup", post(backup))
         .route("/v1/peers", get(peers))
+        .route("/v1/peers/measured", get(measured_peers))
         .route("/v1/endpoints", get(endpoints))
         .route("/v1/nodes", get(nodes))
         .route("/v1/token", post(token))
@@ -166,6 +167,10 @@ async fn status(daemon: Shared) -> Answer {
 
 async fn peers(daemon: Shared) -> Answer {
     json(daemon.peers().rows().await?)
+}
+
+async fn measured_peers(daemon: Shared) -> Answer {
+    json(daemon.peers().measure().await?)
 }
 
 async fn endpoints(daemon: Shared) -> Answer {

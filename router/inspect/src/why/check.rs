@@ -170,7 +170,10 @@ impl End {
         // In parallel, because a lost packet takes until its timeout.
         let tried = tunnels.iter().filter(|_| is_answered(&outcome));
         let mtu_checks: Vec<_> = tried.filter_map(|tunnel| self.check_mtu(tunnel)).collect();
-        steps.extend(tunnels.into_iter().map(|tunnel| tunnel.step));
+        for tunnel in tunnels {
+            steps.push(tunnel.step);
+            steps.extend(tunnel.loss);
+        }
         for mtu_check in mtu_checks {
             steps.extend(mtu_check.await);
         }

@@ -164,9 +164,16 @@ impl Tracer {
             ClusterWarning::ClockWrong { node, .. } | ClusterWarning::ClocksDiffer { node, .. } => {
                 Stage::Clock.failed(node.to_string(), to_warning(warning))
             }
+            ClusterWarning::Overloaded | ClusterWarning::PeerDeaf { .. } => {
+                Stage::Quality.failed(node_name(view, &view.me).as_str(), to_warning(warning))
+            }
             _ => Stage::Cluster.failed(node_name(view, &view.me).as_str(), to_warning(warning)),
         };
-        warnings.chain(&view.clocks).map(step).collect()
+        warnings
+            .chain(&view.clocks)
+            .chain(&view.strains)
+            .map(step)
+            .collect()
     }
 
     async fn traced(

@@ -34,12 +34,14 @@ pub(crate) enum Stage {
     Back,
     /// Test packet or connection from the sender.
     Probe,
+    /// Packet loss and overload, which make connections slow.
+    Quality,
     /// Clocks. No packet depends on them, but hosts with wrong clocks may know less.
     Clock,
 }
 
 impl Stage {
-    const ALL: [Stage; 15] = [
+    const ALL: [Stage; 16] = [
         Stage::Cluster,
         Stage::Name,
         Stage::Reach,
@@ -54,6 +56,7 @@ impl Stage {
         Stage::Listener,
         Stage::Back,
         Stage::Probe,
+        Stage::Quality,
         Stage::Clock,
     ];
 
@@ -81,6 +84,7 @@ impl Stage {
             Stage::Listener => "listener",
             Stage::Back => "back",
             Stage::Probe => "probe",
+            Stage::Quality => "quality",
             Stage::Clock => "clock",
         }
     }

@@ -2,22 +2,30 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::{Duration, Instant};
 
 use weft_host::address_owner::{host_endpoint, node_name};
 use weft_host::rows::describe_path;
+use weft_host::warning::to_warning;
 use weft_model::NodeId;
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::Step;
 use weft_model::reach::Open;
 use weft_model::view::View;
+use weft_model::warning::ClusterWarning;
 
 use super::Tracer;
 use super::fault::Fault;
 use super::stage::Stage;
+use crate::loss;
+
+/// Part of the time in which this host must answer the host that the user asked.
+const MEASURE_LIMIT: Duration = Duration::from_millis(300);
 
 pub(super) struct Tunnel {
     pub(crate) host: String,
     pub(crate) step: Step,
+    pub(super) loss: Option<Step>,
     /// The host's address in the cluster, and the path MTU.
     pub(super) longest: Option<(IpAddr, u16)>,
 }
@@ -35,14 +43,26 @@ pub(super) async fn tunnels(
         return Vec::new();
     }
     let members: Vec<_> = hosts.iter().filter_map(|host| view.member(host)).collect();
+    let started = Instant::now();
     tracer.core.connect(&members).await;
+
+    let ids: Vec<NodeId> = hosts.iter().copied().collect();
+    let left = MEASURE_LIMIT.saturating_sub(started.elapsed());
+    let measured = loss::measure(&tracer.core, &ids, left).await;
+
     let peers = tracer.peers(view).await;
     let me = node_name(view, &from);
     let tunnel = |host: &NodeId| {
         let member = view.member(host)?;
         let row = peers.iter().find(|row| row.node == host.short())?;
         let host_endpoint = host_endpoint(view, member);
+        let loss = if measured.contains(host) {
+            ClusterWarning::packet_loss(row)
+        } else {
+            None
+        };
         Some(Tunnel {
+            loss: loss.map(|warning| Stage::Quality.failed(me.as_str(), to_warning(&warning))),
             host: member.name.to_string(),
             step: step(row, me.as_str()),
             longest: host_endpoint

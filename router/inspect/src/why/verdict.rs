@@ -28,7 +28,8 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
     let outweighs = |step: &Step| {
         takes_no_more(step) || may_lose_it(step) || Stage::outweighs_probe(&step.step)
     };
-    let counts = |step: &&Step| !step.ok && (!gets_through || outweighs(step));
+    let only_slows = |step: &Step| step.step == Stage::Quality.name();
+    let counts = |step: &&Step| !step.ok && !only_slows(step) && (!gets_through || outweighs(step));
     let fault = steps.iter().find(counts).cloned();
     let works = fault.is_none() && gets_through;
     let Question { from, to } = question;
@@ -46,7 +47,7 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
     };
     // The connection works, but something else may be wrong.
     let besides = steps.iter().find(|step| {
-        let may_add = works || step.step == Stage::Clock.name();
+        let may_add = works || only_slows(step) || step.step == Stage::Clock.name();
         may_add && !step.ok && Some(*step) != fault.as_ref()
     });
     let besides = besides.map(|step| format!("; besides, {}: {}", step.place, step.text));
