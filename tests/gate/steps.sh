@@ -25,7 +25,7 @@ declare -A app_packages=(
 )
 
 # Topics of scenarios that have a step of their own. All others belong to the step `lab`.
-separate_topics=(apps:: engines:: large::sessions packages:: released:: stacks:: static_program:: ui::page::)
+separate_topics=(apps:: engines:: large::sessions overload:: packages:: released:: stacks:: static_program:: ui::page::)
 # Number of scenarios that run in parallel.
 lab_threads=${WEFT_LAB_THREADS:-6}
 
@@ -178,6 +178,13 @@ step_large() {
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" && tests/released || return
     cargo build --locked --release -p weft -p weft-lab || return
     WEFT_BIN_DIR=$target/release scenarios large::sessions
+}
+
+# Measures the traffic of up to a hundred daemons that are short of CPU time.
+step_overload() {
+    needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" || return
+    cargo build --locked --release -p weft -p weft-lab || return
+    WEFT_BIN_DIR=$target/release scenarios overload:: --nocapture --test-threads 1
 }
 
 step_vm() {

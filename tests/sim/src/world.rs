@@ -1,5 +1,6 @@
 //! The world: one event queue, one random generator, and hosts that run a machine each.
 
+mod cpu;
 mod machine;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -14,6 +15,7 @@ use crate::disk::Disk;
 use crate::faults::Action;
 use crate::net::{Net, address_of, host_of};
 
+pub use self::cpu::Cpu;
 pub use self::machine::{Boot, Effects, Key, Machine, Maker, Strange};
 
 /// Number of datagrams in a suspended host's socket. Further ones are lost, as in a kernel.
@@ -29,6 +31,9 @@ pub fn true_wall(now: Now) -> WallMicros {
 pub struct Host<M: Machine> {
     /// Absent while the host is off.
     pub machine: Option<M>,
+    pub cpu: Cpu,
+    /// Queued datagrams that it has read since its timers last ran.
+    drained: usize,
     boots: u64,
     key: Key,
     disk: Disk<M::Batch>,
@@ -61,6 +66,8 @@ enum Event {
         bytes: Vec<u8>,
     },
     Wake(usize),
+    /// The host has CPU time again.
+    Unthrottle(usize),
     Synced {
         host: usize,
         boots: u64,
@@ -151,6 +158,8 @@ impl<M: Machine> World<M> {
         let net = Net::new(hosts, &mut random);
         let off = |host| Host {
             machine: None,
+            cpu: Cpu::default(),
+            drained: 0,
             boots: 0,
             key: (host, 0),
             disk: Disk::default(),
@@ -335,6 +344,7 @@ impl<M: Machine> World<M> {
         match event {
             Event::Deliver { to, from, bytes } => self.arrive(to, from, bytes),
             Event::Wake(host) => self.wake(host),
+            Event::Unthrottle(host) => self.resume(host),
             Event::Synced { host, boots, id } => {
                 // The power may have failed since then, and the write may be lost.
                 let this = &self.hosts[host];
@@ -398,6 +408,7 @@ impl<M: Machine> World<M> {
             }
             return;
         }
+        host.cpu.spend(self.now, cpu::cost_of(&bytes));
         self.note_datagram(to, '<', from, &bytes);
         self.with(to, |machine, now, fx| {
             machine.deliver(now, from, &mut bytes, fx)
@@ -537,9 +548,14 @@ impl<M: Machine> World<M> {
             self.catching_up.pop_front();
         } else if let Some(id) = this.synced.pop_front() {
             self.with(host, |machine, now, fx| machine.persisted(now, id, fx));
+        } else if this.drained > SOCKET_BUFFER {
+            this.drained = 0;
+            self.with(host, |machine, now, fx| machine.expire(now, fx));
         } else if let Some((from, bytes)) = this.socket.pop_front() {
+            this.drained += 1;
             self.arrive(host, from, bytes);
         } else {
+            this.drained = 0;
             self.catching_up.pop_front();
             self.tell_of_disk(host);
             self.with(host, |machine, now, fx| machine.expire(now, fx));
@@ -568,6 +584,7 @@ impl<M: Machine> World<M> {
         for (to, bytes) in fx.sends {
             self.transmit(host, to, bytes);
         }
+        self.end_step(host);
         if writes && std::mem::take(&mut self.hosts[host].doomed) {
             // Everything it has sent and confirmed so far was delivered.
             self.push(self.now, Event::Act(Action::Crash(host)));
@@ -576,7 +593,19 @@ impl<M: Machine> World<M> {
         self.rearm(host);
     }
 
+    /// Charges the host for a step, and suspends it if its CPU budget is used up.
+    fn end_step(&mut self, host: usize) {
+        let this = &mut self.hosts[host];
+        this.cpu.spend(self.now, cpu::STEP);
+        let pause = this.cpu.throttled_for(self.now);
+        if !pause.is_zero() {
+            this.pauses += 1;
+            self.push(self.now.plus(pause), Event::Unthrottle(host));
+        }
+    }
+
     fn transmit(&mut self, host: usize, to: SocketAddr, bytes: Vec<u8>) {
+        self.hosts[host].cpu.spend(self.now, cpu::cost_of(&bytes));
         self.datagrams += 1;
         self.bytes += bytes.len() as u64;
         self.largest = self.largest.max(bytes.len());

@@ -15,6 +15,7 @@ mod mutations;
 mod networks;
 mod outages;
 mod records;
+mod overload;
 mod removal;
 mod store;
 mod turnover;
