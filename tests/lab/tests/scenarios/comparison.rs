@@ -5,10 +5,10 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::Signal;
-use weft_lab::{Comparison, Disk, Host, Lab, Side, signal};
+use weft_lab::{Comparison, CpuQuota, Disk, Host, Lab, Side, signal};
 
 use crate::disks::warning;
-use Disturbance::{FrozenDisk, FullDisk, Loss, Outage, Pause, Queue, ReadOnlyDisk};
+use Disturbance::{FrozenDisk, FullDisk, Loss, Outage, Pause, Queue, Quota, ReadOnlyDisk};
 
 macro_rules! rows {
     (#[$attribute:meta] $($name:ident: $disturbance:expr, $side:ident, $setup:ident;)*) => {$(
@@ -43,6 +43,8 @@ rows! {
     outage_with_relayed_ports: Outage(5), Server, RespectFirewall;
     loss_of_20_percent: Loss, Server, Usual;
     queue_of_one_second: Queue, Client, Usual;
+    cpu_quota_of_the_client: Quota, Client, Usual;
+    cpu_quota_of_the_server: Quota, Server, Usual;
     frozen_disk_of_the_client: FrozenDisk, Client, Usual;
     frozen_disk_of_the_server: FrozenDisk, Server, Usual;
     read_only_disk_of_the_client: ReadOnlyDisk, Client, Usual;
@@ -60,6 +62,8 @@ enum Disturbance {
     Loss,
     /// A download fills the queue of its modem.
     Queue,
+    /// Its daemon gets a twentieth of a processor.
+    Quota,
     /// wireguard-go stores nothing, so only weft has a disk to disturb.
     FrozenDisk,
     ReadOnlyDisk,
@@ -99,6 +103,7 @@ fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
         Pause(seconds) => scene.pause(seconds),
         Loss => scene.loss(),
         Queue => scene.queue(),
+        Quota => scene.quota(),
         FrozenDisk => scene.frozen_disk(disk.unwrap()),
         ReadOnlyDisk => scene.read_only_disk(),
         FullDisk => scene.full_disk(),
@@ -240,11 +245,19 @@ impl Scene<'_> {
         self.observe_strain();
     }
 
+    fn quota(&self) {
+        let sites = self.comparison.sites(self.side);
+        let _quotas = sites.map(|site| CpuQuota::new(&[site.daemon], 0.05));
+        self.observe_strain();
+    }
+
     fn loss(&self) {
         for host in self.hosts() {
             host.drop_percent(20);
         }
         self.observe_strain();
+        self.comparison
+            .wait_for_why(Side::Client, true, "packet-loss");
 
         for host in self.hosts() {
             host.drop_percent(0);
