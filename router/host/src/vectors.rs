@@ -23,7 +23,7 @@ pub(crate) fn files(name: &str) -> Vec<Vec<u8>> {
 
 /// Returns the lines of these files.
 pub(crate) fn lines(file: &str) -> Vec<String> {
-    let text = files(file).concat();
+    let text = files(file).join(&b'\n');
     let lines = text.split(|byte| *byte == b'\n').filter(|l| !l.is_empty());
     lines
         .map(|line| String::from_utf8(line.to_vec()).unwrap())
