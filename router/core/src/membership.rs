@@ -315,7 +315,7 @@ impl Membership {
             return;
         };
         peer.last_seen = Some(now);
-        self.health.on_seen(now);
+        self.health.on_seen(now, self.deadline().unwrap_or(now));
         self.answer_probe(now, from, out);
         self.end_check(now, from, out);
     }
@@ -328,7 +328,7 @@ impl Membership {
         self.pace.local = self.health.stretch();
 
         self.detect_suspension(now, out);
-        if self.health.is_isolated(now, self.visible.len()) {
+        if self.health.is_isolated(now, self.visible.len()) || self.is_answer_queued(now) {
             self.excuse_probe(now, out);
         }
 
@@ -393,6 +393,12 @@ impl Membership {
     /// Factor by which this node slows down because it is slow itself; normally 1.
     pub(crate) fn stretch(&self) -> u32 {
         self.health.stretch()
+    }
+
+    /// Whether this node's own network seems to be out, or has only just returned.
+    pub(crate) fn is_isolated(&self, now: Now) -> bool {
+        let members = self.visible.len();
+        self.health.is_isolated(now, members) || self.health.is_returning(now, members)
     }
 
     /// Whether this node's timers have been late for seconds.

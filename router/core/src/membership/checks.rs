@@ -75,7 +75,8 @@ impl Membership {
         let updates = stored.is_some_and(|stored| {
             stored.id() == member.id() && stored.incarnation() <= member.incarnation()
         });
-        if member.state() == State::Suspect && updates {
+        // A watch only saves time, so a slow node waits for the charge.
+        if member.state() == State::Suspect && updates && self.pace.local == 1 {
             self.begin_check(now, *member.id(), member.incarnation());
         }
     }

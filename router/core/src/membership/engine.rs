@@ -320,6 +320,16 @@ impl Membership {
         self.excuse_probe(now, out);
     }
 
+    /// Whether this node is slow, and has heard the target of its probe not long ago.
+    pub(super) fn is_answer_queued(&self, now: Now) -> bool {
+        let silence = self.pace.silence(self.visible.len() + 1);
+        let last_seen = self
+            .probe
+            .as_ref()
+            .and_then(|probe| self.last_seen(&probe.target.id));
+        self.pace.local > 1 && last_seen.is_some_and(|at| now.since(at) < silence)
+    }
+
     /// Ends the current probe without a suspicion.
     pub(super) fn excuse_probe(&mut self, now: Now, out: &mut Vec<MembershipEvent>) {
         if let Some(target) = self.probe.as_ref().map(|probe| probe.target.id) {

@@ -8,9 +8,10 @@ use weft_model::Now;
 
 /// Number of timers whose median lateness counts. A single pause is no overload.
 const SAMPLES: usize = 9;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// Lateness of timers, and round-trip time of most peers, from which times are doubled. Each
 /// further doubling takes twice as much.
-const LATE: Duration = Duration::from_millis(50);
+const LATE: Duration = Duration::from_millis(40);
 const SLOW_REPLIES: Duration = Duration::from_millis(400);
 const MAX_STRETCH: u32 = 8;
 /// Time without a reason after which the stretch is halved.
@@ -22,6 +23,9 @@ const WARN_AFTER: Duration = Duration::from_secs(3);
 const ISOLATED_AFTER: Duration = Duration::from_millis(900);
 /// Silence after which it suspects them nevertheless.
 const ISOLATED_UNTIL: Duration = Duration::from_secs(8);
+/// Isolation after which links are silent, and the time in which they are all probed again.
+const OUTAGE: Duration = Duration::from_secs(2);
+const RETURN: Duration = Duration::from_secs(5);
 /// Fewer members may well fail together.
 const MIN_MEMBERS: usize = 5;
 
@@ -39,6 +43,9 @@ pub(super) struct Health {
     confirmed_at: Now,
     /// When any peer was last heard.
     last_seen: Now,
+    /// When the last short isolation ended.
+    returned_at: Option<Now>,
+    sampled_at: Now,
 }
 
 fn stretch_for(delay: Duration, unit: Duration) -> u32 {
@@ -59,12 +66,13 @@ impl Health {
             is_overloaded: false,
             confirmed_at: now,
             last_seen: now,
+            returned_at: None,
+            sampled_at: now,
         }
     }
 
     pub(super) fn on_timer(&mut self, now: Now, due: Now) {
-        self.lateness.rotate_right(1);
-        self.lateness[0] = now.since(due);
+        self.sample(now, due);
         let mut sorted = self.lateness;
         sorted.sort_unstable();
         let median = sorted[SAMPLES / 2];
@@ -86,8 +94,28 @@ impl Health {
         self.rtt = median;
     }
 
-    pub(super) fn on_seen(&mut self, now: Now) {
+    /// Handles a datagram. `due` is the time of the next timer.
+    pub(super) fn on_seen(&mut self, now: Now, due: Now) {
+        if (OUTAGE..ISOLATED_UNTIL).contains(&now.since(self.last_seen)) {
+            self.returned_at = Some(now);
+        }
         self.last_seen = now;
+
+        // A long queue of datagrams keeps the timers from running at all.
+        if now.since(due.max(self.sampled_at)) >= SAMPLE_INTERVAL {
+            self.sample(now, due);
+        }
+    }
+
+    fn sample(&mut self, now: Now, due: Now) {
+        self.lateness.rotate_right(1);
+        self.lateness[0] = now.since(due);
+        self.sampled_at = now;
+    }
+
+    /// Whether an isolation has ended so lately that some peers can't have been heard yet.
+    pub(super) fn is_returning(&self, now: Now, members: usize) -> bool {
+        members >= MIN_MEMBERS && self.returned_at.is_some_and(|at| now.since(at) < RETURN)
     }
 
     /// Factor for all intervals and timeouts; 1 on a healthy node.

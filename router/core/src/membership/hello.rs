@@ -12,11 +12,12 @@ use super::ident::Ident;
 use super::wire::{Body, LIST, ReportedState};
 use super::{Membership, MembershipEvent};
 
-/// Interval at which a node considers sending a hello.
-const TICK: Duration = Duration::from_millis(200);
+/// Interval at which a node considers sending a hello. CPU quotas have a period of 100 ms, and would
+/// never make a multiple of it late.
+const TICK: Duration = Duration::from_millis(230);
 /// The same in a large cluster without lost nodes.
 const CALM_TICK: Duration = Duration::from_secs(2);
-/// Each lost node gets a hello from some node of the cluster once in so many ticks, that is every 0.8 s. With three nodes this
+/// Each lost node gets a hello from some node of the cluster once in so many ticks, that is every 0.9 s. With three nodes this
 /// decides how long a split lasts after its cause is gone.
 const TICKS_PER_HELLO: u64 = 4;
 /// How long after its start a node without members sends two hellos per tick.

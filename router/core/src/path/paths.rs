@@ -325,6 +325,16 @@ impl Paths {
         true
     }
 
+    /// Whether a datagram along `path` is no news: the path is known and not better than the
+    /// current one, which has just answered.
+    pub(crate) fn is_settled_against(&self, now: Now, path: Path) -> bool {
+        self.look_up(path).is_some()
+            && self
+                .current
+                .is_some_and(|current| self.rank(current) <= self.rank(path))
+            && self.has_answered_within(now, HEARD_INTERVAL + self.slack() * 4)
+    }
+
     /// Position for a new address that the peer was heard from. Removes the oldest such address if there are too many.
     fn position_of_heard(&mut self) -> usize {
         let is_idle =
@@ -408,8 +418,10 @@ impl Paths {
             (true, true) => Some(backed_off.min(busy)),
             (true, false) => Some(backed_off.min(idle)),
             (false, true) => Some(OTHERS_BUSY),
-            // Once, to have a working alternative.
-            (false, false) if known.requested.is_none() => Some(Duration::ZERO),
+            // Once, to have a working alternative. Not the relays that an outage left behind.
+            (false, false) if known.requested.is_none() && known.origin != Origin::Relay => {
+                Some(Duration::ZERO)
+            }
             (false, false) => None,
         }
     }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use weft_model::Now;
+use weft_model::path::Path;
 
 /// Time in which a host earns one echo request, unless it is slow.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
@@ -15,8 +16,17 @@ const TRAFFIC_BURST: u32 = 120;
 #[derive(Clone, Copy)]
 pub(super) enum Cost {
     Probe = 1,
-    RelayedProbe = 2,
+    RelayedProbe = 4,
     Handshake = 6,
+}
+
+impl Cost {
+    pub(super) fn of_probe(path: Path) -> Self {
+        match path {
+            Path::Direct(_) => Self::Probe,
+            Path::Relayed(_) => Self::RelayedProbe,
+        }
+    }
 }
 
 /// Links with traffic have a reserve that idle links can't use.
@@ -33,13 +43,17 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Returns whether the datagram may be sent. A slow host pays `stretch` times the cost.
-    pub(super) fn spend(&mut self, now: Now, cost: Cost, urgency: Urgency, stretch: u32) -> bool {
+    pub(super) fn has_room(&self, now: Now, urgency: Urgency) -> bool {
         let burst = match urgency {
             Urgency::Idle => IDLE_BURST,
             Urgency::Traffic => TRAFFIC_BURST,
         };
-        if self.earned_at.since(now) >= PROBE_INTERVAL * burst {
+        self.earned_at.since(now) < PROBE_INTERVAL * burst
+    }
+
+    /// Returns whether the datagram may be sent. A slow host pays `stretch` times the cost.
+    pub(super) fn spend(&mut self, now: Now, cost: Cost, urgency: Urgency, stretch: u32) -> bool {
+        if !self.has_room(now, urgency) {
             return false;
         }
 

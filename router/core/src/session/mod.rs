@@ -268,6 +268,11 @@ impl Sessions {
         self.registry.stretch = stretch.max(1);
     }
 
+    /// Sets whether all peers fell silent a few seconds ago.
+    pub(crate) fn set_isolated(&mut self, is_isolated: bool) {
+        self.registry.is_isolated = is_isolated;
+    }
+
     /// Sends an echo request to a peer with a session, to measure the current path.
     pub(crate) fn probe(&mut self, now: Now, peer: &NodeId, out: &mut Vec<SessionEvent>) {
         if let Some(link) = self.links.get_mut(peer)
@@ -487,7 +492,9 @@ impl Sessions {
 
         for link in links {
             let action = link.poll(now, idle, &mut self.registry, out);
-            let is_spare = self.is_on_demand && link.is_spare(now);
+            let is_spare = self.is_on_demand
+                && link.is_spare(now)
+                && !link.waits_for_network(now, &self.registry);
             if is_spare {
                 link.send(now, wire::encode(&Message::Bye), &mut self.registry, out);
             }

@@ -33,7 +33,9 @@ pub(super) struct Registry {
     pub(super) own: Vec<IpAddr>,
     /// Factor by which this host slows down because it is overloaded; normally 1.
     pub(super) stretch: u32,
-    budget: Budget,
+    /// All peers fell silent a few seconds ago.
+    pub(super) is_isolated: bool,
+    pub(super) budget: Budget,
     indices: BTreeMap<u32, NodeId>,
 }
 
@@ -46,6 +48,7 @@ impl Registry {
             trusted,
             own: Vec::new(),
             stretch: 1,
+            is_isolated: false,
             budget: Budget::default(),
             indices: BTreeMap::new(),
         }

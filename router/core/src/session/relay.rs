@@ -174,7 +174,7 @@ impl Sessions {
         let wanting: Vec<NodeId> = self
             .links
             .active()
-            .filter(|link| link.wants_relay(now))
+            .filter(|link| link.wants_relay(now) && !link.waits_for_network(now, &self.registry))
             .map(|link| link.peer)
             .collect();
         for peer in wanting {

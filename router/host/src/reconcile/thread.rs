@@ -36,7 +36,6 @@ use super::flows::Flows;
 use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
-use super::pace::{RESYNC_INTERVAL, resync_interval};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
 use super::routed::Routed;

@@ -10,6 +10,7 @@ impl Cluster {
         let was_overloaded = membership.is_overloaded();
         membership.expire(now, &mut self.events.membership);
 
+        self.sessions.set_isolated(membership.is_isolated(now));
         self.sessions.set_stretch(membership.stretch());
         self.changes
             .mark_view_if(membership.is_overloaded() != was_overloaded);

@@ -51,12 +51,25 @@ fn a_silent_path_is_left_only_for_one_that_answers() {
     let mut paths = through_one(&[1, 2]);
     let silent = Activity {
         silent: true,
-        ..Activity::default()
+        busy: true,
     };
     assert!(!paths.choose(secs(9), silent), "nothing else has answered");
     answer(&mut paths, secs(9), 2, 10);
     assert!(paths.choose(secs(10), silent));
     assert_eq!(paths.current(), Some(path(2)));
+}
+
+#[test]
+fn an_idle_link_gives_its_silent_path_a_moment_to_answer_too() {
+    let mut paths = through_one(&[1, 2]);
+    let silent = Activity {
+        silent: true,
+        busy: false,
+    };
+    answer(&mut paths, secs(9), 2, 10);
+    paths.on_received(secs(10), path(2));
+    assert!(!paths.choose(secs(10), silent));
+    assert!(paths.choose(secs(11), silent));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Link, Unanswered};
 use crate::path::headers;
 use crate::path::paths::{Activity, MAX_RELAYS};
-use crate::session::budget::Cost;
+use crate::session::budget::{Cost, Urgency};
 use crate::session::registry::Registry;
 use crate::session::timers::KEEPALIVE_BUSY;
 use crate::session::{Probe, SessionEvent};
@@ -73,11 +73,21 @@ impl Link {
         if self.paths.current() == Some(from) || self.current.is_none() {
             return;
         }
+        if !self.is_unresponsive() && self.paths.is_settled_against(now, from) {
+            return;
+        }
+        // The peer reacts to these requests in the same way, so they must count.
+        if !self.is_carrying(now) && !registry.budget.has_room(now, Urgency::Traffic) {
+            return;
+        }
+
         let is_new = !self.paths.is_unconfirmed();
         if self.paths.on_received(now, from) {
+            registry.spend(now, Cost::of_probe(from), Urgency::Traffic);
             self.send_echo_request(now, from, registry, out);
         }
         if is_new {
+            registry.spend(now, Cost::Probe, Urgency::Traffic);
             self.probe(now, registry, out);
         }
     }
@@ -171,11 +181,7 @@ impl Link {
         }
         let activity = self.activity(now);
         for path in self.paths.due(now, activity) {
-            let cost = match path {
-                Path::Direct(_) => Cost::Probe,
-                Path::Relayed(_) => Cost::RelayedProbe,
-            };
-            if registry.spend(now, cost, self.urgency(now)) {
+            if registry.spend(now, Cost::of_probe(path), self.urgency(now)) {
                 self.send_echo_request(now, path, registry, out);
             }
         }

@@ -29,8 +29,12 @@ impl Link {
         self.forget(now, registry, out);
         self.keep_alive(now, idle, registry, out);
         self.report_silence(now, out);
+
         self.look_for_paths(now, registry, out);
-        self.dial_if_due(now);
+        if !self.waits_for_network(now, registry) {
+            self.dial_if_due(now);
+        }
+
         let is_hopeless = self
             .dial
             .is_some_and(|dial| now.since(dial.since) >= GIVE_UP_AFTER);
@@ -227,6 +231,12 @@ impl Link {
             self.reported_deaf = is_deaf;
             out.push(SessionEvent::Deaf { peer });
         }
+    }
+
+    /// Whether the link is idle while this host's own network is out. Neither a relay nor new keys
+    /// would help.
+    pub(in crate::session) fn waits_for_network(&self, now: Now, registry: &Registry) -> bool {
+        registry.is_isolated && self.current.is_some() && !self.is_carrying(now)
     }
 
     pub(in crate::session) fn urgency(&self, now: Now) -> Urgency {
