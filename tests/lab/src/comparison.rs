@@ -10,7 +10,7 @@ mod stack;
 
 use std::net::{IpAddr, SocketAddr};
 
-use crate::{Container, Host, Lab};
+use crate::{Container, Host, Lab, Spawned};
 use plain::PlainTunnel;
 pub use stack::Site;
 use stack::{Entry, Origin, Stack};
@@ -65,6 +65,11 @@ impl<'a> Comparison<'a> {
     /// Returns weft's site and the plain tunnel's.
     pub fn sites(&self, side: Side) -> [&Site; 2] {
         [&self.weft, &self.plain].map(|stack| &stack.sites[side as usize])
+    }
+
+    /// Makes both client containers send 4 Mbit/s of UDP to their servers.
+    pub fn flood(&self) -> [Spawned; 2] {
+        [&self.weft, &self.plain].map(Stack::flood)
     }
 
     /// Waits until `weft why` on this side explains the way to the service with this text, such as

@@ -83,6 +83,21 @@ impl Stack {
         }
     }
 
+    pub(super) fn flood(&self) -> Spawned {
+        let Site {
+            host, container, ..
+        } = &self.sites[0];
+        let netns = format!("--net={container}");
+        let discard = SocketAddr::new(self.entries[0].address.ip(), 9).to_string();
+        let tool = binary("lab-tool");
+        host.spawn(
+            "flood",
+            &[
+                "nsenter", &netns, &tool, "to-group", &discard, "40000", "400", "1250", "x",
+            ],
+        )
+    }
+
     pub(super) fn wait_until_reachable(&self, lab: &Lab, outside: &Host) {
         let tool = binary("lab-tool");
         for entry in &self.entries {

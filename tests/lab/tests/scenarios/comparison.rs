@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use weft_lab::{Comparison, CpuQuota, Disk, Host, Lab, Side, signal};
 
 use crate::disks::warning;
-use Disturbance::{FrozenDisk, FullDisk, Loss, Outage, Pause, Queue, Quota, ReadOnlyDisk};
+use Disturbance::{Flood, FrozenDisk, FullDisk, Loss, Outage, Pause, Queue, Quota, ReadOnlyDisk};
 
 macro_rules! rows {
     (#[$attribute:meta] $($name:ident: $disturbance:expr, $side:ident, $setup:ident;)*) => {$(
@@ -43,6 +43,7 @@ rows! {
     outage_with_relayed_ports: Outage(5), Server, RespectFirewall;
     loss_of_20_percent: Loss, Server, Usual;
     queue_of_one_second: Queue, Client, Usual;
+    udp_flood_on_a_slow_uplink: Flood, Client, Usual;
     cpu_quota_of_the_client: Quota, Client, Usual;
     cpu_quota_of_the_server: Quota, Server, Usual;
     frozen_disk_of_the_client: FrozenDisk, Client, Usual;
@@ -62,6 +63,8 @@ enum Disturbance {
     Loss,
     /// A download fills the queue of its modem.
     Queue,
+    /// A container sends twice as much as its uplink carries.
+    Flood,
     /// Its daemon gets a twentieth of a processor.
     Quota,
     /// wireguard-go stores nothing, so only weft has a disk to disturb.
@@ -103,6 +106,7 @@ fn compare(disturbance: Disturbance, side: Side, setup: Setup) {
         Pause(seconds) => scene.pause(seconds),
         Loss => scene.loss(),
         Queue => scene.queue(),
+        Flood => scene.flood(),
         Quota => scene.quota(),
         FrozenDisk => scene.frozen_disk(disk.unwrap()),
         ReadOnlyDisk => scene.read_only_disk(),
@@ -178,6 +182,31 @@ impl Scene<'_> {
         self.hosts().into_iter().for_each(Host::isolate);
         self.observe_silence(seconds, "host-down");
         self.hosts().into_iter().for_each(Host::reconnect);
+    }
+
+    fn flood(&self) {
+        for host in self.hosts() {
+            let slow = "tc qdisc add dev eth0 root tbf rate 2mbit burst 16kb limit 10mb";
+            host.run(&["sh", "-c", slow]).ok();
+        }
+        let _senders = self.comparison.flood();
+
+        let start = Instant::now();
+        let mut backlogs = [Vec::new(), Vec::new()];
+        while start.elapsed() < STRAIN {
+            for (host, samples) in self.hosts().iter().zip(&mut backlogs) {
+                let queue = host.run(&["tc", "-j", "-s", "qdisc", "show", "dev", "eth0"]);
+                samples.push(queue.json()[0]["backlog"].as_u64().unwrap());
+            }
+            sleep(Duration::from_millis(100));
+        }
+
+        let [weft, plain] = backlogs.map(|mut samples| {
+            samples.sort_unstable();
+            samples[samples.len() / 2]
+        });
+        println!("bytes in the uplink's queue: weft {weft}, plain {plain}");
+        assert!(0 < weft && weft <= plain);
     }
 
     fn pause(&self, seconds: u64) {
