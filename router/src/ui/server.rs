@@ -66,6 +66,10 @@ pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         eprintln!("Open this address in a browser. It contains the key: whoever has it can view the cluster until you press ctrl-C.");
         show::line(&address);
+        if show::output::is_lost() {
+            return Ok(());
+        }
+
         tokio::select! {
             () = accept(&listener, router(ui)) => Ok(()),
             ended = tokio::signal::ctrl_c() => ended.map_err(anyhow::Error::from),

@@ -16,6 +16,7 @@ fn lost_output_is_a_failure_but_a_closed_pipe_is_not() {
         "status --json",
         "events --follow",
         "top",
+        "ui",
         "--help",
     ] {
         let output = host.run(&["sh", "-c", &format!("{weft} {command} >/dev/full")]);
