@@ -116,7 +116,7 @@ impl Catalog {
         batch
     }
 
-    /// Sets whether the node has other members, and has compared its records with none of them.
+    /// Sets whether the node has other members, and has lately agreed with none of them.
     pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
         self.is_cut_off = is_cut_off;
     }

@@ -13,6 +13,8 @@ use crate::thresholds::Thresholds;
 use weft_model::Now;
 use weft_model::objects::Abilities;
 
+/// How long equal digests show that this node is not cut off. A snapshot remembers older ones.
+const AGREED_FOR: Duration = Duration::from_secs(30);
 /// Shortest time between two questions to all peers about what they have.
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,23 +49,30 @@ impl Cluster {
         if self.sync.past() == Past::Unsure {
             self.spare_records_after_snapshot(now, out);
         }
-        self.note_cut_off();
+        self.note_cut_off(now);
     }
 
     /// Protects the records that this node wrote after its disk or its memory was copied.
     pub(super) fn spare_records_after_snapshot(&mut self, now: Now, out: &mut Vec<Output>) {
         let batch = self.catalog.leave_gap(self.time(now));
         self.persist(now, batch, Vec::new(), out);
+
+        let has_others = self.roster().members().len() > 1;
+        self.catalog.set_cut_off(has_others);
     }
 
-    fn note_cut_off(&mut self) {
-        let is_cut_off = self.roster().members().len() > 1 && self.sync.agreed().is_none();
+    fn note_cut_off(&mut self, now: Now) {
+        let has_agreed = self
+            .sync
+            .agreed()
+            .is_some_and(|at| now.since(at) < AGREED_FOR);
+        let is_cut_off = self.roster().members().len() > 1 && !has_agreed;
         self.catalog.set_cut_off(is_cut_off);
     }
 
     /// Deletes the tombstones and replaced records that all members have.
     pub(super) fn clean_up(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.note_cut_off();
+        self.note_cut_off(now);
 
         // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of a removed node.
         let [records, ..] = self.catalog.usage();
