@@ -41,6 +41,13 @@ impl Outages {
         self.awaited.remove(member);
     }
 
+    /// The hosts of one site return one by one. The first must not end the others' connections.
+    pub(in crate::node) fn on_returned(&mut self, now: Now) {
+        if !self.awaited.is_empty() {
+            self.reconnecting_until = Some(now.plus(RECONNECT_TIME));
+        }
+    }
+
     /// Notes gossip from any member. Returns whether the view changes.
     pub(in crate::node) fn on_gossip(&mut self, now: Now) -> bool {
         let was_cut_off = self.may_be_cut_off();
@@ -84,6 +91,15 @@ mod tests {
 
     fn at(seconds: u64) -> Now {
         Now::default().plus(Duration::from_secs(seconds))
+    }
+
+    #[test]
+    fn the_first_host_of_a_site_that_returns_is_no_substitute_yet() {
+        let mut outages = Outages::new([MEMBER, NodeId([2; 32])].into_iter(), at(0));
+        outages.on_up(&MEMBER);
+        outages.on_returned(at(10));
+        assert!(outages.may_be_cut_off());
+        assert!(outages.expire(at(14)) && !outages.may_be_cut_off());
     }
 
     #[test]

@@ -14,6 +14,8 @@ impl Cluster {
     /// Handles a member that was down or unknown until now. Not in a large cluster: there, all members would establish a
     /// session with it at once.
     pub(in crate::node) fn on_returned(&mut self, now: Now, peer: NodeId) {
+        self.peers.outages.on_returned(now);
+
         let has_containers = self
             .catalog
             .endpoints_of(&peer)
