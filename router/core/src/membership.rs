@@ -328,7 +328,7 @@ impl Membership {
         self.pace.local = self.health.stretch();
 
         self.detect_suspension(now, out);
-        if self.health.is_isolated(now, self.visible.len()) || self.is_answer_queued(now) {
+        if self.is_isolated(now) || self.is_answer_queued(now) {
             self.excuse_probe(now, out);
         }
 
@@ -384,7 +384,7 @@ impl Membership {
     pub fn set_rtts(&mut self, mut rtts: Vec<Duration>) {
         rtts.sort_unstable();
         let Some(farthest) = rtts.last() else {
-            return;
+            return self.health.set_rtt(Duration::ZERO);
         };
         self.pace = self.pace.for_rtt(*farthest).unwrap_or(self.pace);
         self.health.set_rtt(rtts[(rtts.len() - 1) / 2]);
@@ -397,8 +397,7 @@ impl Membership {
 
     /// Whether this node's own network seems to be out, or has only just returned.
     pub(crate) fn is_isolated(&self, now: Now) -> bool {
-        let members = self.visible.len();
-        self.health.is_isolated(now, members) || self.health.is_returning(now, members)
+        self.health.is_isolated(now, self.visible.len())
     }
 
     /// Whether this node's timers have been late for seconds.

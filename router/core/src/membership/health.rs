@@ -26,6 +26,9 @@ const ISOLATED_UNTIL: Duration = Duration::from_secs(8);
 /// Isolation after which links are silent, and the time in which they are all probed again.
 const OUTAGE: Duration = Duration::from_secs(2);
 const RETURN: Duration = Duration::from_secs(5);
+/// Time after an isolation in which silence is no excuse. The few survivors of a large failure
+/// hear each other rarely, and must still find the dead members.
+const REPEATED: Duration = Duration::from_secs(40);
 /// Fewer members may well fail together.
 const MIN_MEMBERS: usize = 5;
 
@@ -42,8 +45,8 @@ pub(super) struct Health {
     /// When the timers last agreed with `is_overloaded`.
     confirmed_at: Now,
     /// When any peer was last heard.
-    last_seen: Now,
-    /// When the last short isolation ended.
+    last_seen: Option<Now>,
+    /// When the last isolation ended.
     returned_at: Option<Now>,
     sampled_at: Now,
 }
@@ -65,7 +68,7 @@ impl Health {
             stretch_at: now,
             is_overloaded: false,
             confirmed_at: now,
-            last_seen: now,
+            last_seen: None,
             returned_at: None,
             sampled_at: now,
         }
@@ -96,10 +99,11 @@ impl Health {
 
     /// Handles a datagram. `due` is the time of the next timer.
     pub(super) fn on_seen(&mut self, now: Now, due: Now) {
-        if (OUTAGE..ISOLATED_UNTIL).contains(&now.since(self.last_seen)) {
+        let is_repeated = self.returned_at.is_some_and(|at| now.since(at) < REPEATED);
+        if !is_repeated && self.silence(now) >= OUTAGE {
             self.returned_at = Some(now);
         }
-        self.last_seen = now;
+        self.last_seen = Some(now);
 
         // A long queue of datagrams keeps the timers from running at all.
         if now.since(due.max(self.sampled_at)) >= SAMPLE_INTERVAL {
@@ -107,15 +111,14 @@ impl Health {
         }
     }
 
+    fn silence(&self, now: Now) -> Duration {
+        now.since(self.last_seen.unwrap_or(now))
+    }
+
     fn sample(&mut self, now: Now, due: Now) {
         self.lateness.rotate_right(1);
         self.lateness[0] = now.since(due);
         self.sampled_at = now;
-    }
-
-    /// Whether an isolation has ended so lately that some peers can't have been heard yet.
-    pub(super) fn is_returning(&self, now: Now, members: usize) -> bool {
-        members >= MIN_MEMBERS && self.returned_at.is_some_and(|at| now.since(at) < RETURN)
     }
 
     /// Factor for all intervals and timeouts; 1 on a healthy node.
@@ -127,10 +130,16 @@ impl Health {
         self.is_overloaded
     }
 
-    /// Whether all of this many other members fell silent a few seconds ago.
+    /// Whether all of this many other members fell silent a few seconds ago, or the first of them
+    /// has only just been heard again.
     pub(super) fn is_isolated(&self, now: Now, members: usize) -> bool {
-        let silence = now.since(self.last_seen);
-        members >= MIN_MEMBERS && (ISOLATED_AFTER..ISOLATED_UNTIL).contains(&silence)
+        if members < MIN_MEMBERS {
+            return false;
+        }
+        match self.returned_at.map(|at| now.since(at)) {
+            Some(back_for) if back_for < REPEATED => back_for < RETURN,
+            _ => (ISOLATED_AFTER..ISOLATED_UNTIL).contains(&self.silence(now)),
+        }
     }
 }
 
@@ -143,6 +152,17 @@ mod tests {
             let due = now.plus(Duration::from_millis(200));
             *now = due.plus(Duration::from_millis(late_millis));
             health.on_timer(*now, due);
+        }
+    }
+
+    #[test]
+    fn rare_datagrams_excuse_the_silence_of_others_only_for_a_while() {
+        let at = |seconds| Now(Duration::from_secs(seconds));
+        let mut health = Health::new(at(0));
+        for second in (0..36).step_by(3) {
+            health.on_seen(at(second), at(second));
+            assert_eq!(health.is_isolated(at(second + 2), 15), second < 6);
+            assert!(!health.is_isolated(at(second + 2), 4));
         }
     }
 

@@ -93,6 +93,7 @@ impl Cluster {
                 self.changes
                     .mark_view_if(self.peers.set_silent(peer, false));
                 self.changes.mark_tunnels();
+                self.update_rtts();
                 self.on_session_ended(now, peer);
             }
             SessionEvent::Unreached { peer } => self.find_introducers(now, peer),
@@ -104,10 +105,7 @@ impl Cluster {
                     .membership
                     .on_seen(now, peer, &mut self.events.membership)
             }
-            SessionEvent::Rtt { .. } => {
-                let rtts = self.sessions.peers().filter_map(|peer| peer.rtt);
-                self.peers.membership.set_rtts(rtts.collect());
-            }
+            SessionEvent::Rtt { .. } => self.update_rtts(),
             SessionEvent::Deaf { .. } => self.changes.mark_view(),
             SessionEvent::Silent { peer } => {
                 self.changes.mark_view_if(self.peers.set_silent(peer, true))

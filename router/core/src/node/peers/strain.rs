@@ -16,6 +16,11 @@ impl Cluster {
             .mark_view_if(membership.is_overloaded() != was_overloaded);
     }
 
+    pub(in crate::node) fn update_rtts(&mut self) {
+        let rtts = self.sessions.peers().filter_map(|peer| peer.rtt);
+        self.peers.membership.set_rtts(rtts.collect());
+    }
+
     pub(in crate::node) fn strains(&self) -> Vec<ClusterWarning> {
         // An overloaded host can't judge its peers.
         if self.peers.membership.is_overloaded() {
