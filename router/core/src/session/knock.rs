@@ -24,7 +24,7 @@ struct Intervals {
 /// Adds about a seventh to the traffic of an idle host.
 const CONNECTED: Intervals = Intervals {
     knock: Duration::from_secs(5),
-    complete: Duration::from_secs(120),
+    complete: Duration::from_secs(90),
 };
 /// A host without sessions spends what gossip would cost.
 const ALONE: Intervals = Intervals {
