@@ -558,7 +558,13 @@ impl<M: Machine> World<M> {
             this.drained = 0;
             self.catching_up.pop_front();
             self.tell_of_disk(host);
-            self.with(host, |machine, now, fx| machine.expire(now, fx));
+            if self.hosts[host].cpu.budget.is_some() {
+                // A step without a due timer would use up the budget again, for ever.
+                self.hosts[host].wake = None;
+                self.rearm(host);
+            } else {
+                self.with(host, |machine, now, fx| machine.expire(now, fx));
+            }
         }
     }
 
