@@ -73,9 +73,9 @@ fn last_caught(mutation: Mutation) -> u64 {
         Mutation::StampsAlone => 22,
         Mutation::TellBeforeSynced => 32,
         Mutation::AcceptStaleSequence => 39,
-        Mutation::ReuseGeneration => 54,
+        Mutation::ReuseGeneration => 69,
         Mutation::GrantsOfNonOwners => 80,
-        Mutation::NewcomersVote => 87,
+        Mutation::NewcomersVote => 239,
         Mutation::ForgetWitnesses => 285,
         _ => 0,
     }
