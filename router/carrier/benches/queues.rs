@@ -4,7 +4,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-#[path = "../tests/pair/mod.rs"]
+#[path = "../tests/pair/hosts.rs"]
 mod pair;
 
 use std::net::{SocketAddr, UdpSocket};

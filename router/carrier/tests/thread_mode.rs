@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[path = "pair/hosts.rs"]
 mod pair;
 
 use std::collections::BTreeMap;

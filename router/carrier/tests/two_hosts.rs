@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[path = "pair/hosts.rs"]
 mod pair;
 
 use std::io::{ErrorKind, Read, Write};
