@@ -1,4 +1,5 @@
-//! Converts what runtimes request for a container: names, an address, and published ports. Shared by CNI and netavark.
+//! Converts what runtimes request for a container: names, an address, and published ports. Shared
+//! by CNI and netavark.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -78,9 +79,9 @@ impl PortMapping {
     }
 }
 
-/// Returns the container's names. Runtimes allow names that DNS does not. Such a name is replaced by a similar one or,
-/// if there is none, left out, so that the container still starts. The second list has the reasons for names that were
-/// left out.
+/// Returns the container's names. Runtimes allow names that DNS does not. Such a name is replaced
+/// by a similar one or, if there is none, left out, so that the container still starts. The second
+/// list has the reasons for names that were left out.
 pub(crate) fn names<'a>(given: impl IntoIterator<Item = &'a str>) -> (Vec<Label>, Vec<String>) {
     let (mut names, mut left_out) = (Vec::new(), Vec::new());
     for text in given {
@@ -98,8 +99,8 @@ pub(crate) fn names<'a>(given: impl IntoIterator<Item = &'a str>) -> (Vec<Label>
     (names, left_out)
 }
 
-/// Returns the container's labels. Configurations may contain labels for other plugins, so a label that weft can't use is
-/// left out. The second list has the reasons.
+/// Returns the container's labels. Configurations may contain labels for other plugins, so a label
+/// that weft can't use is left out. The second list has the reasons.
 pub(crate) fn labels(given: &[(String, String)]) -> (BTreeMap<String, String>, Vec<String>) {
     let (mut labels, mut left_out) = (BTreeMap::<String, String>::new(), Vec::new());
     // The rest is for labels that the plugin adds.
@@ -126,8 +127,8 @@ pub(crate) fn labels(given: &[(String, String)]) -> (BTreeMap<String, String>, V
     (labels, left_out)
 }
 
-/// Returns the requested IPv4 address. Runtimes that attach a container again also pass its previous IPv6 address and
-/// MAC, which must match the IPv4 address.
+/// Returns the requested IPv4 address. Runtimes that attach a container again also pass its
+/// previous IPv6 address and MAC, which must match the IPv4 address.
 pub(crate) fn address<'a>(
     given: impl IntoIterator<Item = &'a str>,
     mac: Option<&str>,

@@ -1,6 +1,6 @@
-//! Detaches containers that end while the daemon is not running. The runtime must not get an error then: some repeat
-//! the request forever, others keep the remains of the container. So the request is written to a file beside the
-//! socket, and the next daemon processes it first.
+//! Detaches containers that end while the daemon is not running. The runtime must not get an error
+//! then: some repeat the request forever, others keep the remains of the container. So the request
+//! is written to a file beside the socket, and the next daemon processes it first.
 
 use std::fs;
 use std::io;
@@ -33,8 +33,9 @@ pub(crate) fn detach(socket: &Path, which: Which) -> Result<(), Failure> {
     if UnixStream::connect(socket).is_err() {
         return Ok(());
     }
-    // A daemon that has just started may have read the directory before this file was written. The file is deleted
-    // first, because the container may be attached again before another daemon reads it.
+    // A daemon that has just started may have read the directory before this file was written. The
+    // file is deleted first, because the container may be attached again before another daemon
+    // reads it.
     let _ = fs::remove_file(note);
     ask()
 }

@@ -9,7 +9,8 @@ use crate::error::{CniError, Code};
 pub(crate) struct CniArgs {
     pub(crate) ips: Vec<String>,
     pub(crate) mac: Option<String>,
-    /// Whether the container is a pod of the CRI. Its name servers are set by kubelet or `dns_config`.
+    /// Whether the container is a pod of the CRI. Its name servers are set by kubelet or
+    /// `dns_config`.
     pub(crate) is_pod: bool,
     pub(crate) pod_namespace: Option<String>,
     /// Names of the container.
@@ -121,7 +122,8 @@ impl Environment {
                 }
                 "IP" => args.ips.extend(value.split(',').map(str::to_owned)),
                 "MAC" => args.mac = Some(value.to_owned()),
-                // The second one is from nerdctl, which passes the host name that way and no other name.
+                // The second one is from nerdctl, which passes the host name that way and no other
+                // name.
                 "K8S_POD_NAME" | "NERDCTL_CNI_DHCP_HOSTNAME" if !value.is_empty() => {
                     args.names.push(value.to_owned());
                 }
@@ -149,7 +151,8 @@ fn bad_environment(text: impl Into<String>) -> CniError {
     CniError::new(Code::Environment, text)
 }
 
-/// Checks the specification's rule for container IDs and network names: `^[a-zA-Z0-9][a-zA-Z0-9_.\-]*$`.
+/// Checks the specification's rule for container IDs and network names:
+/// `^[a-zA-Z0-9][a-zA-Z0-9_.\-]*$`.
 pub(crate) fn is_identifier(text: &str) -> bool {
     text.len() <= 256
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())

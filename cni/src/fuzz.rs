@@ -1,4 +1,5 @@
-//! Entry points for the fuzz targets in `tests/fuzz`: the whole plugin without the request to the daemon.
+//! Entry points for the fuzz targets in `tests/fuzz`: the whole plugin without the request to the
+//! daemon.
 
 use serde_json::Value;
 use weft_model::objects::{AttachRequest, Attached};
@@ -21,8 +22,8 @@ pub struct Added {
     pub checks: bool,
 }
 
-/// Runs ADD with this standard input and the variables CNI_CONTAINERID, CNI_NETNS, CNI_IFNAME and CNI_ARGS. The error
-/// is what the plugin would print.
+/// Runs ADD with this standard input and the variables CNI_CONTAINERID, CNI_NETNS, CNI_IFNAME and
+/// CNI_ARGS. The error is what the plugin would print.
 pub fn add(stdin: &[u8], variables: [&str; 4], attached: &Attached) -> Result<Added, Value> {
     let mut version = Version::NEWEST;
     let mut added = || {

@@ -1,7 +1,9 @@
-//! The plugins for container runtimes: `weft-cni` for runtimes with CNI, and `weft-netavark` for podman.
+//! The plugins for container runtimes: `weft-cni` for runtimes with CNI, and `weft-netavark` for
+//! podman.
 //!
-//! Each plugin translates the runtime's input into a request to this host's daemon, and the response into the runtime's
-//! format. The plugins keep no state, change no network interface, and leave every decision to the daemon.
+//! Each plugin translates the runtime's input into a request to this host's daemon, and the
+//! response into the runtime's format. The plugins keep no state, change no network interface, and
+//! leave every decision to the daemon.
 
 #![forbid(unsafe_code)]
 
@@ -79,7 +81,8 @@ fn print(output: &serde_json::Value) -> ExitCode {
     }
 }
 
-/// Runs a command. `version` is set to the configuration's version as soon as that is known, because errors contain it.
+/// Runs a command. `version` is set to the configuration's version as soon as that is known,
+/// because errors contain it.
 fn serve(command: &str, version: &mut Version) -> Result<Option<serde_json::Value>, CniError> {
     let input = input().map_err(|error| CniError::new(Code::Decode, error))?;
     if command == "VERSION" {

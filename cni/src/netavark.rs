@@ -1,7 +1,8 @@
-//! The plugin for podman 4.5 and later: <https://github.com/containers/netavark/blob/main/plugin-API.md>.
+//! The plugin for podman 4.5 and later:
+//! <https://github.com/containers/netavark/blob/main/plugin-API.md>.
 //!
-//! Each podman network stands for one of weft's networks: the one in the option `network`, or the one with the same
-//! name. A single call contains a container's name, aliases, address and ports.
+//! Each podman network stands for one of weft's networks: the one in the option `network`, or the
+//! one with the same name. A single call contains a container's name, aliases, address and ports.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -62,7 +63,8 @@ struct Options {
     options: Option<BTreeMap<String, String>>,
 }
 
-/// Runs podman's plugin. `args` are the arguments after the program's name. Podman shows errors to its user.
+/// Runs podman's plugin. `args` are the arguments after the program's name. Podman shows errors to
+/// its user.
 pub fn main(args: impl Iterator<Item = OsString>) -> std::process::ExitCode {
     let args: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -228,8 +230,8 @@ impl Network {
 }
 
 impl Options {
-    /// Returns the clients that the container admits. Podman splits options at commas, so clients can also be separated by
-    /// spaces.
+    /// Returns the clients that the container admits. Podman splits options at commas, so clients
+    /// can also be separated by spaces.
     fn clients(&self) -> Option<String> {
         let clients = self.options.as_ref()?.get(ALLOW_FROM_LABEL)?;
         Some(clients.split_whitespace().collect::<Vec<_>>().join(","))

@@ -31,7 +31,8 @@ pub(crate) fn render(
     Value::Object(result)
 }
 
-/// Builds a result for versions before 0.3.0, which have one address per IP version and no plugin chains.
+/// Builds a result for versions before 0.3.0, which have one address per IP version and no plugin
+/// chains.
 fn render_first(attached: &Attached, version: Version) -> Value {
     let [route4, route6] = routes(attached);
     json!({
@@ -84,8 +85,8 @@ fn routes(attached: &Attached) -> [Value; 2] {
     ]
 }
 
-/// Returns only weft's name server. It forwards all other names, and with several servers musl would accept the first
-/// NXDOMAIN.
+/// Returns only weft's name server. It forwards all other names, and with several servers musl
+/// would accept the first NXDOMAIN.
 fn dns(attached: &Attached, previous: Option<&Value>) -> Value {
     let mut search = vec![json!(attached.domain)];
     let before = previous

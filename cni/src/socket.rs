@@ -1,4 +1,5 @@
-//! Sends an HTTP/JSON request to the daemon's socket. The call blocks, because the plugin has nothing else to do.
+//! Sends an HTTP/JSON request to the daemon's socket. The call blocks, because the plugin has
+//! nothing else to do.
 
 use std::io::{ErrorKind as Io, Read, Write};
 use std::os::unix::net::UnixStream;
@@ -9,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_model::control::{ErrorBody, MAX_BODY, SOCKET};
 
-/// Maximum time for a request. Attaching may have to wait for an address from another node and, after a start, up to
-/// half a minute for the other nodes. Runtimes have longer timeouts.
+/// Maximum time for a request. Attaching may have to wait for an address from another node and,
+/// after a start, up to half a minute for the other nodes. Runtimes have longer timeouts.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long ADD waits for a daemon. When the host boots, the runtime may start first.
 const STARTING: Duration = Duration::from_secs(10);
@@ -101,7 +102,8 @@ fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, Failure> {
     }
 }
 
-/// Whether podman runs without root. It sets this variable for its child processes, which may have a private `/run`.
+/// Whether podman runs without root. It sets this variable for its child processes, which may have
+/// a private `/run`.
 fn is_rootless() -> bool {
     std::env::var_os("_CONTAINERS_ROOTLESS_UID").is_some_and(|uid| !uid.is_empty() && uid != "0")
 }

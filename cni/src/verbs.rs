@@ -176,7 +176,8 @@ fn status(conf: &NetConf) -> Result<(), CniError> {
 }
 
 fn collect_garbage(conf: &NetConf) -> Result<(), CniError> {
-    // Without this list, all attachments would count as garbage, and the whole host would lose its network.
+    // Without this list, all attachments would count as garbage, and the whole host would lose its
+    // network.
     let Some(valid) = &conf.valid else {
         return Err(CniError::new(
             Code::Config,

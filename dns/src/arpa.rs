@@ -1,4 +1,5 @@
-//! Reverse DNS: which reverse names are inside the cluster's address space, and which address each one stands for.
+//! Reverse DNS: which reverse names are inside the cluster's address space, and which address each
+//! one stands for.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -23,8 +24,8 @@ pub(crate) enum Spot {
     Nothing,
 }
 
-/// Finds the zone and meaning of a name (labels in lower case, leftmost first). Returns `None` for names outside the
-/// cluster.
+/// Finds the zone and meaning of a name (labels in lower case, leftmost first). Returns `None` for
+/// names outside the cluster.
 pub(crate) fn locate(labels: &[String], plan: &AddressPlan) -> Option<Reverse> {
     let (rest, family) = match labels {
         [rest @ .., inner, arpa] if arpa == "arpa" => (rest, inner.as_str()),
@@ -81,8 +82,8 @@ fn spot(labels: usize, parsed: usize, apex: usize, whole: usize, ip: IpAddr) -> 
     }
 }
 
-/// Reads labels from the right while they are digits of the address. Returns the address so far and the number of
-/// digits.
+/// Reads labels from the right while they are digits of the address. Returns the address so far and
+/// the number of digits.
 fn digits(rest: &[String], max: usize, digit: fn(&str) -> Option<u8>, into: &mut [u8]) -> usize {
     let mut parsed = 0;
     for label in rest.iter().rev().take(max) {

@@ -1,8 +1,8 @@
-//! Cache of answers from the host's resolvers. Answers are kept for as long as their TTL says; expired ones are used
-//! only when no resolver answers (RFC 8767).
+//! Cache of answers from the host's resolvers. Answers are kept for as long as their TTL says;
+//! expired ones are used only when no resolver answers (RFC 8767).
 //!
-//! The cache has two generations. When the young one is full it becomes the old one; entries that are used again move
-//! to the young one.
+//! The cache has two generations. When the young one is full it becomes the old one; entries that
+//! are used again move to the young one.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,8 @@ const MAX_KEPT: usize = 4096;
 const MAX_ANSWER: usize = 4096;
 /// Maximum time an answer is cached, whatever its TTL.
 const MAX_TTL: Duration = Duration::from_secs(86_400);
-/// Maximum time a negative answer is cached: new names are soon looked up again by clients that missed them.
+/// Maximum time a negative answer is cached: new names are soon looked up again by clients that
+/// missed them.
 const MAX_NEGATIVE_TTL: Duration = Duration::from_secs(30);
 /// TTL of expired answers (RFC 8767 §4).
 const STALE_TTL: u32 = 30;
@@ -58,8 +59,8 @@ pub(crate) enum Found {
     Fresh(Message),
     /// Expired: only for clients that would get no answer otherwise.
     Stale(Message),
-    /// From resolvers that the host no longer uses: only if no resolver answers. When the host loses its uplink, its
-    /// `resolv.conf` often has no resolver at all.
+    /// From resolvers that the host no longer uses: only if no resolver answers. When the host
+    /// loses its uplink, its `resolv.conf` often has no resolver at all.
     Former(Message),
 }
 
@@ -77,7 +78,8 @@ impl Cache {
         work(&mut self.0.lock())
     }
 
-    /// Looks up the answer to this question. `of`: the host's present resolvers. `now` counts from any fixed moment.
+    /// Looks up the answer to this question. `of`: the host's present resolvers. `now` counts from
+    /// any fixed moment.
     pub(crate) fn find(
         &self,
         of: &Arc<Servers>,
@@ -161,7 +163,8 @@ fn life(answer: &Message) -> Option<Duration> {
     let shortest = answer.answers.iter().map(|record| record.ttl).min();
     let (ttl, max) = match is_negative(answer) {
         false => (shortest?, MAX_TTL),
-        // RFC 2308 §5: the SOA has two TTLs, and the smaller one counts. A CNAME before it may expire sooner.
+        // RFC 2308 §5: the SOA has two TTLs, and the smaller one counts. A CNAME before it may
+        // expire sooner.
         true => {
             let soa = answer
                 .authorities

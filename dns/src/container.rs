@@ -1,9 +1,10 @@
-//! Name server for a container that already has name servers of its own, such as Docker's. Its queries are redirected
-//! here, and take the same path as all others (`pipeline.rs`). Names that are not the cluster's go to the server that the
-//! program addressed, unless a policy concerns them.
+//! Name server for a container that already has name servers of its own, such as Docker's. Its
+//! queries are redirected here, and take the same path as all others (`pipeline.rs`). Names that
+//! are not the cluster's go to the server that the program addressed, unless a policy concerns
+//! them.
 //!
-//! The caller creates the sockets, and implements [`OtherServers`], the access to other name servers: this module opens no
-//! socket and knows no network namespace.
+//! The caller creates the sockets, and implements [`OtherServers`], the access to other name
+//! servers: this module opens no socket and knows no network namespace.
 
 mod redirected;
 
@@ -34,8 +35,8 @@ use crate::tcp::{ACCEPT_PAUSE, MAX_QUERY, accept, read, write};
 use crate::udp::{self, Outcome};
 use crate::{Answerer, Counters, Limits, Opener, Upstreams};
 
-/// Maximum number of queries per container that wait for other servers. Further datagrams are dropped, and the client
-/// retries.
+/// Maximum number of queries per container that wait for other servers. Further datagrams are
+/// dropped, and the client retries.
 const MAX_WAITING: usize = 256;
 /// Maximum number for all containers.
 const MAX_WAITING_IN_ALL: usize = 2048;
@@ -49,7 +50,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Access to the name servers that a container's programs query.
 pub trait OtherServers: Send + Sync + 'static {
-    /// Returns the server `client` had addressed before its query was redirected to the socket at `here`.
+    /// Returns the server `client` had addressed before its query was redirected to the socket at
+    /// `here`.
     fn original_server(
         &self,
         proto: Proto,
@@ -64,11 +66,11 @@ pub trait OtherServers: Send + Sync + 'static {
     fn is_provided(&self, _server: SocketAddr) -> bool {
         false
     }
-    /// Whether queries to this server reach the host's resolvers although the container's own packets can't leave the
-    /// cluster.
+    /// Whether queries to this server reach the host's resolvers although the container's own
+    /// packets can't leave the cluster.
     fn bypasses_filter(&self, server: SocketAddr) -> impl Future<Output = bool> + Send;
-    /// Resolves a name in the container's networks outside the cluster. Returns the full name there and the server
-    /// that knows it, or `None` if no container has the name.
+    /// Resolves a name in the container's networks outside the cluster. Returns the full name there
+    /// and the server that knows it, or `None` if no container has the name.
     fn find_in_other_networks(
         &self,
         _name: &str,
@@ -103,7 +105,8 @@ impl Shared {
     }
 }
 
-/// Endpoints of one container, which decide which names it can resolve. They may change at any time.
+/// Endpoints of one container, which decide which names it can resolve. They may change at any
+/// time.
 #[derive(Clone, Debug, Default)]
 pub struct Endpoints(Arc<Mutex<BTreeSet<EndpointId>>>);
 
@@ -134,8 +137,8 @@ impl Server {
         })
     }
 
-    /// Stops reading. Returns once this server takes no more queries from its sockets, so that another server can take
-    /// over.
+    /// Stops reading. Returns once this server takes no more queries from its sockets, so that
+    /// another server can take over.
     pub async fn stop(mut self) -> PendingQueries {
         drop(self.stop);
         let mut unanswered = PendingQueries::default();
@@ -325,8 +328,8 @@ impl<S: OtherServers> Container<S> {
         accept(&listener, stop, serve).await
     }
 
-    /// Relays messages in both directions independently: a server may send several messages for one query, as in a
-    /// zone transfer.
+    /// Relays messages in both directions independently: a server may send several messages for one
+    /// query, as in a zone transfer.
     async fn converse(
         self: &Arc<Self>,
         here: SocketAddr,

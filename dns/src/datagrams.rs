@@ -1,4 +1,5 @@
-//! Receives and sends many datagrams with one system call each: most of a query's cost is in the kernel.
+//! Receives and sends many datagrams with one system call each: most of a query's cost is in the
+//! kernel.
 //!
 //! Sending on the shared socket blocks, which never takes long; receiving does not.
 
@@ -67,8 +68,8 @@ pub(crate) fn send_reply(socket: &UdpSocket, reply: &[u8], client: SocketAddr) {
     }
 }
 
-/// Sends replies. Replies of equal length to one client, such as another name server, leave as one buffer that the
-/// kernel splits (`UDP_SEGMENT`). That costs a fraction of sending each.
+/// Sends replies. Replies of equal length to one client, such as another name server, leave as one
+/// buffer that the kernel splits (`UDP_SEGMENT`). That costs a fraction of sending each.
 pub(crate) struct Outbox {
     client: SocketAddr,
     /// Replies of equal length, concatenated.
@@ -99,7 +100,8 @@ impl Outbox {
         self.replies.extend_from_slice(reply);
     }
 
-    /// Sends the queued replies. A reply that can't be sent is lost like any datagram, and the client retries.
+    /// Sends the queued replies. A reply that can't be sent is lost like any datagram, and the
+    /// client retries.
     pub(crate) fn send(&mut self, socket: &UdpSocket) {
         // Devices without checksum offload refuse segmented buffers.
         if self.replies.len() <= self.each || self.send_in_one(socket).is_err() {

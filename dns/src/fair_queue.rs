@@ -1,7 +1,8 @@
-//! Fair queue for the host's resolvers. A limited number of queries is in progress; waiting ones are served client by
-//! client, so that a client with many queries delays mostly itself.
+//! Fair queue for the host's resolvers. A limited number of queries is in progress; waiting ones
+//! are served client by client, so that a client with many queries delays mostly itself.
 //!
-//! One client may use at most as many slots as it leaves free, so that another client always finds a free one.
+//! One client may use at most as many slots as it leaves free, so that another client always finds
+//! a free one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
@@ -44,7 +45,8 @@ impl FairQueue {
         })))
     }
 
-    /// Waits for a slot. Returns `None` if too many queries wait and this client has the most of them.
+    /// Waits for a slot. Returns `None` if too many queries wait and this client has the most of
+    /// them.
     ///
     /// Cancel safety: a query that no longer waits is skipped.
     pub(crate) async fn take(self: &Arc<Self>, client: IpAddr) -> Option<Turn> {

@@ -1,9 +1,11 @@
-//! Forwards queries to the host's own resolvers. Only the question is sent, with a new id and from a new socket.
+//! Forwards queries to the host's own resolvers. Only the question is sent, with a new id and from
+//! a new socket.
 //!
-//! hickory-resolver can't name the interface of a link-local server, has no order of servers as [`Round`] does, and
-//! returns records instead of whole messages, which clients must get unchanged.
+//! hickory-resolver can't name the interface of a link-local server, has no order of servers as
+//! [`Round`] does, and returns records instead of whole messages, which clients must get unchanged.
 //!
-//! The sockets are opened in the network namespace of the server's threads, which must be the host's.
+//! The sockets are opened in the network namespace of the server's threads, which must be the
+//! host's.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -24,11 +26,12 @@ use crate::upstreams::{Server, Servers};
 
 /// Time until a datagram without an answer is sent again; doubles with each retry.
 const AGAIN: Duration = Duration::from_secs(1);
-/// How long to listen to a resolver after another one's answer was used, to find out whether it works again.
+/// How long to listen to a resolver after another one's answer was used, to find out whether it
+/// works again.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// Returns the resolvers' answer, or `None` if none of them answers. SERVFAIL, NOTIMP and REFUSED count only if no
-/// resolver answers better, as in the C library.
+/// Returns the resolvers' answer, or `None` if none of them answers. SERVFAIL, NOTIMP and REFUSED
+/// count only if no resolver answers better, as in the C library.
 pub(crate) async fn ask(
     servers: &Servers,
     order: &[Arc<Server>],
@@ -112,8 +115,8 @@ impl Attempt {
         let _ = sender.send((place, answer));
     }
 
-    /// The query was answered otherwise. One task still listens for a while, to find out whether a resolver that did
-    /// not answer works again.
+    /// The query was answered otherwise. One task still listens for a while, to find out whether a
+    /// resolver that did not answer works again.
     async fn abandoned(&self, sender: &mpsc::UnboundedSender<(usize, io::Result<Message>)>) {
         sender.closed().await;
         if !self.server.is_watched.swap(true, Relaxed) {
@@ -148,8 +151,8 @@ impl Drop for Watch<'_> {
     }
 }
 
-/// Builds the query to a resolver: the client's question with a new random id and weft's own EDNS record. The client's
-/// options are not forwarded.
+/// Builds the query to a resolver: the client's question with a new random id and weft's own EDNS
+/// record. The client's options are not forwarded.
 pub(crate) fn question(request: &Message) -> Message {
     let mut question = Message::query();
     question.metadata.recursion_desired = true;
@@ -165,7 +168,8 @@ pub(crate) fn question(request: &Message) -> Message {
     question
 }
 
-/// Opens a new socket for each query: a forger would have to guess its random port as well (RFC 5452 §9.2).
+/// Opens a new socket for each query: a forger would have to guess its random port as well (RFC
+/// 5452 §9.2).
 async fn over_udp(upstream: SocketAddr, question: &Message, bytes: &[u8]) -> io::Result<Message> {
     let any: IpAddr = match upstream {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -199,8 +203,8 @@ async fn over_tcp(upstream: SocketAddr, question: &Message, bytes: &[u8]) -> io:
     matching(question, &buffer).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Is this the answer to this query? Resolvers that refuse may leave the question out. An answer that can't be parsed
-/// counts as SERVFAIL.
+/// Is this the answer to this query? Resolvers that refuse may leave the question out. An answer
+/// that can't be parsed counts as SERVFAIL.
 pub(crate) fn matching(question: &Message, bytes: &[u8]) -> Option<Message> {
     let request = question.queries.first()?;
     if bytes.get(..2)? != question.metadata.id.to_be_bytes() || reply::questions(bytes)? > 1 {
@@ -218,7 +222,8 @@ pub(crate) fn matching(question: &Message, bytes: &[u8]) -> Option<Message> {
     (is_answer && same).then_some(answer)
 }
 
-/// Parses only header and question. Some servers truncate answers in the middle of a record; TCP has the whole answer.
+/// Parses only header and question. Some servers truncate answers in the middle of a record; TCP
+/// has the whole answer.
 fn unreadable(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut decoder = BinDecoder::new(bytes);
     let mut answer = Message::query();

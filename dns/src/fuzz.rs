@@ -41,8 +41,8 @@ impl Server {
     }
 }
 
-/// Forwards a client's query to a resolver played by `answer`, which gets the forwarded query because its reply must
-/// repeat the id. Returns the reply to the client.
+/// Forwards a client's query to a resolver played by `answer`, which gets the forwarded query
+/// because its reply must repeat the id. Returns the reply to the client.
 pub async fn forwarded(
     query: &[u8],
     answer: impl FnOnce(&[u8]) -> Vec<u8>,

@@ -1,11 +1,13 @@
-//! DNS for containers. `weft.internal`, short names and the reverse zones of the cluster's addresses are answered from
-//! the [`View`](weft_model::view::View) in memory; all other names are forwarded to the host's own resolvers.
+//! DNS for containers. `weft.internal`, short names and the reverse zones of the cluster's
+//! addresses are answered from the [`View`](weft_model::view::View) in memory; all other names are
+//! forwarded to the host's own resolvers.
 //!
-//! Every query takes the same path (`pipeline.rs`), which is a `RequestHandler` of hickory-server. The sockets, limits and
-//! prepared answers in front of it are weft's own.
+//! Every query takes the same path (`pipeline.rs`), which is a `RequestHandler` of hickory-server.
+//! The sockets, limits and prepared answers in front of it are weft's own.
 //!
-//! Names under `weft.internal`, short names, and reverse names inside the cluster's range are never forwarded. This
-//! crate opens no listening socket: the caller makes them inside weft's network namespace ([`Sockets::bind`]).
+//! Names under `weft.internal`, short names, and reverse names inside the cluster's range are never
+//! forwarded. This crate opens no listening socket: the caller makes them inside weft's network
+//! namespace ([`Sockets::bind`]).
 
 #![forbid(unsafe_code)]
 

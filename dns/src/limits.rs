@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 /// Limits of a server, which protect clients from each other. Normal use never reaches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Queries per second and burst size per client address. Further ones are dropped without being parsed.
+    /// Queries per second and burst size per client address. Further ones are dropped without being
+    /// parsed.
     pub per_client_rate: u32,
-    /// Concurrent queries to the host's resolvers, shared fairly between clients. Names of the cluster are not limited
-    /// by this.
+    /// Concurrent queries to the host's resolvers, shared fairly between clients. Names of the
+    /// cluster are not limited by this.
     pub in_flight: usize,
-    /// Queries that may wait for a resolver. Beyond that, the client with the most waiting queries gets SERVFAIL.
+    /// Queries that may wait for a resolver. Beyond that, the client with the most waiting queries
+    /// gets SERVFAIL.
     pub waiting: usize,
     /// TCP connections of all clients. Further ones are closed at once.
     pub tcp: usize,

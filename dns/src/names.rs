@@ -17,8 +17,8 @@ use crate::zone::{Answer, Client, Kind, Zone};
 /// Returns the current view. It is called for every query, so it must be cheap and must not block.
 pub type ViewSource = Arc<dyn Fn() -> Arc<View> + Send + Sync>;
 
-/// The index may be outdated for this many times as long as it takes to build. This bounds the CPU time spent on
-/// indexing, however often names change.
+/// The index may be outdated for this many times as long as it takes to build. This bounds the CPU
+/// time spent on indexing, however often names change.
 const MAX_LAG: u32 = 10;
 
 pub(crate) struct Names {
@@ -67,7 +67,8 @@ impl Names {
         if matches!(found.0, Answer::Found(_)) {
             return found;
         }
-        // The name, the client or its rule may be new: programs look up names right after their start.
+        // The name, the client or its rule may be new: programs look up names right after their
+        // start.
         let newer = self.indexed(u32::from(!found.2.has_policy()));
         match Arc::ptr_eq(&found.2, &newer) {
             true => found,
@@ -75,7 +76,8 @@ impl Names {
         }
     }
 
-    /// Reports an answer. If the host's resolvers gave it, clients of a rule for the name can connect when this returns.
+    /// Reports an answer. If the host's resolvers gave it, clients of a rule for the name can
+    /// connect when this returns.
     ///
     /// Networks without a policy count, too: their connections must continue when they get one.
     pub(crate) async fn report(

@@ -1,5 +1,5 @@
-//! Names outside of the cluster that policy rules let containers connect to. The packet filter knows only addresses, so the
-//! name server reports those of each answer before it returns it.
+//! Names outside of the cluster that policy rules let containers connect to. The packet filter
+//! knows only addresses, so the name server reports those of each answer before it returns it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -17,7 +17,8 @@ pub type Addresses = BTreeMap<IpAddr, u32>;
 /// Learns of a lookup. Addresses that it opens can be used when the future ends.
 pub type Opener = Arc<dyn Fn(Lookup) -> Pin<Box<dyn Future<Output = ()> + Send>> + Send + Sync>;
 
-/// Longest TTL of a name that a rule has, in seconds. It limits how long an answer opens the packet filter.
+/// Longest TTL of a name that a rule has, in seconds. It limits how long an answer opens the packet
+/// filter.
 const MAX_TTL: u32 = 3600;
 
 /// A lookup of a name outside of the cluster.
@@ -59,7 +60,8 @@ pub(crate) fn limit_ttls(answer: &mut Message) {
     }
 }
 
-/// Returns the name that an answer is about, and its addresses. `None` if it has none, or if no rule can have the name.
+/// Returns the name that an answer is about, and its addresses. `None` if it has none, or if no
+/// rule can have the name.
 pub(crate) fn found(answer: &Message) -> Option<(Domain, Addresses)> {
     let name = name_of(answer.queries.first()?.name())?;
     // Includes those of the names that it is an alias of.

@@ -18,8 +18,8 @@ impl PendingQueries {
         self.0.extend(others.0);
     }
 
-    /// Waits until all queries are answered, but at most this long. Clients whose answer is lost retry only after
-    /// seconds.
+    /// Waits until all queries are answered, but at most this long. Clients whose answer is lost
+    /// retry only after seconds.
     pub async fn answer(mut self, limit: Duration) {
         let all = async {
             for tasks in &mut self.0 {

@@ -26,11 +26,13 @@ use crate::reply;
 use crate::resolve::Resolver;
 use crate::zone::{Access, Answer, Client, Zone};
 
-/// Sockets on which queries arrive. The defaults are for weft's own address, whose clients have no other name server.
+/// Sockets on which queries arrive. The defaults are for weft's own address, whose clients have no
+/// other name server.
 pub(crate) trait Origin: Send + Sync + Unpin + 'static {
     fn client(&self, zone: &Zone, from: IpAddr) -> Client;
 
-    /// Returns the reply for a name in the client's networks outside the cluster, which takes precedence.
+    /// Returns the reply for a name in the client's networks outside the cluster, which takes
+    /// precedence.
     fn private_reply(&self, _query: &Message) -> impl Future<Output = Option<Message>> + Send {
         ready(None)
     }
@@ -40,7 +42,8 @@ pub(crate) trait Origin: Send + Sync + Unpin + 'static {
         false
     }
 
-    /// Whether queries to that server would leave the cluster although the packet filter refuses the client's own packets.
+    /// Whether queries to that server would leave the cluster although the packet filter refuses
+    /// the client's own packets.
     fn bypasses_filter(&self) -> impl Future<Output = bool> + Send {
         ready(true)
     }
@@ -211,8 +214,8 @@ async fn send(
     handler.send_response(response).await
 }
 
-/// Serializes a response for the caller, which sends it with others. A truncated response keeps the OPT record and as many
-/// answers as fit: resolvers without TCP (old musl) use them.
+/// Serializes a response for the caller, which sends it with others. A truncated response keeps the
+/// OPT record and as many answers as fit: resolvers without TCP (old musl) use them.
 #[derive(Clone)]
 struct Writer {
     /// In bytes.

@@ -1,7 +1,8 @@
-//! Cache of serialized replies. Most queries repeat an earlier one byte for byte, except for the id, and need no
-//! parsing.
+//! Cache of serialized replies. Most queries repeat an earlier one byte for byte, except for the
+//! id, and need no parsing.
 //!
-//! Replies are reused for a second, so that their TTLs stay right, and only while names and resolvers are unchanged.
+//! Replies are reused for a second, so that their TTLs stay right, and only while names and
+//! resolvers are unchanged.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -105,7 +106,8 @@ impl QueryKey {
     }
 }
 
-/// May the next identical query get the same reply? Answers with several addresses are shuffled each time.
+/// May the next identical query get the same reply? Answers with several addresses are shuffled
+/// each time.
 pub(crate) fn is_for_next(reply: &ResponseInfo) -> bool {
     let is_answer = reply.response_code == ResponseCode::NoError;
     is_answer && (!reply.authoritative || reply.counts().answers == 1)

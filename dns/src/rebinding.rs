@@ -1,5 +1,6 @@
-//! Removes records from resolvers' answers that point to addresses the client could not reach by itself. Otherwise a
-//! web page from outside could make a browser talk to internal services (DNS rebinding).
+//! Removes records from resolvers' answers that point to addresses the client could not reach by
+//! itself. Otherwise a web page from outside could make a browser talk to internal services (DNS
+//! rebinding).
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -16,7 +17,8 @@ use crate::reply;
 pub enum Client {
     /// A host, whose own services listen on loopback.
     Host,
-    /// A container. Its loopback addresses are harmless, and blocklists answer with addresses in 127.0.0.0/8.
+    /// A container. Its loopback addresses are harmless, and blocklists answer with addresses in
+    /// 127.0.0.0/8.
     Container,
 }
 
@@ -75,8 +77,8 @@ fn hints(svcb: &SVCB) -> Vec<IpAddr> {
 
 fn is_inside(ip: IpAddr, inside: &ClusterSpace, client: Client) -> bool {
     let ip = ip.to_canonical();
-    // Many programs treat 0.0.0.0/8 as the local host. Blocklists answer with addresses of 127.0.0.0/8 other than
-    // 127.0.0.1.
+    // Many programs treat 0.0.0.0/8 as the local host. Blocklists answer with addresses of
+    // 127.0.0.0/8 other than 127.0.0.1.
     let is_this_host = match ip {
         IpAddr::V4(v4) => v4 == Ipv4Addr::LOCALHOST || v4.octets()[0] == 0,
         IpAddr::V6(v6) => v6 == Ipv6Addr::LOCALHOST || v6.is_unspecified(),

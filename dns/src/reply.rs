@@ -17,8 +17,8 @@ const PLAIN_UDP: u16 = 512;
 /// Length of a DNS header in bytes.
 pub(crate) const HEADER: usize = 12;
 
-/// Parses a query. Returns `None` if it is malformed or has not exactly one question. The count is checked first, so
-/// that the parser allocates nothing for 65,535 announced questions.
+/// Parses a query. Returns `None` if it is malformed or has not exactly one question. The count is
+/// checked first, so that the parser allocates nothing for 65,535 announced questions.
 pub(crate) fn read(bytes: &[u8], from: SocketAddr, protocol: Protocol) -> Option<Request> {
     if questions(bytes)? != 1 || !is_written_out(bytes.get(HEADER..)?) {
         return None;
@@ -36,8 +36,8 @@ pub(crate) fn query_of(request: &Request) -> Message {
     query
 }
 
-/// Is the name free of compression pointers? In a query a pointer could only refer to the header, which is different
-/// in the reply that repeats the question.
+/// Is the name free of compression pointers? In a query a pointer could only refer to the header,
+/// which is different in the reply that repeats the question.
 fn is_written_out(mut bytes: &[u8]) -> bool {
     while let Some((length, rest)) = bytes.split_first() {
         match length {
@@ -103,7 +103,8 @@ pub(crate) fn bare(request: &Message, code: ResponseCode) -> Message {
     reply
 }
 
-/// Builds the EDNS record of a reply: the client's payload size within the limits, its DO bit, and no options.
+/// Builds the EDNS record of a reply: the client's payload size within the limits, its DO bit, and
+/// no options.
 fn edns(requested: &Edns) -> Edns {
     let mut edns = Edns::new();
     edns.set_max_payload(requested.max_payload().clamp(PLAIN_UDP, MAX_UDP));
@@ -182,8 +183,8 @@ fn soa_of(apex: Option<String>, revision: u64) -> Option<Record> {
     Some(Record::from_rdata(zone, TTL, RData::SOA(soa(revision)?)))
 }
 
-/// Builds the header of a FORMERR reply to a malformed query. Returns `None` for incomplete headers and for replies,
-/// which must not be answered.
+/// Builds the header of a FORMERR reply to a malformed query. Returns `None` for incomplete headers
+/// and for replies, which must not be answered.
 pub(crate) fn form_error(bytes: &[u8]) -> Option<Vec<u8>> {
     let header = bytes.get(..HEADER)?;
     let is_reply = header[2] & 0x80 != 0;

@@ -1,5 +1,5 @@
-//! Parser for the host's `resolv.conf`. Like the C library (`resolv.conf(5)`) it ignores what it does not understand,
-//! so a file that works for the host works here.
+//! Parser for the host's `resolv.conf`. Like the C library (`resolv.conf(5)`) it ignores what it
+//! does not understand, so a file that works for the host works here.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 use std::time::Duration;

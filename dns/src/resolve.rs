@@ -54,7 +54,8 @@ impl Resolver {
         }
     }
 
-    /// Takes a token of the client's rate limit. Queries beyond the limit are dropped without being parsed.
+    /// Takes a token of the client's rate limit. Queries beyond the limit are dropped without being
+    /// parsed.
     pub(crate) fn admits(&self, from: SocketAddr) -> bool {
         let mut rate = self.rate.lock();
         let admits = rate.allow(from.ip(), self.started.elapsed());
@@ -171,8 +172,8 @@ impl Resolver {
         }
     }
 
-    /// Returns the reply when no resolver can answer: an expired answer from the cache (RFC 8767 §4), else the error
-    /// of a resolver.
+    /// Returns the reply when no resolver can answer: an expired answer from the cache (RFC 8767
+    /// §4), else the error of a resolver.
     fn without_resolver(
         &self,
         request: &Message,

@@ -35,13 +35,15 @@ pub enum ServeError {
 
 #[derive(Debug, Default)]
 pub struct Sockets {
-    /// UDP sockets, each bound to one address, because a reply must leave from the address that was asked.
+    /// UDP sockets, each bound to one address, because a reply must leave from the address that was
+    /// asked.
     pub udp: Vec<UdpSocket>,
     pub tcp: Vec<TcpListener>,
 }
 
 impl Sockets {
-    /// Binds UDP and TCP sockets on each address. The calling thread must be inside weft's network namespace.
+    /// Binds UDP and TCP sockets on each address. The calling thread must be inside weft's network
+    /// namespace.
     pub fn bind(addrs: &[IpAddr], port: u16) -> Result<Self, ServeError> {
         let mut sockets = Self::default();
         for ip in addrs {
@@ -92,8 +94,8 @@ impl Handle {
         self.counters.clone()
     }
 
-    /// Stops reading. Returns once this server takes no more queries from its sockets, so that another server can take
-    /// over.
+    /// Stops reading. Returns once this server takes no more queries from its sockets, so that
+    /// another server can take over.
     pub async fn stop(mut self) -> PendingQueries {
         drop((self.stop, self.stop_tcp));
         let mut unanswered = PendingQueries::default();
@@ -108,8 +110,8 @@ impl Handle {
         self.stop().await.end().await;
     }
 
-    /// Waits until a part of the server ends by itself, which only a broken socket causes. The caller should then
-    /// restart the server.
+    /// Waits until a part of the server ends by itself, which only a broken socket causes. The
+    /// caller should then restart the server.
     ///
     /// Cancel safety: nothing is lost when the future is dropped.
     pub async fn failed(&mut self) {
@@ -117,8 +119,8 @@ impl Handle {
     }
 }
 
-/// Starts the server. Must be called in a tokio runtime whose threads are in the *host's* network namespace: forwarded
-/// queries leave from there, while `config.sockets` belong to weft's own.
+/// Starts the server. Must be called in a tokio runtime whose threads are in the *host's* network
+/// namespace: forwarded queries leave from there, while `config.sockets` belong to weft's own.
 pub fn serve(config: Config) -> Result<Handle, ServeError> {
     let resolver = Arc::new(Resolver::new(
         Names::new(config.view, config.ipv6, config.opener),

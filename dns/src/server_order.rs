@@ -1,10 +1,10 @@
 //! Order in which the host's resolvers are asked, and whose answer is used.
 //!
-//! The C library asks the first server, waits five seconds, and asks the next. The first server's answer takes
-//! precedence, since it may know names that others deny. weft keeps this order, with two differences: the next server
-//! is asked shortly before the first one's time is over, so that its answer arrives while the client still waits; and
-//! a server that did not answer last time gets little time until it answers again, so that a dead first server delays
-//! nobody.
+//! The C library asks the first server, waits five seconds, and asks the next. The first server's
+//! answer takes precedence, since it may know names that others deny. weft keeps this order, with
+//! two differences: the next server is asked shortly before the first one's time is over, so that
+//! its answer arrives while the client still waits; and a server that did not answer last time gets
+//! little time until it answers again, so that a dead first server delays nobody.
 //!
 //! ```text
 //! asked --- its turn: only its answer counts --- over: any answer counts --- timeout: no answer

@@ -21,7 +21,8 @@ pub(crate) const MAX_QUERY: u16 = 4096;
 /// Pause after an accept that failed for lack of file descriptors.
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves one listener until the sender of `stop` is dropped. Returns the connections that are still open.
+/// Serves one listener until the sender of `stop` is dropped. Returns the connections that are
+/// still open.
 pub(crate) async fn listen(
     listener: TcpListener,
     pipeline: Arc<Pipeline<Direct>>,
@@ -44,8 +45,8 @@ pub(crate) async fn listen(
     accept(&listener, stop, serve).await
 }
 
-/// Accepts connections until the sender of `stop` is dropped, and returns those that are still open. `serve` returns `None` to
-/// close a connection at once.
+/// Accepts connections until the sender of `stop` is dropped, and returns those that are still
+/// open. `serve` returns `None` to close a connection at once.
 pub(crate) async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: &TcpListener,
     mut stop: watch::Receiver<()>,
@@ -93,7 +94,8 @@ async fn converse(
     }
 }
 
-/// Reads one message. Returns `None` at the end of the stream, or if the message is longer than `longest`.
+/// Reads one message. Returns `None` at the end of the stream, or if the message is longer than
+/// `longest`.
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
     longest: u16,

@@ -1,5 +1,5 @@
-//! DNS over UDP. Each socket has a thread of its own, which answers all queries that need no other server without
-//! waking another thread. Forwarded queries wait in tasks of the runtime.
+//! DNS over UDP. Each socket has a thread of its own, which answers all queries that need no other
+//! server without waking another thread. Forwarded queries wait in tasks of the runtime.
 
 use std::collections::BTreeMap;
 use std::io::{self, PipeReader};
@@ -32,7 +32,8 @@ const MAX_LAST_BATCHES: usize = 64;
 /// Pause after a client's socket could not be opened.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves a socket until the other end of `stop` is closed. Returns the queries still being answered.
+/// Serves a socket until the other end of `stop` is closed. Returns the queries still being
+/// answered.
 ///
 /// # Errors
 /// The socket is broken.

@@ -72,8 +72,8 @@ impl Servers {
         }
     }
 
-    /// Returns the resolvers in the order in which they are asked, without overlay addresses: a host may itself
-    /// resolve through weft, and the query would loop.
+    /// Returns the resolvers in the order in which they are asked, without overlay addresses: a
+    /// host may itself resolve through weft, and the query would loop.
     pub(crate) fn in_order(&self, inside: &ClusterSpace) -> Vec<Arc<Server>> {
         let is_outside = |server: &&Arc<Server>| !inside.holds(server.addr.ip());
         let mut order: Vec<Arc<Server>> = self.list.iter().filter(is_outside).cloned().collect();

@@ -18,9 +18,9 @@
 //!
 //! Endpoints of a host that went down keep their names for a minute, unless live ones have them.
 //!
-//! An unknown name of one label does not exist. It is never forwarded, because short names are internal. Only queries
-//! about top-level domains as such (NS, SOA, DS, DNSKEY) are forwarded. A name of two labels is forwarded if the
-//! cluster does not have it.
+//! An unknown name of one label does not exist. It is never forwarded, because short names are
+//! internal. Only queries about top-level domains as such (NS, SOA, DS, DNSKEY) are forwarded. A
+//! name of two labels is forwarded if the cluster does not have it.
 
 mod access;
 mod index;
@@ -86,7 +86,8 @@ pub enum Data {
 pub enum Answer {
     /// At least one record.
     Found(Vec<Data>),
-    /// The name exists without such records (NOERROR). Contains the zone whose SOA belongs in the answer.
+    /// The name exists without such records (NOERROR). Contains the zone whose SOA belongs in the
+    /// answer.
     NoData(Option<String>),
     /// The name does not exist (NXDOMAIN).
     NoName(Option<String>),
@@ -114,7 +115,8 @@ pub enum ClientKind {
     Container(BTreeSet<NetworkName>),
     /// A container of this compose project.
     Project(BTreeSet<NetworkName>, String),
-    /// A Kubernetes pod. It gets only names below the cluster's domain, so that none shadows a name of Kubernetes.
+    /// A Kubernetes pod. It gets only names below the cluster's domain, so that none shadows a name
+    /// of Kubernetes.
     Pod(BTreeSet<NetworkName>),
 }
 
@@ -242,7 +244,8 @@ impl Zone {
         ClientKind::Container(networks.collect())
     }
 
-    /// Answers a query for a name (labels in any case, leftmost first). `seed` decides the order of the addresses.
+    /// Answers a query for a name (labels in any case, leftmost first). `seed` decides the order of
+    /// the addresses.
     pub fn answer(
         &self,
         client_kind: &ClientKind,
@@ -277,7 +280,8 @@ impl Zone {
         }
     }
 
-    /// Resolves the DNS name of an outside target for every client, so that none bypasses the gateway.
+    /// Resolves the DNS name of an outside target for every client, so that none bypasses the
+    /// gateway.
     fn outside_name(&self, client_kind: &ClientKind, labels: &[&str]) -> Option<Addresses> {
         if labels.len() < 2 || self.index.targets.is_empty() {
             return None;
@@ -311,7 +315,8 @@ impl Zone {
         }
     }
 
-    /// Resolves a name below the zone. The cluster's own names take precedence over those set with `weft dns add`.
+    /// Resolves a name below the zone. The cluster's own names take precedence over those set with
+    /// `weft dns add`.
     fn find(&self, client_kind: &ClientKind, below: &[&str]) -> Option<Addresses> {
         self.of_cluster(client_kind, below)
             .or_else(|| self.bound(below))
@@ -471,8 +476,8 @@ impl Zone {
         }
     }
 
-    /// Ports of a service at its virtual address, or at each of its backends: all of them, or the one that is asked
-    /// for.
+    /// Ports of a service at its virtual address, or at each of its backends: all of them, or the
+    /// one that is asked for.
     fn ports(&self, client_kind: &ClientKind, below: &[&str]) -> Vec<Data> {
         let (port, proto, below) = match below {
             [port, proto, below @ ..] if port.starts_with('_') => {
@@ -568,8 +573,8 @@ impl Zone {
         }
     }
 
-    /// Returns the first name of an address that resolves to this address: servers that allow clients by name, such as
-    /// PostgreSQL, check both directions.
+    /// Returns the first name of an address that resolves to this address: servers that allow
+    /// clients by name, such as PostgreSQL, check both directions.
     fn name_of(&self, client_kind: &ClientKind, ip: IpAddr) -> Option<&str> {
         let ip = match ip {
             IpAddr::V6(twin) => self.view.plan.v4_of(twin).map_or(ip, IpAddr::V4),

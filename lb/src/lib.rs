@@ -1,13 +1,14 @@
-//! Renders weft's virtual IPs and published ports as nftables rules. The crate only computes; it never runs anything.
+//! Renders weft's virtual IPs and published ports as nftables rules. The crate only computes; it
+//! never runs anything.
 //!
 //! ```text
 //! View + LocalFacts --plan()--> LbPlan --netns_fragment()--> part of `inet weft` in weft's network namespace
 //!                                      \--host_fragment()--> part of `inet weft` on the host
 //! ```
 //!
-//! Both fragments share a table with the base filter. So all chains, maps and sets here begin with `lb_`, except
-//! [`PUBLISHED4`], [`PUBLISHED6`] and [`PUBLISHED_RANGES`], which the base filter refers to. The rules only contain
-//! numbers and addresses, never names chosen by users.
+//! Both fragments share a table with the base filter. So all chains, maps and sets here begin with
+//! `lb_`, except [`PUBLISHED4`], [`PUBLISHED6`] and [`PUBLISHED_RANGES`], which the base filter
+//! refers to. The rules only contain numbers and addresses, never names chosen by users.
 
 #![forbid(unsafe_code)]
 

@@ -1,23 +1,25 @@
-//! The consistent hash of Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load Balancer", NSDI 2016,
-//! §3.4. It is a table of slots that each name a backend. Every node computes the same table from the same backends.
-//! All backends get nearly equal shares, and little changes when a backend is added or removed.
+//! The consistent hash of Eisenbud et al., "Maglev: A Fast and Reliable Software Network Load
+//! Balancer", NSDI 2016, §3.4. It is a table of slots that each name a backend. Every node computes
+//! the same table from the same backends. All backends get nearly equal shares, and little changes
+//! when a backend is added or removed.
 
 use std::net::Ipv4Addr;
 
-/// Table sizes: primes, so that every skip visits the whole table. Each is about twice the previous one, because a new
-/// size moves most slots. Existing connections are not affected: connection tracking keeps them.
+/// Table sizes: primes, so that every skip visits the whole table. Each is about twice the previous
+/// one, because a new size moves most slots. Existing connections are not affected: connection
+/// tracking keeps them.
 const SIZES: [usize; 8] = [31, 61, 127, 251, 509, 1021, 2039, 4093];
 /// Slots per backend in small tables. Shares then differ by a tenth at most.
 const SLOTS_PER_BACKEND: usize = 10;
-/// Above this size, a table only grows to give each backend two slots, because the loading time is proportional to its
-/// size.
+/// Above this size, a table only grows to give each backend two slots, because the loading time is
+/// proportional to its size.
 const COMFORTABLE: usize = 1021;
 
 /// Maximum number of backends in a table. Further backends get no new connections.
 pub const MAX_BACKENDS: usize = 2046;
 
-/// Returns the number of slots for this many backends. `shares` is the sum of their shares, in multiples of the
-/// smallest.
+/// Returns the number of slots for this many backends. `shares` is the sum of their shares, in
+/// multiples of the smallest.
 pub fn size(backends: usize, shares: usize) -> usize {
     let wanted = shares * SLOTS_PER_BACKEND;
     let wanted = wanted.min(COMFORTABLE).max(backends * 2);
@@ -25,9 +27,9 @@ pub fn size(backends: usize, shares: usize) -> usize {
     fit.unwrap_or(SIZES[SIZES.len() - 1])
 }
 
-/// Returns the table for `backends` and their shares, or an empty one if there are none. The backends must be distinct
-/// and in ascending order, and no share may be 0. `service` distinguishes the tables of services with the same
-/// backends.
+/// Returns the table for `backends` and their shares, or an empty one if there are none. The
+/// backends must be distinct and in ascending order, and no share may be 0. `service` distinguishes
+/// the tables of services with the same backends.
 pub fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
     let backends = &backends[..backends.len().min(MAX_BACKENDS)];
     let shares = backends.iter().map(|(_, share)| usize::from(*share));
@@ -42,8 +44,8 @@ pub fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
         .collect();
     let mut filled = 0;
     let mut saved = vec![0; backends.len()];
-    // In turn, each backend takes the next free slot of its own permutation. A backend with a smaller share waits until
-    // it has accumulated a full turn.
+    // In turn, each backend takes the next free slot of its own permutation. A backend with a
+    // smaller share waits until it has accumulated a full turn.
     'all: loop {
         for (((ip, share), walk), saved) in backends.iter().zip(&mut walks).zip(&mut saved) {
             *saved += usize::from(*share);
@@ -85,7 +87,8 @@ impl Walk {
     }
 }
 
-/// The finalizer of SplitMix64 (Steele et al., OOPSLA 2014). It must never change, because all nodes must agree.
+/// The finalizer of SplitMix64 (Steele et al., OOPSLA 2014). It must never change, because all
+/// nodes must agree.
 pub(crate) fn mix(value: u64) -> u64 {
     let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -138,8 +141,8 @@ mod tests {
             prop_assume!(!rest.is_empty() && size_of(&rest) == size_of(&ips));
             let (before, after) = (table(&alike(&ips), service), table(&alike(&rest), service));
             let moved = before.iter().zip(&after).filter(|(b, a)| **b != gone && b != a).count();
-            // The paper's figure 12 shows a few percent at 100 slots per backend. At ten there are more, but still a
-            // minority.
+            // The paper's figure 12 shows a few percent at 100 slots per backend. At ten there are
+            // more, but still a minority.
             prop_assert!(moved * 2 <= before.len(), "{moved} of {}", before.len());
         }
     }

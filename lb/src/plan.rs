@@ -1,4 +1,5 @@
-//! The balancer's plan for this host, as comparable data: the kernel is only updated if the plan changes.
+//! The balancer's plan for this host, as comparable data: the kernel is only updated if the plan
+//! changes.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -16,7 +17,8 @@ use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
 use crate::sources::{self, Sources, Target};
 use crate::{maglev, shares};
 
-/// A port of a VIP, or a range of ports that keep their numbers. Single ports are sorted before ranges.
+/// A port of a VIP, or a range of ports that keep their numbers. Single ports are sorted before
+/// ranges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Frontend {
     /// Number of ports in the range.
@@ -61,8 +63,8 @@ pub struct Balance {
     pub affinity_secs: Option<u32>,
 }
 
-/// Maximum number of published ports that the host translates directly to containers. Each has its own rule with all
-/// slots, which nft(8) parses again after every change on the host.
+/// Maximum number of published ports that the host translates directly to containers. Each has its
+/// own rule with all slots, which nft(8) parses again after every change on the host.
 const MAX_DIRECT: usize = 256;
 
 /// Everything that is needed to build the nftables rules for weft's namespace and for the host.
@@ -79,8 +81,8 @@ pub struct LbPlan {
     pub services: BTreeMap<Frontend, Arc<Balance>>,
     /// Ports published on this host, with the frontends that they stand for.
     pub published: BTreeMap<Published, Frontend>,
-    /// Frontends for which the host translates clients from outside directly to its own containers, if the hash selects
-    /// one of them.
+    /// Frontends for which the host translates clients from outside directly to its own containers,
+    /// if the hash selects one of them.
     pub direct: BTreeSet<Frontend>,
     pub publishing: Publishing,
     pub host_addrs: BTreeSet<IpAddr>,
@@ -91,8 +93,9 @@ pub struct LbPlan {
     pub sources: Sources,
 }
 
-/// Returns the published ports at each address of the host. A port published at one address takes precedence over one
-/// published at all of them, even if it has no backend. The host's table does the same.
+/// Returns the published ports at each address of the host. A port published at one address takes
+/// precedence over one published at all of them, even if it has no backend. The host's table does
+/// the same.
 pub(crate) fn published_at(plan: &LbPlan) -> BTreeMap<(IpAddr, Span), Frontend> {
     let mut found = BTreeMap::new();
     let (any, exact): (Vec<_>, Vec<_>) = plan.published.iter().partition(|(p, _)| p.addr.is_none());
@@ -183,9 +186,9 @@ impl LbPlan {
         self.host_addrs.contains(&ip) && at.is_none_or(|at| at.contains(&ip))
     }
 
-    /// Returns the frontends in the kernel's service table, with the port of their backends and their Maglev table. All
-    /// others have their own chains ([`netns_fragment`](crate::netns_fragment)): those with session affinity, and port
-    /// ranges.
+    /// Returns the frontends in the kernel's service table, with the port of their backends and
+    /// their Maglev table. All others have their own chains
+    /// ([`netns_fragment`](crate::netns_fragment)): those with session affinity, and port ranges.
     pub fn in_service_table(&self) -> BTreeMap<ServiceKey, (u16, Arc<[Ipv4Addr]>)> {
         let services = self.services.iter();
         let looked_up = services.filter(|(at, balance)| !has_chain(at, balance));
@@ -273,8 +276,9 @@ fn frontend(service: &Service, forwarded: ForwardedPorts) -> Frontend {
     }
 }
 
-/// Computes the backends of all frontends. After a network partition, two services may claim the same VIP. The first
-/// one by name gets it on all nodes, because a duplicate key in a map would make the whole transaction fail.
+/// Computes the backends of all frontends. After a network partition, two services may claim the
+/// same VIP. The first one by name gets it on all nodes, because a duplicate key in a map would
+/// make the whole transaction fail.
 fn services(
     view: &View,
     local: &LocalFacts,
@@ -290,7 +294,8 @@ fn services(
     found
 }
 
-/// Updates the previous plan's frontends for services that have changed. Returns `None` if other changes may matter.
+/// Updates the previous plan's frontends for services that have changed. Returns `None` if other
+/// changes may matter.
 fn amended(
     view: &View,
     local: &LocalFacts,
@@ -372,8 +377,9 @@ fn add(
     }
 }
 
-/// Returns a number that distinguishes the tables of different services. It is the same on every node. With session
-/// affinity, all ports of a service share it, so that a client gets the same backend at each.
+/// Returns a number that distinguishes the tables of different services. It is the same on every
+/// node. With session affinity, all ports of a service share it, so that a client gets the same
+/// backend at each.
 fn identity(at: Frontend, affinity_secs: Option<u32>) -> u64 {
     if affinity_secs.is_some() {
         return u64::from(u32::from(at.vip)) << 32;
@@ -417,8 +423,8 @@ fn containers_here(view: &View) -> BTreeSet<Ipv4Addr> {
     here.map(|e| e.ip).collect()
 }
 
-/// Returns the container ports behind published ports, with their services. They belong to the service that has the port of the
-/// VIP, which may be another one after a network partition.
+/// Returns the container ports behind published ports, with their services. They belong to the
+/// service that has the port of the VIP, which may be another one after a network partition.
 fn targets(view: &View) -> BTreeMap<Target, Vec<&Service>> {
     let published = reach::published(view).into_values();
     let published: BTreeSet<Frontend> = published.map(|(s, p)| frontend(s, p)).collect();

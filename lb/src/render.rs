@@ -1,5 +1,5 @@
-//! Rules for nft(8), version 0.9.8 or later. nft's JSON interface lacks some of the features (hashes, concatenated
-//! keys).
+//! Rules for nft(8), version 0.9.8 or later. nft's JSON interface lacks some of the features
+//! (hashes, concatenated keys).
 
 mod affinity;
 pub(crate) mod host;
@@ -15,7 +15,8 @@ use weft_model::objects::Span;
 
 use crate::plan::{Frontend, LbPlan};
 
-/// Seed of the kernel's hash over a client's address and port ("weft" in ASCII). All nodes must use the same.
+/// Seed of the kernel's hash over a client's address and port ("weft" in ASCII). All nodes must use
+/// the same.
 pub const HASH_SEED: u32 = 0x7765_6674;
 
 /// Returns the IP versions that are enabled.
@@ -39,8 +40,9 @@ fn written(at: &Frontend) -> String {
     format!("{a}_{b}_{c}_{d}_{}_{}{range}", at.proto, at.port)
 }
 
-/// Returns a match for this port range, and for an address if given. Ranges are matched by rules instead of maps,
-/// because nft can only replace maps with ranges as a whole. A cluster has few of them.
+/// Returns a match for this port range, and for an address if given. Ranges are matched by rules
+/// instead of maps, because nft can only replace maps with ranges as a whole. A cluster has few of
+/// them.
 pub(crate) fn to_ports(at: Option<IpAddr>, span: Span) -> String {
     let at = at.map_or(String::new(), |ip| {
         format!("{} daddr {ip} ", Family::of(ip).ip)
@@ -57,7 +59,8 @@ pub(crate) fn but_for(retained: &BTreeSet<(Proto, u16)>) -> Option<String> {
     (!retained.is_empty()).then(|| format!("meta l4proto . th dport {} return", anonymous(ports)))
 }
 
-/// Returns a rule that translates to an address, and to `port` if given. The kernel ignores it for the other IP version.
+/// Returns a rule that translates to an address, and to `port` if given. The kernel ignores it for
+/// the other IP version.
 fn dnat(to: IpAddr, proto: Proto, port: Option<u16>) -> String {
     let port = port.map_or_else(String::new, |port| format!(":{port}"));
     match to {

@@ -8,8 +8,8 @@ use weft_model::host::LocalFacts;
 use weft_model::objects::{Endpoint, Prefer, Service};
 use weft_model::view::View;
 
-/// Returns the ready backends with their shares, sorted by address. If the service prefers local or near backends, only
-/// those are returned, unless there are none.
+/// Returns the ready backends with their shares, sorted by address. If the service prefers local or
+/// near backends, only those are returned, unless there are none.
 pub(crate) fn shares(view: &View, local: &LocalFacts, service: &Service) -> Vec<(Ipv4Addr, u16)> {
     let ready = view.backends(service);
     let first: Vec<&Endpoint> = match service.prefers() {
@@ -34,8 +34,8 @@ fn of<'a>(all: &[&'a Endpoint], is_so: impl Fn(NodeId) -> bool) -> Vec<&'a Endpo
     all.iter().copied().filter(|e| is_so(e.node)).collect()
 }
 
-/// Whether this host is on a network with the node. Addresses that both have don't count, because container engines
-/// give all hosts' bridges the same one.
+/// Whether this host is on a network with the node. Addresses that both have don't count, because
+/// container engines give all hosts' bridges the same one.
 fn is_near(view: &View, local: &LocalFacts, node: NodeId) -> bool {
     let theirs = view.member(&node).map(|member| member.host_addrs.iter());
     let theirs = theirs.into_iter().flatten();

@@ -1,5 +1,5 @@
-//! Restricts published ports to the outside clients that their services list (`--publish-from`). The host that a client connects
-//! to enforces it, and the backend's host does so again.
+//! Restricts published ports to the outside clients that their services list (`--publish-from`).
+//! The host that a client connects to enforces it, and the backend's host does so again.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -24,7 +24,8 @@ impl Target {
     }
 }
 
-/// Outside clients that may use restricted ports, without overlaps. Ports that all clients may use are not listed.
+/// Outside clients that may use restricted ports, without overlaps. Ports that all clients may use
+/// are not listed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sources {
     /// Ports that this host serves.

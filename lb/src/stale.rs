@@ -1,6 +1,7 @@
-//! Finds tracked flows that no longer match the rules. Connection tracking recognises a flow after its first packet,
-//! and a sender without pauses never has another first packet. When such a flow is deleted, its next UDP packet is
-//! balanced again, and its next TCP packet reaches a host that does not know the connection and resets it.
+//! Finds tracked flows that no longer match the rules. Connection tracking recognises a flow after
+//! its first packet, and a sender without pauses never has another first packet. When such a flow
+//! is deleted, its next UDP packet is balanced again, and its next TCP packet reaches a host that
+//! does not know the connection and resets it.
 //!
 //! | event | UDP | TCP |
 //! |---|---|---|
@@ -28,9 +29,9 @@ pub struct CurrentRules<'a> {
     destinations: &'a Destinations,
 }
 
-/// Whether the change between two plans may have made flows stale. Only UDP matters, because TCP flows end with their
-/// backend, which is not part of a plan. This avoids reading all flows after other changes. Additional backends don't
-/// move existing flows.
+/// Whether the change between two plans may have made flows stale. Only UDP matters, because TCP
+/// flows end with their backend, which is not part of a plan. This avoids reading all flows after
+/// other changes. Additional backends don't move existing flows.
 pub fn may_move_flows(old: &LbPlan, new: &LbPlan) -> bool {
     let has_lost = || {
         udp(old).any(|(at, before)| {
@@ -92,15 +93,15 @@ impl<'a> CurrentRules<'a> {
         }
     }
 
-    /// Whether the plan can affect flows in the host's namespace. Reading them may be expensive, because the host may
-    /// track many others.
+    /// Whether the plan can affect flows in the host's namespace. Reading them may be expensive,
+    /// because the host may track many others.
     pub fn concern_host(&self) -> bool {
         let mut published = self.plan.published.keys();
         published.any(|place| place.proto == Proto::Udp)
     }
 
-    /// Whether a flow in the host's namespace no longer matches the rules. There, published ports are translated to
-    /// VIPs or containers.
+    /// Whether a flow in the host's namespace no longer matches the rules. There, published ports
+    /// are translated to VIPs or containers.
     pub fn is_stale_on_host(&self, flow: &Tracked) -> bool {
         let to_host = self.plan.host_addrs.contains(&flow.to.ip());
         // For the host's own programs, the process that listens on the port decides.
@@ -188,8 +189,8 @@ mod tests {
 
     const ME: NodeId = NodeId([1; 32]);
 
-    /// Creates the service `log` with UDP and TCP port 53, published as 5353, and the backends 10.32.0.7 and 10.32.0.8
-    /// at port 1053.
+    /// Creates the service `log` with UDP and TCP port 53, published as 5353, and the backends
+    /// 10.32.0.7 and 10.32.0.8 at port 1053.
     fn view() -> View {
         let cluster = ClusterId([1; 16]);
         let addresses = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();

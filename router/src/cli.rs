@@ -61,7 +61,8 @@ Exit status: 0 done, 1 failed (one line on standard error says why), 2 wrong usa
 /// Display order of global flags, after the command's own.
 const BEHIND_ITS_OWN: usize = 900;
 
-/// One encrypted network with names, virtual addresses and published ports for containers on several hosts.
+/// One encrypted network with names, virtual addresses and published ports for containers on
+/// several hosts.
 #[derive(Debug, Parser)]
 #[command(name = "weft", version, after_help = OVERVIEW)]
 pub(crate) struct Cli {
@@ -90,8 +91,8 @@ pub(crate) struct Cli {
 }
 
 impl Cli {
-    /// Parses the command line. The help of all commands is laid out for the terminal only if it may be printed, because that
-    /// takes longer than most commands.
+    /// Parses the command line. The help of all commands is laid out for the terminal only if it
+    /// may be printed, because that takes longer than most commands.
     pub(crate) fn read(words: Vec<OsString>) -> Result<Self, clap::Error> {
         if let Ok(read) = Self::try_parse_from(&words) {
             return Ok(read);
@@ -106,7 +107,8 @@ impl Cli {
 pub(crate) enum Command {
     /// Start weft on this host: create a cluster, join one, or return to one
     Up(Box<UpArgs>),
-    /// Restart the daemon without breaking connections, after an upgrade or a change of the configuration
+    /// Restart the daemon without breaking connections, after an upgrade or a change of the
+    /// configuration
     Restart(RestartArgs),
     /// Upgrade other hosts to this program over SSH, one by one, without breaking connections
     Upgrade(crate::remote::UpgradeArgs),
@@ -187,7 +189,8 @@ pub(crate) enum Command {
     },
 }
 
-/// Commands that weft itself, service managers and container runtimes start. They appear in no help and no completion.
+/// Commands that weft itself, service managers and container runtimes start. They appear in no help
+/// and no completion.
 #[derive(Debug, Parser)]
 #[command(name = "weft")]
 pub(crate) enum Inner {

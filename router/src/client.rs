@@ -22,12 +22,13 @@ use weft_model::control::{ErrorBody, SOCKET, Status};
 
 use crate::stuck;
 
-/// Limit for the size of an answer, in bytes: a hundred thousand connections need half of it, 10,000 services a tenth.
+/// Limit for the size of an answer, in bytes: a hundred thousand connections need half of it,
+/// 10,000 services a tenth.
 const MAX_ANSWER: usize = 64 << 20;
 /// Timeout of requests that only read.
 const TO_READ: Duration = Duration::from_secs(15);
-/// Timeout of requests that change something. Other nodes may have to agree or release addresses, and a daemon that has just
-/// started may wait half a minute for them before it writes anything.
+/// Timeout of requests that change something. Other nodes may have to agree or release addresses,
+/// and a daemon that has just started may wait half a minute for them before it writes anything.
 const TO_WRITE: Duration = Duration::from_secs(60);
 /// Time after which the user is told what a request waits for.
 const PROMPT: Duration = Duration::from_secs(1);
@@ -215,8 +216,8 @@ impl Client {
         })
     }
 
-    /// Creates a runtime for one request. The commands stay single-threaded, because some of them change their namespaces
-    /// later.
+    /// Creates a runtime for one request. The commands stay single-threaded, because some of them
+    /// change their namespaces later.
     fn runtime(&self) -> Result<Runtime, ClientError> {
         tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -253,7 +254,8 @@ impl Client {
         }
         let status = self.exchange_inside(Method::GET, "/v1/status", Bytes::new());
         let output = tokio::time::timeout(PROMPT, status).await;
-        // A request for a change waits in the socket and takes effect later, so it must not fail early.
+        // A request for a change waits in the socket and takes effect later, so it must not fail
+        // early.
         match output.is_err().then(|| stuck::cause(self.pid()?)).flatten() {
             Some(cause) if only_reads => return Err(ClientError::Stuck(cause)),
             Some(cause) => eprintln!("weft: {cause}"),

@@ -1,4 +1,5 @@
-//! `weft demo`: three simulated hosts on this machine, made of network namespaces, and a guided tour of weft's features.
+//! `weft demo`: three simulated hosts on this machine, made of network namespaces, and a guided
+//! tour of weft's features.
 //!
 //! ```text
 //!              router (forwards; the hosts have no other connection)
@@ -6,8 +7,8 @@
 //!   gamma ─ 203.0.113.0/24 ─┤├── 198.18.7.0/24 ──── laptop (no weft: a client from outside)
 //! ```
 //!
-//! Real daemons (this program) run in them. Everything is removed at the end, also after a failure and after
-//! ctrl-C. What a killed demo leaves is removed by the next one.
+//! Real daemons (this program) run in them. Everything is removed at the end, also after a failure
+//! and after ctrl-C. What a killed demo leaves is removed by the next one.
 
 mod container;
 mod net;
@@ -72,8 +73,8 @@ fn watch_signals(stop: Arc<AtomicBool>) -> anyhow::Result<()> {
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP]
         .into_iter()
         .collect();
-    // Before other threads are started, so that all inherit the blocked signals. Child processes do, too: weft's own commands
-    // unblock them, and the others end by themselves.
+    // Before other threads are started, so that all inherit the blocked signals. Child processes
+    // do, too: weft's own commands unblock them, and the others end by themselves.
     signals.thread_block()?;
     std::thread::spawn(move || {
         while signals.wait().is_ok() {

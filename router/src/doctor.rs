@@ -29,7 +29,8 @@ pub(crate) struct Diagnosis {
     pub(crate) notes: Vec<Warning>,
 }
 
-/// Examines this host. `config`: value of `--config`; `requested`: directories given on the command line.
+/// Examines this host. `config`: value of `--config`; `requested`: directories given on the command
+/// line.
 pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
     let configured = FileConfig::load(config)
         .and_then(|file| requested.clone().check(file, &kernel_hostname()))

@@ -1,9 +1,10 @@
-//! The command of the DaemonSet in `examples/kubernetes`: runs the daemon, forms one cluster through a Secret, and installs the
-//! CNI plugin.
+//! The command of the DaemonSet in `examples/kubernetes`: runs the daemon, forms one cluster
+//! through a Secret, and installs the CNI plugin.
 //!
-//! A new node first creates a cluster of its own, and tries to store an invitation in the Secret. The API server accepts only one
-//! write for each version of the Secret. All other nodes move to the winner's cluster, before they have pods. Members renew the
-//! invitation, so that it is valid and names live hosts.
+//! A new node first creates a cluster of its own, and tries to store an invitation in the Secret.
+//! The API server accepts only one write for each version of the Secret. All other nodes move to
+//! the winner's cluster, before they have pods. Members renew the invitation, so that it is valid
+//! and names live hosts.
 
 mod secret;
 
@@ -36,7 +37,8 @@ pub(crate) const COMMAND: &str = "kubernetes-node";
 /// Intervals for reading the Secret: until this node is in its cluster, and afterwards.
 const JOIN_INTERVAL: Duration = Duration::from_secs(1);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(15);
-/// Age in seconds at which an invitation is renewed. A new address or cluster secret takes this long to get into it.
+/// Age in seconds at which an invitation is renewed. A new address or cluster secret takes this
+/// long to get into it.
 const RENEW_AFTER: u64 = 300;
 const INVITATION_TTL: u64 = 3600;
 
@@ -136,7 +138,8 @@ async fn start(invitation: Option<Token>) -> Result<Child> {
     Ok(daemon)
 }
 
-/// Returns only with an invitation that this node has to follow. The daemon works without the API server.
+/// Returns only with an invitation that this node has to follow. The daemon works without the API
+/// server.
 async fn maintain(args: &NodeArgs, secret: &SecretClient) -> Token {
     let (mut is_installed, mut reported) = (false, None);
     loop {

@@ -1,4 +1,5 @@
-//! weft: one encrypted network with names, virtual addresses and published ports for containers on several hosts.
+//! weft: one encrypted network with names, virtual addresses and published ports for containers on
+//! several hosts.
 
 mod cli;
 mod client;

@@ -1,5 +1,5 @@
-//! `weft up --on` and `weft upgrade --on`: work on other hosts with the user's own SSH client. The local machine needs neither
-//! a daemon nor root.
+//! `weft up --on` and `weft upgrade --on`: work on other hosts with the user's own SSH client. The
+//! local machine needs neither a daemon nor root.
 //!
 //! ```text
 //! weft up --on h1,h2 ──ssh──▶ h1: install, up, token ──┐
@@ -23,7 +23,8 @@ use crate::show::{or_dash, table};
 pub(crate) use up::{Row, UpRequest, up};
 pub(crate) use upgrade::{BEFORE, UpgradeArgs, upgrade};
 
-/// Connects to each host. One after the other, because ssh may ask questions. Returns the names of hosts that can't be reached.
+/// Connects to each host. One after the other, because ssh may ask questions. Returns the names of
+/// hosts that can't be reached.
 fn connect<'a>(ssh: &'a Ssh, names: &[String]) -> anyhow::Result<(Vec<Host<'a>>, Vec<String>)> {
     let (mut hosts, mut missing): (Vec<Host<'a>>, Vec<String>) = Default::default();
     for (index, name) in names.iter().enumerate() {

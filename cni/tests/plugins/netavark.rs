@@ -1,4 +1,5 @@
-//! Starts `weft-netavark` like podman 5.4, with input recorded from it. The tests in `tests/lab` use the real podman.
+//! Starts `weft-netavark` like podman 5.4, with input recorded from it. The tests in `tests/lab`
+//! use the real podman.
 
 use std::io::Write;
 use std::path::Path;

@@ -1,5 +1,6 @@
-//! Starts the plugin like a runtime, and checks variables, input, JSON and exit status. The daemon is simulated by a
-//! socket that records requests and sends prepared responses. The tests in `tests/lab` use a real one.
+//! Starts the plugin like a runtime, and checks variables, input, JSON and exit status. The daemon
+//! is simulated by a socket that records requests and sends prepared responses. The tests in
+//! `tests/lab` use a real one.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -67,7 +68,8 @@ impl Plugin {
         self.run(conf.to_string().as_bytes())
     }
 
-    /// Runs the plugin against a daemon that responds with `answer`. Returns its output and the request.
+    /// Runs the plugin against a daemon that responds with `answer`. Returns its output and the
+    /// request.
     fn asking(&self, conf: &Value, status: u16, answer: &Value) -> (Output, Request) {
         let daemon = serve_once(&self.socket(), status, answer.to_string());
         let output = self.conf(conf);
@@ -382,7 +384,8 @@ fn add_waits_for_a_daemon_that_is_starting() {
     let plugin = Plugin::new("ADD");
     std::thread::scope(|scope| {
         let added = scope.spawn(|| plugin.conf(&conf("1.1.0")));
-        // The plugin does not report that it is waiting. This is much longer than it needs to begin.
+        // The plugin does not report that it is waiting. This is much longer than it needs to
+        // begin.
         std::thread::sleep(std::time::Duration::from_millis(300));
         assert!(!added.is_finished(), "{:?}", added.join());
         let daemon = serve_once(&plugin.socket(), 200, attached().to_string());

@@ -91,8 +91,8 @@ impl<S: OtherServers> Redirected<S> {
         servers.original_server(proto, self.here, self.client)
     }
 
-    /// If the server refuses the connection, the client gets SERVFAIL at once and can try its next server. If the server does
-    /// not answer, neither does this one.
+    /// If the server refuses the connection, the client gets SERVFAIL at once and can try its next
+    /// server. If the server does not answer, neither does this one.
     async fn relay_datagram(&self, query: &[u8]) -> Option<Vec<u8>> {
         let request = reply::read(query, self.client, Protocol::Udp);
         let longest = request.as_ref().map_or(0, |request| request.max_payload());

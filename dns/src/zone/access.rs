@@ -1,5 +1,5 @@
-//! Decides which names outside the cluster a client may look up. Data can leave the cluster inside names, so containers of
-//! internal and enforced networks get only those that their rules need.
+//! Decides which names outside the cluster a client may look up. Data can leave the cluster inside
+//! names, so containers of internal and enforced networks get only those that their rules need.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,7 +18,8 @@ const MAX_LABELS: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
     pub(crate) client_kind: ClientKind,
-    /// Addresses of a container. Empty for a host, and for a container whose endpoints are not known.
+    /// Addresses of a container. Empty for a host, and for a container whose endpoints are not
+    /// known.
     pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
@@ -27,7 +28,8 @@ pub(crate) struct Client {
 pub(crate) struct Access {
     /// All networks of the client are internal or enforced.
     pub(crate) is_closed: bool,
-    /// One of the client's rules has the name. It must get the addresses that the packet filter opens.
+    /// One of the client's rules has the name. It must get the addresses that the packet filter
+    /// opens.
     pub(crate) is_by_rule: bool,
     /// The client may look the name up although its networks are closed.
     pub(crate) is_allowed: bool,
@@ -90,7 +92,8 @@ impl Zone {
         }
     }
 
-    /// Whether this is a name that the client may look up, followed by another domain, as a resolver appends it.
+    /// Whether this is a name that the client may look up, followed by another domain, as a
+    /// resolver appends it.
     pub(crate) fn has_search_domain(&self, client: &Client, name: &Name) -> bool {
         let labels = name
             .iter()

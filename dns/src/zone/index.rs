@@ -15,8 +15,8 @@ use ipnet::IpNet;
 
 /// Index of a view, whose services and `weft dns add` names are sorted by name already.
 ///
-/// It is rebuilt after each change, however many containers exist. So it stores little for each, and nothing that a
-/// lookup can derive.
+/// It is rebuilt after each change, however many containers exist. So it stores little for each,
+/// and nothing that a lookup can derive.
 pub(super) struct Index {
     /// Hashes of container names, sorted, with the containers' positions in the view.
     containers: Vec<(u64, u32)>,
@@ -104,16 +104,17 @@ impl Index {
             .filter(move |endpoint| endpoint.has_name(name) && self.sees(client_kind, endpoint))
     }
 
-    /// Whether the client sees a container's names: in its own networks, and where a policy rule opens the container to one of
-    /// them.
+    /// Whether the client sees a container's names: in its own networks, and where a policy rule
+    /// opens the container to one of them.
     pub(super) fn sees(&self, client_kind: &ClientKind, endpoint: &Endpoint) -> bool {
         let opened = self.opened.get(&endpoint.ip).into_iter().flatten();
         client_kind.sees(&endpoint.network)
             || opened.into_iter().any(|network| client_kind.sees(network))
     }
 
-    /// Containers that new connections should go to. Left out are those of other networks and compose projects if the client's
-    /// own ones have some, those being drained if there are others, and those of hosts that don't answer if others do.
+    /// Containers that new connections should go to. Left out are those of other networks and
+    /// compose projects if the client's own ones have some, those being drained if there are
+    /// others, and those of hosts that don't answer if others do.
     pub(super) fn used<'a>(
         &self,
         view: &View,
@@ -192,7 +193,8 @@ impl Reverse {
         }
         for endpoint in &view.endpoints {
             if endpoint.kind == EndpointKind::Container {
-                // A service of the same name, or a drain, keeps an endpoint out of the answer for its plain name.
+                // A service of the same name, or a drain, keeps an endpoint out of the answer for
+                // its plain name.
                 let (own, network) = (&endpoint.names, &endpoint.network);
                 let plain = own.iter().map(Label::to_string);
                 let every = own.iter().map(|name| format!("all.{name}"));

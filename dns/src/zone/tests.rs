@@ -296,7 +296,8 @@ fn reverse_names_lead_to_one_name() {
 #[test]
 fn reverse_names_resolve_back_to_their_address() {
     let mut view = view();
-    // Three cases: a name shared with a service, a name that the service does not select, and a drain.
+    // Three cases: a name shared with a service, a name that the service does not select, and a
+    // drain.
     view.endpoints[6].names = vec![label("web"), label("page")];
     view.endpoints
         .push(endpoint(9, 1, EndpointKind::Container, &["web"], 16));

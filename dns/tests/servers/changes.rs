@@ -43,7 +43,8 @@ fn view() -> View {
     }
 }
 
-/// Looks up names, many at once, and returns their addresses in the same order. Each query must be answered.
+/// Looks up names, many at once, and returns their addresses in the same order. Each query must be
+/// answered.
 fn ask(socket: &UdpSocket, names: impl Iterator<Item = u16>) -> Vec<Ipv4Addr> {
     let names: Vec<u16> = names.collect();
     for name in &names {

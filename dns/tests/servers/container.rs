@@ -1,4 +1,5 @@
-//! The name server in a container, on real sockets on loopback, with another name server that echoes queries.
+//! The name server in a container, on real sockets on loopback, with another name server that
+//! echoes queries.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -65,7 +66,8 @@ impl OtherServers for To {
     }
 }
 
-/// Answers queries by echoing them, followed by bytes that no DNS library would accept. Over TCP it answers twice.
+/// Answers queries by echoing them, followed by bytes that no DNS library would accept. Over TCP it
+/// answers twice.
 struct Repeater {
     at: SocketAddr,
     received: Arc<Mutex<usize>>,
@@ -174,7 +176,8 @@ async fn only_cluster_names_are_answered_by_weft() {
         0,
         "all of it stays here"
     );
-    // A name of another network, one of the container engine's, an external one, and a malformed query.
+    // A name of another network, one of the container engine's, an external one, and a malformed
+    // query.
     for other in ["far.", "engines-own.", "www.example.com."] {
         let query = question(other);
         assert_eq!(ask(at, &query).await, repeated(&query), "{other}");

@@ -18,7 +18,8 @@ const SOON: Duration = Duration::from_secs(60);
 /// TTL of answers from the cache that have expired (RFC 8767 §4).
 const STALE_TTL: u32 = 30;
 
-/// Resolver whose records have a TTL of one second. It answers with the response code in the number.
+/// Resolver whose records have a TTL of one second. It answers with the response code in the
+/// number.
 async fn resolver() -> (SocketAddr, Arc<AtomicU16>) {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let addr = socket.local_addr().unwrap();

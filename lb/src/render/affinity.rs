@@ -1,10 +1,10 @@
-//! Session affinity: clients return to the backend that they used before. The hash over the client's address alone
-//! gives the same backend on every host. After backends were added or removed, each host remembers which backend a
-//! client had.
+//! Session affinity: clients return to the backend that they used before. The hash over the
+//! client's address alone gives the same backend on every host. After backends were added or
+//! removed, each host remembers which backend a client had.
 //!
-//! Each backend has a set of clients, which the kernel fills and expires by itself. A client in a set goes to that
-//! backend without using the hash. When a backend gets no more connections, its set is removed, and its clients are
-//! distributed over the others.
+//! Each backend has a set of clients, which the kernel fills and expires by itself. A client in a
+//! set goes to that backend without using the hash. When a backend gets no more connections, its
+//! set is removed, and its clients are distributed over the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,7 +14,8 @@ use weft_model::nftables::{Family, SetKind, Table, anonymous};
 use super::{HASH_SEED, dnat, families, name};
 use crate::plan::{Balance, Frontend, LbPlan};
 
-/// Maximum number of remembered clients per backend. Further clients are assigned by the hash alone.
+/// Maximum number of remembered clients per backend. Further clients are assigned by the hash
+/// alone.
 const MAX: u32 = 65_535;
 
 /// Returns the name of the set with a backend's clients. All ports of a service share it.
@@ -23,7 +24,8 @@ fn memory(family: u8, vip: Ipv4Addr, backend: Ipv4Addr) -> String {
     format!("lb_had{family}_{}_by_{}", text(vip), text(backend))
 }
 
-/// Adds all of these sets. Timeouts are in the rules, so that a changed timeout does not replace the sets.
+/// Adds all of these sets. Timeouts are in the rules, so that a changed timeout does not replace
+/// the sets.
 pub(super) fn memories(plan: &LbPlan, table: &mut Table) {
     let mut had: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>> = BTreeMap::new();
     let lasting = plan

@@ -1,5 +1,5 @@
-//! The rules of the host's namespace. They send packets from outside to a published port to the VIP behind `weft0`, or
-//! directly to the container on this host that the VIP would select.
+//! The rules of the host's namespace. They send packets from outside to a published port to the VIP
+//! behind `weft0`, or directly to the container on this host that the VIP would select.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,13 +13,15 @@ use weft_model::rules;
 use super::{HASH_SEED, but_for, dnat, families, sources, to_ports, written};
 use crate::plan::{Frontend, LbPlan};
 
-/// Renders the balancer's part of the host's table. The base filter decides whether forwarding is allowed.
+/// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
+/// allowed.
 pub fn host_fragment(plan: &LbPlan) -> Table {
     let mut table = Table::default();
     let elsewhere = Vec::from_iter(plan.publishing.at.iter().flat_map(elsewhere));
     sources::on_host(plan, &elsewhere, &mut table);
     if plan.publishing.relayed {
-        // The daemon uses its clients' addresses towards the cluster, so the replies must reach its sockets.
+        // The daemon uses its clients' addresses towards the cluster, so the replies must reach its
+        // sockets.
         let keep = !RELAY_MARK_MASK;
         let rules = rules![
             "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} socket transparent 1 meta mark set meta mark and {keep:#x} or {RELAY_MARK:#x}"
@@ -31,7 +33,8 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     let mut rules = rules![
         // For containers, weft's namespace has already translated the address.
         "iifname \"{HOST_VETH}\" return",
-        // A neighbour on the LAN could send these. The kernel only drops such martians after this hook.
+        // A neighbour on the LAN could send these. The kernel only drops such martians after this
+        // hook.
         "ip daddr 127.0.0.0/8 return",
         "ip6 daddr ::1 return",
         "fib daddr type != local return",
@@ -62,7 +65,8 @@ fn elsewhere(at: &BTreeSet<IpAddr>) -> [String; 2] {
     })
 }
 
-/// Redirects the host's own processes from ports that another program occupies to the daemon's port.
+/// Redirects the host's own processes from ports that another program occupies to the daemon's
+/// port.
 fn own(plan: &LbPlan) -> Vec<String> {
     if plan.publishing.redirected.is_empty() {
         return Vec::new();
@@ -86,9 +90,10 @@ fn own(plan: &LbPlan) -> Vec<String> {
     ]
 }
 
-/// Adds the chains for published ports. Ports published at one address are matched before those published at all.
-/// There may be many of the latter, so they share a map with their addresses, and one chain per target port instead of
-/// one per service. A port whose service has no backend is translated as well, so that weft's namespace refuses it.
+/// Adds the chains for published ports. Ports published at one address are matched before those
+/// published at all. There may be many of the latter, so they share a map with their addresses, and
+/// one chain per target port instead of one per service. A port whose service has no backend is
+/// translated as well, so that weft's namespace refuses it.
 fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
     let (mut at4, mut at6, mut any) = (Vec::new(), Vec::new(), Vec::new());
     let (mut vips, mut ports) = (Vec::new(), BTreeSet::new());
@@ -161,8 +166,9 @@ fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
     rules.extend(range_chain(plan, table, "lb_ranges", ranges));
 }
 
-/// Adds the map for ports at single addresses of one IP version, or for ports at all addresses. Returns the rule that uses
-/// it. An empty map gets no rule, because each rule costs every new connection of the host.
+/// Adds the map for ports at single addresses of one IP version, or for ports at all addresses.
+/// Returns the rule that uses it. An empty map gets no rule, because each rule costs every new
+/// connection of the host.
 fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Option<String> {
     let (map, types, key) = match at {
         Some(Family { ip, version, addr }) => (
@@ -177,7 +183,8 @@ fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Opti
     (!elements.is_empty()).then(|| format!("{key}meta l4proto . th dport vmap @{map}"))
 }
 
-/// Adds a chain with the rules for port ranges, if there are any. Returns the rule that jumps to it.
+/// Adds a chain with the rules for port ranges, if there are any. Returns the rule that jumps to
+/// it.
 fn range_chain(plan: &LbPlan, table: &mut Table, name: &str, rows: Vec<String>) -> Option<String> {
     (!rows.is_empty()).then(|| {
         table.chain(name, rules![but_for(&plan.publishing.retained), rows]);
@@ -185,8 +192,8 @@ fn range_chain(plan: &LbPlan, table: &mut Table, name: &str, rows: Vec<String>) 
     })
 }
 
-/// Returns the chain that translates to one port of a VIP. Maps lead to it with verdicts, because nft before 0.9.9 has
-/// no maps to an address and a port.
+/// Returns the chain that translates to one port of a VIP. Maps lead to it with verdicts, because
+/// nft before 0.9.9 has no maps to an address and a port.
 fn chain_to(front: &Frontend) -> String {
     format!("lb_to_{}", written(front))
 }
@@ -201,8 +208,8 @@ fn chain_to_port(proto: Proto, port: u16) -> String {
     format!("lb_to_{proto}_{port}")
 }
 
-/// Returns rules that translate to the container that the VIP would select, if it is on this host. Slots of other hosts
-/// are not in the map and match nothing.
+/// Returns rules that translate to the container that the VIP would select, if it is on this host.
+/// Slots of other hosts are not in the map and match nothing.
 fn direct(plan: &LbPlan, front: &Frontend) -> Vec<String> {
     let balance = plan.services.get(front);
     let Some(balance) = balance.filter(|_| plan.direct.contains(front)) else {

@@ -1,5 +1,5 @@
-//! The rules of weft's network namespace: VIPs, published ports of this host's containers, and the handling of clients'
-//! original addresses.
+//! The rules of weft's network namespace: VIPs, published ports of this host's containers, and the
+//! handling of clients' original addresses.
 //!
 //! | chain | hook and priority | purpose |
 //! |---|---|---|
@@ -22,7 +22,8 @@ use super::{HASH_SEED, affinity, but_for, families, name, sources, to_ports};
 use crate::plan::{Balance, Frontend, LbPlan, has_chain, published_at};
 use crate::sources::Target;
 
-/// Set of `address . protocol . port` on this host that accept packets from outside the overlay, for IPv4.
+/// Set of `address . protocol . port` on this host that accept packets from outside the overlay,
+/// for IPv4.
 pub const PUBLISHED4: &str = "published4";
 /// The same for IPv6.
 pub const PUBLISHED6: &str = "published6";
@@ -30,10 +31,11 @@ pub const PUBLISHED6: &str = "published6";
 /// Chain that accepts the same for port ranges.
 pub const PUBLISHED_RANGES: &str = "published_ranges";
 
-/// Mark bit for the first packet of a connection that may be for a VIP. Packets with it are looked up
-/// ([`LbPlan::in_service_table`]).
+/// Mark bit for the first packet of a connection that may be for a VIP. Packets with it are looked
+/// up ([`LbPlan::in_service_table`]).
 pub const ASKS_VIP: u32 = 0x0100_0000;
-/// The same for published ports at the host's own addresses. In this namespace, only its containers use those.
+/// The same for published ports at the host's own addresses. In this namespace, only its containers
+/// use those.
 pub const ASKS_HOST: u32 = 0x0200_0000;
 
 /// Renders the balancer's part of the table in weft's namespace.
@@ -73,9 +75,10 @@ fn published_sets(plan: &LbPlan, table: &mut Table) {
     }
 }
 
-/// Adds the chains for conntrack zones and marks. The mark is set on *every* packet of the original direction, not
-/// only on the first: if a client's packets begin to arrive through another peer, replies must follow. Other bits of
-/// the mark must be preserved, which a map with values can't do. So each peer has its own chain.
+/// Adds the chains for conntrack zones and marks. The mark is set on *every* packet of the original
+/// direction, not only on the first: if a client's packets begin to arrive through another peer,
+/// replies must follow. Other bits of the mark must be preserved, which a map with values can't do.
+/// So each peer has its own chain.
 fn peers(plan: &LbPlan, table: &mut Table) {
     let keep = !PEER_MARK_MASK;
     for PeerNumber(number) in &plan.peers {
@@ -131,8 +134,8 @@ fn range(plan: &LbPlan, family: Family) -> IpNet {
     }
 }
 
-/// Adds the frontends that the service table does not handle: one chain per port of a VIP, with all its backends, and
-/// the maps that lead to these chains.
+/// Adds the frontends that the service table does not handle: one chain per port of a VIP, with all
+/// its backends, and the maps that lead to these chains.
 fn frontends(plan: &LbPlan, table: &mut Table) {
     affinity::memories(plan, table);
     for at in plan.chains() {
@@ -171,8 +174,9 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
     table.chain(name(at), rules.collect());
 }
 
-/// Adds the chains that translate to backends. The rules match the protocol first, because `th dport` reads the bytes
-/// of any protocol. Packets from the carriers are not translated: the host where a connection begins does that.
+/// Adds the chains that translate to backends. The rules match the protocol first, because
+/// `th dport` reads the bytes of any protocol. Packets from the carriers are not translated: the
+/// host where a connection begins does that.
 fn nat(plan: &LbPlan, table: &mut Table) {
     let look_up = |map: &'static str| {
         families(plan).map(move |Family { ip, version, .. }| {
@@ -210,9 +214,9 @@ fn nat(plan: &LbPlan, table: &mut Table) {
     table.base_chain("lb_nat", hook, Policy::Accept, rules);
 }
 
-/// Refuses packets for VIPs without a backend. The chain has type `nat`, so only the first packet of a connection
-/// passes it. Packets that connection tracking considers invalid skip it and end in the range's blackhole route. A
-/// reset would break the live connection that they may belong to.
+/// Refuses packets for VIPs without a backend. The chain has type `nat`, so only the first packet
+/// of a connection passes it. Packets that connection tracking considers invalid skip it and end in
+/// the range's blackhole route. A reset would break the live connection that they may belong to.
 fn unserved(plan: &LbPlan, table: &mut Table) {
     let carriers = carriers_text(plan.vxlan.is_some());
     let rules = rules![
@@ -233,8 +237,9 @@ fn unserved(plan: &LbPlan, table: &mut Table) {
     table.base_chain("lb_unserved", hook, Policy::Accept, rules);
 }
 
-/// Returns the rules that replace the source port of marked connections. Clients that use [`TWIN_PORTS`] themselves
-/// keep their port if it is free, and get another one from that range if not.
+/// Returns the rules that replace the source port of marked connections. Clients that use
+/// [`TWIN_PORTS`] themselves keep their port if it is free, and get another one from that range if
+/// not.
 fn twins(family: &str, range: IpNet) -> [String; 2] {
     let (first, last) = (TWIN_PORTS.start(), TWIN_PORTS.end());
     let replace = format!("snat {family} to {family} saddr:{first}-{last}");

@@ -1,5 +1,5 @@
-//! The rules for [`Sources`](crate::Sources). They see every packet, so a client's open connections end when it is no longer
-//! listed. Without restricted ports there is no chain.
+//! The rules for [`Sources`](crate::Sources). They see every packet, so a client's open connections
+//! end when it is no longer listed. Without restricted ports there is no chain.
 
 use ipnet::IpNet;
 use weft_model::layout::{HOST_VETH, PEER_MARK_MASK, carriers_text};
@@ -12,7 +12,8 @@ use crate::plan::LbPlan;
 /// Runs after connection tracking and before the translation.
 const HOOK: &str = "filter hook prerouting priority mangle + 10";
 
-/// Adds the chain of the host's namespace. `elsewhere`: rules that skip addresses without published ports.
+/// Adds the chain of the host's namespace. `elsewhere`: rules that skip addresses without published
+/// ports.
 pub(super) fn on_host(plan: &LbPlan, elsewhere: &[String], table: &mut Table) {
     if plan.sources.published.is_empty() {
         return;
@@ -67,7 +68,8 @@ pub(super) fn at_backends(plan: &LbPlan, table: &mut Table) {
     table.base_chain("lb_sources", HOOK, Policy::Accept, rules);
 }
 
-/// Returns the rules that drop other sources. `version`: the IP version, if `ports` matches only one.
+/// Returns the rules that drop other sources. `version`: the IP version, if `ports` matches only
+/// one.
 fn only(ports: &str, sources: &[IpNet], version: Option<Family>) -> Vec<String> {
     let families = Family::BOTH.into_iter();
     let families = families.filter(|family| version.is_none_or(|only| only == *family));

@@ -15,8 +15,8 @@ fn main() {
     }
 }
 
-/// Sends `count` frames of `payload` bytes a round. Prints the rate of inner bytes, and of packets before
-/// segmentation.
+/// Sends `count` frames of `payload` bytes a round. Prints the rate of inner bytes, and of packets
+/// before segmentation.
 fn run(cipher: Cipher, what: &str, payload: usize, size: u16, count: usize) {
     let mut path = Path::new(cipher, 1439);
     let frames: Vec<_> = (0..count)
@@ -26,7 +26,8 @@ fn run(cipher: Cipher, what: &str, payload: usize, size: u16, count: usize) {
     let mut last = None;
     let mut busy = Duration::ZERO;
     while busy < TIME {
-        // The path completes checksums in place, so each round needs fresh frames; copying them is not measured.
+        // The path completes checksums in place, so each round needs fresh frames; copying them is
+        // not measured.
         let mut fresh = frames.clone();
         let start = Instant::now();
         let round = path.pass(fresh.iter_mut().map(Vec::as_mut_slice));

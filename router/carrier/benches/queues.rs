@@ -1,6 +1,6 @@
-//! The benefit of additional queues: how much one host can seal and send, and open and deliver, with one thread in each
-//! direction and with two. The other host needs almost no processor time: it drops what arrives, or sends datagrams
-//! that were sealed before. Needs root.
+//! The benefit of additional queues: how much one host can seal and send, and open and deliver,
+//! with one thread in each direction and with two. The other host needs almost no processor time:
+//! it drops what arrives, or sends datagrams that were sealed before. Needs root.
 
 #![allow(clippy::unwrap_used)]
 

@@ -51,17 +51,20 @@ pub struct CarrierConfig {
     pub dscp: Dscp,
     /// Offloads to leave off.
     pub no_offload: Vec<Offload>,
-    /// Number of TAP queues, from 1 to [`MAX_QUEUES`]. Each has one thread that reads it, and one per IP version that
-    /// reads the sockets.
+    /// Number of TAP queues, from 1 to [`MAX_QUEUES`]. Each has one thread that reads it, and one
+    /// per IP version that reads the sockets.
     pub queues: u8,
-    /// Number of source ports to spread flows over, including the main port: 1 to [`MAX_SOURCE_PORTS`].
+    /// Number of source ports to spread flows over, including the main port: 1 to
+    /// [`MAX_SOURCE_PORTS`].
     pub source_ports: u8,
-    /// Descriptors from a carrier that has stopped. Those that don't match this configuration are closed and reopened.
+    /// Descriptors from a carrier that has stopped. Those that don't match this configuration are
+    /// closed and reopened.
     pub given: Descriptors,
 }
 
 impl CarrierConfig {
-    /// Returns the default configuration: `wu0` in the namespace `netns`, and `port` on all addresses.
+    /// Returns the default configuration: `wu0` in the namespace `netns`, and `port` on all
+    /// addresses.
     pub fn new(netns: OwnedFd, port: u16) -> Self {
         Self {
             netns,
@@ -88,7 +91,8 @@ struct Worker {
     waker: Arc<Waker>,
 }
 
-/// The running carrier. Dropping it stops the threads and closes the sockets and the TAP. The device remains.
+/// The running carrier. Dropping it stops the threads and closes the sockets and the TAP. The
+/// device remains.
 pub struct Carrier {
     shared: Arc<Shared>,
     underlay: Arc<Underlay>,
@@ -107,8 +111,8 @@ impl std::fmt::Debug for Carrier {
 }
 
 impl Carrier {
-    /// Opens the sockets in the calling thread's namespace and the TAP in weft's, and starts the threads. They call
-    /// `events`, which must not block.
+    /// Opens the sockets in the calling thread's namespace and the TAP in weft's, and starts the
+    /// threads. They call `events`, which must not block.
     pub fn start(
         config: CarrierConfig,
         events: Box<dyn Fn(CarrierEvent) + Send + Sync>,
@@ -187,7 +191,8 @@ impl Carrier {
         })
     }
 
-    /// Starts one reader per TAP queue for the sockets of an IP version. Returns none if the host lacks that version.
+    /// Starts one reader per TAP queue for the sockets of an IP version. Returns none if the host
+    /// lacks that version.
     fn spawn_receivers(
         &mut self,
         family: Family,
@@ -292,8 +297,8 @@ impl Carrier {
         self.reconcile_peer_sockets(false);
     }
 
-    /// Updates the sockets after changes of the host's addresses and routes, so that datagrams leave from the right
-    /// address. Must be called every few seconds.
+    /// Updates the sockets after changes of the host's addresses and routes, so that datagrams
+    /// leave from the right address. Must be called every few seconds.
     pub fn update_routes(&self) {
         self.reconcile_peer_sockets(true);
     }
@@ -303,8 +308,8 @@ impl Carrier {
         self.underlay.reconcile_peer_sockets(&addresses, ask_routes);
     }
 
-    /// Sends a datagram unchanged: handshakes, and datagrams that the core has sealed. If a TCP path has no connection,
-    /// it is established and the datagram waits for it.
+    /// Sends a datagram unchanged: handshakes, and datagrams that the core has sealed. If a TCP
+    /// path has no connection, it is established and the datagram waits for it.
     pub fn send(&self, to: UnderlayAddr, datagram: &[u8]) -> io::Result<()> {
         match to.ends() {
             Some(ends) => self.underlay.towards(ends.to)?.send_now(ends, datagram),
@@ -315,8 +320,8 @@ impl Carrier {
         }
     }
 
-    /// Sends a container's multicast or broadcast packet to these peers. `frame` is as read from a packet socket with a virtio
-    /// header (packet(7), `PACKET_VNET_HDR`).
+    /// Sends a container's multicast or broadcast packet to these peers. `frame` is as read from a
+    /// packet socket with a virtio header (packet(7), `PACKET_VNET_HDR`).
     pub fn send_to_group(&self, frame: &mut [u8], to: &[NodeId]) {
         let table = self.shared.table();
         let mut group = self.group.lock().unwrap_or_else(PoisonError::into_inner);
@@ -325,8 +330,8 @@ impl Carrier {
         }
     }
 
-    /// Returns the MTU of the kernel's route between these ends, including the outer IP header. The kernel lowers it
-    /// after "packet too big" messages.
+    /// Returns the MTU of the kernel's route between these ends, including the outer IP header. The
+    /// kernel lowers it after "packet too big" messages.
     pub fn path_mtu(&self, to: impl Into<UdpEnds>) -> Option<u16> {
         self.underlay.path_mtu(to)
     }

@@ -1,5 +1,5 @@
-//! Counters of the packet path: drops by reason, in total and per peer, and traffic per peer. Drops are never logged,
-//! because an attacker could fill the disk that way.
+//! Counters of the packet path: drops by reason, in total and per peer, and traffic per peer. Drops
+//! are never logged, because an attacker could fill the disk that way.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,11 +12,13 @@ use weft_model::underlay::{Offload, OffloadState};
 pub enum Dropped {
     /// From the TAP: neither IPv4 nor IPv6, such as ARP.
     NotIp,
-    /// From the TAP: the destination MAC belongs to no peer, as with multicast and neighbour discovery.
+    /// From the TAP: the destination MAC belongs to no peer, as with multicast and neighbour
+    /// discovery.
     NotAPeer,
     /// The lengths or headers of an inner packet contradict each other.
     Malformed,
-    /// An inner address that must not leave its link or host: link-local, multicast, loopback, unspecified.
+    /// An inner address that must not leave its link or host: link-local, multicast, loopback,
+    /// unspecified.
     NotRoutable,
     /// A peer sent an overlay address that belongs to another node.
     ForeignSource,
@@ -48,10 +50,11 @@ pub enum Dropped {
     NotAMember,
     /// The TAP refused the frame.
     TapRefused,
-    /// The datagram should be relayed to a peer that this node can't reach, or this node does not relay.
+    /// The datagram should be relayed to a peer that this node can't reach, or this node does not
+    /// relay.
     NotRelayed,
-    /// A congested router of the underlay has marked the datagram, but the inner sender does not support ECN (RFC 6040
-    /// §4.2).
+    /// A congested router of the underlay has marked the datagram, but the inner sender does not
+    /// support ECN (RFC 6040 §4.2).
     CeOnNotEct,
     /// Dropped to slow the sender down, because the host's send queue is too long (RFC 8289).
     Congested,
@@ -195,7 +198,8 @@ pub struct PeerTraffic {
     pub rx_bytes: u64,
     /// Dropped packets to and from the peer, by reason.
     pub drops: Vec<(Dropped, u64)>,
-    /// Whether runs are sent to the peer. [`Counters`] shows which offloads are off for the whole host.
+    /// Whether runs are sent to the peer. [`Counters`] shows which offloads are off for the whole
+    /// host.
     pub gso: OffloadState,
     /// Number of source ports for packets to the peer, including the main port.
     pub source_ports: u8,

@@ -2,7 +2,8 @@
 
 use std::io;
 
-/// A failed start. No thread runs. A TAP that was already created remains, and the next start adopts it.
+/// A failed start. No thread runs. A TAP that was already created remains, and the next start
+/// adopts it.
 #[derive(Debug, thiserror::Error)]
 pub enum CarrierError {
     #[error("UDP port {port} is in use by another program; choose another port with --port")]

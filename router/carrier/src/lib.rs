@@ -1,5 +1,5 @@
-//! The `udp` carrier: moves packets between the TAP in weft's network namespace and the other hosts, on threads of its
-//! own.
+//! The `udp` carrier: moves packets between the TAP in weft's network namespace and the other
+//! hosts, on threads of its own.
 //!
 //! ```text
 //! weft's          │ TAP wu0 ─> segment ─> bundle small packets ─> seal ─> batches (GSO) ─────> UDP │  host's
@@ -8,15 +8,18 @@
 //!
 //! Where UDP is blocked, the same datagrams travel in TCP connections.
 //!
-//! On the TAP, each peer has a MAC address ([`weft_model::layout::peer_mac`]). The core provides a [`PeerTable`], which
-//! maps this address to a session and an underlay address. The core also handles handshakes, key renewal and membership: it
-//! receives everything that is not a packet as a [`CarrierEvent`].
+//! On the TAP, each peer has a MAC address ([`weft_model::layout::peer_mac`]). The core provides a
+//! [`PeerTable`], which maps this address to a session and an underlay address. The core also
+//! handles handshakes, key renewal and membership: it receives everything that is not a packet as a
+//! [`CarrierEvent`].
 //!
-//! The carrier never answers anything by itself, and reads a datagram's content only after authenticating it. It counts
-//! dropped packets ([`Dropped`]) and logs nothing per packet. No virtio header is ever received from the network: the
-//! one before each frame is built from checked values.
+//! The carrier never answers anything by itself, and reads a datagram's content only after
+//! authenticating it. It counts dropped packets ([`Dropped`]) and logs nothing per packet. No
+//! virtio header is ever received from the network: the one before each frame is built from checked
+//! values.
 //!
-//! From the bottom up, the layers are `system` and `packet`, `socket`, `path`, `thread` and `carrier`.
+//! From the bottom up, the layers are `system` and `packet`, `socket`, `path`, `thread` and
+//! `carrier`.
 
 mod carrier;
 mod counters;

@@ -1,5 +1,5 @@
-//! Runs the packet path without a kernel, for benchmarks and tests. Frames from one host's TAP pass both halves of the
-//! carrier and come out as frames for the other host's TAP.
+//! Runs the packet path without a kernel, for benchmarks and tests. Frames from one host's TAP pass
+//! both halves of the carrier and come out as frames for the other host's TAP.
 
 use std::cell::RefCell;
 use std::io::{self, IoSlice};
@@ -175,7 +175,8 @@ impl Path {
         round
     }
 
-    /// Passes frames from the near TAP, and calls `write` with the pieces of each frame for the far TAP.
+    /// Passes frames from the near TAP, and calls `write` with the pieces of each frame for the far
+    /// TAP.
     pub(crate) fn pass_into<'a>(
         &mut self,
         frames: impl Iterator<Item = &'a mut [u8]>,
@@ -219,8 +220,8 @@ fn whole(pieces: &[IoSlice<'_>]) -> Vec<u8> {
         .collect()
 }
 
-/// Builds a TCP frame with `payload` bytes as the TAP delivers it, to be cut into segments with `size` bytes of payload
-/// each (0: no segmentation).
+/// Builds a TCP frame with `payload` bytes as the TAP delivers it, to be cut into segments with
+/// `size` bytes of payload each (0: no segmentation).
 pub fn tcp_frame(payload: usize, size: u16, sequence: u32) -> Vec<u8> {
     let vnet = VnetHeader {
         flags: NEEDS_CSUM,

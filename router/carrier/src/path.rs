@@ -1,4 +1,5 @@
-//! Both directions of the packet path, between the TAP and the underlay, and the peer table that they use.
+//! Both directions of the packet path, between the TAP and the underlay, and the peer table that
+//! they use.
 
 pub(crate) mod batch;
 pub(crate) mod bulk;

@@ -1,5 +1,6 @@
-//! Probes for the `vxlan` carrier: plain frames with their own EtherType, which show whether VXLAN works between two
-//! hosts. The reply is sent through the encrypted session, so a forged probe achieves nothing.
+//! Probes for the `vxlan` carrier: plain frames with their own EtherType, which show whether VXLAN
+//! works between two hosts. The reply is sent through the encrypted session, so a forged probe
+//! achieves nothing.
 //!
 //! ```text
 //! destination MAC (6), source MAC (6), EtherType (2) | "weft" (4), nonce (8), zeroes up to the wanted length
@@ -21,7 +22,8 @@ use crate::system::waker::Waker;
 
 const MARK: &[u8; 4] = b"weft";
 const ETHERNET: usize = 14;
-/// Minimum length in bytes, with the Ethernet header. Ethernet requires more than the header, mark and nonce need.
+/// Minimum length in bytes, with the Ethernet header. Ethernet requires more than the header, mark
+/// and nonce need.
 const SHORTEST: usize = 60;
 /// Nothing after the nonce is read.
 const BUFFER: usize = ETHERNET + 4 + 8;
@@ -36,8 +38,9 @@ pub struct VxlanProbes {
 }
 
 impl VxlanProbes {
-    /// Opens a socket on the device with this index in the namespace `netns`. `on_event` receives the sender's MAC, which
-    /// may be forged, and the nonce. It is called at most a thousand times a second and must not block.
+    /// Opens a socket on the device with this index in the namespace `netns`. `on_event` receives
+    /// the sender's MAC, which may be forged, and the nonce. It is called at most a thousand times
+    /// a second and must not block.
     pub fn start(
         netns: &OwnedFd,
         device: u32,
@@ -103,7 +106,8 @@ fn listen(socket: &File, stop: &AtomicBool, waker: &Waker, on_event: &impl Fn([u
         if sys::wait_readable([socket.as_fd(), waker.as_fd()], -1).is_err() {
             return;
         }
-        // A longer frame is truncated. When the device goes down, one read fails and then nothing more arrives.
+        // A longer frame is truncated. When the device goes down, one read fails and then nothing
+        // more arrives.
         while let Ok(length) = (&*socket).read(&mut buffer) {
             if let Some((from, nonce)) = parse(&buffer[..length])
                 && gate.admits()

@@ -1,6 +1,6 @@
-//! Decides how many threads work. Under low load, a single thread reads the TAP and the sockets. It finds the reply to
-//! a packet by itself, whereas waking another thread would take longer than all work on the packet. Under high load,
-//! each socket has its own thread.
+//! Decides how many threads work. Under low load, a single thread reads the TAP and the sockets. It
+//! finds the reply to a packet by itself, whereas waking another thread would take longer than all
+//! work on the packet. Under high load, each socket has its own thread.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 const SINGLE: Duration = Duration::from_millis(10);
 /// Interval between decisions in multi-thread mode.
 const MANY: Duration = Duration::from_millis(25);
-/// How long the load must be low before single-thread mode begins, so that short pauses of a sender change nothing.
+/// How long the load must be low before single-thread mode begins, so that short pauses of a sender
+/// change nothing.
 const CALM: Duration = Duration::from_millis(100);
 
 /// The current mode, and the receivers' load.
@@ -59,8 +60,8 @@ impl ThreadPolicy {
         }
     }
 
-    /// Adds the first sender's working time up to `now`. Returns the new mode if it changes: true for single-thread
-    /// mode.
+    /// Adds the first sender's working time up to `now`. Returns the new mode if it changes: true
+    /// for single-thread mode.
     pub(crate) fn check(
         &mut self,
         threads: &ThreadMode,
@@ -97,8 +98,8 @@ impl ThreadPolicy {
 mod tests {
     use super::*;
 
-    /// Makes `times` decisions at intervals of `each`, in which the sender works `percent` of the time. Returns the
-    /// mode changes.
+    /// Makes `times` decisions at intervals of `each`, in which the sender works `percent` of the
+    /// time. Returns the mode changes.
     fn looks(
         policy: &mut ThreadPolicy,
         threads: &ThreadMode,

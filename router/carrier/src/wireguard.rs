@@ -1,5 +1,6 @@
-//! The gateway for WireGuard devices. Each device has a TAP in weft's network namespace, with the name and addresses that a
-//! container's interface would have. So routes, policies and limits treat it as one.
+//! The gateway for WireGuard devices. Each device has a TAP in weft's network namespace, with the
+//! name and addresses that a container's interface would have. So routes, policies and limits treat
+//! it as one.
 
 #[cfg(any(test, feature = "measure"))]
 pub mod fuzz;
@@ -69,7 +70,8 @@ impl Gateway {
         })
     }
 
-    /// Adds a device, with its TAP in the calling thread's namespace. `path`: where it was before a restart.
+    /// Adds a device, with its TAP in the calling thread's namespace. `path`: where it was before a
+    /// restart.
     pub fn add(&self, device: Device, interface: &str, path: Option<UdpEnds>) -> io::Result<()> {
         let tap = tap::create_for_device(interface)?;
         let Worker {
@@ -87,7 +89,8 @@ impl Gateway {
         Ok(())
     }
 
-    /// Removes all devices but these, and also one whose TAP another program has deleted. The map has the names of the TAPs.
+    /// Removes all devices but these, and also one whose TAP another program has deleted. The map
+    /// has the names of the TAPs.
     pub fn retain(&self, wanted: &BTreeMap<String, Device>) {
         let is_wanted = |device: &Device, tap: &File| {
             wanted

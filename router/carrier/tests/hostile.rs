@@ -1,5 +1,6 @@
-//! A peer sends damaged packets. The carrier checks them and rebuilds their offload headers, so the kernel must process what is
-//! left without a warning: such headers have crashed kernels (CVE-2023-54051, CVE-2024-41091).
+//! A peer sends damaged packets. The carrier checks them and rebuilds their offload headers, so the
+//! kernel must process what is left without a warning: such headers have crashed kernels
+//! (CVE-2023-54051, CVE-2024-41091).
 
 #![allow(clippy::unwrap_used)]
 
@@ -83,7 +84,8 @@ fn segments(random: &mut Random, sequence: &mut u32) -> Vec<Vec<u8>> {
     segments
 }
 
-/// Computes the header's checksum (RFC 1071), or the kernel would drop the packet before it looks any further.
+/// Computes the header's checksum (RFC 1071), or the kernel would drop the packet before it looks
+/// any further.
 fn fill_checksum(packet: &mut [u8]) {
     packet[10..12].fill(0);
     let length = (usize::from(packet[0] & 15) * 4).clamp(20, packet.len());
@@ -109,7 +111,8 @@ fn damaged_packets_of_a_peer_cause_no_kernel_warning() {
     let mut log = KernelLog::from_now();
     let mut pair = Pair::new(Under::V4);
     pair.connect();
-    // A way out without offloads, for which the kernel itself must segment packets and compute their checksums.
+    // A way out without offloads, for which the kernel itself must segment packets and compute
+    // their checksums.
     let (b, beyond) = (&pair.b.netns, Netns::new());
     b.ip(&format!(
         "link add out type veth peer name in netns {}",

@@ -1,5 +1,5 @@
-//! A TAP with several queues, each with its own thread. The test runs in its own process, because it inspects its
-//! threads.
+//! A TAP with several queues, each with its own thread. The test runs in its own process, because
+//! it inspects its threads.
 
 #![allow(clippy::unwrap_used)]
 
@@ -62,8 +62,8 @@ fn count_to(from: &UdpSocket, to: &[SocketAddr], end: Instant) {
     }
 }
 
-/// Returns how many numbers arrived after a greater one, and how many arrived in total, since the threads share the
-/// work.
+/// Returns how many numbers arrived after a greater one, and how many arrived in total, since the
+/// threads share the work.
 fn overtaken(socket: &UdpSocket, settled: Instant) -> (u64, u64) {
     let (mut last, mut came, mut late) = (0, 0, 0);
     let mut buffer = [0; 2000];
@@ -101,8 +101,8 @@ fn flows_are_spread_over_the_queues_and_stay_in_order() {
         readers.map(|reader| reader.join().unwrap()).into()
     });
     assert!(counted.iter().all(|(came, _)| *came > 10), "{counted:?}");
-    // The kernel has a queue per processor, so packets may be reordered when a busy machine moves a thread to another
-    // one.
+    // The kernel has a queue per processor, so packets may be reordered when a busy machine moves a
+    // thread to another one.
     let in_order = |(came, late): &(u64, u64)| late * 100 < *came;
     assert!(counted.iter().all(in_order), "{counted:?}");
     // B has nothing to send, so its senders keep sleeping.

@@ -1,4 +1,5 @@
-//! A carrier without traffic uses no processor time. The test runs in its own process, which it measures.
+//! A carrier without traffic uses no processor time. The test runs in its own process, which it
+//! measures.
 
 #![allow(clippy::unwrap_used)]
 

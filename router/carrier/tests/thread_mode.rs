@@ -1,5 +1,5 @@
-//! A carrier uses one thread under low load and several under high load. The test runs in its own process, because it
-//! inspects its threads.
+//! A carrier uses one thread under low load and several under high load. The test runs in its own
+//! process, because it inspects its threads.
 
 #![allow(clippy::unwrap_used)]
 

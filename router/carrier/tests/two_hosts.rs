@@ -380,7 +380,8 @@ fn a_peer_can_only_send_from_its_own_addresses() {
             pair.b.carrier().counters().dropped(Dropped::ForeignSource) == done as u64 + 1
         });
     }
-    // A client of a published port keeps its address. The filter of weft's namespace restricts what it reaches.
+    // A client of a published port keeps its address. The filter of weft's namespace restricts what
+    // it reaches.
     pair.a.netns.ip("addr add 198.51.100.7/32 dev lo");
     let from = pair.a.netns.udp("198.51.100.7:0");
     pass(&from, &to, b"from outside");
@@ -546,7 +547,8 @@ fn a_host_without_ipv6_uses_ipv4() {
     carrier.stop();
 }
 
-/// Measures one stream for three seconds per direction. Run it manually with `--release -- --ignored --nocapture`.
+/// Measures one stream for three seconds per direction. Run it manually with
+/// `--release -- --ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn throughput() {

@@ -1,5 +1,5 @@
-//! Measures how fast a node assigns addresses: `cargo bench -p weft-core --bench addresses`. The target is 10,000 per
-//! second, even in a network that is nearly full.
+//! Measures how fast a node assigns addresses: `cargo bench -p weft-core --bench addresses`. The
+//! target is 10,000 per second, even in a network that is nearly full.
 
 #![expect(
     clippy::disallowed_methods,
@@ -54,7 +54,8 @@ fn founder(plan: AddressPlan) -> Allocator {
     Allocator::new(me, plan, ring, &Stored::default(), Now::default())
 }
 
-/// Frees some of the lowest and highest addresses and assigns them again after a minute: the worst case for a linear search.
+/// Frees some of the lowest and highest addresses and assigns them again after a minute: the worst
+/// case for a linear search.
 fn nearly_full(plan: AddressPlan) -> Duration {
     let net = plan.default_network();
     let mut allocator = founder(plan);

@@ -1,5 +1,5 @@
-//! Measures the CPU time of a handshake between members, with and without ML-KEM: `cargo bench -p weft-core --bench
-//! handshakes`.
+//! Measures the CPU time of a handshake between members, with and without ML-KEM:
+//! `cargo bench -p weft-core --bench handshakes`.
 
 #![expect(
     clippy::disallowed_methods,

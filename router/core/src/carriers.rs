@@ -1,5 +1,6 @@
-//! Selects the carrier for packets to each peer: `vxlan` if both hosts trust the network between them, `esp` (VXLAN
-//! encrypted by the kernel) if both hosts support it and are configured for it, and `udp` otherwise.
+//! Selects the carrier for packets to each peer: `vxlan` if both hosts trust the network between
+//! them, `esp` (VXLAN encrypted by the kernel) if both hosts support it and are configured for it,
+//! and `udp` otherwise.
 //!
 //! ```text
 //!           both addresses lie in this host's trusted subnets, or both do ESP
@@ -12,12 +13,14 @@
 //!                                                              in use ---------------+
 //! ```
 //!
-//! All messages are sent inside the session. Only the probes use VXLAN. An unencrypted probe proves only that the path
-//! works; its answer is encrypted. A probe counts as lost only if the peer reports so inside the session. A daemon that
-//! restarts reports nothing, and its kernel still forwards packets.
+//! All messages are sent inside the session. Only the probes use VXLAN. An unencrypted probe proves
+//! only that the path works; its answer is encrypted. A probe counts as lost only if the peer
+//! reports so inside the session. A daemon that restarts reports nothing, and its kernel still
+//! forwards packets.
 //!
-//! INVARIANT: nothing is sent unencrypted to a peer unless it offered that in its current session, for exactly the
-//! addresses that this host's configuration trusts. If only one side would, both use ESP or `udp`.
+//! INVARIANT: nothing is sent unencrypted to a peer unless it offered that in its current session,
+//! for exactly the addresses that this host's configuration trusts. If only one side would, both
+//! use ESP or `udp`.
 
 mod devices;
 mod esp;
@@ -84,8 +87,9 @@ pub struct Ends {
     pub seal: Seal,
 }
 
-/// Selects the addresses for VXLAN with a peer, and its encryption, or returns the reason against it. Between trusted addresses
-/// packets are unencrypted, unless the peer offers only ESP. `offered` is the peer's offer.
+/// Selects the addresses for VXLAN with a peer, and its encryption, or returns the reason against
+/// it. Between trusted addresses packets are unencrypted, unless the peer offers only ESP.
+/// `offered` is the peer's offer.
 pub fn ends(
     trusted: &[IpNet],
     esp: &Esp,
@@ -152,14 +156,16 @@ fn is_link_local(ip: &IpAddr) -> bool {
     matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local())
 }
 
-/// Whether both offers match: they have the same addresses, or a NAT between the hosts changes them and both use ESP.
+/// Whether both offers match: they have the same addresses, or a NAT between the hosts changes them
+/// and both use ESP.
 fn is_same_path(ends: Ends, offered: Ends, nat: bool) -> bool {
     offered == ends || (nat && ends.seal == Seal::Esp && offered.seal == Seal::Esp)
 }
 
-/// Selects the carrier for a peer, with the reason. `ends` is the result of [`ends`], `offered` the peer's offer, `nat` whether
-/// there is a NAT between the hosts, `sealing` whether the kernel has the ESP keys, if they are needed, and `reaches` whether
-/// probes arrive (`None` before the first did).
+/// Selects the carrier for a peer, with the reason. `ends` is the result of [`ends`], `offered` the
+/// peer's offer, `nat` whether there is a NAT between the hosts, `sealing` whether the kernel has
+/// the ESP keys, if they are needed, and `reaches` whether probes arrive (`None` before the first
+/// did).
 pub fn choose(
     devices: &Devices,
     ends: &Result<Ends, Why>,
@@ -219,8 +225,8 @@ pub(crate) struct Selected {
     pub(crate) mtu: Option<u16>,
 }
 
-/// Assigns each address to one peer, because the kernel's ESP policies identify peers by address, and several peers may be
-/// behind one NAT. A peer keeps its address as long as its path has it.
+/// Assigns each address to one peer, because the kernel's ESP policies identify peers by address,
+/// and several peers may be behind one NAT. A peer keeps its address as long as its path has it.
 #[derive(Debug, Default)]
 struct Holders(BTreeMap<IpAddr, NodeId>);
 
@@ -374,7 +380,8 @@ impl Carriers {
         }
     }
 
-    /// Sets the port from which a peer's ESP packets in UDP come. A NAT chose it, and packets to the peer must go there.
+    /// Sets the port from which a peer's ESP packets in UDP come. A NAT chose it, and packets to
+    /// the peer must go there.
     pub(crate) fn set_esp_port(
         &mut self,
         now: Now,

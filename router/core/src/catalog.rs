@@ -2,29 +2,32 @@
 //!
 //! INVARIANT: the catalog depends only on the set of records, and not on their order or repetition:
 //! - each slot (kind, key) of a writer has its record with the highest (generation, sequence);
-//! - records of voidable kinds below a writer's checkpoint are not kept once no earlier record is missing, nor other records
-//!   that its sweeps void;
+//! - records of voidable kinds below a writer's checkpoint are not kept once no earlier record is
+//!   missing, nor other records that its sweeps void;
 //! - obsolete records of removed nodes are not kept (`former.rs`);
-//! - of two different records with the same writer, generation and sequence, which only a copy of the writer can cause, the
-//!   one with the lower hash is kept, and an alarm is raised.
+//! - of two different records with the same writer, generation and sequence, which only a copy of
+//!   the writer can cause, the one with the lower hash is kept, and an alarm is raised.
 //!
-//! INVARIANT: which records are in force depends only on the records, and on no clock. For owner-written kinds that is each
-//! writer's own record; for cluster-wide kinds the last record that no other one replaces (`order.rs`).
+//! INVARIANT: which records are in force depends only on the records, and on no clock. For
+//! owner-written kinds that is each writer's own record; for cluster-wide kinds the last record
+//! that no other one replaces (`order.rs`).
 //!
-//! INVARIANT: `complete` of a writer is never beyond a valid record that is missing. It only decides what is requested:
-//! records below and above it are accepted.
+//! INVARIANT: `complete` of a writer is never beyond a valid record that is missing. It only
+//! decides what is requested: records below and above it are accepted.
 //!
-//! INVARIANT: this node's sequence never starts again. [`Catalog::restore`] reads it from disk, and [`crate::sync`] fetches
-//! records that a restored disk has lost before the node writes anything.
+//! INVARIANT: this node's sequence never starts again. [`Catalog::restore`] reads it from disk, and
+//! [`crate::sync`] fetches records that a restored disk has lost before the node writes anything.
 //! It may not get them all, so the node also skips the sequences that it may have used
 //! (`gaps.rs`).
 //!
-//! INVARIANT: how a record counts follows from the number of its kind ([`weft_model::objects::Kind`]), so that versions
-//! that don't know the kind compute the same sums.
+//! INVARIANT: how a record counts follows from the number of its kind
+//! ([`weft_model::objects::Kind`]), so that versions that don't know the kind compute the same
+//! sums.
 //!
-//! Owner-written tombstones disappear when their writer writes its valid records again, followed by a checkpoint. The others
-//! are voided by their writer's sweep (`sweeps.rs`). While a member knows no sweeps, those of services, names and networks are
-//! deleted when all members have them and they are an hour old (`tombstones.rs`).
+//! Owner-written tombstones disappear when their writer writes its valid records again, followed by
+//! a checkpoint. The others are voided by their writer's sweep (`sweeps.rs`). While a member knows
+//! no sweeps, those of services, names and networks are deleted when all members have them and they
+//! are an hour old (`tombstones.rs`).
 
 mod changes;
 mod former;
@@ -88,7 +91,8 @@ pub enum DropReason {
     BadSignature,
     #[error("the writer has too many records")]
     Limit,
-    /// There is a different record with the same writer, generation and sequence: the writer runs twice.
+    /// There is a different record with the same writer, generation and sequence: the writer runs
+    /// twice.
     #[error("{0} runs twice: another process writes with its key")]
     Clone(NodeId),
 }
@@ -133,12 +137,14 @@ pub struct Catalog {
     /// Writers of each cluster-wide slot.
     shared: BTreeMap<Slot, BTreeSet<NodeId>>,
     shared_sum: u64,
-    /// Tombstones older than this don't count in the digest, because some nodes may have deleted them.
+    /// Tombstones older than this don't count in the digest, because some nodes may have deleted
+    /// them.
     forgettable: Stamp,
     revision: u64,
     /// Revision of the last change that affects the address range.
     space_revision: u64,
-    /// Revisions of the last change of any grant, of this node's own votes, of votes by force, and of sets of voters.
+    /// Revisions of the last change of any grant, of this node's own votes, of votes by force, and
+    /// of sets of voters.
     grants_revision: u64,
     own_votes_revision: u64,
     forced_votes_revision: u64,
@@ -148,7 +154,8 @@ pub struct Catalog {
     /// Own records of this start from this sequence on are not durable yet, and must not be sent.
     unsynced: Option<u64>,
     collided: bool,
-    /// Own records that a copy's records have replaced. They are written again; the log's limits apply.
+    /// Own records that a copy's records have replaced. They are written again; the log's limits
+    /// apply.
     overwritten: Vec<Record>,
     /// Own swept records that a peer still has.
     returned: BTreeMap<Slot, Record>,
@@ -191,7 +198,8 @@ impl Catalog {
         }
     }
 
-    /// Loads records from disk. Unreadable rows are skipped, because peers still have their records.
+    /// Loads records from disk. Unreadable rows are skipped, because peers still have their
+    /// records.
     pub fn restore(&mut self, stored: &Stored, wall: WallMicros) {
         let mut notes = Vec::new();
         for (key, bytes) in stored.rows(Table::OwnRecords) {
@@ -363,7 +371,8 @@ impl Catalog {
         })
     }
 
-    /// Handles a peer's claim that it sent all valid records of a writer from one sequence to another.
+    /// Handles a peer's claim that it sent all valid records of a writer from one sequence to
+    /// another.
     pub fn extend(&mut self, writer: &NodeId, from: u64, upto: u64, roster: &Roster) -> Batch {
         let end = match roster.status(writer) {
             Status::Revoked(last, _) => Some(last),
@@ -376,7 +385,8 @@ impl Catalog {
         self.update_extent(writer, |log| log.extend(from, upto, end))
     }
 
-    /// Runs `learn`, which may change only how much of a log is known, and returns that change to be written.
+    /// Runs `learn`, which may change only how much of a log is known, and returns that change to
+    /// be written.
     fn update_extent(&mut self, writer: &NodeId, learn: impl FnOnce(&mut Log)) -> Batch {
         let mut batch = Batch::new();
         if let Some(log) = self.logs.get_mut(writer) {
@@ -393,7 +403,8 @@ impl Catalog {
         batch
     }
 
-    /// Deletes everything that a node wrote. For tests: this must not happen to a node that is down.
+    /// Deletes everything that a node wrote. For tests: this must not happen to a node that is
+    /// down.
     #[cfg(feature = "mutations")]
     pub(crate) fn erase_all_of(&mut self, writer: &NodeId) {
         for record in self.records_after(writer, 0) {
@@ -432,7 +443,8 @@ impl Catalog {
         batch
     }
 
-    /// Drops the void records of a former member. Its admission, and with it its rights, may be void as well.
+    /// Drops the void records of a former member. Its admission, and with it its rights, may be
+    /// void as well.
     fn cut(&mut self, writer: &NodeId, last: u64, rights: Rights, batch: &mut Batch) {
         // The caller's dependent state must follow the roster, even if no record is void.
         self.revision += 1;
@@ -458,8 +470,9 @@ impl Catalog {
         }
     }
 
-    /// Updates the writer's right to publish. Cluster-wide objects of unknown kinds are kept from every member, because
-    /// older versions keep them, but they are applied only if their writer may publish.
+    /// Updates the writer's right to publish. Cluster-wide objects of unknown kinds are kept from
+    /// every member, because older versions keep them, but they are applied only if their writer
+    /// may publish.
     fn update_rights(&mut self, writer: &NodeId, rights: Rights) {
         let is_mute = !rights.has(Rights::PUBLISH);
         let Some(log) = self.logs.get_mut(writer) else {
@@ -473,8 +486,8 @@ impl Catalog {
         }
     }
 
-    /// Corrects a log that was cut by a removal that turned out to be void, if no record is left at its end. Other nodes
-    /// could never confirm the log's length otherwise.
+    /// Corrects a log that was cut by a removal that turned out to be void, if no record is left at
+    /// its end. Other nodes could never confirm the log's length otherwise.
     fn cut_unproven(&mut self, writer: &NodeId, batch: &mut Batch) {
         let Some(log) = self.logs.get_mut(writer) else {
             return;

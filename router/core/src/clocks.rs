@@ -1,11 +1,12 @@
 //! Determines the cluster's time, and detects wrong clocks.
 //!
-//! Each digest between nodes contains the sender's clock reading. The cluster's time is the median of all clocks, or the
-//! earlier of the two in the middle: timestamps that are too late obstruct others, and those that are too early don't
-//! (`catalog/order.rs`). A host whose own clock is close to the median uses its own. If most clocks are close to it, the
-//! others are wrong. Otherwise, as between two hosts, nobody can tell. A clock that shows a time before weft existed was
-//! never set, and is ignored unless that is true of all clocks. Even then all hosts must use one time, so that they keep
-//! the same records (`catalog/tombstones.rs`).
+//! Each digest between nodes contains the sender's clock reading. The cluster's time is the median
+//! of all clocks, or the earlier of the two in the middle: timestamps that are too late obstruct
+//! others, and those that are too early don't (`catalog/order.rs`). A host whose own clock is close
+//! to the median uses its own. If most clocks are close to it, the others are wrong. Otherwise, as
+//! between two hosts, nobody can tell. A clock that shows a time before weft existed was never set,
+//! and is ignored unless that is true of all clocks. Even then all hosts must use one time, so that
+//! they keep the same records (`catalog/tombstones.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use weft_model::{NodeId, Now, WallMicros};
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(30);
 /// Earliest time that a correct clock can show: 2025.
 const FIRST: WallMicros = WallMicros(1_735_689_600_000_000);
-/// Readings of a peer that differ by less, in microseconds, come from the same unchanged clock. The difference is network
-/// delay.
+/// Readings of a peer that differ by less, in microseconds, come from the same unchanged clock. The
+/// difference is network delay.
 const JITTER: u64 = 1_000_000;
 
 /// A clock reading, from which the clock's later readings follow.
@@ -129,7 +130,8 @@ impl Clocks {
         self.agree
     }
 
-    /// How far ahead the time was that this node has used since the last call of [`Self::take_excess`].
+    /// How far ahead the time was that this node has used since the last call of
+    /// [`Self::take_excess`].
     pub(crate) fn excess(&self, now: Now) -> Duration {
         let [latest, middle] = [self.latest, self.middle()].map(|clock| clock.micros(now).0);
         Duration::from_micros(latest.saturating_sub(middle))

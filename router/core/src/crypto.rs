@@ -1,5 +1,6 @@
-//! Cryptographic primitives: the random generator, secrets that are wiped from memory, hashes, signatures, key agreement
-//! and AEADs. Only this module uses ring, ml-kem and the dalek crates, and only `noise` in [`crate::session`] uses snow.
+//! Cryptographic primitives: the random generator, secrets that are wiped from memory, hashes,
+//! signatures, key agreement and AEADs. Only this module uses ring, ml-kem and the dalek crates,
+//! and only `noise` in [`crate::session`] uses snow.
 
 pub(crate) mod kem;
 pub mod memo;
@@ -19,8 +20,9 @@ use zeroize::Zeroize;
 
 use weft_model::{NodeId, Secret, same};
 
-/// The only source of randomness of a node. Its caller seeds it once: the daemon from the operating system, the simulator
-/// with a number. It also implements rand's traits, for libraries that need a generator.
+/// The only source of randomness of a node. Its caller seeds it once: the daemon from the operating
+/// system, the simulator with a number. It also implements rand's traits, for libraries that need a
+/// generator.
 pub struct Random(StdRng);
 
 impl Random {
@@ -55,7 +57,8 @@ impl Random {
         self.0.random_range(0..end)
     }
 
-    /// A separate generator for a part of the node, so that one part's draws don't affect another's numbers.
+    /// A separate generator for a part of the node, so that one part's draws don't affect another's
+    /// numbers.
     pub fn fork(&mut self) -> Self {
         let mut seed: [u8; 32] = self.bytes();
         let child = Self::from_seed(seed);
@@ -120,7 +123,8 @@ pub fn check_mac16(key: &[u8; 32], parts: &[&[u8]], tag: &[u8]) -> bool {
     same(&mac16(key, parts), tag)
 }
 
-/// Checks an Ed25519 signature strictly, so that all nodes get the same result for one message, key and signature.
+/// Checks an Ed25519 signature strictly, so that all nodes get the same result for one message, key
+/// and signature.
 pub fn verify(id: &NodeId, message: &[u8], signature: &[u8]) -> bool {
     let Ok(parsed) = Signature::from_slice(signature) else {
         return false;
@@ -172,7 +176,8 @@ pub(crate) fn x25519_between(
     .map(Secret::new)
 }
 
-/// X25519 (RFC 7748). `None` for a low-order key of the peer: the result would be zero for every private key (§6.1).
+/// X25519 (RFC 7748). `None` for a low-order key of the peer: the result would be zero for every
+/// private key (§6.1).
 pub(crate) fn x25519(secret: &[u8; 32], public: &[u8; 32]) -> Option<Secret<32>> {
     let shared = StaticSecret::from(*secret).diffie_hellman(&PublicKey::from(*public));
     shared
@@ -227,7 +232,8 @@ impl AeadKey {
         Self(LessSafeKey::new(key))
     }
 
-    /// Encrypts `text` in place and returns the tag. `None` only for texts beyond the algorithm's limit of 64 GiB.
+    /// Encrypts `text` in place and returns the tag. `None` only for texts beyond the algorithm's
+    /// limit of 64 GiB.
     pub(crate) fn seal(&self, counter: u64, aad: &[u8], text: &mut [u8]) -> Option<[u8; TAG_LEN]> {
         let tag = self
             .0

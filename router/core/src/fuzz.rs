@@ -1,7 +1,9 @@
-//! Access for the fuzz targets in `tests/fuzz` and for benchmarks only: decoders that no public function reaches directly, and handshakes with
-//! an encrypted payload of the caller's choice, so that the code behind the decryption is tested, too.
+//! Access for the fuzz targets in `tests/fuzz` and for benchmarks only: decoders that no public
+//! function reaches directly, and handshakes with an encrypted payload of the caller's choice, so
+//! that the code behind the decryption is tested, too.
 //!
-//! Each function decodes bytes, and returns the encoding of the result, or `None` if the bytes are invalid.
+//! Each function decodes bytes, and returns the encoding of the result, or `None` if the bytes are
+//! invalid.
 
 pub use crate::node::io::{Answer, Request};
 pub use crate::session::half::{
@@ -102,7 +104,8 @@ fn again<T: serde::Serialize>(read: Result<T, wire::WireError>) -> Option<Vec<u8
     Some(wire::encode(&read.ok()?))
 }
 
-/// Processes a welcome like a joining node, and returns the rows that it writes. `None` if it refuses the welcome.
+/// Processes a welcome like a joining node, and returns the rows that it writes. `None` if it
+/// refuses the welcome.
 pub fn welcome(bytes: &[u8], me: &NodeId) -> Option<Stored> {
     let meta = node::Meta::welcomed(wire::decode_long(bytes).ok()?, me).ok()?;
     let mut stored = Stored::default();

@@ -1,6 +1,6 @@
-//! Hybrid logical clock (Kulkarni et al., 2014). Its timestamps follow the wall clock, never repeat, and are later than all
-//! that were seen. A timestamp far ahead of the wall clock does not advance it, so that one host with a wrong clock can't
-//! affect the others.
+//! Hybrid logical clock (Kulkarni et al., 2014). Its timestamps follow the wall clock, never
+//! repeat, and are later than all that were seen. A timestamp far ahead of the wall clock does not
+//! advance it, so that one host with a wrong clock can't affect the others.
 
 use std::time::Duration;
 
@@ -25,8 +25,9 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Returns a timestamp later than all earlier ones. If this host's wall clock was far ahead and has been corrected, the
-    /// hybrid clock continues from the wall clock: other nodes did not accept the timestamps from the future.
+    /// Returns a timestamp later than all earlier ones. If this host's wall clock was far ahead and
+    /// has been corrected, the hybrid clock continues from the wall clock: other nodes did not
+    /// accept the timestamps from the future.
     pub fn tick(&mut self, wall: WallMicros) -> Stamp {
         let floor = if is_credible(self.last, wall) {
             self.last.next()
@@ -37,7 +38,8 @@ impl Clock {
         self.last
     }
 
-    /// Takes note of another node's timestamp. Later own ones will be above it, unless it is far ahead.
+    /// Takes note of another node's timestamp. Later own ones will be above it, unless it is far
+    /// ahead.
     pub fn observe(&mut self, stamp: Stamp, wall: WallMicros) {
         if is_credible(stamp, wall) {
             self.last = self.last.max(stamp);

@@ -1,5 +1,5 @@
-//! A node's keys: an Ed25519 key for signatures, whose public half is the node's id, and an X25519 key for sessions. The
-//! roster binds the second to the first.
+//! A node's keys: an Ed25519 key for signatures, whose public half is the node's id, and an X25519
+//! key for sessions. The roster binds the second to the first.
 
 use std::fmt;
 
@@ -53,12 +53,14 @@ impl Identity {
         self.noise_public
     }
 
-    /// Signs `message`. It must begin with a tag for its purpose, so that the signature is valid for that purpose only.
+    /// Signs `message`. It must begin with a tag for its purpose, so that the signature is valid
+    /// for that purpose only.
     pub fn sign(&self, message: &[u8]) -> [u8; 64] {
         self.signing.sign(message)
     }
 
-    /// The private key for WireGuard devices. It is derived, so that it lasts as long as the node, and is in every backup.
+    /// The private key for WireGuard devices. It is derived, so that it lasts as long as the node,
+    /// and is in every backup.
     pub fn wireguard_secret(&self) -> Secret<32> {
         hkdf_sha256(self.noise_secret().expose(), b"weft wireguard 1", &[])
     }

@@ -1,8 +1,9 @@
-//! Address management: the [`Ring`] assigns each part of the range to exactly one node, and the [`Allocator`] assigns
-//! addresses from this node's own parts.
+//! Address management: the [`Ring`] assigns each part of the range to exactly one node, and the
+//! [`Allocator`] assigns addresses from this node's own parts.
 //!
-//! A node never assigns addresses from another node's part, so it needs no agreement, even during a split. An address is in
-//! use as soon as it is assigned. The caller writes its record to disk before the address is visible to others.
+//! A node never assigns addresses from another node's part, so it needs no agreement, even during a
+//! split. An address is in use as soon as it is assigned. The caller writes its record to disk
+//! before the address is visible to others.
 
 mod block;
 mod free;
@@ -67,10 +68,12 @@ pub struct Exhausted(pub Ipv4Net);
 /// Most addresses that may be requested from other nodes at a time.
 const MAX_SOUGHT: usize = 1024;
 
-/// Value of the row of an address that was requested from another node. Rows of resting addresses are empty.
+/// Value of the row of an address that was requested from another node. Rows of resting addresses
+/// are empty.
 const SOUGHT: &[u8] = &[1];
 
-/// Assigns addresses from this node's own parts. A released address rests for a while before it is assigned again.
+/// Assigns addresses from this node's own parts. A released address rests for a while before it is
+/// assigned again.
 #[derive(Clone, Debug)]
 pub struct Allocator {
     me: NodeId,
@@ -81,8 +84,8 @@ pub struct Allocator {
     /// Assigned addresses whose records are not in the catalog yet.
     reserved: BTreeSet<u32>,
     resting: BTreeMap<u32, Now>,
-    /// Addresses that were requested from other nodes. They may have been in use until then, so they rest here, except for
-    /// the endpoint that requested them.
+    /// Addresses that were requested from other nodes. They may have been in use until then, so
+    /// they rest here, except for the endpoint that requested them.
     sought: BTreeSet<u32>,
     /// Resting addresses in the order in which they become free.
     rested: BTreeSet<(Now, u32)>,
@@ -95,7 +98,8 @@ pub struct Allocator {
 }
 
 impl Allocator {
-    /// Loads the state from disk. Resting addresses start to rest again, because nobody knows how long this node was down.
+    /// Loads the state from disk. Resting addresses start to rest again, because nobody knows how
+    /// long this node was down.
     pub fn new(me: NodeId, plan: AddressPlan, ring: Ring, stored: &Stored, now: Now) -> Self {
         let until = now.plus(ADDRESS_REST);
         let (mut resting, mut sought) = (BTreeMap::new(), BTreeSet::new());
@@ -136,8 +140,8 @@ impl Allocator {
         &self.ring
     }
 
-    /// Sets the ring and all addresses in use by endpoints or services ([`crate::catalog::Catalog::used_addresses`]). Those
-    /// don't rest any more.
+    /// Sets the ring and all addresses in use by endpoints or services
+    /// ([`crate::catalog::Catalog::used_addresses`]). Those don't rest any more.
     pub fn update(
         &mut self,
         now: Now,
@@ -156,8 +160,8 @@ impl Allocator {
         batch
     }
 
-    /// Notes that this address will be requested from another node. The batch must be durable before the request, because
-    /// the grant may arrive after a restart.
+    /// Notes that this address will be requested from another node. The batch must be durable
+    /// before the request, because the grant may arrive after a restart.
     pub fn seek(&mut self, ip: Ipv4Addr) -> Batch {
         let mut batch = Batch::new();
         let ip = u32::from(ip);
@@ -228,8 +232,8 @@ impl Allocator {
         self.used.iter().map(Ipv4Addr::from)
     }
 
-    /// Assigns the lowest free address of `net` in this node's parts. It stays assigned until [`Self::release`], or until
-    /// its record disappears from the catalog.
+    /// Assigns the lowest free address of `net` in this node's parts. It stays assigned until
+    /// [`Self::release`], or until its record disappears from the catalog.
     pub fn allocate(&mut self, net: &Ipv4Net) -> Result<Ipv4Addr, Exhausted> {
         let ip = self
             .free_intervals(net)
@@ -293,7 +297,8 @@ impl Allocator {
         resting.filter(|(_, ip)| self.check_ours((*ip).into()).is_ok())
     }
 
-    /// Frees the address of `net` that has rested longest, or half of them, of those released by this time.
+    /// Frees the address of `net` that has rested longest, or half of them, of those released by
+    /// this time.
     pub fn end_rest(&mut self, net: &Ipv4Net, released_by: Now, frees_half: bool) -> Batch {
         let latest = released_by.plus(ADDRESS_REST);
         let resting =
@@ -344,9 +349,9 @@ impl Allocator {
         free
     }
 
-    /// Grants addresses to a joining node: half of this node's largest free block of the default network, and of the
-    /// virtual IPs, or less while hosts come and go. The caller must write the grants at once
-    /// ([`crate::catalog::Catalog::put`]); the allocator has already applied them.
+    /// Grants addresses to a joining node: half of this node's largest free block of the default
+    /// network, and of the virtual IPs, or less while hosts come and go. The caller must write the
+    /// grants at once ([`crate::catalog::Catalog::put`]); the allocator has already applied them.
     pub fn donation_for_newcomer(&mut self, to: NodeId) -> Vec<Grant> {
         let nets = [self.plan.default_network(), self.plan.vips()];
         // Each grant is a permanent record, and hosts that come and go seldom create services.
@@ -357,9 +362,9 @@ impl Allocator {
             .collect()
     }
 
-    /// Grants addresses of `net` to a node that has run out of them: half of the largest free block. Of equal blocks it
-    /// takes the one next to the node's own parts, so that there are few parts. It grants even the last address, because
-    /// the node needs one now.
+    /// Grants addresses of `net` to a node that has run out of them: half of the largest free
+    /// block. Of equal blocks it takes the one next to the node's own parts, so that there are few
+    /// parts. It grants even the last address, because the node needs one now.
     pub fn donate(&mut self, net: &Ipv4Net, to: NodeId) -> Result<Grant, NoDonation> {
         let (start, last) = self.wanted(net).ok_or(Exhausted(*net))?;
         match self.donation(net, &to) {
@@ -412,8 +417,9 @@ impl Allocator {
         self.used.contains(ip) || self.reserved.contains(&ip)
     }
 
-    /// Whether the address can be assigned without being requested by an endpoint. Resting addresses are only available to
-    /// the endpoint that requests them, such as a restarted container.
+    /// Whether the address can be assigned without being requested by an endpoint. Resting
+    /// addresses are only available to the endpoint that requests them, such as a restarted
+    /// container.
     fn is_free(&self, ip: u32) -> bool {
         !self.is_held(ip) && !self.resting.contains_key(&ip)
     }
@@ -483,7 +489,8 @@ pub(crate) fn size((start, last): Interval) -> u64 {
     u64::from(last - start) + 1
 }
 
-/// Start and size of the largest aligned block within `start..=last`. Of equal ones it is the highest.
+/// Start and size of the largest aligned block within `start..=last`. Of equal ones it is the
+/// highest.
 fn largest_block(start: u32, last: u32) -> (u32, u64) {
     let (first, end) = (u64::from(start), u64::from(last) + 1);
     let mut size = 1u64 << 32;

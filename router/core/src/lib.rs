@@ -1,7 +1,9 @@
-//! weft's cluster core: state machines without I/O. They take the current time and an input, and return outputs.
+//! weft's cluster core: state machines without I/O. They take the current time and an input, and
+//! return outputs.
 //!
-//! This crate never opens a socket or a file, and never reads a clock or the environment. Its only source of randomness is
-//! the seed that the caller provides. `clippy.toml` beside this crate and `tests/run` enforce this.
+//! This crate never opens a socket or a file, and never reads a clock or the environment. Its only
+//! source of randomness is the seed that the caller provides. `clippy.toml` beside this crate and
+//! `tests/run` enforce this.
 
 #![forbid(unsafe_code)]
 

@@ -1,19 +1,23 @@
 //! Failure detection: determines which nodes are alive, with SWIM as implemented by the crate foca.
 //!
-//! Datagrams are sent inside encrypted sessions, so the sender is known, and only information about third nodes can be false.
-//! These parts complement foca:
+//! Datagrams are sent inside encrypted sessions, so the sender is known, and only information about
+//! third nodes can be false. These parts complement foca:
 //!
-//! - *Own verdict* (`checks`): foca's timer that turns a suspect into a dead node is not used. Suspects are asked directly,
-//!   and count as dead only if they stay silent throughout. Any authenticated datagram proves life. A claim of another node
-//!   that somebody is dead is believed only after an own check, so a lying member can't separate two live nodes.
-//! - *Hellos to lost nodes* (`hello`): each known node that is no live member gets hellos forever, so that splits heal.
-//! - *Digests and lists* (`hello`): each datagram has a digest of the live members. Nodes with different digests exchange
-//!   lists.
-//! - *Clean renewal* (`engine`): a node that was declared dead continues under a new identity, with a new foca.
-//! - *Only proven starts count*: information about a generation that no handshake or signed record has shown is dropped,
-//!   and the node itself is asked.
+//! - *Own verdict* (`checks`): foca's timer that turns a suspect into a dead node is not used.
+//!   Suspects are asked directly, and count as dead only if they stay silent throughout. Any
+//!   authenticated datagram proves life. A claim of another node that somebody is dead is believed
+//!   only after an own check, so a lying member can't separate two live nodes.
+//! - *Hellos to lost nodes* (`hello`): each known node that is no live member gets hellos forever,
+//!   so that splits heal.
+//! - *Digests and lists* (`hello`): each datagram has a digest of the live members. Nodes with
+//!   different digests exchange lists.
+//! - *Clean renewal* (`engine`): a node that was declared dead continues under a new identity, with
+//!   a new foca.
+//! - *Only proven starts count*: information about a generation that no handshake or signed record
+//!   has shown is dropped, and the node itself is asked.
 //! - *Local health* (`health`): a node that is slow, or hears nobody, suspects others later.
-//! - *Neighbours* (`neighbours`): in a large cluster, a node probes only a few members, and gossips only with them.
+//! - *Neighbours* (`neighbours`): in a large cluster, a node probes only a few members, and gossips
+//!   only with them.
 //!
 //! ```text
 //!              hello or list says alive               silent during a check
@@ -23,8 +27,8 @@
 //!                                           +---- hello under a later life --------+
 //! ```
 //!
-//! INVARIANT: `members` equals foca's state, and `visible` its active members. [`MembershipEvent::Up`] and
-//! [`MembershipEvent::Down`] are exactly the changes of `visible`.
+//! INVARIANT: `members` equals foca's state, and `visible` its active members.
+//! [`MembershipEvent::Up`] and [`MembershipEvent::Down`] are exactly the changes of `visible`.
 
 mod checks;
 mod engine;
@@ -59,15 +63,17 @@ pub(crate) use self::wire::reencode;
 
 type Engine = Foca<Ident, Plain, Random, NoCustomBroadcast>;
 
-/// Information about a third node may be at most this many renewals ahead of what is known. A node's own messages have no
-/// such limit. So a lying node can't set another one's life to a value that its owner could not exceed.
+/// Information about a third node may be at most this many renewals ahead of what is known. A
+/// node's own messages have no such limit. So a lying node can't set another one's life to a value
+/// that its owner could not exceed.
 const RENEWALS_AHEAD: u64 = 1024;
-/// Average time between two renewals, however many nodes claim that this one is dead. Each renewal loses the probes in
-/// progress, and this limits how often a lying node can cause that.
+/// Average time between two renewals, however many nodes claim that this one is dead. Each renewal
+/// loses the probes in progress, and this limits how often a lying node can cause that.
 const RENEWAL_GAP: Duration = Duration::from_secs(2);
 /// Most renewals in a row.
 const RENEWAL_BURST: u32 = 4;
-/// A timer that is later than this means that the process was suspended. Then silence of others proves nothing.
+/// A timer that is later than this means that the process was suspended. Then silence of others
+/// proves nothing.
 const SUSPENDED: Duration = Duration::from_millis(300);
 /// Most hellos that one datagram's information about unproven nodes causes.
 const HELLOS_PER_DATAGRAM: usize = 8;
@@ -77,7 +83,8 @@ const MAX_REMOVED: usize = 64;
 /// An effect for the caller to carry out, or a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipEvent {
-    /// Send these bytes inside a session with `to`, which is established if necessary. At most [`MAX_DATAGRAM`] bytes.
+    /// Send these bytes inside a session with `to`, which is established if necessary. At most
+    /// [`MAX_DATAGRAM`] bytes.
     Send { to: NodeId, bytes: Vec<u8> },
     /// The same for a node that has been down for long, and is worth only little traffic.
     Seek { to: NodeId, bytes: Vec<u8> },
@@ -129,7 +136,8 @@ struct Peer {
     sought_until: Now,
     /// Earliest time for another hello that the node didn't request.
     next_hello: Now,
-    /// Earliest time for another list that the node didn't request, and how long to wait after that one.
+    /// Earliest time for another list that the node didn't request, and how long to wait after that
+    /// one.
     next_list: Now,
     list_gap: Duration,
     /// Earliest time for another list in answer to a request.
@@ -154,10 +162,11 @@ impl Peer {
 
 /// The membership state of one node.
 ///
-/// The caller passes on every waiting datagram before it calls [`Self::expire`], or else a busy moment looks like silence
-/// of the peers. It calls [`Self::expire`] when [`Self::deadline`] has come, also if that happens while it handles a
-/// datagram. It reports authenticated datagrams of other kinds with [`Self::on_seen`], and each proven start of a node with
-/// [`Self::on_proven`] before the first datagram of that start.
+/// The caller passes on every waiting datagram before it calls [`Self::expire`], or else a busy
+/// moment looks like silence of the peers. It calls [`Self::expire`] when [`Self::deadline`] has
+/// come, also if that happens while it handles a datagram. It reports authenticated datagrams of
+/// other kinds with [`Self::on_seen`], and each proven start of a node with [`Self::on_proven`]
+/// before the first datagram of that start.
 pub struct Membership {
     me: Ident,
     /// Incarnation of this node. foca has its own copy, but doesn't show it.
@@ -188,15 +197,16 @@ pub struct Membership {
     next_list: Now,
     /// `None` if this node talks to all members.
     neighbours: Option<Neighbours>,
-    /// The latest report of each node whose start is not proven yet, and when the first one arrived.
+    /// The latest report of each node whose start is not proven yet, and when the first one
+    /// arrived.
     unproven: BTreeMap<NodeId, (Now, Member<Ident>)>,
     left: bool,
     drops: BTreeMap<DropReason, u64>,
 }
 
 impl Membership {
-    /// A node without members. Call [`Self::add_seed`] for all known nodes, then [`Self::expire`] when [`Self::deadline`]
-    /// is due.
+    /// A node without members. Call [`Self::add_seed`] for all known nodes, then [`Self::expire`]
+    /// when [`Self::deadline`] is due.
     pub fn new(me: NodeId, generation: Generation, mut random: Random, now: Now) -> Self {
         let me = Ident {
             id: me,
@@ -244,7 +254,8 @@ impl Membership {
         }
     }
 
-    /// Sets the nodes that are probably up. Random hellos would take long to find them among many dead ones.
+    /// Sets the nodes that are probably up. Random hellos would take long to find them among many
+    /// dead ones.
     pub(crate) fn set_likely(&mut self, ids: Vec<NodeId>) {
         self.likely = ids;
     }
@@ -254,7 +265,8 @@ impl Membership {
         self.peers.keys().copied()
     }
 
-    /// Handles a handshake that proves a start of `id`. Starts before the latest known one are ignored.
+    /// Handles a handshake that proves a start of `id`. Starts before the latest known one are
+    /// ignored.
     pub fn on_proven(
         &mut self,
         now: Now,
@@ -472,7 +484,8 @@ impl Membership {
         }
     }
 
-    /// Accepts the sender as a member, unless a later life of it is known, or this life was declared dead.
+    /// Accepts the sender as a member, unless a later life of it is known, or this life was
+    /// declared dead.
     fn admit(
         &mut self,
         now: Now,
@@ -520,7 +533,8 @@ impl Membership {
         }
     }
 
-    /// Handles information from a member about others and about this node. Passes what can be believed to foca.
+    /// Handles information from a member about others and about this node. Passes what can be
+    /// believed to foca.
     fn on_update(
         &mut self,
         now: Now,

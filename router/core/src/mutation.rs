@@ -1,7 +1,8 @@
-//! Deliberate errors of this crate. A test runs the simulator with each of them, to show that the simulator detects them.
+//! Deliberate errors of this crate. A test runs the simulator with each of them, to show that the
+//! simulator detects them.
 //!
-//! They exist only with the feature `mutations`, which no shipped build has. Even then they have no effect until that test
-//! calls `select` in a thread.
+//! They exist only with the feature `mutations`, which no shipped build has. Even then they have no
+//! effect until that test calls `select` in a thread.
 
 /// A deliberate error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +41,8 @@ pub enum Mutation {
     TrustOwnClock,
     /// Own records keep timestamps from the future.
     KeepFalseStamps,
-    /// Of cluster-wide objects the one with the latest timestamp is in force, even if another one has replaced it.
+    /// Of cluster-wide objects the one with the latest timestamp is in force, even if another one
+    /// has replaced it.
     StampsAlone,
     /// Addresses in use count as free.
     ForgetUsed,
@@ -50,7 +52,8 @@ pub enum Mutation {
     KeepSessions,
     /// A removal is void if its issuer is removed by a node that did not know of it.
     ForgetWitnesses,
-    /// The branch of a forked chain that arrived first stays in force, whatever the issuer's removal says.
+    /// The branch of a forked chain that arrived first stays in force, whatever the issuer's
+    /// removal says.
     KeepBranch,
     /// A majority on a removal counts the present voters.
     CountThePresent,
@@ -62,7 +65,8 @@ pub enum Mutation {
     NoSpare,
     /// The records of removed nodes are never deleted.
     KeepFormer,
-    /// No error: a new cluster counts as old, so that short runs delete the records of removed nodes.
+    /// No error: a new cluster counts as old, so that short runs delete the records of removed
+    /// nodes.
     OldAtOnce,
     /// Waits are not reported.
     HideWaits,
@@ -131,7 +135,8 @@ mod selected {
         SELECTED.get() == Some(mutation)
     }
 
-    /// Whether any mutation is on. The core's own assertions are off then, because the simulator must detect it.
+    /// Whether any mutation is on. The core's own assertions are off then, because the simulator
+    /// must detect it.
     pub(crate) fn is_any_on() -> bool {
         SELECTED.get().is_some()
     }

@@ -1,5 +1,5 @@
-//! One node of a cluster. A [`Node`] composes sessions, roster, catalog, sync, address ring and membership. Its caller, the
-//! *shell*, is the daemon or the simulator.
+//! One node of a cluster. A [`Node`] composes sessions, roster, catalog, sync, address ring and
+//! membership. Its caller, the *shell*, is the daemon or the simulator.
 //!
 //! ```text
 //!            start()                Persisted(generation)
@@ -10,8 +10,9 @@
 //!                                  +--> Dead (refused, no answer)
 //! ```
 //!
-//! The shell must carry out outputs in order. [`Output::Persist`] may take long: the node holds back everything that depends
-//! on it until [`Input::Persisted`]. `handle` and `expire` return quickly and never block.
+//! The shell must carry out outputs in order. [`Output::Persist`] may take long: the node holds
+//! back everything that depends on it until [`Input::Persisted`]. `handle` and `expire` return
+//! quickly and never block.
 
 mod cleanup;
 mod cluster;
@@ -85,8 +86,8 @@ enum Phase {
         stored: Stored,
         waits_for: u64,
     },
-    /// Requests members to admit this node. If the host was alone in a cluster before, `Moving` is the state that it takes
-    /// along.
+    /// Requests members to admit this node. If the host was alone in a cluster before, `Moving` is
+    /// the state that it takes along.
     Joining(Box<Joining>, Past, Option<Box<Moving>>),
     /// Admitted. The state that makes this node a member is being written to disk.
     Entering {
@@ -364,7 +365,8 @@ impl Node {
                     random,
                     now,
                 );
-                // A key that was used before wrote records, which must come back first. In another cluster it wrote none.
+                // A key that was used before wrote records, which must come back first. In another
+                // cluster it wrote none.
                 let past = if key_is_new || moving.is_some() {
                     Past::Nothing
                 } else {
@@ -419,7 +421,8 @@ impl Node {
         }
     }
 
-    /// Writes the state that makes this node a member to disk. The node becomes a member once that is durable.
+    /// Writes the state that makes this node a member to disk. The node becomes a member once that
+    /// is durable.
     fn enter(
         &mut self,
         meta: Meta,

@@ -1,8 +1,9 @@
 //! Paths to a peer: the address, TCP connection or relay that datagrams take.
 //!
-//! `Paths` contains the addresses in the peer's record, addresses from which the peer was heard, and members that can relay. It
-//! sends encrypted echo requests along them and selects the best path that replies. Each side selects for itself. An address
-//! counts only once it answered an echo request, or a complete handshake went through it.
+//! `Paths` contains the addresses in the peer's record, addresses from which the peer was heard,
+//! and members that can relay. It sends encrypted echo requests along them and selects the best
+//! path that replies. Each side selects for itself. An address counts only once it answered an echo
+//! request, or a complete handshake went through it.
 
 mod history;
 pub(crate) mod mtu;
@@ -36,18 +37,20 @@ pub const NARROWEST_INNER: u16 =
 pub(crate) enum Class {
     /// In a trusted network, where unencrypted VXLAN is permitted.
     Trusted,
-    /// In a private network (RFC 1918, RFC 4193, RFC 6598): the traffic costs nothing and stays local.
+    /// In a private network (RFC 1918, RFC 4193, RFC 6598): the traffic costs nothing and stays
+    /// local.
     Private,
     /// Any other address.
     Public,
-    /// A TCP connection, for pairs between which UDP is blocked. Preferred to a relay, even a faster one: a relay may cost
-    /// money, and learns who communicates with whom.
+    /// A TCP connection, for pairs between which UDP is blocked. Preferred to a relay, even a
+    /// faster one: a relay may cost money, and learns who communicates with whom.
     Tcp,
     Relayed,
 }
 
-/// Length of the headers around a datagram on this path, IP header included. For TCP it is weft's own length field, because the
-/// kernels handle the rest. A relayed path counts as IPv6; the relay knows its own path.
+/// Length of the headers around a datagram on this path, IP header included. For TCP it is weft's
+/// own length field, because the kernels handle the rest. A relayed path counts as IPv6; the relay
+/// knows its own path.
 pub(crate) fn headers(path: Path) -> u16 {
     match path {
         Path::Direct(UnderlayAddr::Tcp(_)) => STREAM_HEAD as u16,

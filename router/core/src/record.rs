@@ -1,7 +1,7 @@
 //! Encoding of records. A record is verified over the received bytes, and never encoded again.
 //!
-//! The writer signs (Ed25519, strict) `"weft record 1"`, the cluster id and all bytes before the signature. The first two
-//! are not sent. Numbers are big endian.
+//! The writer signs (Ed25519, strict) `"weft record 1"`, the cluster id and all bytes before the
+//! signature. The first two are not sent. Numbers are big endian.
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
@@ -37,7 +37,8 @@ const TAG: &[u8] = b"weft record 1";
 const HEADER: usize = 63;
 const SIGNATURE: usize = 64;
 const TOMBSTONE: u8 = 1;
-/// Kinds from this number on are not valid in records, because the store uses them for its own rows.
+/// Kinds from this number on are not valid in records, because the store uses them for its own
+/// rows.
 pub(crate) const RESERVED_KINDS: u8 = 0xf0;
 
 /// Why bytes are not a record.
@@ -218,7 +219,8 @@ impl Record {
         &self.0.bytes[HEADER + self.key_len()..self.0.bytes.len() - SIGNATURE]
     }
 
-    /// The decoded object and its lineage; `None` for a tombstone, and for values that this version can't read.
+    /// The decoded object and its lineage; `None` for a tombstone, and for values that this version
+    /// can't read.
     pub(crate) fn object(&self) -> Option<&(Object, Lineage)> {
         let read = || {
             let live = !self.is_tombstone();

@@ -1,16 +1,19 @@
-//! The members of the cluster: one hash chain of signed records per issuer, rooted in the founding record.
+//! The members of the cluster: one hash chain of signed records per issuer, rooted in the founding
+//! record.
 //!
-//! INVARIANT: the result depends only on the set of records (`verdict.rs`), so two rosters with the same records agree.
-//! Records are never removed.
+//! INVARIANT: the result depends only on the set of records (`verdict.rs`), so two rosters with the
+//! same records agree. Records are never removed.
 //!
-//! INVARIANT: chains have no gaps, and each record contains the hash of the one before. A chain is forked if its issuer
-//! signed two records with the same index. Then the branch that arrived first stays in force, and the other one is void and
-//! reported. The issuer's revocation names the valid branch (`branch.rs`).
+//! INVARIANT: chains have no gaps, and each record contains the hash of the one before. A chain is
+//! forked if its issuer signed two records with the same index. Then the branch that arrived first
+//! stays in force, and the other one is void and reported. The issuer's revocation names the valid
+//! branch (`branch.rs`).
 //!
-//! INVARIANT: a node's keys never change. A record that admits a known node with another Noise key is refused, and with it
-//! all later records of its issuer.
+//! INVARIANT: a node's keys never change. A record that admits a known node with another Noise key
+//! is refused, and with it all later records of its issuer.
 //!
-//! Records of unknown kinds are kept and passed on, but no later admission in the same chain counts.
+//! Records of unknown kinds are kept and passed on, but no later admission in the same chain
+//! counts.
 
 mod ballot;
 mod branch;
@@ -73,7 +76,8 @@ pub struct Issued {
     pub change: Inserted,
 }
 
-/// A revocation that is not in force yet. It waits until a majority approves its issuer's previous one ([`Roster::approve`]).
+/// A revocation that is not in force yet. It waits until a majority approves its issuer's previous
+/// one ([`Roster::approve`]).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingRevocation {
     pub issuer: NodeId,
@@ -118,7 +122,8 @@ pub struct Roster {
     admissions: BTreeMap<NodeId, BTreeSet<(NodeId, u32)>>,
     loose: BTreeMap<(NodeId, u32), Link>,
     forks: Vec<Fork>,
-    /// Records that continue another branch of a removed node's forked chain than the one in `chains`, by hash.
+    /// Records that continue another branch of a removed node's forked chain than the one in
+    /// `chains`, by hash.
     astray: BTreeMap<[u8; 32], Link>,
     verdict: Arc<Verdict>,
     revision: u64,
@@ -126,8 +131,8 @@ pub struct Roster {
     intake: BTreeMap<NodeId, Intake>,
     /// A chain from a handshake has changed the members, and the caller has not fetched that yet.
     is_new: bool,
-    /// This node's records from this index on are not durable yet. They must not be sent: if they were lost in a crash,
-    /// other records would get their indices, and the chain would be forked.
+    /// This node's records from this index on are not durable yet. They must not be sent: if they
+    /// were lost in a crash, other records would get their indices, and the chain would be forked.
     unsynced: Option<(NodeId, u32)>,
     has_older_members: bool,
 }
@@ -150,8 +155,8 @@ impl Roster {
         (roster, batch)
     }
 
-    /// Loads the records of a welcome ([`Self::records`]). The member that sent them is trusted only as far as the cluster
-    /// id proves it: every record must lead back to the founding one.
+    /// Loads the records of a welcome ([`Self::records`]). The member that sent them is trusted
+    /// only as far as the cluster id proves it: every record must lead back to the founding one.
     pub fn join<'a>(
         cluster: ClusterId,
         records: impl IntoIterator<Item = &'a [u8]>,
@@ -165,7 +170,8 @@ impl Roster {
                 roster = Some(Self::rooted(cluster, link, &mut batch)?);
                 continue;
             };
-            // Only a repeated admission and a fork are checked against the verdict, which takes long in an old cluster.
+            // Only a repeated admission and a fork are checked against the verdict, which takes
+            // long in an old cluster.
             let is_repeated = link
                 .admission()
                 .is_some_and(|new| !admitted.insert(new.id) || new.id == roster.founder);
@@ -185,7 +191,8 @@ impl Roster {
         Ok((roster, batch))
     }
 
-    /// Loads the roster from disk. A chain with a gap is an error, because this node would use an index for the second time.
+    /// Loads the roster from disk. A chain with a gap is an error, because this node would use an
+    /// index for the second time.
     pub fn restore(cluster: ClusterId, stored: &Stored) -> Result<Self, RosterError> {
         let links: Vec<Link> = stored
             .rows(Table::Roster)
@@ -244,7 +251,8 @@ impl Roster {
         }
     }
 
-    /// Admits a node. For a known node the new admission shortens its chain to this node's plus one.
+    /// Admits a node. For a known node the new admission shortens its chain to this node's plus
+    /// one.
     pub fn admit(
         &mut self,
         identity: &Identity,
@@ -332,8 +340,8 @@ impl Roster {
         is_right && self.chain_len(revoked) >= end.valid_links
     }
 
-    /// The record that revokes a node. If there are several, the one that keeps the fewest of its roster records: it proves
-    /// to all nodes that were admitted later that they are no members.
+    /// The record that revokes a node. If there are several, the one that keeps the fewest of its
+    /// roster records: it proves to all nodes that were admitted later that they are no members.
     pub fn revocation(&self, id: &NodeId) -> Option<&[u8]> {
         let revoked = self.verdict.revoked.get(id)?;
         let records = self.chains.values().flatten();
@@ -359,8 +367,8 @@ impl Roster {
         &self.verdict.pending
     }
 
-    /// Members whose chain of admissions is too long for a handshake. A member closer to the founder, with the right to
-    /// invite, should [`Self::admit`] them again.
+    /// Members whose chain of admissions is too long for a handshake. A member closer to the
+    /// founder, with the right to invite, should [`Self::admit`] them again.
     pub fn too_deep(&self) -> Vec<&MemberKeys> {
         self.members()
             .filter(|m| m.depth > MAX_CHAIN as u32)
@@ -376,12 +384,14 @@ impl Roster {
             .sum()
     }
 
-    /// Digest of all records, including both records of each fork. Nodes with the same records have the same digest.
+    /// Digest of all records, including both records of each fork. Nodes with the same records have
+    /// the same digest.
     pub fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Increases with every change, except for approvals and witness statements that decide nothing.
+    /// Increases with every change, except for approvals and witness statements that decide
+    /// nothing.
     pub(crate) fn revision(&self) -> u64 {
         self.revision
     }
@@ -469,7 +479,8 @@ impl Roster {
             .collect()
     }
 
-    /// All records for a joining node: the founding one first, and records that are void because of forks last.
+    /// All records for a joining node: the founding one first, and records that are void because of
+    /// forks last.
     pub fn records(&self) -> Vec<&[u8]> {
         let mut all = self.records_after(&BTreeMap::new());
         let included: BTreeSet<&[u8]> = all.iter().copied().collect();
@@ -562,7 +573,8 @@ impl Roster {
     }
 
     fn take(&mut self, link: Link, before: &BTreeSet<NodeId>) -> Inserted {
-        // A vote at the end of a member's chain can only make further revocations count. Most records are such votes.
+        // A vote at the end of a member's chain can only make further revocations count. Most
+        // records are such votes.
         let decides_nothing = link.witnessed().is_some()
             && self.verdict.do_all_count
             && self.is_member(&link.issuer)

@@ -3,8 +3,8 @@
 use weft_model::Secret;
 use weft_model::digest::sha256_parts;
 
-/// Most secrets. There are more than two only if they are replaced again before all members know the last one, as on both
-/// sides of a split.
+/// Most secrets. There are more than two only if they are replaced again before all members know
+/// the last one, as on both sides of a split.
 const MAX_SECRETS: usize = 16;
 
 /// Secrets, the latest one last. There is always one.

@@ -1,12 +1,15 @@
-//! Encrypted sessions with all peers: handshakes, encrypted datagrams, keepalives, roaming and rekeying.
+//! Encrypted sessions with all peers: handshakes, encrypted datagrams, keepalives, roaming and
+//! rekeying.
 //!
-//! [`Sessions`] holds the links to all peers and does no I/O. Its inputs are datagrams, frames that the carrier decrypted,
-//! and time; its outputs are [`SessionEvent`]s. Inner packets don't pass through it: the carrier encrypts and decrypts them
-//! with the [`Transport`](transport::Transport) from [`SessionEvent::Established`].
+//! [`Sessions`] holds the links to all peers and does no I/O. Its inputs are datagrams, frames that
+//! the carrier decrypted, and time; its outputs are [`SessionEvent`]s. Inner packets don't pass
+//! through it: the carrier encrypts and decrypts them with the [`Transport`](transport::Transport)
+//! from [`SessionEvent::Established`].
 //!
-//! A datagram is checked in this order, and nothing is answered or changed before its turn: length and type; mac1, so that
-//! senders without the cluster's secret get no answer; rate and cookie; Diffie-Hellman; roster; (generation, counter).
-//! `handshake.rs` and `hybrid.rs` describe the exchange, `initiation.rs` when a node starts one, and `link.rs` what happens over time.
+//! A datagram is checked in this order, and nothing is answered or changed before its turn: length
+//! and type; mac1, so that senders without the cluster's secret get no answer; rate and cookie;
+//! Diffie-Hellman; roster; (generation, counter). `handshake.rs` and `hybrid.rs` describe the
+//! exchange, `initiation.rs` when a node starts one, and `link.rs` what happens over time.
 
 mod budget;
 mod cookie;
@@ -65,10 +68,10 @@ pub const MAX_HALF_OPEN: usize = 1024;
 
 /// The links to all peers of a node.
 ///
-/// The caller must process `out` in order, call [`Self::expire`] when [`Self::deadline`] is due (early, late or twice is
-/// harmless), read the deadline again after each call, and pass a `now` that never goes backwards. All datagrams go to
-/// [`Self::handle_datagram`], unless the carrier decrypted them. Then their control and probe frames go to
-/// [`Self::handle_opened`].
+/// The caller must process `out` in order, call [`Self::expire`] when [`Self::deadline`] is due
+/// (early, late or twice is harmless), read the deadline again after each call, and pass a `now`
+/// that never goes backwards. All datagrams go to [`Self::handle_datagram`], unless the carrier
+/// decrypted them. Then their control and probe frames go to [`Self::handle_opened`].
 pub struct Sessions {
     context: Context,
     config: SessionConfig,
@@ -173,7 +176,8 @@ impl Sessions {
         }
     }
 
-    /// Handles a datagram for `local_index` that the carrier decrypted and that came along another path than the link's.
+    /// Handles a datagram for `local_index` that the carrier decrypted and that came along another
+    /// path than the link's.
     pub fn handle_moved(
         &mut self,
         now: Now,
@@ -239,7 +243,8 @@ impl Sessions {
         }
     }
 
-    /// Replaces the keys of a session soon: the kernel's ESP keys are used up or lost, or the peer has restarted.
+    /// Replaces the keys of a session soon: the kernel's ESP keys are used up or lost, or the peer
+    /// has restarted.
     pub fn renew(&mut self, now: Now, peer: &NodeId) {
         if let Some(link) = self.links.get_mut(peer)
             && link.current.is_some()
@@ -248,8 +253,9 @@ impl Sessions {
         }
     }
 
-    /// Handles the departure of a peer: deletes all its keys. Keeps its addresses and handshake counters, so that the peer
-    /// can be reached if it returns, and no old handshake can be replayed.
+    /// Handles the departure of a peer: deletes all its keys. Keeps its addresses and handshake
+    /// counters, so that the peer can be reached if it returns, and no old handshake can be
+    /// replayed.
     pub fn close_session(&mut self, peer: &NodeId, out: &mut Vec<SessionEvent>) {
         if let Some(link) = self.links.get_mut(peer)
             && link.close(&mut self.registry, out)
@@ -290,8 +296,8 @@ impl Sessions {
         }
     }
 
-    /// Deletes everything about a former member. If the node becomes a member again, a recorded handshake is still harmless: a
-    /// session counts only after its first data.
+    /// Deletes everything about a former member. If the node becomes a member again, a recorded
+    /// handshake is still harmless: a session counts only after its first data.
     pub fn forget_peer(&mut self, peer: &NodeId, out: &mut Vec<SessionEvent>) {
         self.close_session(peer, out);
         self.links.remove(peer);
@@ -302,8 +308,9 @@ impl Sessions {
         self.links.peers()
     }
 
-    /// Replaces all keys and the random generator, because this machine may be a copy of a running one. Keys and random numbers
-    /// from before must not be used again. Sessions are established again with new randomness.
+    /// Replaces all keys and the random generator, because this machine may be a copy of a running
+    /// one. Keys and random numbers from before must not be used again. Sessions are established
+    /// again with new randomness.
     pub fn rekey_all(
         &mut self,
         now: Now,
@@ -435,7 +442,8 @@ impl Sessions {
         }
     }
 
-    /// Sets this host's global addresses. Handshakes are sent from each of them if the kernel's choice gets no answer.
+    /// Sets this host's global addresses. Handshakes are sent from each of them if the kernel's
+    /// choice gets no answer.
     pub fn set_own_addresses(&mut self, own: &[IpAddr]) {
         self.registry.own = own.to_vec();
     }
@@ -564,7 +572,8 @@ impl Sessions {
                 let body = body.to_vec();
                 out.push(SessionEvent::Packet { peer, kind, body });
             }
-            // A relayed datagram must not contain another one: of two relays, the first forwards the datagram itself.
+            // A relayed datagram must not contain another one: of two relays, the first forwards
+            // the datagram itself.
             Some(FrameKind::Relay) if from.relay().is_some() => {
                 return Err(DropReason::BadFrame);
             }
@@ -585,7 +594,8 @@ fn decode_control(body: &[u8]) -> Result<Message, DropReason> {
     wire::decode(body).map_err(|_| DropReason::BadFrame)
 }
 
-/// The link with this session or attempt. A free function, so that only `links` and `registry` are borrowed.
+/// The link with this session or attempt. A free function, so that only `links` and `registry` are
+/// borrowed.
 fn link_at<'a>(
     links: &'a mut Links,
     registry: &Registry,

@@ -1,4 +1,5 @@
-//! Data on disk. Batches of keys and values are written in one transaction each. The daemon owns the file.
+//! Data on disk. Batches of keys and values are written in one transaction each. The daemon owns
+//! the file.
 //!
 //! | table | key after the table's byte | value | owner |
 //! |---|---|---|---|
@@ -13,12 +14,13 @@
 //! | 9 | a container engine's id of a network | the network | daemon |
 //! | 10 | endpoint id | the container's details | daemon |
 //!
-//! Table 4 also has the format of the whole store ([`FORMAT`]): two bytes, big endian, followed by the version of weft that
-//! wrote it. A store without that row has format 1.
+//! Table 4 also has the format of the whole store ([`FORMAT`]): two bytes, big endian, followed by
+//! the version of weft that wrote it. A store without that row has format 1.
 
 use std::collections::BTreeMap;
 
-/// Format of the whole store. It is raised only for changes that an older weft must not open. Unknown rows and tables are kept.
+/// Format of the whole store. It is raised only for changes that an older weft must not open.
+/// Unknown rows and tables are kept.
 pub const FORMAT: u16 = 1;
 const FORMAT_ROW: &[u8] = b"format";
 
@@ -66,7 +68,8 @@ impl Table {
 /// A key of the store. Its first byte is the table.
 pub type Key = Vec<u8>;
 
-/// Changes to write in one transaction. Later entries replace earlier ones, and `None` deletes a row.
+/// Changes to write in one transaction. Later entries replace earlier ones, and `None` deletes a
+/// row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch(pub Vec<(Key, Option<Vec<u8>>)>);
 

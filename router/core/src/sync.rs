@@ -1,6 +1,6 @@
-//! Replicates roster and catalog between nodes. New records are pushed at once, and announced for a moment (`announce.rs`).
-//! Every second, or every half second after changes, each node compares digests with one random peer and exchanges what
-//! differs. Nothing relies on the pushes alone.
+//! Replicates roster and catalog between nodes. New records are pushed at once, and announced for a
+//! moment (`announce.rs`). Every second, or every half second after changes, each node compares
+//! digests with one random peer and exchanges what differs. Nothing relies on the pushes alone.
 //!
 //! ```text
 //! A                                B
@@ -14,13 +14,14 @@
 //!   <---------- roster, deltas --- each burst ends with a digest: repeat until equal
 //! ```
 //!
-//! A delta names the range of sequences that it covers without gaps. If that range doesn't connect to what the receiver
-//! has, the receiver only stores the records. Two nodes may have a log up to the same sequence and still differ: because a
-//! node lied about being complete, or a copy of the writer ran. Then they exchange all valid records of the log, at most
-//! every ten seconds.
+//! A delta names the range of sequences that it covers without gaps. If that range doesn't connect
+//! to what the receiver has, the receiver only stores the records. Two nodes may have a log up to
+//! the same sequence and still differ: because a node lied about being complete, or a copy of the
+//! writer ran. Then they exchange all valid records of the log, at most every ten seconds.
 //!
-//! After a start this node may not write ([`Sync::ready`]) until a peer has shown how much of this node's own log it has.
-//! So records that a restored disk lost come back first. If the disk surely lost nothing, the wait is short.
+//! After a start this node may not write ([`Sync::ready`]) until a peer has shown how much of this
+//! node's own log it has. So records that a restored disk lost come back first. If the disk surely
+//! lost nothing, the wait is short.
 
 mod announce;
 mod burst;
@@ -65,7 +66,8 @@ const OWN_LOG_WAIT: Duration = Duration::from_secs(30);
 const ALL_ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Up to this many peers, new records are pushed to all of them.
 const SMALL: usize = 8;
-/// How long a new member of a large or old cluster listens only to the peer that has last sent it missing records.
+/// How long a new member of a large or old cluster listens only to the peer that has last sent it
+/// missing records.
 const SOURCE_KEPT: Duration = Duration::from_millis(300);
 const MAX_WARNINGS: usize = 256;
 
@@ -111,11 +113,11 @@ pub struct Stores<'a> {
 /// Stored records that this node wrote in earlier starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Past {
-    /// All of them: the disk was not touched since a start that had them all. The node waits only until the live peers had
-    /// time to answer.
+    /// All of them: the disk was not touched since a start that had them all. The node waits only
+    /// until the live peers had time to answer.
     Whole,
-    /// Perhaps not all, because the disk may be an old copy. The node must ask others first, or it would overwrite its own
-    /// records and assign addresses twice.
+    /// Perhaps not all, because the disk may be an old copy. The node must ask others first, or it
+    /// would overwrite its own records and assign addresses twice.
     Unsure,
     /// There are none: the key is new.
     Nothing,
@@ -181,10 +183,11 @@ impl Sync {
         }
     }
 
-    /// Whether this node may write records and allocate addresses. It may if it is alone; or once its peers have shown and
-    /// returned what they have of its own log; or after half a minute without answers (three seconds if the disk surely has
-    /// everything). It waits for all peers, or for those that answer within the first seconds: the first one to answer may
-    /// have been disconnected before. For a new member one answer is enough.
+    /// Whether this node may write records and allocate addresses. It may if it is alone; or once
+    /// its peers have shown and returned what they have of its own log; or after half a minute
+    /// without answers (three seconds if the disk surely has everything). It waits for all peers,
+    /// or for those that answer within the first seconds: the first one to answer may have been
+    /// disconnected before. For a new member one answer is enough.
     pub fn ready(&self, now: Now, roster: &Roster) -> bool {
         if mutation::is_on(Mutation::IgnoreOwnLog) {
             return true;
@@ -437,8 +440,8 @@ impl Sync {
         self.peers.values().map(|peer| peer.jobs.len()).sum()
     }
 
-    /// Notes the peer that sends missing records to a new member of a large or old cluster. Otherwise each of its peers would
-    /// send it all records.
+    /// Notes the peer that sends missing records to a new member of a large or old cluster.
+    /// Otherwise each of its peers would send it all records.
     fn set_source(&mut self, now: Now, peer: NodeId, roster: &Roster) {
         let is_new = self.past == Past::Nothing && self.agreed.is_none();
         let has_many_logs = roster.is_large() || roster.is_old();
@@ -460,7 +463,8 @@ impl Sync {
         }
     }
 
-    /// Selects enough peers that every node gets the news when they pass it on. In a small cluster that is all peers.
+    /// Selects enough peers that every node gets the news when they pass it on. In a small cluster
+    /// that is all peers.
     fn choose_few(&mut self, all: Vec<NodeId>) -> Vec<NodeId> {
         let fan_out = match all.len() {
             few @ ..=SMALL => few,

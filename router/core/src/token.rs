@@ -1,4 +1,5 @@
-//! Join tokens, called invitations in messages to people: `weft token` prints them, and `weft up --join` accepts them.
+//! Join tokens, called invitations in messages to people: `weft token` prints them, and
+//! `weft up --join` accepts them.
 //!
 //! ```text
 //! weft1_ base64url( signed body | secret 32 | first 4 of SHA-256 over both )
@@ -6,12 +7,12 @@
 //! secret      = HKDF(cluster secret, signed body)
 //! ```
 //!
-//! The secret is derived from the body, so any member can verify a token that it has never seen, and a forged body has no
-//! valid secret.
+//! The secret is derived from the body, so any member can verify a token that it has never seen,
+//! and a forged body has no valid secret.
 //!
-//! A member's DNS name is an entry of its own after the member's entry. It has no addresses, and its id and key contain the
-//! name's letters. Another such entry limits the rights of nodes that join with the token. Released versions skip entries
-//! without addresses.
+//! A member's DNS name is an entry of its own after the member's entry. It has no addresses, and
+//! its id and key contain the name's letters. Another such entry limits the rights of nodes that
+//! join with the token. Released versions skip entries without addresses.
 
 mod pasted;
 
@@ -36,7 +37,8 @@ use weft_model::{ClusterId, NodeId, Secret};
 pub const MAX_MEMBERS: usize = 5;
 /// Most addresses per member.
 pub const MAX_ADDRESSES: usize = 4;
-/// Length of the longest signed body in bytes. It is sent in the first datagram, beside the handshake.
+/// Length of the longest signed body in bytes. It is sent in the first datagram, beside the
+/// handshake.
 pub const MAX_SIGNED: usize = 880;
 
 /// First letters of every token.
@@ -93,7 +95,8 @@ pub struct TokenMember {
     pub tcp_port: Option<NonZeroU16>,
 }
 
-/// Encodes a port as two bytes in network order, with zero for none. Beside the handshake there is no room for more.
+/// Encodes a port as two bytes in network order, with zero for none. Beside the handshake there is
+/// no room for more.
 mod port_bytes {
     use std::num::NonZeroU16;
 
@@ -211,8 +214,8 @@ impl TokenBody {
         self.uses == 0
     }
 
-    /// Whether the token has expired. A token from a clock that was ahead must not be valid until the correct time has
-    /// reached that.
+    /// Whether the token has expired. A token from a clock that was ahead must not be valid until
+    /// the correct time has reached that.
     pub(crate) fn is_expired(&self, time: u64) -> bool {
         let life = self.expires_at.saturating_sub(self.issued_at);
         let latest = time.saturating_add(life.max(TOLERANCE.as_secs()));

@@ -1,8 +1,9 @@
 //! Protects keys in virtual machines that are resumed from a snapshot.
 //!
-//! Two machines that continue from one memory image have the same keys, counters and random generators. They would encrypt
-//! different data with the same key and nonce, which breaks the encryption. So each key belongs to the generation of the
-//! virtual machine in which it was made, and encrypts nothing in a later one.
+//! Two machines that continue from one memory image have the same keys, counters and random
+//! generators. They would encrypt different data with the same key and nonce, which breaks the
+//! encryption. So each key belongs to the generation of the virtual machine in which it was made,
+//! and encrypts nothing in a later one.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

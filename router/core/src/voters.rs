@@ -1,16 +1,20 @@
-//! Decides which node takes over the addresses of a removed node. All functions depend only on records.
+//! Decides which node takes over the addresses of a removed node. All functions depend only on
+//! records.
 //!
-//! No votes are needed in normal operation: each node allocates from its own part of the range. Only the part of a removed
-//! node needs a majority, so that two sides of a split never both take it. The majority is one of the *voters that the
-//! owner itself recorded*. It may take only the addresses that the owner had promised not to grant to anybody (*locked*):
-//! shortly before it died, the owner may have granted others to a third node, and only that node may know.
+//! No votes are needed in normal operation: each node allocates from its own part of the range.
+//! Only the part of a removed node needs a majority, so that two sides of a split never both take
+//! it. The majority is one of the *voters that the owner itself recorded*. It may take only the
+//! addresses that the owner had promised not to grant to anybody (*locked*): shortly before it
+//! died, the owner may have granted others to a third node, and only that node may know.
 //!
-//! An owner alone writes its sets of voters, so they form a sequence: `1, 2, 3 ...`. A set is in force once a majority of
-//! the previous set has promised to honour it ([`Vote::seen`]). A voter with that promise will not vote under an older set,
-//! and a voter that has voted ([`Vote::gone`]) makes no further promises. So at most one of two sets can ever reach a
-//! majority. New members on one side of a split count only after the old majority has accepted them, so no side can create
-//! a majority of its own. (A new configuration that the previous one must ratify is an idea from Lamport, Malkhi, Zhou,
-//! "Reconfiguring a State Machine", 2010. Here it needs no consensus, because each sequence has one writer.)
+//! An owner alone writes its sets of voters, so they form a sequence: `1, 2, 3 ...`. A set is in
+//! force once a majority of the previous set has promised to honour it ([`Vote::seen`]). A voter
+//! with that promise will not vote under an older set, and a voter that has voted ([`Vote::gone`])
+//! makes no further promises. So at most one of two sets can ever reach a majority. New members on
+//! one side of a split count only after the old majority has accepted them, so no side can create a
+//! majority of its own. (A new configuration that the previous one must ratify is an idea from
+//! Lamport, Malkhi, Zhou, "Reconfiguring a State Machine", 2010. Here it needs no consensus,
+//! because each sequence has one writer.)
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -31,9 +35,10 @@ pub struct Electorate<'a> {
 }
 
 impl<'a> Electorate<'a> {
-    /// Creates it from the one or two known sets of an owner. `None` if there is none, or if the predecessor of the latest
-    /// is not known yet. An administrator has declared the `destroyed` nodes lost. They don't count as voters, because
-    /// otherwise a lost majority could never be replaced.
+    /// Creates it from the one or two known sets of an owner. `None` if there is none, or if the
+    /// predecessor of the latest is not known yet. An administrator has declared the `destroyed`
+    /// nodes lost. They don't count as voters, because otherwise a lost majority could never be
+    /// replaced.
     pub fn new(
         owner: NodeId,
         sets: impl IntoIterator<Item = &'a Voters>,
@@ -99,7 +104,8 @@ impl<'a> Electorate<'a> {
         }
     }
 
-    /// Addresses that the owner must not grant. Until the latest set is in force, those of both sets.
+    /// Addresses that the owner must not grant. Until the latest set is in force, those of both
+    /// sets.
     pub fn locked(&self, vote: impl Fn(&NodeId) -> Option<Vote>) -> Vec<(u32, u32)> {
         match &self.next {
             None => self.base.locked.clone(),
@@ -108,7 +114,8 @@ impl<'a> Electorate<'a> {
         }
     }
 
-    /// The set whose majority has noted the owner's removal. If the owner left `by_itself`, that counts as its own vote.
+    /// The set whose majority has noted the owner's removal. If the owner left `by_itself`, that
+    /// counts as its own vote.
     pub fn decided(
         &self,
         vote: impl Fn(&NodeId) -> Option<Vote>,
@@ -151,8 +158,8 @@ impl<'a> Electorate<'a> {
     }
 }
 
-/// More than half of all voters, including the owner: so two nodes can't remove each other, and of two nodes neither can
-/// remove the other.
+/// More than half of all voters, including the owner: so two nodes can't remove each other, and of
+/// two nodes neither can remove the other.
 fn majority(set: &Voters) -> usize {
     // There are at most thirteen.
     let voters = set.voters.iter().enumerate();
@@ -239,8 +246,8 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the voters know and when, at most one set of an owner is ever decided, in any two states of the votes
-        /// of which one follows from the other.
+        /// Whatever the voters know and when, at most one set of an owner is ever decided, in any
+        /// two states of the votes of which one follows from the other.
         #[test]
         fn at_most_one_set_is_ever_decided(
             sets in proptest::collection::vec(proptest::collection::btree_set(2u8..9, 1..6), 2..4),

@@ -1,7 +1,9 @@
-//! Limits the memory that decoders allocate for malicious input: a small constant, and a small multiple of the input's size.
+//! Limits the memory that decoders allocate for malicious input: a small constant, and a small
+//! multiple of the input's size.
 //!
-//! A counting allocator measures the peak of each decoding on its own thread, including the result. For growing collections it
-//! counts the worst case, in which the old allocation exists until the new one is filled.
+//! A counting allocator measures the peak of each decoding on its own thread, including the result.
+//! For growing collections it counts the worst case, in which the old allocation exists until the
+//! new one is filled.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -23,10 +25,12 @@ use weft_model::wire;
 use weft_model::wire::{MAX_BODY, MAX_DECODE, Message};
 use weft_model::{ClusterId, EndpointId, Generation, Label, NodeId, Proto, Secret, Stamp};
 
-/// Allowance for any input: the first node of a map (room for eleven pairs of strings, 544 bytes) or the first four elements of
-/// a vector (at most 352 bytes, for an invitation's members), and the text of an error.
+/// Allowance for any input: the first node of a map (room for eleven pairs of strings, 544 bytes)
+/// or the first four elements of a vector (at most 352 bytes, for an invitation's members), and the
+/// text of an error.
 const SMALL: usize = 1024;
-/// A vector grows by doubling, and the old allocation exists until then: in the worst case three times its elements.
+/// A vector grows by doubling, and the old allocation exists until then: in the worst case three
+/// times its elements.
 const GROWTH: usize = 3;
 /// Number of random inputs per subject, in addition to the systematic ones.
 const RANDOM_INPUTS: usize = 10_000;
@@ -122,8 +126,8 @@ fn encodings(number: u64) -> [Vec<u8>; 4] {
     ]
 }
 
-/// Replaces the byte at `at` by lengths from slightly too large to absurd, in every encoding, with and without the rest of the
-/// sample.
+/// Replaces the byte at `at` by lengths from slightly too large to absurd, in every encoding, with
+/// and without the rest of the sample.
 fn hostile_lengths(sample: &[u8], at: usize) -> impl Iterator<Item = Vec<u8>> {
     let left = (sample.len() - at) as u64;
     let limit = MAX_DECODE as u64;

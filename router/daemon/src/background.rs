@@ -5,7 +5,8 @@
 //!    ▲                     │
 //!    └──── stdout: one ────┘  {"progress":…}*  then {"up":…} or {"failed":…}, then end of file
 //! ```
-//! The child executes this program again instead of forking, so that no other threads need to be considered.
+//! The child executes this program again instead of forking, so that no other threads need to be
+//! considered.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -82,7 +83,8 @@ enum Report {
     Failed(String),
 }
 
-/// Reports the progress of a start. Clones report for the same start. Only the first result, success or failure, is reported.
+/// Reports the progress of a start. Clones report for the same start. Only the first result,
+/// success or failure, is reported.
 #[derive(Clone, Debug)]
 pub struct Ready {
     to: Arc<Mutex<Receiver>>,
@@ -136,8 +138,8 @@ impl Ready {
         let mut to = self.lock();
         match &mut *to {
             Receiver::Parent(pipe) => {
-                // Not earlier, so that ctrl-C on the terminal could abort the start. setsid fails only for the leader of a
-                // process group, which a child process is not.
+                // Not earlier, so that ctrl-C on the terminal could abort the start. setsid fails
+                // only for the leader of a process group, which a child process is not.
                 let _ = nix::unistd::setsid();
                 send(pipe, &Report::Up(Box::new(summary)));
             }
@@ -226,7 +228,8 @@ fn listen(
     None
 }
 
-/// Main function of the child process: runs `daemon` until it is stopped. Returns whether it succeeded.
+/// Main function of the child process: runs `daemon` until it is stopped. Returns whether it
+/// succeeded.
 pub fn become_daemon(
     daemon: impl FnOnce(UpConfig, Ready) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {

@@ -1,5 +1,6 @@
-//! Replaces a daemon without interruption: the successor takes over the descriptors, so that next hops, queues and listeners
-//! are kept. At no time do both read from the same descriptor or write to the same database.
+//! Replaces a daemon without interruption: the successor takes over the descriptors, so that next
+//! hops, queues and listeners are kept. At no time do both read from the same descriptor or write
+//! to the same database.
 //!
 //! ```text
 //! successor (weft restart)                      predecessor (the daemon that runs)
@@ -13,9 +14,9 @@
 //!   ─── up ────────────────────────────────────▶  exits without removing anything
 //! ```
 //!
-//! The predecessor keeps the descriptors until `up`. If the connection breaks before that, because the successor failed or was
-//! killed, it starts again with them. If the successor hangs, it is killed first, because it would keep the state directory
-//! locked.
+//! The predecessor keeps the descriptors until `up`. If the connection breaks before that, because
+//! the successor failed or was killed, it starts again with them. If the successor hangs, it is
+//! killed first, because it would keep the state directory locked.
 
 mod channel;
 mod handing;
@@ -50,10 +51,11 @@ pub(crate) const PROTOCOL: &str = "weft-handover";
 
 /// Timeout for answers that need no work, with a margin for overloaded machines.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the predecessor's release, which waits for containers that are being attached, and for the disk.
+/// Timeout for the predecessor's release, which waits for containers that are being attached, and
+/// for the disk.
 const RELEASE: Duration = Duration::from_secs(30);
-/// Timeout for the successor to open the database, which takes milliseconds. Meanwhile, this node does not answer gossip, and
-/// members would consider it dead after a few seconds.
+/// Timeout for the successor to open the database, which takes milliseconds. Meanwhile, this node
+/// does not answer gossip, and members would consider it dead after a few seconds.
 const PREPARE: Duration = Duration::from_secs(5);
 /// Interval for checking whether a successor that prepares is slow or hangs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -183,7 +185,8 @@ impl Inheritance {
     }
 }
 
-/// The previous daemon, from its successor's view. It resumes if this is dropped before [`Predecessor::finish`].
+/// The previous daemon, from its successor's view. It resumes if this is dropped before
+/// [`Predecessor::finish`].
 pub(crate) struct Predecessor(Channel);
 
 impl Predecessor {
@@ -289,14 +292,16 @@ impl Successor {
         Err(io::ErrorKind::TimedOut.into())
     }
 
-    /// Confirms that this process no longer reads the descriptors, and waits for the end of the successor's start.
+    /// Confirms that this process no longer reads the descriptors, and waits for the end of the
+    /// successor's start.
     pub(crate) async fn resign(mut self) -> io::Result<()> {
         self.0.send(&Message::Stopped, None).await?;
         let up = self.0.expect(Message::Up, START).await;
         self.kill_if_late(up)
     }
 
-    /// Kills a successor that timed out, so that it can't resume later, when the predecessor runs again.
+    /// Kills a successor that timed out, so that it can't resume later, when the predecessor runs
+    /// again.
     fn kill_if_late(&self, outcome: io::Result<()>) -> io::Result<()> {
         if let Err(error) = &outcome
             && error.kind() == io::ErrorKind::TimedOut

@@ -1,4 +1,5 @@
-//! The daemon: starts and stops all parts in order, and serves the API. Decisions are made in weft-core and the other crates.
+//! The daemon: starts and stops all parts in order, and serves the API. Decisions are made in
+//! weft-core and the other crates.
 
 mod api;
 pub mod background;

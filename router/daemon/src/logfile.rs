@@ -104,8 +104,8 @@ impl Write for LineWriter {
     }
 }
 
-/// Log file that is at most one line longer than [`MAX_BYTES`]. Standard error is redirected to it as well, so that panics are
-/// logged.
+/// Log file that is at most one line longer than [`MAX_BYTES`]. Standard error is redirected to it
+/// as well, so that panics are logged.
 struct LogFile {
     path: PathBuf,
     file: File,

@@ -1,5 +1,5 @@
-//! weft as a system service, under systemd or OpenRC. `weft up` hands the daemon to the service if that is enabled. The service
-//! keeps the flags for each boot.
+//! weft as a system service, under systemd or OpenRC. `weft up` hands the daemon to the service if
+//! that is enabled. The service keeps the flags for each boot.
 
 pub mod openrc;
 pub mod systemd;
@@ -16,10 +16,12 @@ use crate::background;
 
 /// File in the state directory with the last flags of `weft up`.
 pub(crate) const FLAGS: &str = "flags.json";
-/// File in the state directory that marks a service that `weft down` disabled, so that `weft up` enables it again.
+/// File in the state directory that marks a service that `weft down` disabled, so that `weft up`
+/// enables it again.
 pub(crate) const DOWN: &str = "down";
 
-/// Whether this configuration is the service's, and the service is enabled or was disabled by `weft down`.
+/// Whether this configuration is the service's, and the service is enabled or was disabled by
+/// `weft down`.
 pub fn is_for(config: &UpConfig) -> bool {
     is_usual(&config.run_dir, &config.state_dir) && (is_enabled() || is_down())
 }

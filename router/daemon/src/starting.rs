@@ -1,5 +1,6 @@
-//! Reports the progress of a starting daemon to other commands, in a file in the run directory. The daemon keeps the file
-//! locked until its control socket answers. However the daemon ends, the kernel releases the lock.
+//! Reports the progress of a starting daemon to other commands, in a file in the run directory. The
+//! daemon keeps the file locked until its control socket answers. However the daemon ends, the
+//! kernel releases the lock.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -54,7 +55,8 @@ impl Drop for Notice {
     }
 }
 
-/// Returns the process id of a starting daemon and its present step, or `None` if no daemon is starting.
+/// Returns the process id of a starting daemon and its present step, or `None` if no daemon is
+/// starting.
 pub fn read(run_dir: &Path) -> Option<(u32, String)> {
     let file = File::open(run_dir.join(FILE)).ok()?;
     let Err((file, _)) = Flock::lock(file, FlockArg::LockSharedNonblock) else {

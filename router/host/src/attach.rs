@@ -1,5 +1,5 @@
-//! Attaches and detaches namespaces: the core assigns address and names, the kernel gets interface and rules, and the
-//! attachment is stored on disk before the caller gets an answer.
+//! Attaches and detaches namespaces: the core assigns address and names, the kernel gets interface
+//! and rules, and the attachment is stored on disk before the caller gets an answer.
 
 pub mod engines;
 pub mod labels;
@@ -101,8 +101,8 @@ impl Attacher {
         }
     }
 
-    /// Waits for the end of a previous attachment: when a container restarts, a runtime may attach it while another of its
-    /// processes still detaches the old one.
+    /// Waits for the end of a previous attachment: when a container restarts, a runtime may attach
+    /// it while another of its processes still detaches the old one.
     async fn wait_for_farewell(&self, request: &AttachRequest) {
         // Containers that were attached with `weft attach` remain attached while they are stopped.
         let runtimes = request.container_id.as_ref();
@@ -176,8 +176,8 @@ impl Attacher {
         Ok(attachment.attached)
     }
 
-    /// Detaches containers whose interfaces have disappeared, because their namespace is gone. Containers that may be started
-    /// again keep their address.
+    /// Detaches containers whose interfaces have disappeared, because their namespace is gone.
+    /// Containers that may be started again keep their address.
     pub async fn drop_vanished(&self) {
         if self.vanished().await.is_empty() {
             return;
@@ -203,7 +203,8 @@ impl Attacher {
 
     /// Attachments without an interface that are not being detached.
     async fn vanished(&self) -> Vec<EndpointId> {
-        // Docker's attachments take no turn, so those that are created while the interfaces are listed must be left out.
+        // Docker's attachments take no turn, so those that are created while the interfaces are
+        // listed must be left out.
         let known: BTreeSet<EndpointId> = self.containers.lock().ids().collect();
         let Ok(veths) = blocking(self.weft_netns.clone(), WeftNetns::veths).await else {
             return Vec::new();
@@ -218,7 +219,8 @@ impl Attacher {
     /// Moves attachments to new addresses if other nodes own the old ones now.
     pub async fn update_addresses(&self, view: &View) {
         let mut moved = mismatches::moved(view, &self.containers.lock());
-        // A stopped container has no interface to change. It gets the new address when it starts again.
+        // A stopped container has no interface to change. It gets the new address when it starts
+        // again.
         moved.retain(|(attachment, _)| attachment.again.is_none() || attachment.reopen().is_some());
         if moved.is_empty() {
             return;
@@ -262,8 +264,9 @@ impl Attacher {
         self.connect(&request, endpoint, netns).await.map(drop)
     }
 
-    /// Releases endpoints of this host without an attachment. They are left if the daemon died while creating them, or if its
-    /// disk was restored from a backup and other nodes returned newer records.
+    /// Releases endpoints of this host without an attachment. They are left if the daemon died
+    /// while creating them, or if its disk was restored from a backup and other nodes returned
+    /// newer records.
     pub async fn drop_orphans(&self) {
         // Every attachment starts like this, so many may exist while containers are starting.
         let _one_at_a_time = self.containers.pause_when_idle().await;
@@ -402,7 +405,8 @@ impl Attacher {
         Ok(attached)
     }
 
-    /// Detaches all of these at once, because rules, connection tracking and disk need one pass regardless of their number.
+    /// Detaches all of these at once, because rules, connection tracking and disk need one pass
+    /// regardless of their number.
     pub(crate) async fn disconnect(&self, ids: &[EndpointId]) -> Result<(), ApiError> {
         if ids.is_empty() {
             return Ok(());
@@ -448,8 +452,8 @@ impl Attacher {
         removed.and(applied).map_err(internal)
     }
 
-    /// Deletes the connection tracking entries of removed containers' addresses. This reads all entries, so concurrent callers
-    /// share the next pass.
+    /// Deletes the connection tracking entries of removed containers' addresses. This reads all
+    /// entries, so concurrent callers share the next pass.
     async fn forget_connections(&self, gone: Vec<IpAddr>) -> Result<(), String> {
         let wanted = || self.containers.gone.lock();
         wanted().extend(gone);

@@ -1,5 +1,5 @@
-//! Configuration of the daemon: flags override environment variables, which override `/etc/weft/weft.toml`, which overrides the
-//! defaults.
+//! Configuration of the daemon: flags override environment variables, which override
+//! `/etc/weft/weft.toml`, which overrides the defaults.
 
 pub(crate) mod allowed;
 mod file;
@@ -55,8 +55,8 @@ pub enum DockerUse {
 /// Checked configuration of a daemon. `weft up` passes it to the daemon's process as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpConfig {
-    /// Options merged from flags, environment, file and defaults. The daemon reads those with a default, and those that
-    /// need parsing, from the fields below.
+    /// Options merged from flags, environment, file and defaults. The daemon reads those with a
+    /// default, and those that need parsing, from the fields below.
     pub options: Options,
     /// Invitation for a host that is in no cluster yet.
     pub join: Option<Token>,
@@ -86,7 +86,8 @@ pub struct UpConfig {
     pub log: String,
     /// Take over from the running daemon.
     pub take_over: bool,
-    /// Flags and environment variables without the file, with which another daemon can be started the same way.
+    /// Flags and environment variables without the file, with which another daemon can be started
+    /// the same way.
     #[serde(rename = "asked")]
     pub requested: Options,
 }
@@ -223,7 +224,8 @@ pub fn kernel_hostname() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default()
 }
 
-/// Returns the first label of the host's name, with invalid characters replaced. `None` if the host has no name yet.
+/// Returns the first label of the host's name, with invalid characters replaced. `None` if the host
+/// has no name yet.
 pub fn machine_name(hostname: &str) -> Option<NodeName> {
     let first = hostname.trim().split('.').next().unwrap_or_default();
     let mapped: String = first

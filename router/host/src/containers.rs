@@ -79,7 +79,8 @@ impl Containers {
         Ok(self.locks.lock_netns(number).await)
     }
 
-    /// Like [`Self::lock_netns`] for the namespace of these attachments. If they are in several, waits for all containers.
+    /// Like [`Self::lock_netns`] for the namespace of these attachments. If they are in several,
+    /// waits for all containers.
     pub(crate) async fn lock_netns_of(&self, which: &Which) -> NamespaceLock<'_> {
         let selected = self.lock().find(which);
         let mut spaces = selected

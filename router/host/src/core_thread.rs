@@ -1,5 +1,6 @@
-//! The thread that owns the [`Node`]: passes inputs to it and carries out its outputs. Nothing here may block for long, because
-//! gossip runs on this thread, and a node that answers late is considered dead.
+//! The thread that owns the [`Node`]: passes inputs to it and carries out its outputs. Nothing here
+//! may block for long, because gossip runs on this thread, and a node that answers late is
+//! considered dead.
 
 mod clock;
 mod worker;
@@ -30,8 +31,8 @@ use worker::{Outlets, Worker};
 
 pub use clock::Clock;
 
-/// Capacity of the core's queue. When it is full, the carrier's events are dropped, which will be repeated, and requests are
-/// refused.
+/// Capacity of the core's queue. When it is full, the carrier's events are dropped, which will be
+/// repeated, and requests are refused.
 const QUEUE: usize = 8192;
 /// How long a command waits for a new session. This is enough for a handshake through a relay.
 const HANDSHAKE: Duration = Duration::from_secs(1);
@@ -104,7 +105,8 @@ pub struct Core {
     clock: Clock,
 }
 
-/// Receiving end of the queue. It is created before the thread, because carrier and disk need senders first.
+/// Receiving end of the queue. It is created before the thread, because carrier and disk need
+/// senders first.
 pub struct Inbox {
     queue: SyncSender<Message>,
     messages: Receiver<Message>,
@@ -114,7 +116,8 @@ pub struct Inbox {
 /// State that must reach the core even if the queue is full.
 #[derive(Default)]
 struct Mark {
-    /// Highest batch that is on disk. Batches are numbered from 1 without gaps and written in order.
+    /// Highest batch that is on disk. Batches are numbered from 1 without gaps and written in
+    /// order.
     highest: AtomicU64,
     /// The disk started or stopped refusing writes.
     turned: AtomicBool,
@@ -134,8 +137,8 @@ impl Default for Inbox {
 }
 
 impl Inbox {
-    /// Callback for the disk thread. It never waits for the core: the mark holds the state, and the message only wakes the
-    /// core.
+    /// Callback for the disk thread. It never waits for the core: the mark holds the state, and the
+    /// message only wakes the core.
     pub fn disk(&self) -> impl Fn(DiskEvent) + Send + 'static {
         let (queue, mark) = (self.queue.clone(), self.mark.clone());
         move |updates| {
@@ -149,7 +152,8 @@ impl Inbox {
         }
     }
 
-    /// Callback for the carrier's threads. It never waits: messages are dropped while the queue is full.
+    /// Callback for the carrier's threads. It never waits: messages are dropped while the queue is
+    /// full.
     pub fn carrier(&self) -> Box<dyn Fn(CarrierEvent) + Send + Sync> {
         let queue = self.queue.clone();
         Box::new(move |event| match queue.try_send(Message::Carrier(event)) {
@@ -211,7 +215,8 @@ impl Core {
         self.clock.now()
     }
 
-    /// Waits until the node may write records and assign addresses. After some starts, this takes a while.
+    /// Waits until the node may write records and assign addresses. After some starts, this takes a
+    /// while.
     pub async fn may_write(&self) {
         let mut views = self.watch();
         let may = |view: &Option<Arc<View>>| view.as_ref().is_none_or(|v| v.starting.is_none());
@@ -219,7 +224,8 @@ impl Core {
         drop(views.wait_for(may).await);
     }
 
-    /// Sends a request to the node. Requests that write wait until the node may write; those that only release something don't.
+    /// Sends a request to the node. Requests that write wait until the node may write; those that
+    /// only release something don't.
     pub async fn command(&self, command: Command) -> Result<Reply, CommandError> {
         if !matches!(command, Command::Release(_)) {
             self.may_write().await;
@@ -227,7 +233,8 @@ impl Core {
         self.ask(command).await
     }
 
-    /// Like [`Self::command`], but queues the request immediately, so that requests are processed in the order of the calls.
+    /// Like [`Self::command`], but queues the request immediately, so that requests are processed
+    /// in the order of the calls.
     pub fn ask(
         &self,
         command: Command,
@@ -256,8 +263,8 @@ impl Core {
         answer.await.unwrap_or_default()
     }
 
-    /// Establishes sessions with those of these live members that have none, as in a large cluster. Waits until they exist, or
-    /// for `HANDSHAKE`.
+    /// Establishes sessions with those of these live members that have none, as in a large cluster.
+    /// Waits until they exist, or for `HANDSHAKE`.
     pub async fn connect(&self, members: &[&Member]) {
         let mut views = self.watch();
         let connected = async {

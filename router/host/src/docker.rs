@@ -1,4 +1,5 @@
-//! Network driver for Docker: creates the cluster's networks in the engine, and attaches their containers.
+//! Network driver for Docker: creates the cluster's networks in the engine, and attaches their
+//! containers.
 //!
 //! | file | content |
 //! |---|---|
@@ -45,10 +46,12 @@ const ADDRESS_SPACE: &str = "weft";
 const DRIVER: &str = "weft";
 /// Option of an engine's network with the name of the cluster's network.
 const WEFT_NETWORK: &str = "weft.network";
-/// Option of an engine's network. With the value `docker`, the engine itself provides the default route and publishes ports.
+/// Option of an engine's network. With the value `docker`, the engine itself provides the default
+/// route and publishes ports.
 const ENGINE_GATEWAY: &str = "weft.gateway";
 
-/// Error returned to an engine if an answer takes too long, such as while weft starts and waits for other hosts.
+/// Error returned to an engine if an answer takes too long, such as while weft starts and waits for
+/// other hosts.
 const NO_ANSWER: &str = "weft did not answer in time; containers with restart policy always or unless-stopped will start later";
 /// Error returned to an engine that calls before weft is ready.
 const NOT_YET: &str = "weft is still starting; containers with restart policy always or unless-stopped will start afterwards";

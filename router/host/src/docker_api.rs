@@ -1,4 +1,5 @@
-//! A read-only socket that lists the containers of all hosts in Docker's API (`weft up --docker-api`).
+//! A read-only socket that lists the containers of all hosts in Docker's API
+//! (`weft up --docker-api`).
 //!
 //! ```text
 //! view + details of other hosts (fetch.rs) --> list (list.rs) --> routes and events (routes.rs, render.rs) --> readers.rs
@@ -191,8 +192,8 @@ impl DockerApi {
         Ok(self.readers.lock().progress(list.revision, Instant::now()))
     }
 
-    /// Refuses further lists, and waits for clients that are inspecting containers. Traefik removes the route of a container that
-    /// it can't inspect, but keeps all if it gets no list.
+    /// Refuses further lists, and waits for clients that are inspecting containers. Traefik removes
+    /// the route of a container that it can't inspect, but keeps all if it gets no list.
     pub async fn close(&self) {
         self.state.send_modify(|state| {
             *state = State::Closed(match state {
@@ -224,7 +225,8 @@ fn knows_all_hosts(view: &View) -> bool {
 /// Creates the socket for all users. On the host, the run directory keeps others than root out.
 fn listen(directory: &Path) -> io::Result<UnixListener> {
     fs::create_dir_all(directory)?;
-    // Docker creates the run directory for all users if a container mounts the socket before weft starts.
+    // Docker creates the run directory for all users if a container mounts the socket before weft
+    // starts.
     fs::set_permissions(directory.join(".."), fs::Permissions::from_mode(0o700))?;
     fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
     let new = directory.join("new.sock");

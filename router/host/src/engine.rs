@@ -95,7 +95,8 @@ pub fn inspect(engine: Engine, container: &str) -> Command {
     command(engine, &["container", "inspect", container])
 }
 
-/// Whether the text is a valid container id or name by the engines' own rule, which also excludes flags.
+/// Whether the text is a valid container id or name by the engines' own rule, which also excludes
+/// flags.
 pub fn is_container(text: &str) -> bool {
     text.len() <= 128
         && text.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -16,7 +16,8 @@ use crate::system::whole_file;
 
 /// File in the state directory with the measured speeds.
 pub const MEASURED: &str = "esp.json";
-/// Least speed of the kernel relative to weft's, in percent. Smaller differences are noise, and not worth a second carrier.
+/// Least speed of the kernel relative to weft's, in percent. Smaller differences are noise, and not
+/// worth a second carrier.
 const WORTH_IT: u64 = 110;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,9 +81,9 @@ impl Measured {
     }
 }
 
-/// Returns whether this host can and should use ESP. The kernel's support is tested only if it matters, and at each start,
-/// because modules come and go. The speed is measured once for each version of kernel and weft; `progress` is called before.
-/// Blocks.
+/// Returns whether this host can and should use ESP. The kernel's support is tested only if it
+/// matters, and at each start, because modules come and go. The speed is measured once for each
+/// version of kernel and weft; `progress` is called before. Blocks.
 pub fn ability(
     wanted: EspUse,
     cipher: Cipher,
@@ -123,7 +124,8 @@ pub fn ability(
     }
 }
 
-/// Reports a kernel without ESP: as a warning and in the peers' status if ESP was requested, otherwise in the debug log.
+/// Reports a kernel without ESP: as a warning and in the peers' status if ESP was requested,
+/// otherwise in the debug log.
 fn lacking(wanted: EspUse, error: &dyn std::error::Error) -> Esp {
     if wanted == EspUse::Always {
         warn!(%error, "this kernel does not support ESP; weft encrypts");

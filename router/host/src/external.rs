@@ -1,4 +1,5 @@
-//! Attaches machines that run no weft: outside targets, LANs and WireGuard devices. The kernel's rules follow from their records.
+//! Attaches machines that run no weft: outside targets, LANs and WireGuard devices. The kernel's
+//! rules follow from their records.
 
 mod devices;
 mod request;

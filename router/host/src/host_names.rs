@@ -1,5 +1,5 @@
-//! DNS names of hosts whose addresses change. Lookups run in the background, one at a time for each name, so that a resolver
-//! that hangs delays nothing else.
+//! DNS names of hosts whose addresses change. Lookups run in the background, one at a time for each
+//! name, so that a resolver that hangs delays nothing else.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -43,8 +43,8 @@ impl Lookups {
         });
     }
 
-    /// Waits for the next result, or for ever without a lookup. Addresses that other hosts can't reach are left out, because a
-    /// host often resolves its own name to 127.0.1.1.
+    /// Waits for the next result, or for ever without a lookup. Addresses that other hosts can't
+    /// reach are left out, because a host often resolves its own name to 127.0.1.1.
     pub(crate) async fn next(&mut self) -> (HostName, io::Result<Vec<SocketAddr>>) {
         loop {
             match self.tasks.join_next().await {
@@ -64,8 +64,8 @@ impl Lookups {
     }
 }
 
-/// DNS names of this host. They are announced to the cluster together with their addresses, because earlier versions of weft
-/// use only the addresses.
+/// DNS names of this host. They are announced to the cluster together with their addresses, because
+/// earlier versions of weft use only the addresses.
 pub struct OwnNames {
     names: Vec<HostName>,
     lookups: Lookups,
@@ -99,7 +99,8 @@ impl OwnNames {
         own
     }
 
-    /// Returns the current addresses without duplicates. If a lookup fails, a name keeps its last addresses.
+    /// Returns the current addresses without duplicates. If a lookup fails, a name keeps its last
+    /// addresses.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut all: Vec<SocketAddr> = Vec::new();
         for addr in self.names.iter().filter_map(|name| self.found.get(name)) {

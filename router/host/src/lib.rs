@@ -1,4 +1,5 @@
-//! The parts of the daemon that change this host: containers, services, published ports, policy and the kernel's state.
+//! The parts of the daemon that change this host: containers, services, published ports, policy and
+//! the kernel's state.
 //!
 //! ```text
 //! docker, external > attach, services > docker_api, publish, multicast, policy > containers, reconcile > core_thread > store > warning > config > system

@@ -1,5 +1,5 @@
-//! Finds members whose addresses have changed: by their DNS names, and by broadcasts on this host's links, which are encrypted
-//! for the member.
+//! Finds members whose addresses have changed: by their DNS names, and by broadcasts on this host's
+//! links, which are encrypted for the member.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,8 +21,8 @@ use crate::host_names::Lookups;
 
 /// Interval of lookups after a change.
 const SOON: Duration = Duration::from_secs(1);
-/// Interval of later lookups. A member that returns with a new address doesn't know the others' addresses, so they must find it
-/// by its name within seconds.
+/// Interval of later lookups. A member that returns with a new address doesn't know the others'
+/// addresses, so they must find it by its name within seconds.
 const LATER: Duration = Duration::from_secs(5);
 /// Interval of later broadcasts. A returning member sends its own.
 const CALLS_LATER: Duration = Duration::from_secs(180);

@@ -1,4 +1,5 @@
-//! Queries between daemons, on behalf of users. They are JSON, so that either version may add fields.
+//! Queries between daemons, on behalf of users. They are JSON, so that either version may add
+//! fields.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,8 +51,8 @@ impl Core {
         }
     }
 
-    /// Queries all given members except this one in parallel, each until it has no more elements. `question` returns the next
-    /// query for a member after the last element that it returned.
+    /// Queries all given members except this one in parallel, each until it has no more elements.
+    /// `question` returns the next query for a member after the last element that it returned.
     pub async fn ask_members<T: DeserializeOwned + Send + 'static>(
         &self,
         view: &View,
@@ -109,7 +110,8 @@ impl Core {
         Ok(elements)
     }
 
-    /// Like [`Self::ask_member`], but repeats the query if a packet is lost. Only for queries that may be answered twice.
+    /// Like [`Self::ask_member`], but repeats the query if a packet is lost. Only for queries that
+    /// may be answered twice.
     pub async fn ask_with_retry<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -133,8 +135,8 @@ impl Core {
     }
 }
 
-/// Encodes as many elements as fit one answer. The caller requests the rest after the last one. Elements that fit no answer are
-/// left out, because they would hide all later ones.
+/// Encodes as many elements as fit one answer. The caller requests the rest after the last one.
+/// Elements that fit no answer are left out, because they would hide all later ones.
 pub fn portion<T: Serialize>(elements: impl IntoIterator<Item = T>) -> Vec<u8> {
     let mut bytes = b"[".to_vec();
     for element in elements {
@@ -165,7 +167,8 @@ pub fn plain(mut text: String) -> String {
     text
 }
 
-/// Encodes the steps in one packet. If they don't fit, drops successful steps first, then the last ones.
+/// Encodes the steps in one packet. If they don't fit, drops successful steps first, then the last
+/// ones.
 pub fn fit(mut seen: Observations) -> Vec<u8> {
     loop {
         let bytes = serde_json::to_vec(&seen).expect("plain structs with string keys");

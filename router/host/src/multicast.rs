@@ -181,8 +181,8 @@ impl Multicast {
         warn!("no more multicast packets from other hosts: the carrier has stopped");
     }
 
-    /// The container with this link-local address, if the one at `from` may reach it there. With an enforced policy it may not:
-    /// only connection tracking could recognise the replies.
+    /// The container with this link-local address, if the one at `from` may reach it there. With an
+    /// enforced policy it may not: only connection tracking could recognise the replies.
     fn neighbour(&self, from: Ipv4Addr, link_local: Ipv6Addr) -> Option<Ipv4Addr> {
         let view = self.core.view()?;
         let from = view.endpoint_at(from)?;
@@ -193,7 +193,8 @@ impl Multicast {
         Some(neighbour.ip)
     }
 
-    /// Distributes a packet of this host's container. Returns whether policy rules had to be searched.
+    /// Distributes a packet of this host's container. Returns whether policy rules had to be
+    /// searched.
     fn distribute_own(&self, sender: Ipv4Addr, frame: &mut [u8]) -> bool {
         self.distribute(sender, frame, true)
     }
@@ -245,7 +246,8 @@ impl Multicast {
         });
     }
 
-    /// Containers of this host that have sent more than they may, with the packets that were dropped.
+    /// Containers of this host that have sent more than they may, with the packets that were
+    /// dropped.
     fn excess<'a>(&self, view: &'a View) -> Vec<(&'a Endpoint, Dropped)> {
         let ports = self.ports.lock();
         let dropped = ports.iter().map(|(id, port)| (id, port.dropped()));

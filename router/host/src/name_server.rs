@@ -1,5 +1,5 @@
-//! Starts the name server. Its sockets are in weft's network namespace; its queries to the host's resolvers are sent from the
-//! host.
+//! Starts the name server. Its sockets are in weft's network namespace; its queries to the host's
+//! resolvers are sent from the host.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,8 +25,8 @@ use crate::warning::DaemonWarning;
 
 const PORT: u16 = 53;
 
-/// Opens the name server's sockets on weft's DNS addresses, which must exist. Takes over those of an earlier daemon, in which
-/// queries may be queued.
+/// Opens the name server's sockets on weft's DNS addresses, which must exist. Takes over those of
+/// an earlier daemon, in which queries may be queued.
 fn sockets(weft_netns: &WeftNetns, plan: &AddressPlan, mut inherited: Sockets) -> Result<Sockets> {
     let mut missing = vec![IpAddr::V4(plan.dns4())];
     if weft_kernel::ipv6_available() {
@@ -180,8 +180,8 @@ pub fn current_view_source(core: &Core, first: Arc<View>) -> ViewSource {
     Arc::new(move || core.view().unwrap_or_else(|| first.clone()))
 }
 
-/// Starts a name server for the core's current view. `given`: sockets of an earlier one. Also returns duplicates of its
-/// sockets.
+/// Starts a name server for the core's current view. `given`: sockets of an earlier one. Also
+/// returns duplicates of its sockets.
 pub fn start(
     weft_netns: &Arc<WeftNetns>,
     core: &Core,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use weft_carrier::{Carrier, Counters};
 
-/// The carrier while the daemon runs. Clones share it. It is taken out at the end, because its threads must end before weft's
-/// network namespace is removed.
+/// The carrier while the daemon runs. Clones share it. It is taken out at the end, because its
+/// threads must end before weft's network namespace is removed.
 #[derive(Clone)]
 pub struct Packets(Arc<Mutex<Option<Arc<Carrier>>>>);
 

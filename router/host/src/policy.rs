@@ -1,4 +1,5 @@
-//! The policy on this host: its commands, and the facts that only this host has. [`weft_model::reach`] makes the decisions.
+//! The policy on this host: its commands, and the facts that only this host has.
+//! [`weft_model::reach`] makes the decisions.
 
 pub mod commands;
 pub mod confinement;

@@ -1,4 +1,5 @@
-//! Publishes ports on this host: keeps listeners and rules up to date, and checks whether ports are free.
+//! Publishes ports on this host: keeps listeners and rules up to date, and checks whether ports are
+//! free.
 
 pub mod container_ports;
 pub mod placeholders;
@@ -43,7 +44,8 @@ impl Publisher {
         self.placeholders.lock().await.relays()
     }
 
-    /// Updates the listeners of published ports, reports conflicts to the cluster, and waits until the rules are in force.
+    /// Updates the listeners of published ports, reports conflicts to the cluster, and waits until
+    /// the rules are in force.
     pub async fn serve(&self) -> Result<(), ApiError> {
         self.update().await?;
         self.kernel
@@ -67,8 +69,9 @@ impl Publisher {
     }
 }
 
-/// Warns of ports that are published at an address which no host has. That is no error, because the address may be a floating
-/// one. Members don't announce the addresses of their bridges and VPNs, so hosts without a backend leave the warning to others.
+/// Warns of ports that are published at an address which no host has. That is no error, because the
+/// address may be a floating one. Members don't announce the addresses of their bridges and VPNs,
+/// so hosts without a backend leave the warning to others.
 pub fn unheld_addresses(view: &View) -> Vec<DaemonWarning> {
     let is_held =
         |addr: &IpAddr| view.members.iter().any(|m| m.host_addrs.contains(addr)) || is_here(*addr);

@@ -1,6 +1,8 @@
-//! Has systemd-resolved forward the cluster's domain to weft, so that the host's own programs find `NAME.weft.internal`.
+//! Has systemd-resolved forward the cluster's domain to weft, so that the host's own programs find
+//! `NAME.weft.internal`.
 //!
-//! The settings belong to `weft0`. They survive a restart of systemd-resolved, and disappear with the interface.
+//! The settings belong to `weft0`. They survive a restart of systemd-resolved, and disappear with
+//! the interface.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -23,7 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs for as long as the daemon lives.
 pub async fn watch(server: Ipv4Addr, reported: Reported) {
-    // In another network namespace than systemd's, the index of `weft0` would mean another interface.
+    // In another network namespace than systemd's, the index of `weft0` would mean another
+    // interface.
     if fs::read_link("/proc/1/ns/net").ok() != fs::read_link("/proc/self/ns/net").ok() {
         return;
     }
@@ -53,7 +56,8 @@ pub async fn watch(server: Ipv4Addr, reported: Reported) {
     }
 }
 
-/// Sets the server last, so that it never gets other names: it would send them back to systemd-resolved.
+/// Sets the server last, so that it never gets other names: it would send them back to
+/// systemd-resolved.
 async fn configure(server: Ipv4Addr) -> Result<()> {
     let (domain, server) = (format!("~{}", weft_dns::zone::DOMAIN), server.to_string());
     let settings = [

@@ -1,4 +1,5 @@
-//! Small interfaces to the operating system: files, signals, sockets, the service manager and the resolver.
+//! Small interfaces to the operating system: files, signals, sockets, the service manager and the
+//! resolver.
 
 pub mod clients;
 pub mod connections;

@@ -1,4 +1,5 @@
-//! Test data: JSON that released versions wrote (`tests/vectors`), for types that only the daemon has.
+//! Test data: JSON that released versions wrote (`tests/vectors`), for types that only the daemon
+//! has.
 
 use std::fmt::Debug;
 use std::fs;

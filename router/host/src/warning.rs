@@ -57,7 +57,8 @@ pub enum DaemonWarning {
         since: Option<u64>,
         containers: usize,
     },
-    /// Containers on these hosts get no multicast packets, because their version does not distribute them.
+    /// Containers on these hosts get no multicast packets, because their version does not
+    /// distribute them.
     MulticastIgnored { on: Vec<NodeName> },
     /// A container has sent more multicast in the last minute than it may.
     MulticastExceeded {
@@ -72,7 +73,8 @@ pub enum DaemonWarning {
         ip: IpAddr,
         dropped: u64,
     },
-    /// None of several other nodes answers: more likely this one is cut off than all of them are down.
+    /// None of several other nodes answers: more likely this one is cut off than all of them are
+    /// down.
     CutOff { nodes: usize },
     /// No host answers on the main uplink any more. Another one is in use.
     UplinkFailed {
@@ -95,7 +97,8 @@ pub enum DaemonWarning {
     },
     /// The stored data of an attachment can't be read.
     AttachmentUnreadable { endpoint: EndpointId },
-    /// A small file of the state directory was empty or damaged. The daemon started and recreated it.
+    /// A small file of the state directory was empty or damaged. The daemon started and recreated
+    /// it.
     FileLost { file: PathBuf, lost: Lost },
     /// The key or the database was deleted or replaced while the daemon runs.
     StateDeleted { file: PathBuf },
@@ -167,7 +170,8 @@ pub enum DaemonWarning {
     Cluster(ClusterWarning),
 }
 
-/// Damaged file that the daemon can start without. The files that identify the node and its cluster are not among them.
+/// Damaged file that the daemon can start without. The files that identify the node and its cluster
+/// are not among them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Lost {
@@ -513,8 +517,8 @@ DaemonWarning::Stack(warning) => warning.fmt(f),
     }
 }
 
-/// Converts an enum tagged by `code`, such as [`weft_model::warning::ClusterWarning`], to the control API's form. Nested fields are
-/// flattened: the field `name` of `by` becomes `by_name`.
+/// Converts an enum tagged by `code`, such as [`weft_model::warning::ClusterWarning`], to the
+/// control API's form. Nested fields are flattened: the field `name` of `by` becomes `by_name`.
 pub fn to_warning(warning: &(impl Serialize + Display + Remedy)) -> Warning {
     let value = serde_json::to_value(warning).expect("plain data with named fields");
     let mut fields = BTreeMap::new();

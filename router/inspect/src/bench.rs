@@ -1,4 +1,5 @@
-//! `weft bench`: measures the connection to another host with the kernel's TCP and UDP over the cluster's network.
+//! `weft bench`: measures the connection to another host with the kernel's TCP and UDP over the
+//! cluster's network.
 //!
 //! ```text
 //! request over the encrypted session   --> opens a port for this host only, for a limited time

@@ -1,4 +1,5 @@
-//! Network flows on this host. The kernel counts them anyway, so reading them costs nothing while nobody asks.
+//! Network flows on this host. The kernel counts them anyway, so reading them costs nothing while
+//! nobody asks.
 
 pub mod ended;
 pub mod ipfix;
@@ -27,7 +28,8 @@ use weft_model::view::View;
 
 use ended::Ended;
 
-/// How far back ended connections are returned. `weft ui` asks more often, and recognizes connections by addresses and ports.
+/// How far back ended connections are returned. `weft ui` asks more often, and recognizes
+/// connections by addresses and ports.
 const LATELY: Duration = Duration::from_secs(10);
 
 /// Handles that are needed to read the connections of this host and its containers.
@@ -126,7 +128,8 @@ pub(crate) fn with_ended(
     rows
 }
 
-/// Rows for traffic within the cluster. A connection between two containers of this host has two ends here, but gets one row.
+/// Rows for traffic within the cluster. A connection between two containers of this host has two
+/// ends here, but gets one row.
 pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
     let mut rows: BTreeMap<SocketAddr, FlowRow> = BTreeMap::new();
     let (answering, beginning): (Vec<&TcpFlow>, Vec<&TcpFlow>) =
@@ -208,7 +211,8 @@ fn client(all: &Addresses, ip: IpAddr) -> Party {
     }
 }
 
-/// Returns the TCP connections of this host's external endpoints, from connection tracking. They have no round-trip time.
+/// Returns the TCP connections of this host's external endpoints, from connection tracking. They
+/// have no round-trip time.
 fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
     let mut ends = Vec::new();
     let Some(Ok(counters)) = view.own_externals().next().map(|_| netns.accounts()) else {

@@ -1,4 +1,5 @@
-//! The parts of the daemon that observe: `weft why`, `bench`, `events`, `peers` and `flows`. They change no configuration.
+//! The parts of the daemon that observe: `weft why`, `bench`, `events`, `peers` and `flows`. They
+//! change no configuration.
 
 pub mod bench;
 pub mod events;

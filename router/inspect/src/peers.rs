@@ -1,4 +1,5 @@
-//! Connections between all hosts of the cluster, as each host sees them, for `weft path` without a peer.
+//! Connections between all hosts of the cluster, as each host sees them, for `weft path` without a
+//! peer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +19,8 @@ use weft_model::diagnostics::mesh::{HostPath, Mesh, Reached};
 use weft_model::objects::Liveness;
 use weft_model::view::View;
 
-/// Limit for the number of hosts in an answer. The connections between more would exceed what a command can read.
+/// Limit for the number of hosts in an answer. The connections between more would exceed what a
+/// command can read.
 const MAX_HOSTS: usize = 80;
 /// Enough to measure the loss to some forty peers.
 const MEASURE_LIMIT: Duration = Duration::from_secs(3);

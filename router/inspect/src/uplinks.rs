@@ -1,4 +1,5 @@
-//! Detects a failed uplink on a host that has several: its link is up, but its provider forwards nothing.
+//! Detects a failed uplink on a host that has several: its link is up, but its provider forwards
+//! nothing.
 
 use std::net::IpAddr;
 
@@ -16,7 +17,8 @@ pub fn failed(peers: &[PeerView]) -> Option<DaemonWarning> {
         .then_some(DaemonWarning::UplinkFailed { spare })
 }
 
-/// Source address of the path in use, if paths from the address that the kernel would choose answered before and don't now.
+/// Source address of the path in use, if paths from the address that the kernel would choose
+/// answered before and don't now.
 fn replaced_by(paths: &[PathInfo]) -> Option<IpAddr> {
     let spare = paths.iter().find(|known| known.in_use)?.path.source()?;
     let of_main = |known: &&PathInfo| {

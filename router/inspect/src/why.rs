@@ -254,8 +254,9 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     })
 }
 
-/// Queries a member, and once more if a packet was lost or the member was busy. [`Core::ask_with_retry`] would start a second
-/// test while the first one still waits for its timeout.
+/// Queries a member, and once more if a packet was lost or the member was busy.
+/// [`Core::ask_with_retry`] would start a second test while the first one still waits for its
+/// timeout.
 async fn ask(core: &Core, node: NodeId, question: &Asked) -> Result<Observations, String> {
     match core.ask_member(node, question).await {
         Err(_) => core.ask_member(node, question).await,

@@ -27,7 +27,8 @@ pub struct AddressOverlap {
     pub network: Option<NetworkName>,
 }
 
-/// Returns the overlaps between this host's networks and routes (`in_use`) and the ranges that the cluster really uses.
+/// Returns the overlaps between this host's networks and routes (`in_use`) and the ranges that the
+/// cluster really uses.
 pub fn address_overlaps(view: &View, in_use: &[InUse]) -> Vec<AddressOverlap> {
     let networks = view.networks.iter();
     let networks = networks.flat_map(|n| n.blocks().map(|block| (block, Some(&n.name))));

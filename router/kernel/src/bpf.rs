@@ -1,5 +1,5 @@
-//! BPF programs (RFC 9669), assembled here: they are generated from a plan, and neither building nor running weft
-//! needs a compiler.
+//! BPF programs (RFC 9669), assembled here: they are generated from a plan, and neither building
+//! nor running weft needs a compiler.
 
 mod assembler;
 
@@ -19,13 +19,13 @@ pub(crate) enum Helper {
     MapLookup = 1,
     /// `bpf_skb_store_bytes(context, offset, from, length, flags)`. Invalidates packet pointers.
     StoreBytes = 9,
-    /// `bpf_l4_csum_replace(context, offset, old, new, size)`. Leaves checksums alone that the device computes.
-    /// Invalidates packet pointers.
+    /// `bpf_l4_csum_replace(context, offset, old, new, size)`. Leaves checksums alone that the
+    /// device computes. Invalidates packet pointers.
     ReplaceInChecksum = 11,
     /// `bpf_redirect(ifindex, flags)`: sends the packet out of that device.
     Redirect = 23,
-    /// `bpf_redirect_peer(ifindex, flags)`: the packet arrives at the other end of that veth pair, in its namespace.
-    /// Since Linux 5.10.
+    /// `bpf_redirect_peer(ifindex, flags)`: the packet arrives at the other end of that veth pair,
+    /// in its namespace. Since Linux 5.10.
     RedirectPeer = 155,
 }
 

@@ -1,6 +1,6 @@
-//! Missing network configuration inside containers, with the iproute2 commands that restore it. weft repairs its own
-//! namespace and the host by itself. Inside a container it changes routes only when the container's networks change,
-//! because a container may configure its interfaces itself.
+//! Missing network configuration inside containers, with the iproute2 commands that restore it.
+//! weft repairs its own namespace and the host by itself. Inside a container it changes routes only
+//! when the container's networks change, because a container may configure its interfaces itself.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -51,7 +51,8 @@ impl Defect {
         }
     }
 
-    /// Translates a step that a reconciliation would make. Returns `None` if it would only remove something.
+    /// Translates a step that a reconciliation would make. Returns `None` if it would only remove
+    /// something.
     pub(crate) fn of(op: &Op) -> Option<Self> {
         let (what, is_ipv6, repair) = match op {
             Op::SetNeighbour(device, ip, mac) => {

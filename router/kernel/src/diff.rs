@@ -66,9 +66,10 @@ impl fmt::Display for Op {
 
 /// Returns the steps from `observed` to `wanted`.
 ///
-/// INVARIANT: objects are added after those they depend on (in the order addresses, neighbours, forwarding entries,
-/// next hops, routes, rules) and removed in the opposite order. So a packet never finds a rule without its table or a
-/// route without its next hop. Routes are replaced in place, never deleted and added again.
+/// INVARIANT: objects are added after those they depend on (in the order addresses, neighbours,
+/// forwarding entries, next hops, routes, rules) and removed in the opposite order. So a packet
+/// never finds a rule without its table or a route without its next hop. Routes are replaced in
+/// place, never deleted and added again.
 pub fn diff(wanted: &Kernel, observed: &Kernel) -> Vec<Op> {
     let mut ops = Vec::new();
     put(wanted, observed, &mut ops);

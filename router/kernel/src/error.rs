@@ -7,7 +7,8 @@ use weft_model::EndpointId;
 /// An operation that failed. Unless a variant says otherwise, nothing was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum KernelError {
-    /// The kernel refused a step. Earlier steps remain applied; the next reconciliation continues from there.
+    /// The kernel refused a step. Earlier steps remain applied; the next reconciliation continues
+    /// from there.
     #[error("can't {doing}: {source}")]
     System {
         /// The attempted step, worded to follow "can't".
@@ -61,7 +62,8 @@ pub enum KernelError {
     NoModule(&'static str),
     #[error(transparent)]
     Nft(#[from] NftError),
-    /// The state that must survive a crash could not be saved, so the step that depends on it was not done.
+    /// The state that must survive a crash could not be saved, so the step that depends on it was
+    /// not done.
     #[error("can't save the host's previous sysctl settings: {0}")]
     Save(#[source] io::Error),
 }

@@ -1,13 +1,15 @@
-//! Plans the kernel's IPsec policies and keys for VXLAN to peers that use ESP, and the steps to reach them. Pure.
+//! Plans the kernel's IPsec policies and keys for VXLAN to peers that use ESP, and the steps to
+//! reach them. Pure.
 //!
-//! Each such peer has two policies in the host's namespace, one per direction, for VXLAN's port between the two
-//! addresses: outgoing packets are encrypted or dropped, and incoming ones must have been encrypted. The keys belong to
-//! the peer's sessions; the core decides which are wanted. Behind a NAT, ESP is encapsulated in UDP, and each key names
-//! the ports. Policies and keys carry the peer's *request ID*. So one peer's keys can't open packets that claim to be
-//! from another, and weft recognises its own policies and keys after a crash.
+//! Each such peer has two policies in the host's namespace, one per direction, for VXLAN's port
+//! between the two addresses: outgoing packets are encrypted or dropped, and incoming ones must
+//! have been encrypted. The keys belong to the peer's sessions; the core decides which are wanted.
+//! Behind a NAT, ESP is encapsulated in UDP, and each key names the ports. Policies and keys carry
+//! the peer's *request ID*. So one peer's keys can't open packets that claim to be from another,
+//! and weft recognises its own policies and keys after a crash.
 //!
-//! INVARIANT: a key is installed only once. If it disappears, it is reported as lost and never installed again: its
-//! packet counter would start over and repeat nonces (threats row 1).
+//! INVARIANT: a key is installed only once. If it disappears, it is reported as lost and never
+//! installed again: its packet counter would start over and repeat nonces (threats row 1).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,12 +1,14 @@
 //! The base filter of both namespaces, as a part of the nftables table `inet weft`.
 //!
-//! Rules contain only numbers, addresses and names of devices that weft created, never names chosen by users. The load
-//! balancer's rules are in the same table: its chains begin with `lb_`, these with `base_`. The balancer also declares
-//! the sets `published4` and `published6` (address . protocol . port of the backends of published services) and the
-//! chain `published_ranges` (the same for port ranges), which the filter of weft's namespace refers to.
+//! Rules contain only numbers, addresses and names of devices that weft created, never names chosen
+//! by users. The load balancer's rules are in the same table: its chains begin with `lb_`, these
+//! with `base_`. The balancer also declares the sets `published4` and `published6` (address .
+//! protocol . port of the backends of published services) and the chain `published_ranges` (the
+//! same for port ranges), which the filter of weft's namespace refers to.
 //!
-//! [`weft_model::reach`] defines which containers may reach each other. The rules take the networks' address blocks
-//! from there, and tests compare the rules of all hosts with it (`tests/kernel/reach.rs`).
+//! [`weft_model::reach`] defines which containers may reach each other. The rules take the
+//! networks' address blocks from there, and tests compare the rules of all hosts with it
+//! (`tests/kernel/reach.rs`).
 //!
 //! | weft's namespace, chain | hook, priority | purpose |
 //! |---|---|---|
@@ -21,13 +23,13 @@
 //! | `base_input` | input, filter | accepts only DNS, echo requests and replies |
 //! | `base_forward` | forward, filter | no transit between peers; from peers only traffic to this host's containers; containers reach each other only within a network |
 //!
-//! An ICMP error may refer to packets that took the fast path (`filter/fastpath.rs`), which connection tracking does
-//! not know. It is accepted if its sender's other packets would be. ICMP is written as protocol 1 and 58, because some
-//! hosts have no list of protocol names.
+//! An ICMP error may refer to packets that took the fast path (`filter/fastpath.rs`), which
+//! connection tracking does not know. It is accepted if its sender's other packets would be. ICMP
+//! is written as protocol 1 and 58, because some hosts have no list of protocol names.
 //!
-//! Reachability is enforced in the namespace of the sending container's host. The receiving host can't tell a packet
-//! that a virtual IP forwarded from one that was sent directly. So the policy relies on the cluster's hosts being
-//! honest.
+//! Reachability is enforced in the namespace of the sending container's host. The receiving host
+//! can't tell a packet that a virtual IP forwarded from one that was sent directly. So the policy
+//! relies on the cluster's hosts being honest.
 //!
 //! | host, chain | hook, priority | purpose |
 //! |---|---|---|
@@ -39,8 +41,9 @@
 //! | `base_egress` | postrouting, srcnat | masquerading; the forwarding guard |
 //! | `base_from_cluster`, `base_to_cluster` | from those | drop the ranges that the cluster claims ([`weft_model::claims`]) and ignore the rest |
 //!
-//! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and `postrouting`. So each hook
-//! has at most one chain there. Chains of type `nat` only see the first packet of a connection.
+//! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and
+//! `postrouting`. So each hook has at most one chain there. Chains of type `nat` only see the first
+//! packet of a connection.
 
 mod connection_limit;
 mod ended;
@@ -80,7 +83,8 @@ fn both(rule: impl Fn(Family) -> String) -> [String; 2] {
     Family::BOTH.map(rule)
 }
 
-/// Returns a rule for each IP version of the host's overlay address, if it has one. `end` is `saddr` or `daddr`.
+/// Returns a rule for each IP version of the host's overlay address, if it has one. `end` is
+/// `saddr` or `daddr`.
 fn for_host(view: &View, host: Option<Ipv4Addr>, end: &str, rest: &str) -> Vec<String> {
     let rules = host.into_iter().flat_map(|host| {
         both(|family| {
@@ -112,7 +116,8 @@ fn host_sets(table: &mut Table, view: &View) {
     address_sets(table, view, "base_hosts", &hosts);
 }
 
-/// Adds sets with the pairs of address blocks whose containers may reach each other, for each network that matches.
+/// Adds sets with the pairs of address blocks whose containers may reach each other, for each
+/// network that matches.
 fn pair_sets(table: &mut Table, view: &View, name: &str, is_meant: impl Fn(&NetworkView) -> bool) {
     let mut networks = networks_apart(view);
     networks.retain(|(network, _)| is_meant(network));

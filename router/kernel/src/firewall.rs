@@ -1,10 +1,11 @@
-//! Evaluates the host's own firewall rules for weft's packets: those of nftables, and of iptables, firewalld, ufw and
-//! Docker. Pure.
+//! Evaluates the host's own firewall rules for weft's packets: those of nftables, and of iptables,
+//! firewalld, ufw and Docker. Pure.
 //!
-//! The first packet of a connection passes every base chain, so each chain is evaluated on its own: an accept in one
-//! does not end the evaluation of the next. Only some properties of the packet are known, such as its output device. A
-//! rule that may match only some of weft's packets is an administrator's deliberate restriction and is left alone. Only
-//! a rule or policy that drops all of them is a problem.
+//! The first packet of a connection passes every base chain, so each chain is evaluated on its own:
+//! an accept in one does not end the evaluation of the next. Only some properties of the packet are
+//! known, such as its output device. A rule that may match only some of weft's packets is an
+//! administrator's deliberate restriction and is left alone. Only a rule or policy that drops all
+//! of them is a problem.
 
 pub(crate) mod saved;
 
@@ -142,8 +143,8 @@ pub(crate) struct Packet {
 }
 
 impl Packet {
-    /// Returns the packets that weft needs the host to forward: from containers to each uplink, and from each uplink to
-    /// published ports.
+    /// Returns the packets that weft needs the host to forward: from containers to each uplink, and
+    /// from each uplink to published ports.
     pub(crate) fn forwarded(uplinks: &BTreeSet<String>, is_v6: bool) -> Vec<Self> {
         let known = uplinks.iter().cloned().map(Some);
         let uplinks: Vec<_> = known.chain(uplinks.is_empty().then_some(None)).collect();
@@ -211,10 +212,12 @@ pub(crate) enum Outcome {
 }
 
 impl Outcome {
-    /// Returns the result for all packets, if `self` is the result for those that had not returned earlier.
+    /// Returns the result for all packets, if `self` is the result for those that had not returned
+    /// earlier.
     fn after_returns(self) -> Self {
         match self {
-            // An explicit accept for some of weft's packets shows that the others were considered, too.
+            // An explicit accept for some of weft's packets shows that the others were considered,
+            // too.
             Outcome::Accepted { is_specific: true } => self,
             _ => Outcome::Returned,
         }
@@ -248,8 +251,9 @@ struct Register {
 }
 
 impl Chains {
-    /// Returns where a base chain drops all of these packets. `None` if some may pass, or if another rule explicitly
-    /// accepts them. `drops` is the chain's policy. `include_ours` includes weft's own rules.
+    /// Returns where a base chain drops all of these packets. `None` if some may pass, or if
+    /// another rule explicitly accepts them. `drops` is the chain's policy. `include_ours` includes
+    /// weft's own rules.
     pub(crate) fn drops_all(
         &self,
         base: &str,
@@ -434,8 +438,9 @@ pub(crate) struct Base<'a> {
 /// Accept rules that a table needs so that packets get through.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Openings {
-    /// Where to insert the accept rules: directly before the rule, or at the end of the chain, that drops the packets.
-    /// So earlier decisions of other rules about some of these packets remain in force.
+    /// Where to insert the accept rules: directly before the rule, or at the end of the chain, that
+    /// drops the packets. So earlier decisions of other rules about some of these packets remain in
+    /// force.
     pub(crate) positions: BTreeSet<Position>,
     /// Rules that drop weft's packets on purpose. These are left alone.
     pub(crate) deliberate: BTreeSet<Position>,
@@ -443,7 +448,8 @@ pub(crate) struct Openings {
     pub(crate) is_complete: bool,
 }
 
-/// Number of weft's rules at each position: one for packets from the overlay and one for packets to it.
+/// Number of weft's rules at each position: one for packets from the overlay and one for packets to
+/// it.
 pub(crate) const RULES_PER_POSITION: usize = 2;
 
 impl Chains {
@@ -490,7 +496,8 @@ fn compare(own: &[u8], is: Comparison, value: &[u8]) -> bool {
     }
 }
 
-/// Finds the element that contains the value. Returns `None` if the keys consist of more than this value.
+/// Finds the element that contains the value. Returns `None` if the keys consist of more than this
+/// value.
 fn find<'a>(elements: &'a [Element], value: &[u8]) -> Option<Option<&'a Element>> {
     if elements.iter().any(|e| e.key.len() != value.len()) {
         return None;

@@ -1,26 +1,32 @@
-//! Decides which containers' interfaces get threaded NAPI for UDP GRO, from the kernel's packet counters.
+//! Decides which containers' interfaces get threaded NAPI for UDP GRO, from the kernel's packet
+//! counters.
 //!
-//! With a kernel thread that merges queued datagrams (GRO), more than twice as many pass, but each lone packet costs a
-//! wake-up. So an interface gets its thread while it is busy with small packets, and loses it afterwards.
+//! With a kernel thread that merges queued datagrams (GRO), more than twice as many pass, but each
+//! lone packet costs a wake-up. So an interface gets its thread while it is busy with small
+//! packets, and loses it afterwards.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Packets per second from which an interface counts as busy: a quarter of what one processor routes one by one.
+/// Packets per second from which an interface counts as busy: a quarter of what one processor
+/// routes one by one.
 const BUSY_RATE: u64 = 20_000;
 /// Packets per second below which it counts as quiet.
 const QUIET_RATE: u64 = 5_000;
-/// How long an interface must be quiet before it loses its thread, so that short pauses of a sender change nothing.
+/// How long an interface must be quiet before it loses its thread, so that short pauses of a sender
+/// change nothing.
 const QUIET_TIME: Duration = Duration::from_millis(50);
 /// Interval at which the counters are read.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The same while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender continues.
+/// The same while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender
+/// continues.
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
 const BUSY_TIME: Duration = Duration::from_secs(2);
-/// Time by which each interface lengthens that interval, so that reading the counters of many stays cheap.
+/// Time by which each interface lengthens that interval, so that reading the counters of many stays
+/// cheap.
 const PER_INTERFACE: Duration = Duration::from_micros(500);
-/// Mean packet length, in bytes, from which packets are taken to be merged already: TCP leaves a container in
-/// super-packets.
+/// Mean packet length, in bytes, from which packets are taken to be merged already: TCP leaves a
+/// container in super-packets.
 const MERGED_LENGTH: u64 = 2_000;
 
 /// Packets and bytes that a device has received since it was created.
@@ -55,8 +61,8 @@ struct Veth {
 }
 
 impl Gro {
-    /// Compares the counters with those of the last call, `elapsed` ago, and returns the changes to make. Interfaces
-    /// that are missing from `now` are forgotten.
+    /// Compares the counters with those of the last call, `elapsed` ago, and returns the changes to
+    /// make. Interfaces that are missing from `now` are forgotten.
     pub(crate) fn update(
         &mut self,
         elapsed: Duration,

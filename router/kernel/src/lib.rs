@@ -1,13 +1,14 @@
-//! Configures the Linux kernel for weft: network namespaces, interfaces, routes, sysctls and the packet filter, both in
-//! weft's own network namespace and in the host's.
+//! Configures the Linux kernel for weft: network namespaces, interfaces, routes, sysctls and the
+//! packet filter, both in weft's own network namespace and in the host's.
 //!
-//! One half of the crate is pure: it plans the wanted state ([`plan_netns`], [`plan_host`], [`filter`]) and compares it
-//! with the present one ([`diff`]). The other half reads the present state from the kernel and applies the differences.
-//! Every call may be repeated: the daemon reconciles on every change, on kernel events ([`watch`]) and every few
-//! seconds. After a restart, existing state is adopted and no connection breaks.
+//! One half of the crate is pure: it plans the wanted state ([`plan_netns`], [`plan_host`],
+//! [`filter`]) and compares it with the present one ([`diff`]). The other half reads the present
+//! state from the kernel and applies the differences. Every call may be repeated: the daemon
+//! reconciles on every change, on kernel events ([`watch`]) and every few seconds. After a restart,
+//! existing state is adopted and no connection breaks.
 //!
-//! The crate does not decide which containers may reach each other, holds no secrets, opens no sockets to other hosts,
-//! and runs only one program: `nft`, with rules on its standard input.
+//! The crate does not decide which containers may reach each other, holds no secrets, opens no
+//! sockets to other hosts, and runs only one program: `nft`, with rules on its standard input.
 //!
 //! ```text
 //! preflight()                           what this machine lacks; changes nothing
@@ -23,7 +24,8 @@
 //! host.teardown(name, &mut state)       removes everything again
 //! ```
 //!
-//! Calls block for milliseconds and enter namespaces on threads of their own. From async code, use `spawn_blocking`.
+//! Calls block for milliseconds and enter namespaces on threads of their own. From async code, use
+//! `spawn_blocking`.
 
 mod address_overlap;
 mod bpf;

@@ -1,5 +1,6 @@
-//! The adapter half: the only place that talks to the kernel. From the bottom up, its layers are `system`, `netlink`,
-//! `nftables`, `namespace`, `machine` and `fast`, `tables` and `container`, `carriers` and `watch`.
+//! The adapter half: the only place that talks to the kernel. From the bottom up, its layers are
+//! `system`, `netlink`, `nftables`, `namespace`, `machine` and `fast`, `tables` and `container`,
+//! `carriers` and `watch`.
 
 pub(crate) mod carriers;
 pub(crate) mod container;

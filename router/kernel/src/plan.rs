@@ -1,5 +1,5 @@
-//! Plans what weft's and the host's network namespaces should contain, from the cluster's view and this host's state.
-//! Pure.
+//! Plans what weft's and the host's network namespaces should contain, from the cluster's view and
+//! this host's state. Pure.
 
 pub(crate) mod container_routes;
 mod host;
@@ -27,17 +27,19 @@ use crate::state::{
     Selector, Via,
 };
 
-/// The host's link-local address on the veth pair between the host and weft's namespace. It only serves as the key of a
-/// permanent neighbour: no interface has it.
+/// The host's link-local address on the veth pair between the host and weft's namespace. It only
+/// serves as the key of a permanent neighbour: no interface has it.
 pub(crate) const HOST_GATEWAY4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 2);
 /// The same for IPv6.
 pub(crate) const HOST_GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 2);
 
 /// Metric of routes to reachable destinations. Both families use it, because IPv6 has no metric 0.
 pub(crate) const METRIC_ROUTE: u32 = 1024;
-/// Metric of routes to unreachable destinations: prefixes of peers that are down, and unused addresses of this host.
+/// Metric of routes to unreachable destinations: prefixes of peers that are down, and unused
+/// addresses of this host.
 pub(crate) const METRIC_UNREACHABLE: u32 = 2048;
-/// Metric of the fallback routes for all claimed ranges. They keep traffic for the mesh from following a default route.
+/// Metric of the fallback routes for all claimed ranges. They keep traffic for the mesh from
+/// following a default route.
 pub(crate) const METRIC_FALLBACK: u32 = 4096;
 
 /// Priority of the rule that lets packets without a peer's mark skip the rules of all peers.
@@ -118,7 +120,8 @@ pub fn plan_netns(view: &View, local: &LocalFacts) -> NetnsPlan {
     }
 }
 
-/// Plans the part of [`plan_netns`] that belongs to one container. It is applied when the container is attached.
+/// Plans the part of [`plan_netns`] that belongs to one container. It is applied when the container
+/// is attached.
 pub(crate) fn plan_veth(addresses: &AddressPlan, ipv6: bool, veth: &LocalVeth) -> Kernel {
     let mut plan = Planner {
         addresses,
@@ -150,7 +153,8 @@ impl Planner<'_> {
         self.kernel.routes.insert(key, route);
     }
 
-    /// Adds the route for an IPv4 prefix of the cluster's range and for the corresponding IPv6 prefix.
+    /// Adds the route for an IPv4 prefix of the cluster's range and for the corresponding IPv6
+    /// prefix.
     fn route_both_families(&mut self, net: Ipv4Net, metric: u32, via: Via, mtu: Option<u32>) {
         let source = None;
         let route = Route { via, mtu, source };
@@ -165,9 +169,9 @@ impl Planner<'_> {
         self.route(MAIN_TABLE, net, metric, route);
     }
 
-    /// Adds the fallback routes. When the TAP's last descriptor is closed, the kernel deletes all next hops on it, with
-    /// their routes. Packets must not follow the default route then. The fallback is a blackhole, because ICMP errors
-    /// during a restart would break live connections.
+    /// Adds the fallback routes. When the TAP's last descriptor is closed, the kernel deletes all
+    /// next hops on it, with their routes. Packets must not follow the default route then. The
+    /// fallback is a blackhole, because ICMP errors during a restart would break live connections.
     fn fallback_routes(&mut self, claimed: &[Ipv4Net]) {
         for net in claimed {
             self.route(
@@ -250,7 +254,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Lets unmarked packets skip the peers' rules with one comparison. 300 rules would double the latency.
+    /// Lets unmarked packets skip the peers' rules with one comparison. 300 rules would double the
+    /// latency.
     fn skip_peer_rules(&mut self) {
         for family in self.families() {
             self.kernel.rules.insert(Rule {
@@ -305,8 +310,8 @@ impl Planner<'_> {
         }
     }
 
-    /// Creates the peer's next hop. The peer is always a neighbour on `wu0`, so falling back to that carrier takes one
-    /// step.
+    /// Creates the peer's next hop. The peer is always a neighbour on `wu0`, so falling back to
+    /// that carrier takes one step.
     fn next_hop(&mut self, number: PeerNumber, carrier: &str) {
         let gateway = self.peer_gateway(number);
         self.neighbour(UDP_CARRIER, gateway, peer_mac(number));
@@ -319,8 +324,8 @@ impl Planner<'_> {
         );
     }
 
-    /// Adds the peer as a neighbour on `wx0` or `wx6`, with its forwarding entry. Probes need them even while packets
-    /// use the other carrier.
+    /// Adds the peer as a neighbour on `wx0` or `wx6`, with its forwarding entry. Probes need them
+    /// even while packets use the other carrier.
     fn vxlan_neighbour(&mut self, peer: &VxlanPeer) {
         let gateway = self.peer_gateway(peer.number);
         let device = vxlan_carrier(peer.addr);
@@ -330,7 +335,8 @@ impl Planner<'_> {
             .insert((device.into(), peer.mac), peer.addr);
     }
 
-    /// Routes replies of connections that a peer's published ports forwarded back through that peer, or drops them.
+    /// Routes replies of connections that a peer's published ports forwarded back through that
+    /// peer, or drops them.
     fn reply_routes(
         &mut self,
         number: PeerNumber,
@@ -379,14 +385,15 @@ impl Planner<'_> {
     }
 }
 
-/// Returns the ranges of a member's prefixes that containers can have addresses in. The host routes the rest as before.
+/// Returns the ranges of a member's prefixes that containers can have addresses in. The host routes
+/// the rest as before.
 fn in_use(claimed: &[Ipv4Net], member: &Member) -> impl Iterator<Item = Ipv4Net> {
     let prefixes = member.prefixes.iter();
     prefixes.flat_map(|net| claims::within(claimed, *net))
 }
 
-/// Returns the carrier device for packets to a peer and the path MTU in bytes, if known. `vxlan` is set if the peer can
-/// be reached by VXLAN.
+/// Returns the carrier device for packets to a peer and the path MTU in bytes, if known. `vxlan` is
+/// set if the peer can be reached by VXLAN.
 pub(crate) fn path(peer: &Member, vxlan: Option<&VxlanPeer>) -> (&'static str, Option<u16>) {
     match vxlan.filter(|vxlan| vxlan.carries) {
         Some(vxlan) => (vxlan_carrier(vxlan.addr), Some(vxlan.mtu)),
@@ -394,23 +401,25 @@ pub(crate) fn path(peer: &Member, vxlan: Option<&VxlanPeer>) -> (&'static str, O
     }
 }
 
-/// Returns a peer's link-local IPv4 address, from 169.254.16.0 on. Kernels without IPv6 use it as the gateway.
+/// Returns a peer's link-local IPv4 address, from 169.254.16.0 on. Kernels without IPv6 use it as
+/// the gateway.
 pub(crate) fn peer_link_local4(number: PeerNumber) -> Ipv4Addr {
     let [high, low] = number.0.to_be_bytes();
     Ipv4Addr::new(169, 254, 16 + high, low)
 }
 
-/// Returns all sysctls of weft's namespace. Each one is set explicitly, because the defaults of new namespaces differ
-/// between kernels and distributions.
+/// Returns all sysctls of weft's namespace. Each one is set explicitly, because the defaults of new
+/// namespaces differ between kernels and distributions.
 pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
     let mut sysctls = Vec::new();
     let mut set = |path: String, value: &str| sysctls.push((path, value.to_owned()));
     set("net/ipv4/ip_forward".into(), "1");
-    // After a path change, late segments of a peer may be out of window. They are authentic: the tunnel verified them.
+    // After a path change, late segments of a peer may be out of window. They are authentic: the
+    // tunnel verified them.
     set("net/netfilter/nf_conntrack_tcp_be_liberal".into(), "1");
-    // Ended connections must free their entries soon. By default the kernel keeps a closed connection for two minutes
-    // and an answered echo request for half a minute, which fills the table when programs open hundreds of connections
-    // a second.
+    // Ended connections must free their entries soon. By default the kernel keeps a closed
+    // connection for two minutes and an answered echo request for half a minute, which fills the
+    // table when programs open hundreds of connections a second.
     let soon = |name: &str| format!("net/netfilter/nf_conntrack_{name}");
     set(soon("tcp_timeout_time_wait"), "10");
     set(soon("icmp_timeout"), "5");
@@ -424,15 +433,15 @@ pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
     for device in devices.into_iter().chain(VXLAN_CARRIERS) {
         let v4 = |name: &str| format!("net/ipv4/conf/{device}/{name}");
         set(v4("rp_filter"), "0");
-        // The peers' ip rules make the kernel validate the source address again. Nobody can spoof addresses of this
-        // namespace: the filter drops the cluster's addresses from containers, carriers and the host, and only the host
-        // can use the link-local one of its interface.
+        // The peers' ip rules make the kernel validate the source address again. Nobody can spoof
+        // addresses of this namespace: the filter drops the cluster's addresses from containers,
+        // carriers and the host, and only the host can use the link-local one of its interface.
         set(v4("accept_local"), "1");
         set(v4("accept_redirects"), "0");
         set(v4("send_redirects"), "0");
         set(v4("accept_source_route"), "0");
-        // All neighbours are permanent, so no ARP request needs an answer, and none may fill the host-wide neighbour
-        // table.
+        // All neighbours are permanent, so no ARP request needs an answer, and none may fill the
+        // host-wide neighbour table.
         set(v4("arp_ignore"), "8");
         if !ipv6 {
             continue;

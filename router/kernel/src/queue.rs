@@ -3,14 +3,17 @@
 use weft_model::layout::DEVICE_MTU;
 use weft_model::objects::Rate;
 
-/// Time for which a packet can wait. Longer queues only add latency: TCP fills any queue. With this one, both one and
-/// eight TCP connections reach at least 47 Mbit/s with a limit of 50, and a ping beside them takes 8 to 12 ms.
+/// Time for which a packet can wait. Longer queues only add latency: TCP fills any queue. With this
+/// one, both one and eight TCP connections reach at least 47 Mbit/s with a limit of 50, and a ping
+/// beside them takes 8 to 12 ms.
 const LONGEST_WAIT_MS: u64 = 15;
 /// Time for which unused bandwidth is saved. It makes up for late timers of a busy kernel.
 const BURST_MS: u64 = 5;
-/// Longest frame: a packet with its Ethernet header and a VLAN tag. The kernel splits longer ones (GSO).
+/// Longest frame: a packet with its Ethernet header and a VLAN tag. The kernel splits longer ones
+/// (GSO).
 const FRAME: u32 = DEVICE_MTU + 18;
-/// Number of longest frames for which every queue has room. With the burst, that is all fragments of the largest datagram.
+/// Number of longest frames for which every queue has room. With the burst, that is all fragments
+/// of the largest datagram.
 const FEWEST: u32 = 7;
 
 /// A token bucket filter (tc-tbf(8)).

@@ -1,13 +1,13 @@
-//! The kernel state that weft manages, as plain data. Plans and observations have the same type, so they can be
-//! compared.
+//! The kernel state that weft manages, as plain data. Plans and observations have the same type, so
+//! they can be compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-/// Protocol number of the routes that weft creates. It is unused in `/etc/iproute2/rt_protos`, so weft never touches
-/// routes of others.
+/// Protocol number of the routes that weft creates. It is unused in `/etc/iproute2/rt_protos`, so
+/// weft never touches routes of others.
 pub const ROUTE_PROTOCOL: u8 = 0x77;
 /// The kernel's main routing table.
 pub const MAIN_TABLE: u32 = 254;
@@ -132,8 +132,8 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Returns the part of the state that can be applied while only these devices exist. The kernel refuses a next hop
-    /// on a device without carrier, and every route that uses it.
+    /// Returns the part of the state that can be applied while only these devices exist. The kernel
+    /// refuses a next hop on a device without carrier, and every route that uses it.
     pub fn on_devices(&self, present: &BTreeSet<String>) -> Kernel {
         let next_hops: BTreeMap<u32, NextHop> = self
             .next_hops

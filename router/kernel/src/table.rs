@@ -1,5 +1,5 @@
-//! Commands that turn one nftables table into another. Loading a table of 1,000 services takes nft and the kernel most of a
-//! second; adding one service takes some milliseconds.
+//! Commands that turn one nftables table into another. Loading a table of 1,000 services takes nft
+//! and the kernel most of a second; adding one service takes some milliseconds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,14 +7,17 @@ use std::fmt::Write as _;
 use weft_model::layout::NFT_TABLE;
 use weft_model::nftables::{Set, SetKind, Table, anonymous};
 
-/// Maximum number of elements per command, so that large changes can be split into several transactions.
+/// Maximum number of elements per command, so that large changes can be split into several
+/// transactions.
 const MAX_PER_COMMAND: usize = 200;
 
-/// Returns the commands that turn `old` into `new`, or `None` if the table must be replaced as a whole.
+/// Returns the commands that turn `old` into `new`, or `None` if the table must be replaced as a
+/// whole.
 pub(crate) fn commands(old: &Table, new: &Table) -> Option<String> {
     let is_possible = common(&old.chains, &new.chains).all(|(old, new)| old.base == new.base)
         && common(&old.sets, &new.sets).all(|(old, new)| {
-            // Not every kernel handles ranges correctly that are removed and added in one transaction.
+            // Not every kernel handles ranges correctly that are removed and added in one
+            // transaction.
             (old.kind, &old.types) == (new.kind, &new.types)
                 && (new.kind != SetKind::Interval || sorted(old) == sorted(new))
         });
@@ -35,9 +38,9 @@ pub(crate) fn is_dynamic(set: &Set) -> bool {
     matches!(set.kind, SetKind::Dynamic(_) | SetKind::Expiring(..))
 }
 
-/// Appends commands that reduce the memory of new dynamic sets. The kernel allocates a set for its maximum size (2 MB for
-/// 65,535 addresses) and scans it every second. It shrinks the set when an element is removed. These commands must follow
-/// those that create the sets.
+/// Appends commands that reduce the memory of new dynamic sets. The kernel allocates a set for its
+/// maximum size (2 MB for 65,535 addresses) and scans it every second. It shrinks the set when an
+/// element is removed. These commands must follow those that create the sets.
 pub(crate) fn shrink_new(old: &Table, new: &Table, out: &mut String) {
     for (name, set) in missing(&new.sets, &old.sets).filter(|(_, set)| is_dynamic(set)) {
         // No packet adds this element.

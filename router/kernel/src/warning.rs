@@ -1,5 +1,5 @@
-//! Kernel problems that an administrator should know about. Programs identify them by a stable code: the variant's name
-//! in kebab case.
+//! Kernel problems that an administrator should know about. Programs identify them by a stable
+//! code: the variant's name in kebab case.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -24,12 +24,13 @@ pub enum KernelWarning {
     NetworkHidden(AddressOverlap),
     /// firewalld drops unknown traffic and does not let other programs change its rules.
     FirewalldActive,
-    /// A chain of the host's firewall drops outgoing traffic of containers or traffic to published ports, and weft must
-    /// not or can't change that.
+    /// A chain of the host's firewall drops outgoing traffic of containers or traffic to published
+    /// ports, and weft must not or can't change that.
     ForwardsDropped {
         /// Family, table and name of the chain.
         chain: String,
-        /// Handle of a rule that matches `weft0`. `None` if the chain's policy or a general rule drops the traffic.
+        /// Handle of a rule that matches `weft0`. `None` if the chain's policy or a general rule
+        /// drops the traffic.
         rule: Option<u64>,
     },
     /// The host's firewall blocks one of weft's own ports.

@@ -81,8 +81,8 @@ pub fn clients<'a>(
     clients
 }
 
-/// A rule that names a member's own address admits its clients to the services that are published there. So it has the same
-/// effect through every host.
+/// A rule that names a member's own address admits its clients to the services that are published
+/// there. So it has the same effect through every host.
 fn of_published_ports(view: &View) -> Vec<(&Service, Admission)> {
     let mut found = Vec::new();
     for rule in &view.rules {
@@ -108,8 +108,8 @@ fn of_published_ports(view: &View) -> Vec<(&Service, Admission)> {
     found
 }
 
-/// Whether a container's declaration leaves the restrictions of its clients in force, because its host may not change the
-/// policy.
+/// Whether a container's declaration leaves the restrictions of its clients in force, because its
+/// host may not change the policy.
 pub fn is_limited(view: &View, to: &Endpoint) -> bool {
     !view.may_publish(&to.node)
 }

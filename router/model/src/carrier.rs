@@ -1,4 +1,5 @@
-//! Carriers, which take packets to peers: the kernel's state for them, and the reason for the choice of one.
+//! Carriers, which take packets to peers: the kernel's state for them, and the reason for the
+//! choice of one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -15,7 +16,8 @@ use crate::{NodeId, PeerNumber, Secret};
 pub enum Carrier {
     /// Encrypted datagrams over UDP.
     Udp,
-    /// VXLAN in the kernel without encryption, between hosts that both trust the network between them.
+    /// VXLAN in the kernel without encryption, between hosts that both trust the network between
+    /// them.
     Vxlan,
     /// VXLAN with ESP in the kernel, between hosts that are both configured for it.
     Esp,
@@ -48,11 +50,13 @@ pub struct EspPeer {
     pub mine: IpAddr,
     /// Address of the peer, of the same IP version.
     pub theirs: IpAddr,
-    /// With a NAT between the hosts, ESP is sent inside UDP: the peer's port for that, as this host sees it.
+    /// With a NAT between the hosts, ESP is sent inside UDP: the peer's port for that, as this host
+    /// sees it.
     pub udp: Option<u16>,
     /// Keys for received packets.
     pub inbound: Vec<EspSa>,
-    /// Keys for sent packets. The first one is used as soon as it is installed, and the following ones until then.
+    /// Keys for sent packets. The first one is used as soon as it is installed, and the following
+    /// ones until then.
     pub outbound: Vec<EspSa>,
     /// Packets are longer than 2 KiB, so keys must be replaced earlier.
     pub large: bool,
@@ -136,9 +140,11 @@ pub enum Why {
     OutsideTrusted(IpAddr),
     /// An earlier known node has the same MAC address.
     MacTaken,
-    /// Another peer uses the same address, and has the kernel's policies for it: both are behind one NAT.
+    /// Another peer uses the same address, and has the kernel's policies for it: both are behind
+    /// one NAT.
     AddressTaken(IpAddr),
-    /// Inner packets would be smaller than the 1,280 bytes that IPv6 requires (RFC 8200 §5). The value is their size.
+    /// Inner packets would be smaller than the 1,280 bytes that IPv6 requires (RFC 8200 §5). The
+    /// value is their size.
     SmallPath(u16),
     /// The peer has not offered to accept VXLAN from this host.
     PeerNotOpen,

@@ -1,8 +1,8 @@
 //! Determines which addresses of its range a cluster claims: its networks and virtual IPs.
 //!
-//! The rest of the range is free for other uses. Hosts may have machines, bridges and tunnels there, and reach them as if
-//! there were no cluster. For IPv6 the question doesn't arise, because the cluster's prefix is random
-//! ([`AddressPlan::range6`]).
+//! The rest of the range is free for other uses. Hosts may have machines, bridges and tunnels
+//! there, and reach them as if there were no cluster. For IPv6 the question doesn't arise, because
+//! the cluster's prefix is random ([`AddressPlan::range6`]).
 
 use std::net::Ipv4Addr;
 
@@ -61,9 +61,9 @@ pub fn within(claimed: &[Ipv4Net], net: Ipv4Net) -> Vec<Ipv4Net> {
     inside.take_while(|claim| net.contains(claim)).collect()
 }
 
-/// Networks that a host routes to the cluster: the claimed ones without networks in which the host has an address, so that
-/// it still reaches its neighbours there. `own` has each network with the host's address. A wide network whose address is
-/// outside doesn't count.
+/// Networks that a host routes to the cluster: the claimed ones without networks in which the host
+/// has an address, so that it still reaches its neighbours there. `own` has each network with the
+/// host's address. A wide network whose address is outside doesn't count.
 pub fn beside(claimed: &[Ipv4Net], own: &[Ipv4Net]) -> Vec<Ipv4Net> {
     let mut left = claimed.to_vec();
     for own in own.iter().filter(|own| holds(claimed, own.addr())) {

@@ -1,7 +1,8 @@
-//! Requests and answers of the local control socket: HTTP with JSON bodies under `/v1`. Its clients are weft's own
-//! subcommands and `weft-cni`.
+//! Requests and answers of the local control socket: HTTP with JSON bodies under `/v1`. Its clients
+//! are weft's own subcommands and `weft-cni`.
 //!
-//! docs/reference.md lists the routes. Errors have a fitting HTTP status and an [`ErrorBody`]. A body has at most [`MAX_BODY`] bytes.
+//! docs/reference.md lists the routes. Errors have a fitting HTTP status and an [`ErrorBody`]. A
+//! body has at most [`MAX_BODY`] bytes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -17,11 +18,12 @@ use crate::{ErrorKind, Label};
 pub const MAX_BODY: usize = 1 << 20;
 /// Name of the socket in the run directory.
 pub const SOCKET: &str = "weft.sock";
-/// Prefix of a container's id if podman's network driver sent the request. podman has opened the container's ports on its
-/// host by then. No CNI configuration has a name with a colon.
+/// Prefix of a container's id if podman's network driver sent the request. podman has opened the
+/// container's ports on its host by then. No CNI configuration has a name with a colon.
 pub const OF_PODMAN: &str = "netavark:";
-/// Directory beside the socket. While no daemon runs, each [`DetachRequest`](crate::objects::DetachRequest) is stored there
-/// as a file `*.json`, which the next daemon processes first.
+/// Directory beside the socket. While no daemon runs, each
+/// [`DetachRequest`](crate::objects::DetachRequest) is stored there as a file `*.json`, which the
+/// next daemon processes first.
 pub const LEFT: &str = "left";
 
 /// An error: one line with the cause and what to do.
@@ -62,7 +64,8 @@ pub struct TokenReply {
     pub token: String,
 }
 
-/// Request to search for members at the addresses in an invitation to their cluster. It doesn't count as a use.
+/// Request to search for members at the addresses in an invitation to their cluster. It doesn't
+/// count as a use.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FindRequest {
@@ -145,7 +148,8 @@ pub struct Questions {
     pub refused: u64,
 }
 
-/// State of a node after its start. It serves what it knows, but may have to wait for others before it assigns new addresses.
+/// State of a node after its start. It serves what it knows, but may have to wait for others before
+/// it assigns new addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Starting {
     /// Members that have not answered yet.
@@ -166,7 +170,8 @@ pub struct Warning {
     /// Command that fixes it, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
-    /// Affected objects, such as `network` or `by_name`. The fields depend on the code, and all values are strings.
+    /// Affected objects, such as `network` or `by_name`. The fields depend on the code, and all
+    /// values are strings.
     #[serde(default)]
     pub fields: BTreeMap<String, String>,
 }
@@ -208,7 +213,8 @@ pub struct PeerRow {
     #[serde(default)]
     pub rx_packets: u64,
     pub rx_bytes: u64,
-    /// Number of these packets that the kernel forwarded directly between a container and a carrier; absent if it never does.
+    /// Number of these packets that the kernel forwarded directly between a container and a
+    /// carrier; absent if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fast_path: Option<FastRow>,
     /// Dropped packets and datagrams to or from the peer, by reason.
@@ -222,7 +228,8 @@ pub struct PeerRow {
     /// Offloads in use for the peer, and why others are not.
     #[serde(default)]
     pub offloads: BTreeMap<Offload, OffloadState>,
-    /// Number of source ports over which flows to the peer are spread (`--source-ports`, as far as the path permits).
+    /// Number of source ports over which flows to the peer are spread (`--source-ports`, as far as
+    /// the path permits).
     #[serde(default)]
     pub source_ports: u8,
 }

@@ -1,6 +1,6 @@
-//! Requests and answers of `weft why`, and observations of the hosts along the path. Daemons exchange them as JSON in
-//! weft-core's `Request::Query` and its answer, so that newer versions may add fields. The submodules have other requests
-//! that involve all hosts.
+//! Requests and answers of `weft why`, and observations of the hosts along the path. Daemons
+//! exchange them as JSON in weft-core's `Request::Query` and its answer, so that newer versions may
+//! add fields. The submodules have other requests that involve all hosts.
 
 pub mod bench;
 pub mod mesh;
@@ -15,7 +15,8 @@ use crate::reach::Traffic;
 use crate::wire;
 use crate::{EndpointId, Proto, ServiceName};
 
-/// Length of the longest question and the longest answer between two members. Each fits one datagram.
+/// Length of the longest question and the longest answer between two members. Each fits one
+/// datagram.
 pub const MAX_DIAGNOSTICS: usize = wire::MAX_BODY - 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,7 +94,8 @@ pub enum Question {
         /// Continue after this short id.
         after: Option<String>,
     },
-    /// Traffic of the containers on that host. The answer is the next few [`PairTraffic`](placement::PairTraffic)s.
+    /// Traffic of the containers on that host. The answer is the next few
+    /// [`PairTraffic`](placement::PairTraffic)s.
     Talks {
         /// Continue after this pair of addresses.
         after: Option<(Ipv4Addr, Option<Ipv4Addr>)>,

@@ -11,7 +11,8 @@ pub const MAX_WAIT_MS: u64 = 30_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EventsRequest {
-    /// Last known event of each host, by its short id. Of other hosts all stored events are returned.
+    /// Last known event of each host, by its short id. Of other hosts all stored events are
+    /// returned.
     #[serde(default)]
     pub after: BTreeMap<String, u64>,
     /// Return the events of all live hosts instead of this one's.
@@ -47,7 +48,8 @@ pub struct Event {
     pub event: String,
     /// Text for people.
     pub text: String,
-    /// Affected objects, such as `peer` or `service`. The fields depend on the event, and all values are strings.
+    /// Affected objects, such as `peer` or `service`. The fields depend on the event, and all
+    /// values are strings.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
 }

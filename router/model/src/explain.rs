@@ -1,4 +1,5 @@
-//! `weft policy explain`: whether all clients of a rule reach all of its destinations, decided as the packet filter does.
+//! `weft policy explain`: whether all clients of a rule reach all of its destinations, decided as
+//! the packet filter does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +24,8 @@ const ANY_PUBLIC: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 88, 99, 1));
 pub struct Facts {
     /// Routes of the clients.
     pub routing: Routing,
-    /// Networks of this host's interfaces, and the addresses that lookups of its containers have opened.
+    /// Networks of this host's interfaces, and the addresses that lookups of its containers have
+    /// opened.
     pub local: Outside,
     /// Addresses of the destination, if it is an outside name.
     pub resolved: BTreeSet<IpAddr>,
@@ -40,8 +42,8 @@ pub struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    /// Returns the endpoint that the container uses, and the decision. `None` if the traffic leaves by another network, where
-    /// no policy applies.
+    /// Returns the endpoint that the container uses, and the decision. `None` if the traffic leaves
+    /// by another network, where no policy applies.
     pub fn decide(&self, view: &'a View, facts: &Facts) -> Option<(&'a Endpoint, Reach)> {
         let from = facts.routing.source(view, self.from, self.to)?;
         let mut outside = self.name.map_or_else(Outside::default, |name| {
@@ -72,7 +74,8 @@ impl<'a> Attempt<'a> {
     pub fn repair(&self, view: &View, from: &Endpoint) -> Option<String> {
         let rule = allowing(view, from, (self.to, self.name), self.traffic)?;
         let mut command = rule.command("allow");
-        // The name of a member's address needs a rule of its own, or the container can't look it up.
+        // The name of a member's address needs a rule of its own, or the container can't look it
+        // up.
         if let Some(name) = self
             .name
             .filter(|name| rule.to.at.domain().as_ref() != Some(name))
@@ -188,8 +191,8 @@ pub fn bypass(from: &Endpoint) -> String {
     )
 }
 
-/// The name of a service resolves to its virtual IP, which connects networks without a policy. Returns `None` if the server is
-/// reached directly.
+/// The name of a service resolves to its virtual IP, which connects networks without a policy.
+/// Returns `None` if the server is reached directly.
 fn through_service<'a>(
     view: &'a View,
     facts: &Facts,
@@ -268,7 +271,8 @@ fn prefer_own_networks(view: &View, facts: &Facts, from: &Endpoint, servers: &mu
     }
 }
 
-/// Groups the addresses of each container. The endpoints of one in several networks differ in nothing else.
+/// Groups the addresses of each container. The endpoints of one in several networks differ in
+/// nothing else.
 fn by_container(servers: &[&Endpoint]) -> Vec<Vec<IpAddr>> {
     let mut containers: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
     for server in servers {

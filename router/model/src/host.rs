@@ -52,10 +52,11 @@ pub struct Publishing {
     pub ports: BTreeSet<Published>,
     /// Addresses of the host at which they are served. `None` for all.
     pub at: Option<BTreeSet<IpAddr>>,
-    /// The daemon relays traffic from outside, so that the host's own firewall applies (`--respect-firewall`).
+    /// The daemon relays traffic from outside, so that the host's own firewall applies
+    /// (`--respect-firewall`).
     pub relayed: bool,
-    /// Ports that a container runtime binds itself, such as podman, each with the port on which weft serves the host's own
-    /// processes instead.
+    /// Ports that a container runtime binds itself, such as podman, each with the port on which
+    /// weft serves the host's own processes instead.
     pub redirected: BTreeMap<Published, u16>,
     /// Ports within published ranges that programs of this host use.
     pub retained: BTreeSet<(Proto, u16)>,
@@ -64,9 +65,11 @@ pub struct Publishing {
 /// Facts about one host.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalFacts {
-    /// All attachments, including those in preparation: the filter must know an address before its veth is up.
+    /// All attachments, including those in preparation: the filter must know an address before its
+    /// veth is up.
     pub veths: Vec<LocalVeth>,
-    /// External endpoints of this host. WireGuard devices are among `veths`, but their interfaces are TAPs, which no fast path supports.
+    /// External endpoints of this host. WireGuard devices are among `veths`, but their interfaces
+    /// are TAPs, which no fast path supports.
     pub externals: BTreeSet<EndpointId>,
     /// Bandwidth limits of the attachments that have any.
     pub limits: BTreeMap<EndpointId, Limits>,
@@ -74,21 +77,24 @@ pub struct LocalFacts {
     pub host_ip: Option<Ipv4Addr>,
     /// Underlay addresses of the host, where its containers may use published ports.
     pub host_addrs: Vec<IpAddr>,
-    /// Addresses outside of the cluster, with their networks. They are not routed to the cluster, even if it claims them.
+    /// Addresses outside of the cluster, with their networks. They are not routed to the cluster,
+    /// even if it claims them.
     pub own_networks: Vec<Ipv4Net>,
     /// The kernel supports IPv6.
     pub ipv6: bool,
-    /// The host's resolvers. Containers' queries to them are redirected to weft's name server, because container engines
-    /// write them into `resolv.conf`, and musl asks all of them.
+    /// The host's resolvers. Containers' queries to them are redirected to weft's name server,
+    /// because container engines write them into `resolv.conf`, and musl asks all of them.
     pub resolvers: Vec<IpAddr>,
     pub publishing: Publishing,
-    /// The host's rules may forward a published port directly to a local container, because replies find their way back.
+    /// The host's rules may forward a published port directly to a local container, because replies
+    /// find their way back.
     pub forwards_directly: bool,
     /// Ports of the host's own programs that the cluster may use, and for whom.
     pub host_ports: OpenPorts,
     /// kube-proxy translates addresses in the host's namespace (`--kube-proxy`).
     pub kube_proxy: bool,
-    /// This host is a container in a user namespace, where the kernel permits no rules that rewrite packets.
+    /// This host is a container in a user namespace, where the kernel permits no rules that rewrite
+    /// packets.
     pub in_user_namespace: bool,
     /// What policy rules for destinations outside of the cluster mean on this host.
     pub outside: Outside,
@@ -112,7 +118,8 @@ impl LocalFacts {
         claims::beside(&claims::claimed(view), &self.own_networks)
     }
 
-    /// Derives the facts from the view alone: this node's endpoints and addresses, and the published ports without a conflict.
+    /// Derives the facts from the view alone: this node's endpoints and addresses, and the
+    /// published ports without a conflict.
     pub fn from_view(view: &View) -> Self {
         let mine = || view.endpoints.iter().filter(|e| e.node == view.me);
         let own = view.conflicts.iter().filter(|c| c.node == view.me);

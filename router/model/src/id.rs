@@ -14,8 +14,8 @@ use crate::NameError;
 pub struct NodeId(pub [u8; 32]);
 
 impl Ord for NodeId {
-    /// Orders ids by their bytes. Keys differ within the first eight, so one comparison of integers is nearly always
-    /// enough. Most maps use this order.
+    /// Orders ids by their bytes. Keys differ within the first eight, so one comparison of integers
+    /// is nearly always enough. Most maps use this order.
     fn cmp(&self, other: &Self) -> Ordering {
         self.head()
             .cmp(&other.head())
@@ -128,8 +128,9 @@ impl<'de> Deserialize<'de> for EndpointId {
     }
 }
 
-/// Number that this host gave to a peer, from 1 to 4094; 0 is the host itself. It identifies the peer in MAC addresses,
-/// next hops, marks and conntrack zones. It is kept on disk, because established connections contain it.
+/// Number that this host gave to a peer, from 1 to 4094; 0 is the host itself. It identifies the
+/// peer in MAC addresses, next hops, marks and conntrack zones. It is kept on disk, because
+/// established connections contain it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PeerNumber(pub u16);
 

@@ -1,4 +1,5 @@
-//! Addresses in use on a host or reachable through it, and the search for a range without any. All functions are pure.
+//! Addresses in use on a host or reachable through it, and the search for a range without any. All
+//! functions are pure.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -71,8 +72,8 @@ const PRIVATE: [Ipv4Net; 3] = [
     net([192, 168, 0, 0], 16),
 ];
 
-/// Sizes of ranges to search for, as prefix lengths. A range outside of all default networks may be smaller; it still has
-/// 254 addresses per network.
+/// Sizes of ranges to search for, as prefix lengths. A range outside of all default networks may be
+/// smaller; it still has 254 addresses per network.
 const COMFORTABLE: RangeInclusive<u8> = 12..=16;
 const POSSIBLE: RangeInclusive<u8> = 12..=22;
 
@@ -92,8 +93,8 @@ impl InUse {
         }
     }
 
-    /// Whether a cluster with the network `claimed` would take addresses away. A route to a larger network says as little
-    /// as a default route: there may be nobody.
+    /// Whether a cluster with the network `claimed` would take addresses away. A route to a larger
+    /// network says as little as a default route: there may be nobody.
     fn loses_to(&self, claimed: &Ipv4Net) -> bool {
         match self.by {
             User::Route(_) => claimed.contains(&self.net),
@@ -102,7 +103,8 @@ impl InUse {
     }
 }
 
-/// Users that would lose addresses to a cluster with the networks `claimed`. Each is listed once, with its widest network.
+/// Users that would lose addresses to a cluster with the networks `claimed`. Each is listed once,
+/// with its widest network.
 pub fn losers<'a>(claimed: &[Ipv4Net], in_use: &'a [InUse]) -> Vec<&'a InUse> {
     let lose = |used: &&InUse| claimed.iter().any(|net| used.loses_to(net));
     widest(in_use.iter().filter(lose))
@@ -125,8 +127,9 @@ pub fn widest<'a>(in_use: impl Iterator<Item = &'a InUse>) -> Vec<&'a InUse> {
     found
 }
 
-/// Selects the range of a new cluster: the default one if none of its addresses is in use, else the first unused one, if
-/// possible outside of default networks of other software. Equal for equal `in_use`. `None` if no private range is free.
+/// Selects the range of a new cluster: the default one if none of its addresses is in use, else the
+/// first unused one, if possible outside of default networks of other software. Equal for equal
+/// `in_use`. `None` if no private range is free.
 pub fn free_range(in_use: &[InUse]) -> Option<Ipv4Net> {
     let used = Taken::new(in_use.iter().map(|used| used.net));
     if used.spares(&AddressPlan::DEFAULT_RANGE) {
@@ -141,7 +144,8 @@ pub fn free_range(in_use: &[InUse]) -> Option<Ipv4Net> {
     first(&both, COMFORTABLE).or_else(|| first(&used, POSSIBLE))
 }
 
-/// Private ranges of a size. Those after the default range come first, because offices, homes and clouds start with 10.0.0.0.
+/// Private ranges of a size. Those after the default range come first, because offices, homes and
+/// clouds start with 10.0.0.0.
 fn candidates(size: u8) -> impl Iterator<Item = Ipv4Net> {
     let all = PRIVATE.into_iter().flat_map(move |block| {
         // Empty if the block is smaller.
@@ -340,7 +344,8 @@ mod tests {
         fn a_range_is_found_if_one_is_free(
             in_use in prop::collection::vec(any_use(), 0..8),
         ) {
-            // With fewer networks than private ranges of the smallest size one is left, unless a whole block is taken.
+            // With fewer networks than private ranges of the smallest size one is left, unless a
+            // whole block is taken.
             let small = in_use.iter().all(|used| used.net.prefix_len() > 16);
             prop_assert!(!small || free_range(&in_use).is_some());
         }

@@ -69,7 +69,8 @@ impl Selected {
         self.0.get(key).is_some_and(|values| values.contains(value))
     }
 
-    /// Returns the keys of those of these labels that are selected. Another value of the same key may be a secret.
+    /// Returns the keys of those of these labels that are selected. Another value of the same key
+    /// may be a secret.
     pub fn keys(&self, labels: &Labels) -> BTreeSet<String> {
         let selected = labels.iter().filter(|(key, value)| self.has(key, value));
         selected.map(|(key, _)| key.clone()).collect()
@@ -189,7 +190,8 @@ mod tests {
     use crate::view::Admitted;
     use crate::{AddressPlan, ClusterId, EndpointId, NodeId};
 
-    /// Returns why a label of a Docker container has no effect, in a cluster with a rule for `tier=web`.
+    /// Returns why a label of a Docker container has no effect, in a cluster with a rule for
+    /// `tier=web`.
     fn reason(key: &str, value: &str) -> Option<String> {
         let (me, cluster) = (NodeId([1; 32]), ClusterId([1; 16]));
         let mut view = View::empty(

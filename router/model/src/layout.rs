@@ -1,5 +1,5 @@
-//! Fixed names and numbers on a host and in weft's network namespace. The crates for kernel, balancer and carrier must
-//! agree on them, and don't depend on each other.
+//! Fixed names and numbers on a host and in weft's network namespace. The crates for kernel,
+//! balancer and carrier must agree on them, and don't depend on each other.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
@@ -14,7 +14,8 @@ pub const HOST_VETH: &str = "weft0";
 pub const HOST_VETH_FAR: &str = "wh0";
 /// TAP of the `udp` carrier, in weft's namespace.
 pub const UDP_CARRIER: &str = "wu0";
-/// Device of the `vxlan` carrier for IPv4 underlays, in weft's namespace. Its outer packets use the host's namespace.
+/// Device of the `vxlan` carrier for IPv4 underlays, in weft's namespace. Its outer packets use the
+/// host's namespace.
 pub const VXLAN_CARRIER: &str = "wx0";
 /// The same for IPv6 underlays, because a VXLAN device supports only one IP version.
 pub const VXLAN_CARRIER6: &str = "wx6";
@@ -23,9 +24,11 @@ pub const VXLAN_CARRIERS: [&str; 2] = [VXLAN_CARRIER, VXLAN_CARRIER6];
 pub const VXLAN_PORT: u16 = 6784;
 /// VXLAN network identifier.
 pub const VXLAN_VNI: u32 = 6783;
-/// Bytes that VXLAN adds to an inner packet, without the outer IP header: UDP, VXLAN and inner Ethernet headers (RFC 7348 §5).
+/// Bytes that VXLAN adds to an inner packet, without the outer IP header: UDP, VXLAN and inner
+/// Ethernet headers (RFC 7348 §5).
 pub const VXLAN_OVERHEAD: u16 = 8 + 8 + 14;
-/// UDP port on the hosts for ESP through a NAT (RFC 3948). It is not IKE's 4500, which another program may use.
+/// UDP port on the hosts for ESP through a NAT (RFC 3948). It is not IKE's 4500, which another
+/// program may use.
 pub const ESP_UDP_PORT: u16 = 6785;
 /// Default UDP port for WireGuard devices. It is not 51820, which the host's own WireGuard may use.
 pub const WIREGUARD_PORT: u16 = 6786;
@@ -39,38 +42,48 @@ pub const ESP_HEADERS: u16 = 8 + 8;
 pub const ESP_TRAILER: u16 = 2;
 /// Length of ESP's integrity check value.
 pub const ESP_TAG: u16 = 16;
-/// EtherType of the probes that check whether `vxlan` reaches a peer (IEEE 802, local experimental 1).
+/// EtherType of the probes that check whether `vxlan` reaches a peer (IEEE 802, local experimental
+/// 1).
 pub const VXLAN_PROBE: u16 = 0x88b5;
-/// Prefix of containers' interfaces in weft's namespace. The endpoint id's first ten hex digits follow.
+/// Prefix of containers' interfaces in weft's namespace. The endpoint id's first ten hex digits
+/// follow.
 pub const VETH_PREFIX: &str = "wv";
 /// Name of the nft table in both namespaces.
 pub const NFT_TABLE: &str = "weft";
-/// Routing table to the cluster on hosts where other routes or rules could catch its range, and the priority of its ip rule.
+/// Routing table to the cluster on hosts where other routes or rules could catch its range, and the
+/// priority of its ip rule.
 pub const HOST_TABLE: u32 = 6783;
-/// Mark of packets for the daemon's own sockets on hosts where it relays published ports, whatever the packets' destination is.
+/// Mark of packets for the daemon's own sockets on hosts where it relays published ports, whatever
+/// the packets' destination is.
 pub const RELAY_MARK: u32 = 0x7700_0000;
 /// Bits of [`RELAY_MARK`].
 pub const RELAY_MARK_MASK: u32 = 0xff00_0000;
 /// Routing table for these packets, and the priority of its ip rule.
 pub const RELAY_TABLE: u32 = 6782;
-/// Default gateway of containers in network `default`, on their interfaces in weft's namespace (link-local, RFC 3927).
+/// Default gateway of containers in network `default`, on their interfaces in weft's namespace
+/// (link-local, RFC 3927).
 pub const GATEWAY4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The same for IPv6.
 pub const GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
-/// Packet size that every IPv6 link must carry, so that it is sent without path MTU discovery (RFC 8200 §5).
+/// Packet size that every IPv6 link must carry, so that it is sent without path MTU discovery (RFC
+/// 8200 §5).
 pub const IPV6_MIN_MTU: u16 = 1280;
-/// MTU of the TAP, containers' interfaces and `weft0`. It is large and fixed: the routes have the real one.
+/// MTU of the TAP, containers' interfaces and `weft0`. It is large and fixed: the routes have the
+/// real one.
 pub const DEVICE_MTU: u32 = 9000;
-/// Bits of packet and connection marks in weft's namespace that contain the [`PeerNumber`] through which a connection came.
+/// Bits of packet and connection marks in weft's namespace that contain the [`PeerNumber`] through
+/// which a connection came.
 pub const PEER_MARK_MASK: u32 = 0xfff;
-/// Stands for the host in marks, zones and routing tables, for connections that kube-proxy has translated. No peer has it.
+/// Stands for the host in marks, zones and routing tables, for connections that kube-proxy has
+/// translated. No peer has it.
 pub const THROUGH_HOST: PeerNumber = PeerNumber(0xfff);
-/// Mark of packets from outside whose client already uses the same source port for this container through another host. A
-/// new connection gets one of [`TWIN_PORTS`] instead.
+/// Mark of packets from outside whose client already uses the same source port for this container
+/// through another host. A new connection gets one of [`TWIN_PORTS`] instead.
 pub const TWIN_MARK: u32 = 0x0400_0000;
 /// Replacement source ports. Linux, Windows and macOS don't assign them to clients by default.
 pub const TWIN_PORTS: RangeInclusive<u16> = 0x4000..=0x7fff;
-/// MAC address of weft's end of every container's interface and of `wh0`. It is locally administered.
+/// MAC address of weft's end of every container's interface and of `wh0`. It is locally
+/// administered.
 pub const GATEWAY_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 1];
 /// MAC address of `weft0`.
 pub const HOST_VETH_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 2];
@@ -78,11 +91,13 @@ pub const HOST_VETH_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 2];
 pub const UDP_CARRIER_MAC: [u8; 6] = [0x02, 0x77, 0, 0, 0, 0];
 /// Number of datagrams after which the initiator renews the keys.
 pub const REKEY_AFTER_DATAGRAMS: u64 = 1 << 26;
-/// Number of datagrams after which a key is not used any more: RFC 9001 §B.1.1 permits 2^28 of up to 2 KiB for AES-GCM.
+/// Number of datagrams after which a key is not used any more: RFC 9001 §B.1.1 permits 2^28 of up
+/// to 2 KiB for AES-GCM.
 pub const STOP_AFTER_DATAGRAMS: u64 = 1 << 28;
 
-/// Gateway of containers in a network, by the [number of the network](crate::AddressPlan::network_number). Each network has
-/// its own, because a container may be in several, and its routes must differ.
+/// Gateway of containers in a network, by the [number of the
+/// network](crate::AddressPlan::network_number). Each network has its own, because a container may
+/// be in several, and its routes must differ.
 pub fn gateway4(network: u16) -> Ipv4Addr {
     match network.to_be_bytes() {
         [0, 0] => GATEWAY4,
@@ -126,8 +141,9 @@ pub fn peer_of_mac(mac: [u8; 6]) -> Option<PeerNumber> {
     (mac == peer_mac(number) && number.0 != 0).then_some(number)
 }
 
-/// MAC address of a node on the `vxlan` carrier, the same on all hosts: 46 bits of a hash of its key, locally administered.
-/// Two nodes may have the same one, and an attacker may search for a key that does. weft-core's `carriers` handles that.
+/// MAC address of a node on the `vxlan` carrier, the same on all hosts: 46 bits of a hash of its
+/// key, locally administered. Two nodes may have the same one, and an attacker may search for a key
+/// that does. weft-core's `carriers` handles that.
 pub fn vxlan_mac(id: &NodeId) -> [u8; 6] {
     let hash = sha256_parts(&[b"weft vxlan mac", &id.0]);
     let mut mac = [0; 6];
@@ -150,20 +166,21 @@ pub fn peer_nexthop(number: PeerNumber) -> u32 {
     0x7700_0000 | u32::from(number.0)
 }
 
-/// Routing table in weft's namespace whose default route leads to a peer: for replies to connections through that peer's
-/// published ports.
+/// Routing table in weft's namespace whose default route leads to a peer: for replies to
+/// connections through that peer's published ports.
 pub fn peer_table(number: PeerNumber) -> u32 {
     10_000 + u32::from(number.0)
 }
 
-/// MAC address of a container's interface. It is derived from the IPv4 address, so every attachment with that address has
-/// the same one.
+/// MAC address of a container's interface. It is derived from the IPv4 address, so every attachment
+/// with that address has the same one.
 pub fn container_mac(ip: Ipv4Addr) -> [u8; 6] {
     let [a, b, c, d] = ip.octets();
     [0x02, 0x78, a, b, c, d]
 }
 
-/// Link-local address that a container's kernel derives from its MAC address (RFC 4291 §2.5.6, appendix A).
+/// Link-local address that a container's kernel derives from its MAC address (RFC 4291 §2.5.6,
+/// appendix A).
 pub fn container_link_local(ip: Ipv4Addr) -> Ipv6Addr {
     let [a, b, c, d] = ip.octets();
     let [first, second, ..] = container_mac(ip);
@@ -198,7 +215,8 @@ pub fn mac_text(mac: [u8; 6]) -> String {
     mac.map(|b| format!("{b:02x}")).join(":")
 }
 
-/// All carrier devices in nft's syntax for `iifname` and `oifname`, with or without those of the `vxlan` carrier.
+/// All carrier devices in nft's syntax for `iifname` and `oifname`, with or without those of the
+/// `vxlan` carrier.
 pub fn carriers_text(with_vxlan: bool) -> String {
     if with_vxlan {
         format!("{{ \"{UDP_CARRIER}\", \"{VXLAN_CARRIER}\", \"{VXLAN_CARRIER6}\" }}")

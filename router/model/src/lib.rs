@@ -1,5 +1,6 @@
-//! Types and rules that all parts of weft share: identities, names, addresses, objects of the catalog, a node's view of its
-//! cluster, and which traffic is permitted. Everything is plain data or a pure function. The state machines are in weft-core.
+//! Types and rules that all parts of weft share: identities, names, addresses, objects of the
+//! catalog, a node's view of its cluster, and which traffic is permitted. Everything is plain data
+//! or a pure function. The state machines are in weft-core.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! Decides which containers get a packet that the kernel's routing does not forward: to a multicast group, the broadcast
-//! address or a link-local address. Also has the rows of `weft multicast ls`.
+//! Decides which containers get a packet that the kernel's routing does not forward: to a multicast
+//! group, the broadcast address or a link-local address. Also has the rows of `weft multicast ls`.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -16,7 +16,8 @@ use crate::{AddressPlan, Label, NetworkName};
 pub struct Receivers<'a> {
     /// Those that get it.
     pub reached: Vec<&'a Endpoint>,
-    /// Those that no policy rule allows to get it, if the network has a policy. They get it unless the policy is enforced.
+    /// Those that no policy rule allows to get it, if the network has a policy. They get it unless
+    /// the policy is enforced.
     pub unmatched: Vec<&'a Endpoint>,
 }
 
@@ -28,8 +29,8 @@ pub enum Destination {
     Neighbour(Ipv4Addr),
 }
 
-/// Finds the receivers of a packet. `traffic` is `None` for other protocols than UDP, TCP and echo requests: policies have no
-/// rules for them.
+/// Finds the receivers of a packet. `traffic` is `None` for other protocols than UDP, TCP and echo
+/// requests: policies have no rules for them.
 pub fn receivers<'a>(
     view: &'a View,
     from: &Endpoint,
@@ -64,8 +65,8 @@ pub fn receivers<'a>(
 }
 
 impl Destination {
-    /// Returns the destination of a packet with these addresses. `None` if the kernel routes it. It must not route packets with a
-    /// link-local address (RFC 4291 §2.5.6).
+    /// Returns the destination of a packet with these addresses. `None` if the kernel routes it. It
+    /// must not route packets with a link-local address (RFC 4291 §2.5.6).
     pub fn of(plan: &AddressPlan, from: IpAddr, to: IpAddr) -> Option<Self> {
         if is_group(to) {
             return Some(Self::Group(to));
@@ -93,7 +94,8 @@ pub fn containers<'a>(
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupRow {
     pub network: NetworkName,
-    /// Address of the group. `*` for containers with so many groups that they get the packets of all.
+    /// Address of the group. `*` for containers with so many groups that they get the packets of
+    /// all.
     pub group: String,
     /// Containers that have joined it, on all hosts.
     pub members: Vec<GroupMember>,

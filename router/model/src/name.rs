@@ -56,7 +56,8 @@ impl Label {
         Ok(Self(lower))
     }
 
-    /// The label most similar to a container engine's name: characters that a label can't have become hyphens.
+    /// The label most similar to a container engine's name: characters that a label can't have
+    /// become hyphens.
     pub fn near(text: &str) -> Result<Self, NameError> {
         let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
         let near: String = text.chars().map(fits).collect();
@@ -68,7 +69,8 @@ impl Label {
     }
 }
 
-/// Accepts what users type: `_` counts as `-`, as in DNS queries, and the cluster's domain may follow.
+/// Accepts what users type: `_` counts as `-`, as in DNS queries, and the cluster's domain may
+/// follow.
 impl FromStr for Label {
     type Err = NameError;
     fn from_str(text: &str) -> Result<Self, NameError> {
@@ -97,7 +99,8 @@ pub type NodeName = Label;
 pub fn is_meant(given: &str, name: &NodeName, short_id: &str) -> bool {
     name.as_str().eq_ignore_ascii_case(given) || short_id.eq_ignore_ascii_case(given)
 }
-/// An endpoint's name. Several endpoints may have the same one, which a service then balances between.
+/// An endpoint's name. Several endpoints may have the same one, which a service then balances
+/// between.
 pub type EndpointName = Label;
 /// A service's name.
 pub type ServiceName = Label;

@@ -1,6 +1,6 @@
-//! An nftables table as data. The packet filter and the load balancer each build a part of `inet weft`. weft-kernel merges
-//! the parts, and sends either the whole table or the differences from the previous one. Rules and elements are text in the
-//! syntax of nft(8).
+//! An nftables table as data. The packet filter and the load balancer each build a part of
+//! `inet weft`. weft-kernel merges the parts, and sends either the whole table or the differences
+//! from the previous one. Rules and elements are text in the syntax of nft(8).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,8 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::AddressPlan;
 
-/// Builds a list of rules. A string literal is one rule, formatted like `format!`. Any other item is an iterator of rules.
+/// Builds a list of rules. A string literal is one rule, formatted like `format!`. Any other item
+/// is an iterator of rules.
 #[macro_export]
 macro_rules! rules {
     (@add $all:ident) => {};
@@ -74,8 +75,8 @@ impl Family {
     }
 }
 
-/// Chains, sets and maps by name. Adding an object replaces one of the same name. The text form is the inside of
-/// `table inet weft { … }`.
+/// Chains, sets and maps by name. Adding an object replaces one of the same name. The text form is
+/// the inside of `table inet weft { … }`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     pub chains: BTreeMap<String, Chain>,
@@ -100,7 +101,8 @@ pub enum Policy {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Set {
     pub kind: SetKind,
-    /// Type of the elements, such as `ipv4_addr . inet_service`, or `inet_service : verdict` for a map.
+    /// Type of the elements, such as `ipv4_addr . inet_service`, or `inet_service : verdict` for a
+    /// map.
     pub types: String,
     pub elements: Vec<String>,
 }

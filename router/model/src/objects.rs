@@ -1,10 +1,11 @@
-//! The objects of the cluster. Each has a module with the request to create it, its stored form, and its form in answers.
-//! This module has what they share: kinds of records, keys, and values, which consist of a version byte and bincode.
+//! The objects of the cluster. Each has a module with the request to create it, its stored form,
+//! and its form in answers. This module has what they share: kinds of records, keys, and values,
+//! which consist of a version byte and bincode.
 //!
-//! Before a change of an object, check how older versions handle it. A value with an unknown version, or an unknown variant
-//! of an enum, is invisible to them. A longer value is invisible to the first release, 0.1.0; all later ones read it and
-//! ignore the rest. So the records of that release never change, and new fields go into a companion record, as in
-//! [`ServiceExtras`].
+//! Before a change of an object, check how older versions handle it. A value with an unknown
+//! version, or an unknown variant of an enum, is invisible to them. A longer value is invisible to
+//! the first release, 0.1.0; all later ones read it and ignore the rest. So the records of that
+//! release never change, and new fields go into a companion record, as in [`ServiceExtras`].
 
 mod ability;
 mod details;
@@ -81,12 +82,14 @@ pub enum Object {
     TokenUses(TokenUses),
 }
 
-/// What the writer of a cluster-wide object knew. It distinguishes an edit from a second creation with the same name.
+/// What the writer of a cluster-wide object knew. It distinguishes an edit from a second creation
+/// with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// Time and creator of the object. Edits keep them.
     pub born: Birth,
-    /// Records of other writers with this key that the writer knew: first bytes of the writer's id, and sequence.
+    /// Records of other writers with this key that the writer knew: first bytes of the writer's id,
+    /// and sequence.
     pub covers: Vec<([u8; 8], u64)>,
 }
 
@@ -171,7 +174,8 @@ impl Object {
         }
     }
 
-    /// Decodes a value, and checks it against the record's header. `None` if this version can't read it.
+    /// Decodes a value, and checks it against the record's header. `None` if this version can't
+    /// read it.
     pub fn decode(
         kind: Kind,
         writer: &NodeId,

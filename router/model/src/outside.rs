@@ -17,7 +17,8 @@ use crate::objects::{Domain, Endpoint, Rule, Selector};
 use crate::traffic::{Traffic, has};
 use crate::view::View;
 
-/// Addresses that the internet does not have (RFC 6890), or that lead to private ones. Those for documentation count as public.
+/// Addresses that the internet does not have (RFC 6890), or that lead to private ones. Those for
+/// documentation count as public.
 static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
     let nets = [
         "0.0.0.0/8",
@@ -72,7 +73,8 @@ impl Outside {
         IpNet::aggregate(&[&NOT_PUBLIC[..], &self.lans].concat())
     }
 
-    /// Returns a rule that lets the container send this traffic to an address outside of the cluster.
+    /// Returns a rule that lets the container send this traffic to an address outside of the
+    /// cluster.
     pub fn rule_for<'a>(
         &self,
         view: &'a View,
@@ -101,7 +103,8 @@ impl Outside {
     }
 }
 
-/// Addresses that an administrator wrote out for this destination: in the rule itself, or with `weft dns add`.
+/// Addresses that an administrator wrote out for this destination: in the rule itself, or with
+/// `weft dns add`.
 pub fn named_addresses(view: &View, at: &Selector) -> Vec<IpAddr> {
     let added = |is_meant: &dyn Fn(&str) -> bool| {
         let names = view
@@ -133,8 +136,8 @@ pub fn has_rule_for_name(view: &View, client: &Endpoint, name: &Domain) -> bool 
     })
 }
 
-/// Whether a container of an internal or enforced network may look up every name, because any name may have an address of one of
-/// its rules. In internal networks only `@internet` does that.
+/// Whether a container of an internal or enforced network may look up every name, because any name
+/// may have an address of one of its rules. In internal networks only `@internet` does that.
 pub fn may_look_up_all(view: &View, client: &Endpoint) -> bool {
     view.rules.iter().any(|rule| {
         let is_wide = match rule.to.at {

@@ -113,8 +113,9 @@ impl Path {
         }
     }
 
-    /// The next hop when a relay passes on a datagram from `from` to `to`, which it reaches along this path: `to` itself,
-    /// or the relay on this path, unless the datagram was relayed before. `None` if it can't be passed on.
+    /// The next hop when a relay passes on a datagram from `from` to `to`, which it reaches along
+    /// this path: `to` itself, or the relay on this path, unless the datagram was relayed before.
+    /// `None` if it can't be passed on.
     pub fn onward(self, to: NodeId, head: RelayHead, from: &NodeId) -> Option<NodeId> {
         match self {
             Path::Direct(_) => Some(to),

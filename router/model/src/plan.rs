@@ -21,7 +21,8 @@ pub enum RangeError {
     NotUnicast(Ipv4Net),
 }
 
-/// Layout of the cluster's range: networks, virtual IPs, the name server's address, and the IPv6 address of each.
+/// Layout of the cluster's range: networks, virtual IPs, the name server's address, and the IPv6
+/// address of each.
 ///
 /// ```text
 /// range        10.32.0.0/12   cut into 256 blocks of 1/256 (/20); a network's number is its first block
@@ -68,13 +69,14 @@ impl AddressPlan {
         ![net.network(), net.broadcast(), self.dns4()].contains(&ip)
     }
 
-    /// Address of the name server on every host. A container also sees it as the client when it reaches itself through a
-    /// virtual IP.
+    /// Address of the name server on every host. A container also sees it as the client when it
+    /// reaches itself through a virtual IP.
     pub fn dns4(&self) -> Ipv4Addr {
         Ipv4Addr::from(u32::from(self.vips().network()) + 1)
     }
 
-    /// Virtual IP for published ports of single containers: the last one, which no service or endpoint gets.
+    /// Virtual IP for published ports of single containers: the last one, which no service or
+    /// endpoint gets.
     pub fn container_ports4(&self) -> Ipv4Addr {
         self.vips().broadcast()
     }
@@ -91,7 +93,8 @@ impl AddressPlan {
         Ipv6Net::new_assert(Ipv6Addr::from(bytes), 48)
     }
 
-    /// Number of the network that contains `ip`: its block of 1/256, or 0 in `default`, and 240 for virtual IPs.
+    /// Number of the network that contains `ip`: its block of 1/256, or 0 in `default`, and 240 for
+    /// virtual IPs.
     pub fn network_number(&self, ip: Ipv4Addr) -> u16 {
         if self.default_network().contains(&ip) {
             return 0;
@@ -120,9 +123,10 @@ impl AddressPlan {
 
     /// The IPv6 prefix with the addresses for all of `net`, which may span several networks.
     ///
-    /// Networks start at multiples of 1/256 of the range, and their number is the index of the first such block. So `2^k`
-    /// aligned blocks are the `2^k` network numbers with the same first bits, which is a prefix of `64 - k`. `default` and
-    /// the virtual IPs take a sixteenth each with the number of their first block, which such a prefix also covers.
+    /// Networks start at multiples of 1/256 of the range, and their number is the index of the
+    /// first such block. So `2^k` aligned blocks are the `2^k` network numbers with the same first
+    /// bits, which is a prefix of `64 - k`. `default` and the virtual IPs take a sixteenth each
+    /// with the number of their first block, which such a prefix also covers.
     pub fn v6_cover(&self, net: Ipv4Net) -> Ipv6Net {
         let block = self.range.prefix_len() + 8;
         let in_one_network = self.default_network().contains(&net)
@@ -145,12 +149,14 @@ impl AddressPlan {
         (self.range.contains(&v4) && self.v6(v4) == ip).then_some(v4)
     }
 
-    /// Permitted prefix lengths of networks, the largest network first: from a sixteenth to a 256th of the range.
+    /// Permitted prefix lengths of networks, the largest network first: from a sixteenth to a 256th
+    /// of the range.
     pub fn network_sizes(&self) -> std::ops::RangeInclusive<u8> {
         self.range.prefix_len() + 4..=self.range.prefix_len() + 8
     }
 
-    /// Whether `net` may be a network besides `default`: it has a permitted size, and is between `default` and the virtual IPs.
+    /// Whether `net` may be a network besides `default`: it has a permitted size, and is between
+    /// `default` and the virtual IPs.
     pub fn is_network(&self, net: &Ipv4Net) -> bool {
         let sound = net.addr() == net.network() && self.range.contains(net);
         let fixed = [self.default_network(), self.vips()];

@@ -1,9 +1,9 @@
-//! Decides which traffic is permitted. [`reach`] decides about the first packet of a connection, with the reason, and
-//! equally on every node.
+//! Decides which traffic is permitted. [`reach`] decides about the first packet of a connection,
+//! with the reason, and equally on every node.
 //!
-//! The packet filter and the fast path enforce the same rules in the kernel. They take [`networks_apart`] from here, and
-//! the tests of `weft-kernel` compare their decisions with [`reach`]. A new rule needs a line in `permit`, and one in each
-//! of them.
+//! The packet filter and the fast path enforce the same rules in the kernel. They take
+//! [`networks_apart`] from here, and the tests of `weft-kernel` compare their decisions with
+//! [`reach`]. A new rule needs a line in `permit`, and one in each of them.
 //!
 //! ```text
 //! from, to, traffic --Party::of()--> client --translate()--> destination --permit()--> decision
@@ -104,9 +104,11 @@ pub enum Closed {
         /// The program that uses it.
         owner: String,
     },
-    /// Hosts accept connections from the cluster only to published ports and to those that they open to containers.
+    /// Hosts accept connections from the cluster only to published ports and to those that they
+    /// open to containers.
     Host { node: NodeId },
-    /// A LAN or a WireGuard device can't send this traffic, a LAN can't receive it, or an outside target can't begin it.
+    /// A LAN or a WireGuard device can't send this traffic, a LAN can't receive it, or an outside
+    /// target can't begin it.
     External { why: String },
     /// The name server's address serves only DNS.
     DnsAlone,
@@ -125,7 +127,8 @@ pub enum Closed {
 /// The decision, with its reason.
 pub type Reach = Result<Open, Closed>;
 
-/// Decides about traffic from `from` to `to`. Both may be IPv4 or IPv6: an endpoint's two addresses are equivalent.
+/// Decides about traffic from `from` to `to`. Both may be IPv4 or IPv6: an endpoint's two addresses
+/// are equivalent.
 pub fn reach(view: &View, from: IpAddr, to: IpAddr, traffic: Traffic) -> Reach {
     reach_with(view, &Outside::default(), from, to, traffic)
 }
@@ -238,7 +241,8 @@ enum Destination<'a> {
     Endpoint(&'a Endpoint, Traffic),
     /// The traffic has the port of the virtual IP.
     Service(&'a Service, Traffic),
-    /// A service through a published port at this address of a host. The traffic has the port of the virtual IP.
+    /// A service through a published port at this address of a host. The traffic has the port of
+    /// the virtual IP.
     Published(&'a Service, (&'a Member, IpAddr), Traffic),
     /// A host by its underlay address.
     Host(NodeId, Traffic),
@@ -284,8 +288,8 @@ fn endpoint(view: &View, ip: Ipv4Addr) -> Result<&Endpoint, Closed> {
     })
 }
 
-/// Selects the service at a virtual IP. After a split two services may share one. Then the first one by name with a backend
-/// gets each port.
+/// Selects the service at a virtual IP. After a split two services may share one. Then the first
+/// one by name with a backend gets each port.
 fn behind_vip(view: &View, vip: Ipv4Addr, traffic: Traffic) -> Result<&Service, Closed> {
     let services = || view.balanced().filter(|service| service.vip == vip);
     let serves = |service: &&Service| {
@@ -318,8 +322,8 @@ fn behind_vip(view: &View, vip: Ipv4Addr, traffic: Traffic) -> Result<&Service, 
     }
 }
 
-/// Selects the destination outside of the overlay. Distant hosts may have the same private address, so the client's own
-/// host comes first.
+/// Selects the destination outside of the overlay. Distant hosts may have the same private address,
+/// so the client's own host comes first.
 fn outside<'a>(
     view: &'a View,
     from: &Party<'_>,
@@ -426,8 +430,8 @@ fn permit(view: &View, from: &Party<'_>, destination: Destination<'_>) -> Reach 
     }
 }
 
-/// Whether a container of an internal or enforced network may send this traffic. For containers and services, their own rules
-/// decide afterwards.
+/// Whether a container of an internal or enforced network may send this traffic. For containers and
+/// services, their own rules decide afterwards.
 fn may_leave(
     view: &View,
     outside: &Outside,
@@ -452,8 +456,9 @@ fn may_leave(
     }
 }
 
-/// A container needs the same rules as for the virtual IP. Another host sees only the address of the client's host, so the
-/// client's host decides, and requires a rule for every backend that the other one may select.
+/// A container needs the same rules as for the virtual IP. Another host sees only the address of
+/// the client's host, so the client's host decides, and requires a rule for every backend that the
+/// other one may select.
 fn to_published(
     view: &View,
     from: &Party<'_>,
@@ -507,7 +512,8 @@ pub fn published_backends<'a>(view: &'a View, service: &Service) -> Vec<&'a Endp
     backends
 }
 
-/// Returns why the client can't reach a backend through its service. The traffic has the port of the virtual IP.
+/// Returns why the client can't reach a backend through its service. The traffic has the port of
+/// the virtual IP.
 fn refusal(
     view: &View,
     from: &Endpoint,
@@ -532,8 +538,8 @@ pub(crate) fn closed_by(network: &NetworkView) -> Closed {
     }
 }
 
-/// Selects the backends that the client may reach. The load balancer may select another one, whose host then refuses the
-/// connection.
+/// Selects the backends that the client may reach. The load balancer may select another one, whose
+/// host then refuses the connection.
 fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic) -> Reach {
     let mut first = None;
     let mut backends = Vec::new();
@@ -552,7 +558,8 @@ fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic)
     }
 }
 
-/// Hosts answer echo requests. Their other ports are only for their own processes, unless they open them.
+/// Hosts answer echo requests. Their other ports are only for their own processes, unless they open
+/// them.
 fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reach {
     match traffic {
         _ if from.kind == EndpointKind::Host && from.node == node => Ok(Open::Itself),
@@ -573,7 +580,8 @@ fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reac
     }
 }
 
-/// Decides about traffic that passes the host. That includes a container's traffic to itself through a service.
+/// Decides about traffic that passes the host. That includes a container's traffic to itself
+/// through a service.
 pub(crate) fn to_container(view: &View, from: &Endpoint, to: &Endpoint, traffic: Traffic) -> Reach {
     let endpoint = to.id;
     if from.kind == EndpointKind::Host {
@@ -619,8 +627,8 @@ pub(crate) fn admitted(
         .find(|admission| has(admission.ports, traffic) && view.selects(&admission.from, from))
 }
 
-/// The address blocks of each network without overlaps: a block that an earlier network has is left out of later ones. Only
-/// misbehaving nodes create overlapping networks.
+/// The address blocks of each network without overlaps: a block that an earlier network has is left
+/// out of later ones. Only misbehaving nodes create overlapping networks.
 pub fn networks_apart(view: &View) -> Vec<(&NetworkView, Vec<Ipv4Net>)> {
     let mut seen: Vec<Ipv4Net> = Vec::new();
     let mut networks = Vec::new();

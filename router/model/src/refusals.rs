@@ -15,7 +15,8 @@ pub struct Refusals<'a> {
 }
 
 impl<'a> Refusals<'a> {
-    /// `outside` must have all addresses that clients may have connected to by name, also former ones.
+    /// `outside` must have all addresses that clients may have connected to by name, also former
+    /// ones.
     pub fn new(view: &'a View, outside: &'a Outside) -> Self {
         Self { view, outside }
     }

@@ -1,4 +1,5 @@
-//! The interface by which a container with several networks reaches an address. The policy of that interface applies.
+//! The interface by which a container with several networks reaches an address. The policy of that
+//! interface applies.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,8 +10,8 @@ use crate::EndpointId;
 use crate::objects::Endpoint;
 use crate::view::View;
 
-/// Routes of a container that has more interfaces than one of weft's. `None` stands for an interface of another network, such as
-/// a Docker bridge.
+/// Routes of a container that has more interfaces than one of weft's. `None` stands for an
+/// interface of another network, such as a Docker bridge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Routes {
     /// All its endpoints, in order. Each is used for its own network.
@@ -45,7 +46,8 @@ impl Routing {
         view.endpoints.iter().filter(is_own).collect()
     }
 
-    /// Returns the endpoint from which the container sends to `to`. `None` if the traffic does not pass weft.
+    /// Returns the endpoint from which the container sends to `to`. `None` if the traffic does not
+    /// pass weft.
     pub fn source<'a>(
         &self,
         view: &'a View,

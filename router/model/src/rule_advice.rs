@@ -46,7 +46,8 @@ fn flaw(view: &View, condition: &Selector) -> Option<String> {
     }
 }
 
-/// Whether all of these addresses are the cluster's. A wide range, such as 0.0.0.0/0, is outside apart from the cluster.
+/// Whether all of these addresses are the cluster's. A wide range, such as 0.0.0.0/0, is outside
+/// apart from the cluster.
 pub fn is_in_cluster(view: &View, net: &IpNet) -> bool {
     let ranges = [IpNet::from(view.plan.range), view.plan.range6().into()];
     ranges.iter().any(|range| range.contains(net))
@@ -205,8 +206,9 @@ fn closed_port(view: &View, name: &NodeName, ports: Option<Span>) -> Option<Stri
     ))
 }
 
-/// Selects a container by the name that most containers share, which replicas have in common. Of several, the shortest one. A
-/// container without a name can only be selected with its whole network.
+/// Selects a container by the name that most containers share, which replicas have in common. Of
+/// several, the shortest one. A container without a name can only be selected with its whole
+/// network.
 pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     let names = container.names.iter();
     let names = names.map(|name| Selector::Name(name.clone().into()));
@@ -217,7 +219,8 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
     shared.unwrap_or_else(|| Selector::Network(container.network.clone()))
 }
 
-/// Returns the destination of a rule for traffic to this address. `None` for unused addresses of the cluster.
+/// Returns the destination of a rule for traffic to this address. `None` for unused addresses of
+/// the cluster.
 pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> {
     let port = match traffic {
         Traffic::Port(proto, port) => Some((proto, port)),
@@ -253,7 +256,8 @@ pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> 
     Some(servers(at, port))
 }
 
-/// Returns a rule that allows the container this traffic. `name`: the name by which it found an outside address.
+/// Returns a rule that allows the container this traffic. `name`: the name by which it found an
+/// outside address.
 pub fn allowing(
     view: &View,
     from: &Endpoint,

@@ -1,4 +1,5 @@
-//! Compares two sorted lists in one pass. Looking up ten thousand keys would take several times as long.
+//! Compares two sorted lists in one pass. Looking up ten thousand keys would take several times as
+//! long.
 
 use std::cmp::Ordering;
 

@@ -18,7 +18,8 @@ pub struct Tap {
     pub netns: String,
     /// MAC addresses of its frames there, as source or destination.
     pub macs: Vec<[u8; 6]>,
-    /// The container's interface there. Multicast frames to the container only have its group's MAC address.
+    /// The container's interface there. Multicast frames to the container only have its group's MAC
+    /// address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// Monotonic time since an epoch that the caller chose. Only the daemon and the simulator create new values.
+/// Monotonic time since an epoch that the caller chose. Only the daemon and the simulator create
+/// new values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now(pub Duration);
 
@@ -19,14 +20,15 @@ impl Now {
     }
 }
 
-/// Wall clock time in microseconds since 1970. It may jump, so it is used only for the hybrid logical clock and for expiry
-/// dates.
+/// Wall clock time in microseconds since 1970. It may jump, so it is used only for the hybrid
+/// logical clock and for expiry dates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WallMicros(pub u64);
 
 const COUNTER_BITS: u32 = 16;
 
-/// Timestamp of the hybrid logical clock: 48 bits of milliseconds since 1970, followed by a 16-bit counter.
+/// Timestamp of the hybrid logical clock: 48 bits of milliseconds since 1970, followed by a 16-bit
+/// counter.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]

@@ -1,4 +1,5 @@
-//! Addresses on the underlay, and options of the packet path, which the command line, the carrier and the control socket share.
+//! Addresses on the underlay, and options of the packet path, which the command line, the carrier
+//! and the control socket share.
 
 mod name;
 
@@ -18,8 +19,8 @@ pub enum UnderlayAddr {
     Udp(SocketAddr),
     /// A TCP connection with one datagram after the other, for networks that block UDP.
     Tcp(SocketAddr),
-    /// UDP with a source address of this host that the kernel would not choose. Only this host can use it, so it is neither
-    /// stored nor sent to others.
+    /// UDP with a source address of this host that the kernel would not choose. Only this host can
+    /// use it, so it is neither stored nor sent to others.
     UdpFrom(IpAddr, SocketAddr),
 }
 
@@ -100,7 +101,8 @@ impl UnderlayAddr {
     }
 }
 
-/// TCP addresses of a host that listens on this port: each of its UDP addresses, without duplicates.
+/// TCP addresses of a host that listens on this port: each of its UDP addresses, without
+/// duplicates.
 pub fn listening(addresses: &[SocketAddr], port: Option<NonZeroU16>) -> Vec<UnderlayAddr> {
     let mut found = Vec::new();
     for addr in addresses {
@@ -126,8 +128,9 @@ impl fmt::Display for UnderlayAddr {
     }
 }
 
-/// Work that the packet path can leave to the kernel or the network card. Each offload can be switched off, at a cost
-/// (`docs/internals/performance.md`), because some kernels and drivers have broken ones.
+/// Work that the packet path can leave to the kernel or the network card. Each offload can be
+/// switched off, at a cost (`docs/internals/performance.md`), because some kernels and drivers have
+/// broken ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Offload {
@@ -214,11 +217,13 @@ impl OffloadState {
     }
 }
 
-/// Handling of an inner packet's class of service (DSCP) in the outer header (RFC 2983 §3). The inner header keeps it.
+/// Handling of an inner packet's class of service (DSCP) in the outer header (RFC 2983 §3). The
+/// inner header keeps it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Dscp {
-    /// The outer header has none. It keeps the inner traffic private, and many networks mishandle foreign classes.
+    /// The outer header has none. It keeps the inner traffic private, and many networks mishandle
+    /// foreign classes.
     #[default]
     Clear,
     /// The outer header has the same one.

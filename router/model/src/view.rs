@@ -1,7 +1,8 @@
-//! A node's view of its cluster as plain data. The kernel rules, balancer, DNS zone and control API are all computed from it.
+//! A node's view of its cluster as plain data. The kernel rules, balancer, DNS zone and control API
+//! are all computed from it.
 //!
-//! The core creates a new [`View`] after every change. It contains only *visible* objects: records of nodes that are down
-//! or removed are hidden, but not deleted.
+//! The core creates a new [`View`] after every change. It contains only *visible* objects: records
+//! of nodes that are down or removed are hidden, but not deleted.
 
 mod awaited;
 mod backends;
@@ -63,15 +64,16 @@ pub struct View {
     /// Id of this node.
     pub me: NodeId,
     pub cluster: ClusterId,
-    /// Latest time until which this node waits for its own earlier records. Until then it writes nothing and assigns no
-    /// addresses. `None` once it is ready.
+    /// Latest time until which this node waits for its own earlier records. Until then it writes
+    /// nothing and assigns no addresses. `None` once it is ready.
     pub starting: Option<Now>,
     pub plan: AddressPlan,
     /// All admitted nodes in the order of their ids.
     pub members: Vec<Member>,
     /// Endpoints of nodes that are not down, in the order of their ids.
     pub endpoints: Vec<Endpoint>,
-    /// Endpoints of nodes that are down or removed. They get no traffic, but their state explains errors.
+    /// Endpoints of nodes that are down or removed. They get no traffic, but their state explains
+    /// errors.
     pub away: Vec<Away>,
     /// Endpoints of members that went down less than a minute ago. They get no new connections,
     /// but keep their names and open connections while nothing replaces them.
@@ -81,9 +83,11 @@ pub struct View {
     pub may_be_cut_off: bool,
     /// Hosts that are being drained: their containers get no new connections.
     pub draining: BTreeSet<NodeId>,
-    /// Services in the order of their names. An unchanged service is the same object in memory as in the previous view.
+    /// Services in the order of their names. An unchanged service is the same object in memory as
+    /// in the previous view.
     pub services: Vec<Arc<Service>>,
-    /// Services that represent published ports of single containers, in the order of precedence on this host.
+    /// Services that represent published ports of single containers, in the order of precedence on
+    /// this host.
     pub container_ports: Vec<Service>,
     /// DNS names that users have bound, in order.
     pub names: Vec<ManualName>,
@@ -91,15 +95,18 @@ pub struct View {
     pub networks: Vec<NetworkView>,
     /// Policy rules in order.
     pub rules: Vec<Rule>,
-    /// Last writer of each rule, also of a removed one, and of each network's settings, by kind and key of the record.
+    /// Last writer of each rule, also of a removed one, and of each network's settings, by kind and
+    /// key of the record.
     pub policy_writers: BTreeMap<(Kind, Vec<u8>), NodeId>,
-    /// Addresses at which members can be reached although no interface has them, such as public ones of a cloud's NAT.
+    /// Addresses at which members can be reached although no interface has them, such as public
+    /// ones of a cloud's NAT.
     pub advertised: BTreeMap<IpAddr, NodeId>,
     /// Published ports that hosts can't serve.
     pub conflicts: Vec<PublishConflict>,
     /// Removed nodes whose addresses are not free yet.
     pub blocked: Vec<Blocked>,
-    /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use ESP.
+    /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use
+    /// ESP.
     pub vxlan: Option<VxlanView>,
     /// How each member was admitted.
     pub admissions: BTreeMap<NodeId, Admitted>,
@@ -184,13 +191,15 @@ impl View {
         }
     }
 
-    /// All services that packets are balanced for. Those that users created come before ports of single containers.
+    /// All services that packets are balanced for. Those that users created come before ports of
+    /// single containers.
     pub fn balanced(&self) -> impl Iterator<Item = &Service> {
         let services = self.services.iter().map(Arc::as_ref);
         services.chain(&self.container_ports)
     }
 
-    /// Whether the services equal those of the previous view. Services that are the same in memory are not compared.
+    /// Whether the services equal those of the previous view. Services that are the same in memory
+    /// are not compared.
     pub fn balances_as(&self, before: &Self) -> bool {
         self.services == before.services && self.container_ports == before.container_ports
     }
@@ -272,8 +281,8 @@ impl View {
         self.advertised.contains_key(&ip) || members.any(|m| m.host_addrs.contains(&ip))
     }
 
-    /// All of these addresses, each with its member. Distant hosts may have the same private address; then this host comes
-    /// first.
+    /// All of these addresses, each with its member. Distant hosts may have the same private
+    /// address; then this host comes first.
     pub fn member_addresses(&self) -> BTreeMap<IpAddr, NodeId> {
         let members = self.members.iter().rev().chain(self.me());
         let own = members.flat_map(|m| m.host_addrs.iter().map(|ip| (*ip, m.id)));
@@ -302,8 +311,8 @@ impl View {
     }
 }
 
-/// Differences between two lists of services, both in the order of names: each changed service before and after. Services
-/// that are the same in memory are skipped.
+/// Differences between two lists of services, both in the order of names: each changed service
+/// before and after. Services that are the same in memory are skipped.
 pub fn changed_services<'a>(
     before: &'a [Arc<Service>],
     now: &'a [Arc<Service>],
@@ -317,6 +326,6 @@ pub fn changed_services<'a>(
     })
 }
 
-/// How long a released address rests before it is assigned again, so that clients with outdated caches don't reach another
-/// endpoint.
+/// How long a released address rests before it is assigned again, so that clients with outdated
+/// caches don't reach another endpoint.
 pub const ADDRESS_REST: Duration = Duration::from_secs(60);

@@ -1,4 +1,5 @@
-//! Things that wait for other hosts, and limits that are nearly reached. Each ends by itself once its cause is gone.
+//! Things that wait for other hosts, and limits that are nearly reached. Each ends by itself once
+//! its cause is gone.
 
 use std::fmt;
 
@@ -37,7 +38,8 @@ pub enum Wait {
         /// How many of them must return, or be declared destroyed.
         needed: usize,
     },
-    /// This host keeps the records of removed objects, because older members can't delete them. Those are down, or up.
+    /// This host keeps the records of removed objects, because older members can't delete them.
+    /// Those are down, or up.
     CleanupWaits {
         #[serde(serialize_with = "names")]
         silent: Vec<Node>,

@@ -1,5 +1,5 @@
-//! Alarms: conditions that an administrator must know of, such as a node that runs twice. Programs get a stable code and the
-//! affected objects. The text is made where it is shown.
+//! Alarms: conditions that an administrator must know of, such as a node that runs twice. Programs
+//! get a stable code and the affected objects. The text is made where it is shown.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -21,7 +21,8 @@ pub trait Remedy {
     fn remedy(&self) -> Option<String>;
 }
 
-/// An alarm. Its code is the variant's name in kebab case, which never changes and is never reused for something else.
+/// An alarm. Its code is the variant's name in kebab case, which never changes and is never reused
+/// for something else.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum ClusterWarning {
@@ -37,7 +38,8 @@ pub enum ClusterWarning {
     RosterOtherKeys { issuer: Node, subject: Node },
     /// This host has no number left for another peer.
     TooManyPeers,
-    /// Another start of this node has replaced some of its records, and they can't be written again yet.
+    /// Another start of this node has replaced some of its records, and they can't be written again
+    /// yet.
     RecordsNotRewritten { why: WriteError },
     /// This node was removed from the cluster.
     Removed { by: Node },
@@ -57,7 +59,8 @@ pub enum ClusterWarning {
         /// The removed network.
         network: NetworkName,
     },
-    /// The address of an endpoint of this node belongs to another node now, so the endpoint got a new one.
+    /// The address of an endpoint of this node belongs to another node now, so the endpoint got a
+    /// new one.
     AddressTaken {
         endpoint: EndpointId,
         names: Vec<EndpointName>,
@@ -92,7 +95,8 @@ pub enum ClusterWarning {
         /// Seconds that the clock is ahead; negative if it is behind.
         ahead: i64,
     },
-    /// The clocks of this host and another one differ, and there are too few others to tell which is wrong.
+    /// The clocks of this host and another one differ, and there are too few others to tell which
+    /// is wrong.
     ClocksDiffer {
         /// The other host.
         node: Node,

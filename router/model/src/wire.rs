@@ -1,7 +1,7 @@
 //! Encoding of everything that is sent between nodes. This is the only module that uses bincode.
 //!
-//! All numbers are little-endian. Handshakes and control frames have at most [`MAX_DATAGRAM`] bytes, so that they fit every
-//! path that IPv6 permits. The size of packets follows the path MTU.
+//! All numbers are little-endian. Handshakes and control frames have at most [`MAX_DATAGRAM`]
+//! bytes, so that they fit every path that IPv6 permits. The size of packets follows the path MTU.
 //!
 //! # Datagrams
 //! | bytes | init 1, join-init 5 | response 2, join-response 6 | cookie 3 | data 4 |
@@ -14,12 +14,13 @@
 //! | 12- | … | Noise message … | … encrypted cookie (16 + 16) | … encrypted frame; the header of 16 bytes is its AAD |
 //! | last 32 | mac1 (16), mac2 (16) | mac1 (16), mac2 (16) | last 16: mac1 | tag (16) |
 //!
-//! A join-init has the signed body of the invitation between its index and the Noise message: a u16 length, and that many
-//! bytes. mac1 covers everything before it, with the cluster secret (or the invitation's) as key. mac2 covers mac1 as well,
-//! with the cookie as key, and is zero without a cookie.
+//! A join-init has the signed body of the invitation between its index and the Noise message: a u16
+//! length, and that many bytes. mac1 covers everything before it, with the cluster secret (or the
+//! invitation's) as key. mac2 covers mac1 as well, with the cookie as key, and is zero without a
+//! cookie.
 //!
-//! A response whose receiver index is 0 is no response, but a key share: its sender index is 0, too, and 1,088 bytes of an
-//! ML-KEM public key or ciphertext follow.
+//! A response whose receiver index is 0 is no response, but a key share: its sender index is 0,
+//! too, and 1,088 bytes of an ML-KEM public key or ciphertext follow.
 //!
 //! # Frames, inside the encryption of a data datagram
 //! | first byte | kind | body |
@@ -48,10 +49,12 @@ use crate::NodeId;
 pub const VERSION: u8 = 1;
 /// Length of the longest datagram without packets, in bytes.
 pub const MAX_DATAGRAM: usize = 1200;
-/// Length of the field before each datagram in a TCP connection. It has the datagram's length in network order.
+/// Length of the field before each datagram in a TCP connection. It has the datagram's length in
+/// network order.
 pub const STREAM_HEAD: usize = 2;
-/// Length of the longest datagram in a TCP connection: one with the largest inner packet that the devices accept. The
-/// kernels segment the stream, so fewer and larger datagrams cost less. A longer one is invalid.
+/// Length of the longest datagram in a TCP connection: one with the largest inner packet that the
+/// devices accept. The kernels segment the stream, so fewer and larger datagrams cost less. A
+/// longer one is invalid.
 pub const MAX_STREAMED: usize = crate::layout::DEVICE_MTU as usize + OVERHEAD;
 /// First byte of an echo request.
 pub const ECHO_REQUEST: u8 = 0;
@@ -71,7 +74,8 @@ pub const MAX_RELAYED: usize = MAX_DATAGRAM - RELAY_OVERHEAD;
 pub const MAX_BODY: usize = MAX_CONTROL - 13;
 /// Longest input of [`decode`]. The decoded numbers and texts may have no more bytes either.
 pub const MAX_DECODE: usize = 64 * 1024;
-/// Longest input of [`decode_long`]: more than the roster of 4,094 hosts that joined and were removed.
+/// Longest input of [`decode_long`]: more than the roster of 4,094 hosts that joined and were
+/// removed.
 pub const MAX_LONG: usize = 16 << 20;
 /// Most bytes of decoded numbers and texts in it. A small number counts as the largest of its type.
 const MAX_LONG_SUM: usize = 4 * MAX_LONG;
@@ -125,11 +129,11 @@ pub enum FrameKind {
     Packet = 1,
     /// Several inner packets, complete or partial.
     Bundle = 2,
-    /// One inner TCP or UDP packet without its transport checksum. The encryption protects it on the way, and the receiving
-    /// kernel fills it in where it is still needed.
+    /// One inner TCP or UDP packet without its transport checksum. The encryption protects it on
+    /// the way, and the receiving kernel fills it in where it is still needed.
     Partial = 3,
-    /// One of two fragments of an inner packet that is too long for the path, although IPv6 permits its size everywhere
-    /// (RFC 8200 §5).
+    /// One of two fragments of an inner packet that is too long for the path, although IPv6 permits
+    /// its size everywhere (RFC 8200 §5).
     Fragment = 4,
     /// A part of a container's multicast or broadcast packet.
     Group = 5,
@@ -219,8 +223,8 @@ impl RelayHead {
         self.hops == 0
     }
 
-    /// Whether the datagram is for this node. If two keys have the same first bytes, which takes 2^64 tries to create, one
-    /// of the nodes gets datagrams that it can't decrypt.
+    /// Whether the datagram is for this node. If two keys have the same first bytes, which takes
+    /// 2^64 tries to create, one of the nodes gets datagrams that it can't decrypt.
     pub fn is_for(self, node: &NodeId) -> bool {
         self.to == node.prefix()
     }
@@ -251,7 +255,8 @@ impl RelayHead {
     }
 }
 
-/// Messages between members, in control frames. Each recipient decodes the bytes inside with a format of its own.
+/// Messages between members, in control frames. Each recipient decodes the bytes inside with a
+/// format of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
     /// Failure detection.
@@ -274,7 +279,8 @@ pub enum Message {
     },
     /// The sender is leaving: end the session.
     Bye,
-    /// Choice of the carrier between the two nodes. Sent only to nodes that support unencrypted VXLAN.
+    /// Choice of the carrier between the two nodes. Sent only to nodes that support unencrypted
+    /// VXLAN.
     Carrier(#[serde(with = "byte_block")] Vec<u8>),
 }
 
@@ -294,14 +300,15 @@ pub enum WireError {
 
 ///
 /// # Panics
-/// Only for a type that can't be encoded at all (a map of unknown length, say), or a value beyond any bound.
+/// Only for a type that can't be encoded at all (a map of unknown length, say), or a value beyond
+/// any bound.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, config::standard())
         .expect("our own types encode, and writing to memory does not fail")
 }
 
-/// Decodes a value that fills `bytes` completely. Allocates memory only for data that is present, and never for a length
-/// that the bytes merely claim.
+/// Decodes a value that fills `bytes` completely. Allocates memory only for data that is present,
+/// and never for a length that the bytes merely claim.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_within(
         bytes,
@@ -310,14 +317,16 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     )
 }
 
-/// Like [`decode`], for values that later versions may extend. Returns the value and the remaining bytes.
+/// Like [`decode`], for values that later versions may extend. Returns the value and the remaining
+/// bytes.
 pub fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), WireError> {
     let format = config::standard().with_limit::<MAX_DECODE>();
     let (value, used) = read_within(bytes, MAX_DECODE, format)?;
     Ok((value, &bytes[used..]))
 }
 
-/// Like [`decode`], for data that grows with the cluster, and comes from a proven member or this node's disk.
+/// Like [`decode`], for data that grows with the cluster, and comes from a proven member or this
+/// node's disk.
 pub fn decode_long<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
     decode_within(
         bytes,

@@ -305,7 +305,8 @@ fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns an existing interface in the same network, so that a repeated `weft attach` changes nothing.
+/// Returns an existing interface in the same network, so that a repeated `weft attach` changes
+/// nothing.
 fn attached_before(
     found: &Found,
     wanted: &AttachRequest,

@@ -1,4 +1,5 @@
-//! `weft service drain`, `weft node drain` and `weft stop`: stop sending new connections to containers before they end.
+//! `weft service drain`, `weft node drain` and `weft stop`: stop sending new connections to
+//! containers before they end.
 
 use std::process::{Command, Stdio};
 use std::time::Duration;

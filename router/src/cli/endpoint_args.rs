@@ -146,7 +146,8 @@ pub(super) fn parse_label(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Parses a label `K=V` that selects containers. Only short, printable values that never need quoting are allowed.
+/// Parses a label `K=V` that selects containers. Only short, printable values that never need
+/// quoting are allowed.
 pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {
     let (key, value) = text
         .split_once('=')
@@ -180,7 +181,8 @@ fn parse_env(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Accepts the interface names that the kernel does (dev_valid_name), except those that need quoting in a shell.
+/// Accepts the interface names that the kernel does (dev_valid_name), except those that need
+/// quoting in a shell.
 fn parse_ifname(text: &str) -> Result<String, String> {
     let fine = (1..=15).contains(&text.len())
         && text

@@ -29,10 +29,12 @@ const KEEPALIVE: u32 = 25;
 
 #[derive(Debug, Args)]
 pub(crate) struct ExternalArgs {
-    /// Address or DNS name of a server that containers reach through this host. For failover, attach it on several hosts
+    /// Address or DNS name of a server that containers reach through this host. For failover,
+    /// attach it on several hosts
     #[arg(long, value_name = "TARGET", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "wireguard"])]
     outside: Option<OutsideTarget>,
-    /// Subnet whose machines may enter through this host, with their own addresses (may be repeated)
+    /// Subnet whose machines may enter through this host, with their own addresses (may be
+    /// repeated)
     #[arg(long, value_name = "SUBNET", value_parser = parse_subnet, value_delimiter = ',', conflicts_with_all = NAMESPACE, conflicts_with = "wireguard")]
     lan: Vec<IpNet>,
     /// A laptop or phone with the WireGuard app. Prints its configuration
@@ -41,7 +43,8 @@ pub(crate) struct ExternalArgs {
     /// The device's own public key [default: a new key]
     #[arg(long, value_name = "KEY", requires = "wireguard", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "outside"])]
     public_key: Option<PublicKey>,
-    /// Name or address at which the device reaches this host [default: from weft up --advertise, or an interface]
+    /// Name or address at which the device reaches this host [default: from weft up --advertise, or
+    /// an interface]
     #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_gateway, requires = "wireguard", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "outside"])]
     gateway: Option<Gateway>,
 }

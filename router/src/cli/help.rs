@@ -1,4 +1,5 @@
-//! Lays out the parts of the help that clap does not: the groups of commands, and the text below a command's flags.
+//! Lays out the parts of the help that clap does not: the groups of commands, and the text below a
+//! command's flags.
 
 use clap::Command;
 

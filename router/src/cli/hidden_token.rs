@@ -1,4 +1,5 @@
-//! Keeps invitations out of the process list, where every user of the host could read them while the host joins.
+//! Keeps invitations out of the process list, where every user of the host could read them while
+//! the host joins.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -10,8 +11,8 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 
 use super::words;
 
-/// Replaces this process by one that reads the invitation from standard input. Continues if that fails, or if `source` names a
-/// file or standard input already.
+/// Replaces this process by one that reads the invitation from standard input. Continues if that
+/// fails, or if `source` names a file or standard input already.
 pub(super) fn hide(source: &str) {
     let mut argv = words::join_split_words(std::env::args_os());
     if !replace(&mut argv, source) {

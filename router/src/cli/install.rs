@@ -1,5 +1,5 @@
-//! `weft install`: installs this program with its units, completions and manual pages, on this host or in a directory for a
-//! package.
+//! `weft install`: installs this program with its units, completions and manual pages, on this host
+//! or in a directory for a package.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -153,15 +153,17 @@ fn show_running(client: &Client, json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Unblocks all signals. Blocked ones are inherited, and a daemon that blocks SIGTERM can't be stopped.
+/// Unblocks all signals. Blocked ones are inherited, and a daemon that blocks SIGTERM can't be
+/// stopped.
 fn unblock_signals() -> anyhow::Result<()> {
     SigSet::all()
         .thread_unblock()
         .context("can't unblock signals")
 }
 
-/// Has the running daemon look for the other members at the addresses in this invitation: provisioning tools join on every run,
-/// and the members may have new addresses. Returns whether the invitation is for another cluster, which this host can join.
+/// Has the running daemon look for the other members at the addresses in this invitation:
+/// provisioning tools join on every run, and the members may have new addresses. Returns whether
+/// the invitation is for another cluster, which this host can join.
 fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> anyhow::Result<bool> {
     let cluster = token::Token::parse(token.expose())?.body().cluster;
     let is_other = cluster.to_string() != status.cluster;
@@ -207,7 +209,8 @@ fn move_to_other_cluster(
     };
     let file = FileConfig::load(wanted.file.as_deref())?;
     let config = wanted.check(file, &kernel_hostname())?;
-    // A handover would keep the addresses of the old cluster. The kernel keeps the containers' connections.
+    // A handover would keep the addresses of the old cluster. The kernel keeps the containers'
+    // connections.
     let daemon = Pid::from_raw(i32::try_from(status.pid)?);
     nix::sys::signal::kill(daemon, Signal::SIGTERM).context("can't stop the running daemon")?;
     wait_for_end(status.pid)?;
@@ -236,7 +239,8 @@ fn start_daemon(config: &UpConfig, client: &Client, json: bool) -> anyhow::Resul
     Ok(())
 }
 
-/// Applies the flags to the running daemon's configuration. Returns `None` if that changes nothing. Other options are kept.
+/// Applies the flags to the running daemon's configuration. Returns `None` if that changes nothing.
+/// Other options are kept.
 fn with_new_flags(
     given: Options,
     status: &Status,
@@ -343,8 +347,9 @@ fn already_up(status: Status) -> Summary {
     }
 }
 
-/// Returns the daemon's status, or `None` if no daemon runs. A daemon that was just killed may still accept a connection and
-/// then break it, so a broken connection is retried until none is accepted.
+/// Returns the daemon's status, or `None` if no daemon runs. A daemon that was just killed may
+/// still accept a connection and then break it, so a broken connection is retried until none is
+/// accepted.
 fn daemon_status(client: &Client) -> anyhow::Result<Option<Status>> {
     let begun = Instant::now();
     loop {
@@ -384,7 +389,8 @@ fn is_ephemeral(client: &Client) -> bool {
     nodes.iter().any(|node| node.me && node.ephemeral)
 }
 
-/// Lists the containers that lose their network, and asks for confirmation at a terminal. Programs are not asked.
+/// Lists the containers that lose their network, and asks for confirmation at a terminal. Programs
+/// are not asked.
 fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result<()> {
     // Without a daemon, the list is unknown.
     let mut rows: Vec<EndpointRow> = client.get("/v1/endpoints").unwrap_or_default();
@@ -407,8 +413,8 @@ fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result
     }
 }
 
-/// Stops the daemon and returns its flags, unless it ran in the foreground, where a service manager has them. `remark` ends the
-/// message.
+/// Stops the daemon and returns its flags, unless it ran in the foreground, where a service manager
+/// has them. `remark` ends the message.
 fn take_down(
     client: &Client,
     state_dir: &Path,
@@ -448,7 +454,8 @@ fn take_down(
     Ok(current.map(|current| current.flags()).unwrap_or_default())
 }
 
-/// Waits until the process is gone. Until then it holds locks that would make the next `weft up` fail.
+/// Waits until the process is gone. Until then it holds locks that would make the next `weft up`
+/// fail.
 fn wait_for_end(pid: u32) -> anyhow::Result<()> {
     let begun = Instant::now();
     while is_alive(pid) {
@@ -467,7 +474,8 @@ fn is_alive(pid: u32) -> bool {
     let Ok(stat) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else {
         return false;
     };
-    // proc(5): the state follows the command's name in parentheses, which may itself hold parentheses.
+    // proc(5): the state follows the command's name in parentheses, which may itself hold
+    // parentheses.
     let state = stat.rsplit(')').next().map(str::trim_start);
     !state.is_some_and(|s| s.starts_with(['Z', 'X']))
 }
@@ -487,8 +495,8 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
     Ok(())
 }
 
-/// Removes this node from the cluster. If that fails, this host is reset all the same, and the node can be removed from
-/// another one later.
+/// Removes this node from the cluster. If that fails, this host is reset all the same, and the node
+/// can be removed from another one later.
 fn leave_cluster(client: &Client) -> anyhow::Result<()> {
     let Some(status) = daemon_status(client)? else {
         eprintln!(

@@ -1,4 +1,5 @@
-//! `weft path` without a peer: a table of the connections between all hosts, in the most detailed form that fits the terminal.
+//! `weft path` without a peer: a table of the connections between all hosts, in the most detailed
+//! form that fits the terminal.
 
 use std::collections::BTreeMap;
 
@@ -144,8 +145,8 @@ impl<'a> Table<'a> {
         rows.iter().map(line).collect()
     }
 
-    /// Table with two characters for each pair: the band of the round-trip time, and `!` for loss. If it is too wide, its
-    /// columns continue below.
+    /// Table with two characters for each pair: the band of the round-trip time, and `!` for loss.
+    /// If it is too wide, its columns continue below.
     fn bands(&self, screen: usize) -> String {
         let hosts = &self.mesh.hosts;
         let longest = hosts.iter().map(|name| name.chars().count()).max();

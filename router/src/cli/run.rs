@@ -46,7 +46,8 @@ const NOT_FOUND: u8 = 127;
 const NOT_EXECUTABLE: u8 = 126;
 const READY: &[u8] = b"ready\n";
 
-/// Signals forwarded to the command. From a terminal, the kernel sends them to the whole foreground process group.
+/// Signals forwarded to the command. From a terminal, the kernel sends them to the whole foreground
+/// process group.
 const FORWARDED: &[Signal] = &[
     Signal::SIGINT,
     Signal::SIGTERM,
@@ -124,7 +125,8 @@ fn attach(args: &RunArgs, client: &Client, pid: u32) -> anyhow::Result<Attached>
     Ok(client.post("/v1/attach", &request)?)
 }
 
-/// Errors are only reported: the command has ended, and the daemon would notice the missing interface by itself.
+/// Errors are only reported: the command has ended, and the daemon would notice the missing
+/// interface by itself.
 fn detach(client: &Client, attached: &Attached) {
     let request = DetachRequest {
         which: Which::Id(attached.id),
@@ -136,7 +138,8 @@ fn detach(client: &Client, attached: &Attached) {
     }
 }
 
-/// Blocks the signals and reads them from a descriptor, so that none is lost before the command starts.
+/// Blocks the signals and reads them from a descriptor, so that none is lost before the command
+/// starts.
 fn receive_signals() -> anyhow::Result<SignalFd> {
     let set = forwarded_signals();
     set.thread_block().context("can't take over signals")?;

@@ -24,7 +24,8 @@ impl HealthArgs {
     }
 }
 
-/// Checks `--when-unready`. Without a health check, backends are always ready, so `refuse` would never apply.
+/// Checks `--when-unready`. Without a health check, backends are always ready, so `refuse` would
+/// never apply.
 fn when_unready(args: &HealthArgs, check: bool) -> anyhow::Result<Option<WhenUnready>> {
     if args.when_unready == Some(WhenUnready::Refuse) && !check {
         bail!("--when-unready refuse needs a health check: add --health");
@@ -170,8 +171,8 @@ pub(crate) fn updated(
     Ok(next)
 }
 
-/// Moves published ports to the new list of ports. A published port that no longer has a target is an error, because it would
-/// silently stop answering.
+/// Moves published ports to the new list of ports. A published port that no longer has a target is
+/// an error, because it would silently stop answering.
 fn replaced_ports(
     old: &[ServicePort],
     mut new: Vec<ServicePort>,

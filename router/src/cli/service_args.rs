@@ -57,7 +57,8 @@ Examples:
 pub(crate) struct ServiceArgs {
     /// Name of the service
     pub(crate) name: ServiceName,
-    /// Port or port range (8000-8010), optionally with the backends' own port and the protocol (may be repeated)
+    /// Port or port range (8000-8010), optionally with the backends' own port and the protocol (may
+    /// be repeated)
     #[arg(long = "port", value_name = "P[:TARGET][/udp]", required = true, value_parser = parse_ports)]
     pub(crate) ports: Vec<ServicePort>,
     /// Publish one of its ports on every host (may be repeated)
@@ -73,7 +74,8 @@ pub(crate) struct ServiceArgs {
     pub(crate) health: HealthArgs,
     #[command(flatten)]
     pub(crate) choice: ChoiceArgs,
-    /// Send backends the client's address in a PROXY protocol v2 header. They must expect it (nginx: listen 80 proxy_protocol)
+    /// Send backends the client's address in a PROXY protocol v2 header. They must expect it
+    /// (nginx: listen 80 proxy_protocol)
     #[arg(long)]
     pub(crate) proxy_protocol: bool,
     /// Description, one line
@@ -86,8 +88,8 @@ pub(crate) struct ServiceArgs {
 /// Health check of the backends.
 #[derive(Debug, Args)]
 pub(crate) struct HealthArgs {
-    /// Health check: tcp, http:/path, http:/path=200, https:/path, grpc, grpc:SERVICE, or engine (the result of docker's or
-    /// podman's own check)
+    /// Health check: tcp, http:/path, http:/path=200, https:/path, grpc, grpc:SERVICE, or engine
+    /// (the result of docker's or podman's own check)
     #[arg(long, value_name = "CHECK", value_parser = parse_check)]
     pub(crate) health: Option<Check>,
     /// Port of the backends to check [default: the first TCP port]
@@ -99,8 +101,8 @@ pub(crate) struct HealthArgs {
     /// Timeout of a check [default: 2s]
     #[arg(long, value_name = "TIME", value_parser = parse_millis)]
     pub(crate) health_timeout: Option<u32>,
-    /// If no backend passes the check: `use` failing backends, or `refuse` connections, such as for a database leader
-    /// [default: use]
+    /// If no backend passes the check: `use` failing backends, or `refuse` connections, such as for
+    /// a database leader [default: use]
     #[arg(long, value_name = "use|refuse", value_parser = parse_when_unready)]
     pub(crate) when_unready: Option<WhenUnready>,
 }
@@ -108,11 +110,12 @@ pub(crate) struct HealthArgs {
 /// Distribution of connections to backends.
 #[derive(Debug, Args)]
 pub(crate) struct ChoiceArgs {
-    /// Send a client to the same backend while that is ready, until this time after its last new connection
+    /// Send a client to the same backend while that is ready, until this time after its last new
+    /// connection
     #[arg(long, value_name = "TIME", value_parser = parse_affinity)]
     pub(crate) affinity: Option<u32>,
-    /// Preferred backends: `local` for those on the host where the connection enters the cluster, `near` also for those of
-    /// hosts on its network, `any` for no preference
+    /// Preferred backends: `local` for those on the host where the connection enters the cluster,
+    /// `near` also for those of hosts on its network, `any` for no preference
     #[arg(long, value_name = "any|local|near", value_parser = parse_prefer)]
     pub(crate) prefer: Option<Prefer>,
     /// Weight of the backends with this name, 0 to 100; others have 1 (may be repeated)

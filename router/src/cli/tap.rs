@@ -18,7 +18,8 @@ use weft_model::tap::{Tap, TapRequest};
 use crate::client::Client;
 use crate::show;
 
-/// Longest frame that the kernel passes, in bytes: with segmentation offload it is longer than any link's MTU.
+/// Longest frame that the kernel passes, in bytes: with segmentation offload it is longer than any
+/// link's MTU.
 const LONGEST: usize = 1 << 17;
 /// Socket buffer for bursts, in bytes.
 const BUFFER: usize = 32 << 20;
@@ -100,8 +101,9 @@ fn is_pause(error: Errno) -> bool {
     matches!(error, Errno::EINTR | Errno::EAGAIN)
 }
 
-/// Opens a packet socket for all devices of the calling thread's namespace. A frame's MAC addresses identify its container, but
-/// multicast frames to it are identified by its `device`, whose index is returned.
+/// Opens a packet socket for all devices of the calling thread's namespace. A frame's MAC addresses
+/// identify its container, but multicast frames to it are identified by its `device`, whose index
+/// is returned.
 fn open(device: Option<&str>) -> io::Result<(Socket, Option<usize>)> {
     let all = i32::from((libc::ETH_P_ALL as u16).to_be());
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(all)))?;
@@ -123,7 +125,8 @@ struct Pcap<W: Write>(BufWriter<W>);
 impl<W: Write> Pcap<W> {
     fn begin(to: W) -> io::Result<Self> {
         let mut to = BufWriter::new(to);
-        // Magic number for microseconds; version 2.4; two unused fields; longest packet; link type Ethernet.
+        // Magic number for microseconds; version 2.4; two unused fields; longest packet; link type
+        // Ethernet.
         to.write_all(&0xa1b2_c3d4_u32.to_ne_bytes())?;
         to.write_all(&[2_u16.to_ne_bytes(), 4_u16.to_ne_bytes()].concat())?;
         to.write_all(&[0; 8])?;

@@ -29,7 +29,8 @@ impl Found {
         target.context("the container is not running; start it first")
     }
 
-    /// References under which an interface may be attached. A container's interface may have been attached by process id.
+    /// References under which an interface may be attached. A container's interface may have been
+    /// attached by process id.
     pub(crate) fn which(&self, ifname: &str) -> Vec<Which> {
         let container = self.container.iter();
         let container = container.map(|(_, id)| Which::Container(id.clone(), ifname.to_owned()));
@@ -38,7 +39,8 @@ impl Found {
         container.chain(namespace).collect()
     }
 
-    /// Returns the first free interface name. A container may have interfaces of its engine's networks.
+    /// Returns the first free interface name. A container may have interfaces of its engine's
+    /// networks.
     pub(crate) fn free_ifname(&self) -> String {
         let netns = self.target.as_ref().map(weft_kernel::open_netns);
         let check = || std::fs::read_to_string("/proc/thread-self/net/dev");
@@ -83,7 +85,8 @@ fn free_in(devices: &str) -> String {
     free.next().unwrap_or_else(|| "eth0".to_owned())
 }
 
-/// Resolves a name in /run/netns or a path. The path is made absolute, because the daemon has another working directory.
+/// Resolves a name in /run/netns or a path. The path is made absolute, because the daemon has
+/// another working directory.
 fn netns_path(text: &str) -> anyhow::Result<String> {
     if text.is_empty() {
         bail!("--netns needs a path or a name in /run/netns");

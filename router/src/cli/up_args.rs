@@ -28,7 +28,8 @@ pub(crate) struct UpArgs {
     /// Join with an invitation: the token itself, @FILE, or - for standard input
     #[arg(long, value_name = "TOKEN|@FILE|-")]
     pub(crate) join: Option<String>,
-    /// Set up these hosts over SSH as one cluster; this machine is not changed. Comma-separated `[USER@]HOST[:PORT]`
+    /// Set up these hosts over SSH as one cluster; this machine is not changed. Comma-separated
+    /// `[USER@]HOST[:PORT]`
     #[arg(long, value_name = "HOST", value_delimiter = ',', conflicts_with_all = ["foreground", "rebind"])]
     pub(crate) on: Vec<String>,
     /// Program to install on the hosts of --on that have no weft [default: this program]

@@ -81,7 +81,8 @@ fn words(why: &Why) -> String {
     text
 }
 
-/// Formats the time since `since` (seconds since 1970), such as `12m 3s`. `None` if a wrong clock puts it in the future.
+/// Formats the time since `since` (seconds since 1970), such as `12m 3s`. `None` if a wrong clock
+/// puts it in the future.
 fn ago(since: u64) -> Option<String> {
     let since = std::time::UNIX_EPOCH + std::time::Duration::from_secs(since);
     let passed = since.elapsed().ok()?.as_secs();

@@ -1,5 +1,6 @@
-//! Repairs command lines that were pasted or typed with superfluous spaces. `weft up` has no positional arguments, so a word
-//! without a flag belongs to the one before it: the rest of a wrapped token, or of a list with a space after its comma.
+//! Repairs command lines that were pasted or typed with superfluous spaces. `weft up` has no
+//! positional arguments, so a word without a flag belongs to the one before it: the rest of a
+//! wrapped token, or of a list with a space after its comma.
 
 use std::ffi::OsString;
 
@@ -10,8 +11,8 @@ use weft_host::config::typed;
 const GLOBAL: [&str; 2] = ["--run-dir", "--config"];
 const JOIN: &str = "--join";
 
-/// Removes spaces, quotes and line ends from WEFT_ variables, which files of environment variables may leave, and unsets
-/// empty ones.
+/// Removes spaces, quotes and line ends from WEFT_ variables, which files of environment variables
+/// may leave, and unsets empty ones.
 pub(crate) fn clean_environment() {
     let ours = |name: &OsString| name.as_encoded_bytes().starts_with(b"WEFT_");
     for (name, value) in std::env::vars_os().filter(|(name, _)| ours(name)) {

@@ -1,4 +1,5 @@
-//! A container of this machine's engine, with an empty image and the machine's own libraries and this program mounted.
+//! A container of this machine's engine, with an empty image and the machine's own libraries and
+//! this program mounted.
 
 use std::path::Path;
 
@@ -13,7 +14,8 @@ use super::testbed::{DIRECTORY, PART, Testbed, spawn};
 const NOTHING: [u8; 1024] = [0; 1024];
 /// Directories of programs and libraries on various distributions.
 const LIBRARIES: [&str; 5] = ["/usr", "/lib", "/lib32", "/lib64", "/nix"];
-/// podman's defaults are above the hard limits of many virtual machines and containers, where it can't raise them.
+/// podman's defaults are above the hard limits of many virtual machines and containers, where it
+/// can't raise them.
 const ULIMITS: [&str; 2] = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"];
 
 /// Name of the container and its image, which contains the demo's process id.

@@ -11,7 +11,8 @@ use weft_kernel::{NETNS_DIR, remove_netns};
 
 /// Prefix of all namespaces of a demo, followed by its process id.
 pub(super) const PREFIX: &str = "wdemo-";
-/// Hosts and their networks, which are reserved for documentation (RFC 5737) and benchmarks (RFC 2544).
+/// Hosts and their networks, which are reserved for documentation (RFC 5737) and benchmarks (RFC
+/// 2544).
 const SITES: [(&str, &str); 4] = [
     ("alpha", "192.0.2"),
     ("beta", "198.51.100"),

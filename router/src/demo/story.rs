@@ -14,7 +14,8 @@ use super::testbed::{PART, Testbed};
 use super::wire::{Count, Wire};
 
 const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
-/// Number of requests to the virtual address. The chance that one of two backends gets none is 2 in 2^24.
+/// Number of requests to the virtual address. The chance that one of two backends gets none is 2 in
+/// 2^24.
 const QUESTIONS: u32 = 24;
 
 /// Results, printed with `--json`.
@@ -408,8 +409,8 @@ impl Story {
         Ok(())
     }
 
-    /// Whether the service answers all requests of a series immediately. They have a short timeout, so that the time of the
-    /// recovery is measured precisely.
+    /// Whether the service answers all requests of a series immediately. They have a short timeout,
+    /// so that the time of the recovery is measured precisely.
     fn is_whole(&self) -> anyhow::Result<bool> {
         let responses = self.testbed.part("gamma", "get web:80 8 250")?;
         Ok(responses.lines().all(|response| parse(response).is_some()))

@@ -238,7 +238,8 @@ fn sweep() {
     }
 }
 
-/// Removes a demo's directory, and weft's network namespaces of the nodes in it. Returns what could not be removed.
+/// Removes a demo's directory, and weft's network namespaces of the nodes in it. Returns what could
+/// not be removed.
 fn remove_directory(dir: &Path) -> Vec<String> {
     let sites = fs::read_dir(dir).into_iter().flatten().flatten();
     let netns = sites.filter_map(|site| weft_daemon::weft_netns_of(&site.path().join("state")));

@@ -14,7 +14,8 @@ use super::part::GREETING;
 
 /// The port between nodes.
 const WEFT_PORT: u16 = 6783;
-/// TTL of packets from a host. The router's packet socket sees each packet twice, the second time with a TTL that is one less.
+/// TTL of packets from a host. The router's packet socket sees each packet twice, the second time
+/// with a TTL that is one less.
 const FRESH_TTL: u8 = 64;
 const UDP: u8 = 17;
 const TCP: u8 = 6;
@@ -35,7 +36,8 @@ pub(crate) struct Count {
 pub(crate) struct Wire(Arc<Mutex<Count>>);
 
 impl Wire {
-    /// Counts from now on in the router's namespace, without the traffic of `outside`, a client with plain HTTP.
+    /// Counts from now on in the router's namespace, without the traffic of `outside`, a client
+    /// with plain HTTP.
     pub(crate) fn watch(router: &str, outside: &str) -> anyhow::Result<Self> {
         let outside: Ipv4Addr = outside.parse()?;
         let all_protocols = i32::from((libc::ETH_P_ALL as u16).to_be());

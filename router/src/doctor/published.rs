@@ -1,5 +1,5 @@
-//! Finds published ports that the host's firewall blocks in vain: traffic to them is forwarded, so it bypasses the INPUT rules.
-//! Users who rely on these rules have to know.
+//! Finds published ports that the host's firewall blocks in vain: traffic to them is forwarded, so
+//! it bypasses the INPUT rules. Users who rely on these rules have to know.
 
 use std::collections::BTreeSet;
 

@@ -43,7 +43,8 @@ pub(super) enum DoctorWarning {
         proto: Proto,
         port: u16,
     },
-    /// Note: the kernel refuses BPF programs, as in an unprivileged container, where nothing can be done about it.
+    /// Note: the kernel refuses BPF programs, as in an unprivileged container, where nothing can be
+    /// done about it.
     NoFastPath {
         why: String,
     },

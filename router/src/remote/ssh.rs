@@ -1,5 +1,5 @@
-//! The user's own SSH client, with its configuration, keys, agent and jump hosts. All commands for a host share one connection,
-//! so that ssh asks for a password only once.
+//! The user's own SSH client, with its configuration, keys, agent and jump hosts. All commands for
+//! a host share one connection, so that ssh asks for a password only once.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::Write;

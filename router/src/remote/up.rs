@@ -1,5 +1,5 @@
-//! `weft up --on`: makes all given hosts members of one cluster. Steps that are done already are skipped, so that the command
-//! can be repeated after a failure.
+//! `weft up --on`: makes all given hosts members of one cluster. Steps that are done already are
+//! skipped, so that the command can be repeated after a failure.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

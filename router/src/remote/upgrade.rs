@@ -1,4 +1,5 @@
-//! `weft upgrade --on`: upgrades hosts one after the other, and restores the old program if a host has problems afterwards.
+//! `weft upgrade --on`: upgrades hosts one after the other, and restores the old program if a host
+//! has problems afterwards.
 
 use std::path::PathBuf;
 use std::process::ExitCode;

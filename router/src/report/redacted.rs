@@ -1,5 +1,5 @@
-//! Removes secrets from reports: invitations, values of labels, and public addresses. Each address is replaced by a name of its
-//! own, so that equal ones can be recognized.
+//! Removes secrets from reports: invitations, values of labels, and public addresses. Each address
+//! is replaced by a name of its own, so that equal ones can be recognized.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -43,8 +43,8 @@ fn fitted(screen: usize, head: &[&str], rows: impl Iterator<Item = Vec<String>>)
     Some(text)
 }
 
-/// Widths of the columns: those of their widest cells. If the table is too wide, the cells with most room for wrapping are
-/// wrapped.
+/// Widths of the columns: those of their widest cells. If the table is too wide, the cells with
+/// most room for wrapping are wrapped.
 fn widths(screen: usize, rows: &[Vec<String>]) -> Vec<usize> {
     let columns = rows.first().map_or(0, Vec::len);
     let widest = |measure: fn(&str) -> usize| -> Vec<usize> {

@@ -1,4 +1,5 @@
-//! `weft ui --on HOST`: runs the same command on the host and forwards its port, both with the user's own SSH client.
+//! `weft ui --on HOST`: runs the same command on the host and forwards its port, both with the
+//! user's own SSH client.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::process::{Command, ExitCode};

@@ -26,8 +26,9 @@ const FILES: [(&str, &str, &str); 12] = [
     ("/events.js", SCRIPT, include_str!("page/events.js")),
 ];
 
-/// Headers of all responses. The browser may load and execute only files of this server, and must not parse strings as HTML
-/// (trusted types), so that names chosen by users can't inject code. Nothing is cached on disk.
+/// Headers of all responses. The browser may load and execute only files of this server, and must
+/// not parse strings as HTML (trusted types), so that names chosen by users can't inject code.
+/// Nothing is cached on disk.
 pub(super) const HEADERS: [(HeaderName, &str); 6] = [
     (
         CONTENT_SECURITY_POLICY,

@@ -1,4 +1,5 @@
-//! Access control for the page: every user of the host and every page in the browser can connect to a port on loopback.
+//! Access control for the page: every user of the host and every page in the browser can connect to
+//! a port on loopback.
 
 use std::fmt;
 
@@ -9,8 +10,9 @@ use weft_model::same;
 /// Host names that always mean this machine. The port may differ, because SSH may forward it.
 const LOOPBACK: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];
 
-/// Secret that the page sends with each request. It is in the fragment (`#`) of the page's address, which browsers don't send
-/// to servers, and which appears neither in logs nor in a command line that other users can read.
+/// Secret that the page sends with each request. It is in the fragment (`#`) of the page's address,
+/// which browsers don't send to servers, and which appears neither in logs nor in a command line
+/// that other users can read.
 pub(super) struct Key(String);
 
 impl Key {
@@ -33,8 +35,9 @@ impl fmt::Display for Key {
     }
 }
 
-/// Whether the request is for this server, and comes from its own page. A page of another site could have its own name resolve
-/// to this address (DNS rebinding), or send requests to it directly.
+/// Whether the request is for this server, and comes from its own page. A page of another site
+/// could have its own name resolve to this address (DNS rebinding), or send requests to it
+/// directly.
 pub(super) fn is_own(headers: &HeaderMap) -> bool {
     let mut hosts = headers.get_all(HOST).iter();
     let (Some(host), None) = (hosts.next(), hosts.next()) else {

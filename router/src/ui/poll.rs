@@ -1,4 +1,5 @@
-//! Data for the page: answers of the daemon to a fixed list of requests, none of which changes anything.
+//! Data for the page: answers of the daemon to a fixed list of requests, none of which changes
+//! anything.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ const PARTS: [(&str, &str); 6] = [
     ("endpoints", "/v1/endpoints"),
     ("networks", "/v1/networks"),
 ];
-/// Requested only while the page shows flows, because the daemon reads them from the kernel each time.
+/// Requested only while the page shows flows, because the daemon reads them from the kernel each
+/// time.
 const FLOWS: (&str, &str) = ("flows", "/v1/flows?ended");
 /// Number of past events that the page shows.
 const MAX_EVENTS: usize = 300;
@@ -87,7 +89,8 @@ fn events(client: &Client, poll: &PollRequest) -> Result<Events, ClientError> {
 }
 
 impl PollReply {
-    /// Leaves out a part that an older daemon doesn't know, or whose answer is too long. Other errors are returned.
+    /// Leaves out a part that an older daemon doesn't know, or whose answer is too long. Other
+    /// errors are returned.
     fn without(&mut self, name: &'static str, error: ClientError) -> Result<(), ClientError> {
         match &error {
             ClientError::Answer { .. } => {}

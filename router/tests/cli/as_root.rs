@@ -164,7 +164,8 @@ fn run_gives_the_command_its_own_namespace_and_name_server() {
     );
 }
 
-/// How many files a command has that this test starts: its own three, and what the test itself was given.
+/// How many files a command has that this test starts: its own three, and what the test itself was
+/// given.
 fn open_files() -> String {
     let output = Command::new("sh")
         .args(["-c", "ls -1 /proc/self/fd | wc -l"])
@@ -201,7 +202,8 @@ fn run_passes_the_command_s_end_on() {
 }
 
 fn spawn_reading_first_line(host: &Host, script: &str) -> (Child, String) {
-    // The process that started the tests may ignore signals (`nohup`, `&`), and a shell traps none that it was born to ignore.
+    // The process that started the tests may ignore signals (`nohup`, `&`), and a shell traps none
+    // that it was born to ignore.
     let shell = ["env", "--default-signal", "sh", "-c", script];
     let mut child = host
         .command(&[&["run", "--"], &shell[..]].concat())

@@ -1,5 +1,5 @@
-//! The command line as people meet it: exit status, messages, tables. Where a daemon has to answer, a socket plays its
-//! part with prepared answers; the real one is behind these commands in the lab.
+//! The command line as people meet it: exit status, messages, tables. Where a daemon has to answer,
+//! a socket plays its part with prepared answers; the real one is behind these commands in the lab.
 
 // Helpers of tests may fail like tests do; clippy's own exception sees only `#[test]` functions.
 #![allow(clippy::unwrap_used)]

@@ -1,4 +1,5 @@
-//! Real clients and servers: the cost of a virtual IP and of a published port, relative to the server's own address.
+//! Real clients and servers: the cost of a virtual IP and of a published port, relative to the
+//! server's own address.
 
 use weft_lab::{Container, Host, Lab};
 

@@ -1,4 +1,5 @@
-//! Measures all candidates in turn, round by round, so that changes in the machine's speed affect all of them.
+//! Measures all candidates in turn, round by round, so that changes in the machine's speed affect
+//! all of them.
 
 use std::process::Command;
 use std::sync::Arc;

@@ -265,7 +265,8 @@ fn is_wanted(found: &Mutex<[usize; 2]>, kind: usize) -> bool {
     is_wanted
 }
 
-/// Opens connections to the failing backend, sends a request on each ten times a second, and records when they break.
+/// Opens connections to the failing backend, sends a request on each ten times a second, and
+/// records when they break.
 fn hold_connections(inside: &mut Inside, vip: SocketAddr, dying: &str, (ends, found): Found) {
     for _ in 0..CLIENTS {
         let (dying, ends, found) = (dying.to_owned(), ends.clone(), found.clone());
@@ -290,8 +291,8 @@ fn hold_connections(inside: &mut Inside, vip: SocketAddr, dying: &str, (ends, fo
     }
 }
 
-/// Clients of the failing backend that send a datagram every ten milliseconds, and record when it last answered and
-/// when another backend first did.
+/// Clients of the failing backend that send a datagram every ten milliseconds, and record when it
+/// last answered and when another backend first did.
 fn send_datagrams(
     inside: &mut Inside,
     vip: SocketAddr,

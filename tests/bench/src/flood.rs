@@ -1,9 +1,9 @@
-//! Measures how much a flood of ten thousand handshakes a second from outside the cluster slows down a stream, and how
-//! much CPU time the daemon needs to reject it.
+//! Measures how much a flood of ten thousand handshakes a second from outside the cluster slows
+//! down a stream, and how much CPU time the daemon needs to reject it.
 //!
-//! The sender and the kernel's processing of its packets slow down the stream as well, since all share the CPUs here.
-//! So the flood alternates three times a second between weft's port and a port whose packets the kernel drops at once,
-//! and only the difference counts.
+//! The sender and the kernel's processing of its packets slow down the stream as well, since all
+//! share the CPUs here. So the flood alternates three times a second between weft's port and a port
+//! whose packets the kernel drops at once, and only the difference counts.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -24,7 +24,8 @@ const ASIDE: u16 = 9;
 /// Maximum additional time of a measurement.
 const SPARE: Duration = Duration::from_secs(30);
 
-/// Two hosts, a stream between their containers, and an outside machine on the second host's subnet.
+/// Two hosts, a stream between their containers, and an outside machine on the second host's
+/// subnet.
 struct Scene {
     hosts: [Host; 2],
     a: Container,
@@ -96,7 +97,8 @@ impl Scene {
         flood
     }
 
-    /// Rate of the stream during the flood relative to its rate during dropped packets, for each turn.
+    /// Rate of the stream during the flood relative to its rate during dropped packets, for each
+    /// turn.
     fn left(&self, kind: &str, from: &str, millis: u64) -> Vec<Value> {
         let to = format!("{}:80", self.b.ip());
         let gush = ["gush", &to, &(millis + 1000).to_string()];

@@ -82,8 +82,8 @@ fn over(link: Link, pair: &Pair, time: Duration) -> Vec<Value> {
     vec![stream, Value(rate.0.map(|rate| 1e3 / rate))]
 }
 
-/// Returns a table with the time of the first ping from a container of `host` to each of `targets`, whose hosts have no session
-/// with it.
+/// Returns a table with the time of the first ping from a container of `host` to each of `targets`,
+/// whose hosts have no session with it.
 pub(crate) fn first_pings(host: &Host, from: &Container, targets: &[&Container]) -> String {
     let (peer, plain) = (wireguard::make_go(), kernel::make_routed());
     let _links = [host, &peer.hosts[0], &plain.hosts[0]].map(|host| host.behind(LONG));

@@ -1,5 +1,5 @@
-//! Compares weft with alternatives. Each candidate runs in its own lab; docs/benchmarks.md has a section for each
-//! comparison.
+//! Compares weft with alternatives. Each candidate runs in its own lab; docs/benchmarks.md has a
+//! section for each comparison.
 
 mod clients;
 mod contest;
@@ -45,7 +45,8 @@ struct Args {
     /// Measure only these metrics (comma-separated)
     #[arg(long, value_delimiter = ',')]
     metrics: Vec<String>,
-    /// Measure how handshakes from outside the cluster affect weft and a stream; use at least six seconds
+    /// Measure how handshakes from outside the cluster affect weft and a stream; use at least six
+    /// seconds
     #[arg(long)]
     flood: bool,
     /// Write completely measured sections to this Markdown file
@@ -217,7 +218,8 @@ fn check(args: &Args) {
     }
 }
 
-/// Set by Ctrl-C, so that the hosts are removed before the process ends. A second Ctrl-C ends it at once.
+/// Set by Ctrl-C, so that the hosts are removed before the process ends. A second Ctrl-C ends it at
+/// once.
 fn interrupted() -> Arc<AtomicBool> {
     let flag = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {

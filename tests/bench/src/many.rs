@@ -101,9 +101,9 @@ pub(crate) fn measure(options: &Options) -> String {
     report::section_of_rounds(ABOUT, options.rounds, &table)
 }
 
-/// Compares connections through a virtual IP, whose backend is on the other host, with direct ones to a container
-/// there. The server differs, because it remembers a client's port for a while and would not treat the second
-/// connection as new.
+/// Compares connections through a virtual IP, whose backend is on the other host, with direct ones
+/// to a container there. The server differs, because it remembers a client's port for a while and
+/// would not treat the second connection as new.
 fn connections(
     lab: &Lab,
     hosts: &[Host; 2],
@@ -137,7 +137,8 @@ fn connections(
     report::with_range(&Vec::from_iter(ratios))
 }
 
-/// One program per host creates its half: starting one per service would take longer than the services.
+/// One program per host creates its half: starting one per service would take longer than the
+/// services.
 fn create(hosts: &[Host; 2]) {
     let one = |host: &Host, n: usize| {
         let port = r#"{\"proto\":\"tcp\",\"port\":80,\"target\":80,\"publish\":[]}"#;

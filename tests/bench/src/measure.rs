@@ -157,13 +157,14 @@ fn udp(pair: &Pair, time: Duration, length: u32) -> Option<f64> {
     );
     let number = |name: &str| output.pointer(&format!("/end/{name}"))?.as_f64();
 
-    // Computed from the bytes, because iperf3's count of lost packets omits those after the last received one.
+    // Computed from the bytes, because iperf3's count of lost packets omits those after the last
+    // received one.
     let came = number("sum_received/bytes")? / f64::from(length);
     Some(came / number("sum_received/seconds")? / 1e3)
 }
 
-/// Sends buffers that the kernel splits into datagrams, as QUIC implementations do. The datagrams have QUIC's minimum
-/// size, which fits every tunnel here.
+/// Sends buffers that the kernel splits into datagrams, as QUIC implementations do. The datagrams
+/// have QUIC's minimum size, which fits every tunnel here.
 fn udp_runs(pair: &Pair, time: Duration) -> Option<f64> {
     let tool = Host::binary("lab-tool");
     let to = format!("{}:{COUNTED}", pair.address);
@@ -238,8 +239,8 @@ pub(crate) fn visits(near: &End, address: &str, time: Duration) -> Value {
     Value(visits.map(|visits| visits / time.as_secs_f64()))
 }
 
-/// Runs a stream for `warm_up`, and then `measure`, which takes `time`, beside it. Returns the stream's Mbit/s after the warm-up,
-/// and the measured value.
+/// Runs a stream for `warm_up`, and then `measure`, which takes `time`, beside it. Returns the
+/// stream's Mbit/s after the warm-up, and the measured value.
 pub(crate) fn during_stream(
     pair: &Pair,
     warm_up: Duration,

@@ -1,4 +1,5 @@
-//! Multicast between containers on three hosts: the time of a join, packet loss, and the effect of a flood.
+//! Multicast between containers on three hosts: the time of a join, packet loss, and the effect of
+//! a flood.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -63,7 +64,8 @@ fn socket_in(container: &Container, port: u16) -> UdpSocket {
     bound.expect("the port is free")
 }
 
-/// Milliseconds from joining a new group until its first datagram arrives. One is sent every few milliseconds.
+/// Milliseconds from joining a new group until its first datagram arrives. One is sent every few
+/// milliseconds.
 fn join(sender: &Container, member: &Container, n: u8) -> Value {
     let (group, port) = (Ipv4Addr::new(239, 2, 2, n), 6000 + u16::from(n));
     let (from, to) = (socket_in(sender, 0), socket_in(member, port));

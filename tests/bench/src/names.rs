@@ -1,4 +1,5 @@
-//! Name servers of a host, queried by a container there, for names of their own and for cached external names.
+//! Name servers of a host, queried by a container there, for names of their own and for cached
+//! external names.
 
 use std::any::Any;
 use std::fmt::Write;
@@ -321,7 +322,8 @@ fn unbound(host: &Host, address: &str) -> Running {
     running(host.spawn("unbound", &["unbound", "-d", "-c", &path]))
 }
 
-/// Its file for a network has the addresses to listen on, the upstream server, and a line for each container.
+/// Its file for a network has the addresses to listen on, the upstream server, and a line for each
+/// container.
 fn aardvark(host: &Host, address: &str) -> Running {
     let mut network = format!("{address} {UPSTREAM}\n");
     for n in 0..NAMES {

@@ -117,8 +117,8 @@ impl Pair {
     }
 }
 
-/// Two hosts on one subnet, each with a container behind a veth pair that the host routes to: as with Docker, but
-/// without address translation.
+/// Two hosts on one subnet, each with a container behind a veth pair that the host routes to: as
+/// with Docker, but without address translation.
 pub(crate) struct Testbed {
     pub(crate) lab: Lab,
     pub(crate) hosts: [Host; 2],

@@ -1,5 +1,5 @@
-//! A port of a host that forwards to a container there, requested from another machine: weft's published ports beside
-//! alternatives.
+//! A port of a host that forwards to a container there, requested from another machine: weft's
+//! published ports beside alternatives.
 
 use std::any::Any;
 use weft_lab::{Container, Host, Lab, Spawned};

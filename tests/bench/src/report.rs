@@ -38,7 +38,8 @@ impl Results {
         self.figures[metric][candidate].push(value);
     }
 
-    /// Returns a table with a row per metric, a column per candidate, and the ratio of weft to the best alternative.
+    /// Returns a table with a row per metric, a column per candidate, and the ratio of weft to the
+    /// best alternative.
     pub(crate) fn to_markdown(&self) -> String {
         let names: Vec<&str> = self.candidates.iter().map(|(name, _)| *name).collect();
         let mut text = format!("| | {} |", names.join(" | "));

@@ -1,5 +1,6 @@
-//! The kept corpus: one text file per target, `corpus/TARGET`, with one base64 input per line. An input that once
-//! caused a failure is preceded by its name: `broke-WHAT BASE64`. Lines are sorted, so equal inputs give equal files.
+//! The kept corpus: one text file per target, `corpus/TARGET`, with one base64 input per line. An
+//! input that once caused a failure is preceded by its name: `broke-WHAT BASE64`. Lines are sorted,
+//! so equal inputs give equal files.
 
 use std::collections::BTreeSet;
 use std::fs;

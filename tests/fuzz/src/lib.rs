@@ -1,10 +1,12 @@
-//! Fuzz targets for all of weft's parsers: plain functions of bytes. libFuzzer runs them (`src/bin`), and `cargo test`
-//! runs them with any toolchain over the kept corpus and mutated inputs.
+//! Fuzz targets for all of weft's parsers: plain functions of bytes. libFuzzer runs them
+//! (`src/bin`), and `cargo test` runs them with any toolchain over the kept corpus and mutated
+//! inputs.
 //!
-//! A target panics if one of these properties is violated: no input makes a parser panic; none makes it allocate more
-//! than the target's limit; serializing a parsed value and parsing it again gives the same value; and a parser accepts
-//! only inputs that signature, encryption and limits allow. Where random bytes would never pass a signature or
-//! encryption, the target adds it with its own keys.
+//! A target panics if one of these properties is violated: no input makes a parser panic; none
+//! makes it allocate more than the target's limit; serializing a parsed value and parsing it again
+//! gives the same value; and a parser accepts only inputs that signature, encryption and limits
+//! allow. Where random bytes would never pass a signature or encryption, the target adds it with
+//! its own keys.
 
 pub mod bend;
 pub mod kept;
@@ -21,8 +23,9 @@ use weft_core::crypto::memo;
 pub use targets::{Seen, TARGETS, Target};
 
 thread_local! {
-    /// Created once, so that signatures and shared secrets of earlier inputs are cached. They have the same values as
-    /// when computed again, so the result of an input does not depend on earlier ones.
+    /// Created once, so that signatures and shared secrets of earlier inputs are cached. They have
+    /// the same values as when computed again, so the result of an input does not depend on earlier
+    /// ones.
     static COMPUTED: () = memo::enable_for_this_thread();
 }
 

@@ -10,8 +10,9 @@ thread_local! {
 
 struct Counting;
 
-// SAFETY: all allocation is done by the system allocator. The counters beside it are cells without a destructor, which
-// allocate nothing. Reallocation and zeroed allocation use the trait's defaults, which call `alloc` and `dealloc`.
+// SAFETY: all allocation is done by the system allocator. The counters beside it are cells without
+// a destructor, which allocate nothing. Reallocation and zeroed allocation use the trait's
+// defaults, which call `alloc` and `dealloc`.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         LIVE.set(LIVE.get() + layout.size() as isize);
@@ -22,7 +23,8 @@ unsafe impl GlobalAlloc for Counting {
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
         LIVE.set(LIVE.get() - layout.size() as isize);
-        // SAFETY: `pointer` came from `System.alloc` above with this layout, as the caller guarantees.
+        // SAFETY: `pointer` came from `System.alloc` above with this layout, as the caller
+        // guarantees.
         unsafe { System.dealloc(pointer, layout) }
     }
 }

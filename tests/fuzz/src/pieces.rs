@@ -1,4 +1,5 @@
-//! Several pieces in one input, each preceded by its length in two bytes (big endian). The last one takes the rest.
+//! Several pieces in one input, each preceded by its length in two bytes (big endian). The last one
+//! takes the rest.
 
 /// Splits an input into at most `max` pieces.
 pub fn cut(mut data: &[u8], max: usize) -> Vec<&[u8]> {

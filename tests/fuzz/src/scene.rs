@@ -1,5 +1,5 @@
-//! Two hosts that found a cluster, join it, and exchange every kind of message. Their datagrams and disks are the
-//! seeds, and many targets start from the first host's disk.
+//! Two hosts that found a cluster, join it, and exchange every kind of message. Their datagrams and
+//! disks are the seeds, and many targets start from the first host's disk.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -35,7 +35,8 @@ static IDENTITIES: LazyLock<[Identity; HOSTS]> = LazyLock::new(|| {
     std::array::from_fn(|number| Identity::generate(&mut Random::from_seed([number as u8 ^ 3; 32])))
 });
 
-/// Keys of a host. Host 1's id is greater than host 2's: if both call each other, the call of the lower id is used.
+/// Keys of a host. Host 1's id is greater than host 2's: if both call each other, the call of the
+/// lower id is used.
 pub fn identity(number: u8) -> Identity {
     IDENTITIES[usize::from(number)].clone()
 }
@@ -136,7 +137,8 @@ impl Host {
     /// Advances the time, including everything that is due.
     pub fn pass(&mut self, time: Duration) {
         let end = self.now.plus(time);
-        // A deadline that does not move when it is reached is due again at once. No node has thousands of them.
+        // A deadline that does not move when it is reached is due again at once. No node has
+        // thousands of them.
         for _ in 0..4096 {
             let Some(due) = self.node.deadline().filter(|due| *due <= end) else {
                 break;
@@ -358,7 +360,8 @@ pub fn commands(host: &mut Host) {
     host.input(Input::Conflicts(vec![conflict]));
 }
 
-/// Exchanges datagrams between the hosts. Encrypted ones are decrypted on the way, as by the carrier.
+/// Exchanges datagrams between the hosts. Encrypted ones are decrypted on the way, as by the
+/// carrier.
 pub fn talk(hosts: &mut [Host; 2], received: &mut Received, time: Duration) {
     let end = hosts[0].now.plus(time);
     while hosts[0].now < end {

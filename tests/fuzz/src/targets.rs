@@ -44,8 +44,8 @@ pub static TARGETS: &[Target] = &[
         name: "plain",
         body: frames::plain,
         seeds: frames::plain_seeds,
-        // A parsed value has at most about forty times its encoded size (an address in a list), with the growth factor
-        // of lists.
+        // A parsed value has at most about forty times its encoded size (an address in a list),
+        // with the growth factor of lists.
         memory: 512 * KIB,
         longest: 4 * KIB,
     },
@@ -130,7 +130,8 @@ pub static TARGETS: &[Target] = &[
         name: "text",
         body: texts::text,
         seeds: texts::text_seeds,
-        // Three errors quote it, one of them with up to six bytes per input byte, in strings that double as they grow.
+        // Three errors quote it, one of them with up to six bytes per input byte, in strings that
+        // double as they grow.
         memory: 128 * KIB,
         longest: 2 * KIB,
     },

@@ -1,5 +1,5 @@
-//! Golden bytes of released versions: the text files of `tests/vectors`, and how today's code parses and serializes
-//! each entry. `examples/vectors` creates the files of a version.
+//! Golden bytes of released versions: the text files of `tests/vectors`, and how today's code
+//! parses and serializes each entry. `examples/vectors` creates the files of a version.
 
 use std::fmt::Write;
 
@@ -197,8 +197,9 @@ impl Keys {
         }
     }
 
-    /// All kinds of handshakes, each with an answer and a first encrypted datagram. All random numbers come from fixed
-    /// seeds. `inside` returns the payload of each message, or `None` if the version has no such handshake.
+    /// All kinds of handshakes, each with an answer and a first encrypted datagram. All random
+    /// numbers come from fixed seeds. `inside` returns the payload of each message, or `None` if
+    /// the version has no such handshake.
     pub fn handshakes(
         &self,
         token: &Token,
@@ -293,7 +294,8 @@ fn exchange_keys(between: &Parties<'_>, first: &[u8], second: &[u8]) -> Exchange
     }
 }
 
-/// Parses an entry according to its first word and serializes it again. Returns `None` if it can't be parsed.
+/// Parses an entry according to its first word and serializes it again. Returns `None` if it can't
+/// be parsed.
 pub fn again(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
     match name.split(' ').next().unwrap_or_default() {
         "message" => plain::<Message>(bytes),

@@ -1,4 +1,5 @@
-//! Runs every target over its seeds, the kept corpus, and mutated inputs from a fixed seed, with any toolchain.
+//! Runs every target over its seeds, the kept corpus, and mutated inputs from a fixed seed, with
+//! any toolchain.
 
 // Test helpers may panic like tests; clippy's own exception covers only `#[test]` functions.
 #![allow(clippy::unwrap_used)]

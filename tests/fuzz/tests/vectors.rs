@@ -1,5 +1,5 @@
-//! Parses the golden bytes of each released version (`tests/vectors`) with today's code, and serializes them again:
-//! the result must be identical.
+//! Parses the golden bytes of each released version (`tests/vectors`) with today's code, and
+//! serializes them again: the result must be identical.
 
 // Test helpers may panic like tests; clippy's own exception covers only `#[test]` functions.
 #![allow(clippy::unwrap_used)]
@@ -210,7 +210,8 @@ fn new_features_wait_for_members_of_the_first_version() {
     );
 }
 
-/// A host that ran the old version starts from its disk, and shows everything that was there; nothing is lost.
+/// A host that ran the old version starts from its disk, and shows everything that was there;
+/// nothing is lost.
 #[test]
 fn a_state_directory_as_a_whole() {
     for version in Version::all() {
@@ -255,8 +256,8 @@ fn a_state_directory_as_a_whole() {
         assert_eq!(own.count(), written.count());
         host.pass(Duration::from_secs(40));
         host.check();
-        // Each start updates the host's own description, its port conflicts and its version. Released addresses are
-        // held back only for a while.
+        // Each start updates the host's own description, its port conflicts and its version.
+        // Released addresses are held back only for a while.
         let stays =
             |key: &[u8]| !matches!(key, [1, 1 | 7 | 0xf0, ..] | [4, b'f' | b'g', ..] | [8, ..]);
         for (key, value) in before.0.iter().filter(|(key, _)| stays(key)) {

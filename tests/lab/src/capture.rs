@@ -35,7 +35,8 @@ impl Capture {
     /// Starts capturing on `device` in `netns`. Returns once packets are being captured.
     pub fn start(netns: &Netns, device: &str, file: &Path) -> Self {
         let path = file.to_str().expect("the lab's paths are text");
-        // Without `-Z root` Debian's tcpdump drops its rights and can't write to the lab's directory.
+        // Without `-Z root` Debian's tcpdump drops its rights and can't write to the lab's
+        // directory.
         let args = [
             "tcpdump",
             "-n",

@@ -16,7 +16,8 @@ use serde_json::Value;
 /// Pauses between two checks of a condition.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
 const MAX_PAUSE: Duration = Duration::from_millis(50);
-/// The same for checks that take long. They start processes, which would take the processors from the daemons.
+/// The same for checks that take long. They start processes, which would take the processors from
+/// the daemons.
 const MAX_PAUSE_AFTER_COMMANDS: Duration = Duration::from_millis(400);
 
 /// Output and exit status of a command.
@@ -71,7 +72,8 @@ impl std::fmt::Display for Out {
 
 /// Runs `argv` with additional environment `env` and standard input `input`, for at most `limit`.
 ///
-/// Output goes to files instead of pipes: a daemon that wrongly keeps descriptors open must not block the test.
+/// Output goes to files instead of pipes: a daemon that wrongly keeps descriptors open must not
+/// block the test.
 pub fn run_command(
     argv: &[String],
     env: &[(String, String)],
@@ -163,7 +165,8 @@ impl Spawned {
         let output = |this: &Self| this.stdout().contains(text) || this.stderr().contains(text);
         let mut ended = None;
         becomes_true(patient(limit), || {
-            // Checked before the output is read, since the last output may come just before the exit.
+            // Checked before the output is read, since the last output may come just before the
+            // exit.
             ended = self.ended();
             output(self) || ended.is_some()
         });
@@ -218,8 +221,9 @@ impl Drop for Spawned {
     }
 }
 
-/// Extends the time limit for an action that takes at most `limit` on an idle machine. A busy machine may need several
-/// times as long, and no test may depend on speed: the limit only ends a wait for something that never happens.
+/// Extends the time limit for an action that takes at most `limit` on an idle machine. A busy
+/// machine may need several times as long, and no test may depend on speed: the limit only ends a
+/// wait for something that never happens.
 pub(crate) fn patient(limit: Duration) -> Duration {
     limit * 6
 }

@@ -61,10 +61,12 @@ impl Container {
         }
     }
 
-    /// Sends `count` pings, and returns the numbers of those without a reply. `flags` include the destination.
+    /// Sends `count` pings, and returns the numbers of those without a reply. `flags` include the
+    /// destination.
     ///
-    /// ping's own count of losses is useless on a busy machine: without a deadline, it waits only two round trips for the last
-    /// reply. With one it sends until it has enough replies, so the sequence numbers show the losses.
+    /// ping's own count of losses is useless on a busy machine: without a deadline, it waits only
+    /// two round trips for the last reply. With one it sends until it has enough replies, so the
+    /// sequence numbers show the losses.
     pub fn lost_pings(&self, count: u32, flags: &[&str]) -> Vec<u32> {
         let out = self.run(
             &[
@@ -154,7 +156,8 @@ impl Container {
         out.is_ok() && out.stdout.trim() == bytes.to_string()
     }
 
-    /// Sends this many MiB to the [`Self::drain`] at an address. Panics unless they arrive unchanged.
+    /// Sends this many MiB to the [`Self::drain`] at an address. Panics unless they arrive
+    /// unchanged.
     #[track_caller]
     pub fn uploads(&self, to: impl Into<IpAddr>, mib: u64) {
         let to = SocketAddr::new(to.into(), 80).to_string();

@@ -7,7 +7,8 @@ use crate::command::{Out, Spawned};
 use crate::groups;
 use crate::host::{Host, path_text};
 
-/// Its containers have the same image as those of an [`Engine`](crate::Engine), and end with the lab.
+/// Its containers have the same image as those of an [`Engine`](crate::Engine), and end with the
+/// lab.
 #[derive(Debug)]
 pub struct Containerd {
     host: Host,
@@ -35,7 +36,8 @@ impl Containerd {
         self.host.run(&[&["ctr"], args].concat())
     }
 
-    /// Starts a container that serves port 80 and puts its name into its answers. `flags` are for `ctr run`.
+    /// Starts a container that serves port 80 and puts its name into its answers. `flags` are for
+    /// `ctr run`.
     pub fn serve(&self, name: &str, flags: &[&str]) -> Out {
         let group = format!("/{}/{name}", groups::of(&self.host));
         let run = ["run", "--detach", "--env", "PATH=/bin", "--cgroup", &group];

@@ -30,8 +30,9 @@ pub fn has_marker(frame: &Frame) -> bool {
     frame.contains(MARKER.as_bytes())
 }
 
-/// Captures the traffic between two containers on `host`'s wire, until it contains enough packets that match `wanted`,
-/// or this many seconds have passed. There are sixteen messages; a capture on a busy machine misses some.
+/// Captures the traffic between two containers on `host`'s wire, until it contains enough packets
+/// that match `wanted`, or this many seconds have passed. There are sixteen messages; a capture on
+/// a busy machine misses some.
 pub fn capture_conversation(
     lab: &Lab,
     host: &Host,
@@ -47,7 +48,8 @@ pub fn capture_conversation(
     capture.stop()
 }
 
-/// Opens a connection that sends requests endlessly. Returns once this many were answered, within this many seconds.
+/// Opens a connection that sends requests endlessly. Returns once this many were answered, within
+/// this many seconds.
 pub fn hold(host: &Host, [from, to]: [&Container; 2], answers: u64, within: u64) -> Spawned {
     let to = format!("{}:80", to.ip());
     let mut hold = from.spawn_tool(host, "hold", &["hold", &to]);

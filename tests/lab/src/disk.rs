@@ -55,8 +55,8 @@ impl Host {
         Disk::mount(&self.state_dir())
     }
 
-    /// Mounts a file system of this many KiB each over the state and run directories. Call it before the daemon
-    /// starts.
+    /// Mounts a file system of this many KiB each over the state and run directories. Call it
+    /// before the daemon starts.
     pub fn small_disks(&self, kib: u32) {
         for dir in self.disks() {
             fs::create_dir_all(&dir).expect("making a host's directory");

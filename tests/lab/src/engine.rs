@@ -11,7 +11,8 @@ use crate::host::{Host, binary, path_text};
 
 const IMAGE: &str = include_str!("image.sh");
 
-/// Docker or podman, with an image `lab` of busybox, curl and `lab-tool`. Its containers end with the lab.
+/// Docker or podman, with an image `lab` of busybox, curl and `lab-tool`. Its containers end with
+/// the lab.
 #[derive(Debug)]
 pub struct Engine {
     host: Host,
@@ -82,7 +83,8 @@ impl Engine {
             .run(&[&["docker-compose", "-f", &file], args].concat())
     }
 
-    /// Starts a container that serves port 80 and puts its name into its answers. `flags` are for `run`.
+    /// Starts a container that serves port 80 and puts its name into its answers. `flags` are for
+    /// `run`.
     pub fn serve(&self, name: &str, flags: &[&str]) {
         // Docker reports when the container has started.
         let group = format!("--cgroup-parent=/{}", groups::of(&self.host));
@@ -95,7 +97,8 @@ impl Engine {
         self.run(&[&["exec", container], args].concat())
     }
 
-    /// Returns a container's response from `http://TO/`, usually the server's name and the client's address.
+    /// Returns a container's response from `http://TO/`, usually the server's name and the client's
+    /// address.
     pub fn fetch(&self, container: &str, to: &str) -> Out {
         let url = format!("http://{to}/");
         self.exec(container, &["curl", "-sS", "--max-time", "3", &url])
@@ -166,7 +169,8 @@ fn run(host: &Host, flags: &[String], start: usize) -> Spawned {
 }
 
 impl Host {
-    /// Boots a new host on which podman answers at Docker's socket, as with the package podman-docker.
+    /// Boots a new host on which podman answers at Docker's socket, as with the package
+    /// podman-docker.
     pub(crate) fn boot_podman_docker(&self) {
         self.boot();
         let serve = "podman system service --time=0 unix:///run/docker.sock >/dev/null 2>&1 &";

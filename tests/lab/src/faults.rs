@@ -1,6 +1,6 @@
-//! Network faults between hosts: cut links, packet loss, isolated hosts. Each cable of a host has one nft table with
-//! its faults on the router's interface, in a netdev ingress chain, which also covers traffic within a subnet. Every change replaces
-//! the table.
+//! Network faults between hosts: cut links, packet loss, isolated hosts. Each cable of a host has
+//! one nft table with its faults on the router's interface, in a netdev ingress chain, which also
+//! covers traffic within a subnet. Every change replaces the table.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -84,7 +84,8 @@ impl Host {
         self.change_faults(|f| f.only_tcp_to = Some(port));
     }
 
-    /// Drops all packets from and to the host, like a cut cable that its own interface does not notice.
+    /// Drops all packets from and to the host, like a cut cable that its own interface does not
+    /// notice.
     pub fn isolate(&self) {
         self.change_faults(|f| f.isolated = true);
         for (subnet, interface) in self.cables() {
@@ -124,7 +125,8 @@ impl Host {
         self.netns().ip(&flush).ok();
     }
 
-    /// Silently drops longer packets to this host's subnet: "packet too big" messages don't leave the router.
+    /// Silently drops longer packets to this host's subnet: "packet too big" messages don't leave
+    /// the router.
     pub fn drop_longer_than(&self, longer_than: u16) {
         self.reject_longer_than(longer_than);
         let router = &self.subnet().netns;

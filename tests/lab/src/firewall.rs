@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::command::{Out, Spawned, wait_until};
 use crate::host::{Host, path_text};
 
-/// Gives ufw the files in a directory instead of this machine's, and its own lock, and runs a shell command.
+/// Gives ufw the files in a directory instead of this machine's, and its own lock, and runs a shell
+/// command.
 const WITH_FILES: &str = r#"
 mount --bind "$1/ufw" /etc/ufw && mount --bind "$1/default" /etc/default/ufw && mount -t tmpfs run /run &&
 exec sh -ec "$2"
@@ -69,7 +70,8 @@ impl Firewall {
         let (from, to) = ("/etc/firewalld/firewalld.conf", dir.join("firewalld.conf"));
         let mut config = fs::read_to_string(from).expect("firewalld is installed");
         if host.cables().count() > 1 {
-            // Its strict check drops what arrives through another uplink than the one with the default route.
+            // Its strict check drops what arrives through another uplink than the one with the
+            // default route.
             config = config.replace("IPv6_rpfilter=yes", "IPv6_rpfilter=no");
         }
         fs::write(to, config).expect("the lab's directory is writable");

@@ -59,8 +59,8 @@ impl Forged<'_> {
         self.pieces(UDP, &self.datagram(), first)
     }
 
-    /// The IPv6 packet in two fragments, the first of which ends before the UDP header (forbidden by RFC 7112): it
-    /// contains destination options without effect (RFC 8200 §4.6).
+    /// The IPv6 packet in two fragments, the first of which ends before the UDP header (forbidden
+    /// by RFC 7112): it contains destination options without effect (RFC 8200 §4.6).
     pub fn behind_options(&self) -> Vec<Vec<u8>> {
         let padding = [UDP, 0, 1, 4, 0, 0, 0, 0];
         let rest = [&padding[..], &self.datagram()].concat();
@@ -150,7 +150,8 @@ fn checksum(bytes: &[u8]) -> u16 {
     !u16::try_from((folded & 0xffff) + (folded >> 16)).expect("a folded sum")
 }
 
-/// Writes packets with their lengths to a file, [`TIMES`] times each, as `lab-tool replay` expects them.
+/// Writes packets with their lengths to a file, [`TIMES`] times each, as `lab-tool replay` expects
+/// them.
 pub fn forged_file(lab: &Lab, name: &str, packets: &[Vec<u8>]) -> String {
     let mut bytes = Vec::new();
     for packet in std::iter::repeat_n(packets, TIMES).flatten() {

@@ -8,7 +8,8 @@ use crate::host::Host;
 /// Locations: cgroup version 2, or a directory per controller in version 1.
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Name of the parent group of all groups of a host. It starts with the name of the lab's directory.
+/// Name of the parent group of all groups of a host. It starts with the name of the lab's
+/// directory.
 pub(crate) fn of(host: &Host) -> String {
     let lab = host.dir().parent().and_then(Path::file_name);
     let lab = lab.expect("a host's directory is in the lab's");

@@ -282,8 +282,8 @@ impl Host {
         self.up_with(flags, &[]).ok();
     }
 
-    /// Runs `weft up`, whatever its result. ESP is off unless the test sets it, because it depends on the kernel and
-    /// its speed.
+    /// Runs `weft up`, whatever its result. ESP is off unless the test sets it, because it depends
+    /// on the kernel and its speed.
     pub fn up_with(&self, flags: &[&str], input: &[u8]) -> Out {
         let mut args = vec!["up"];
         args.extend(flags);
@@ -340,7 +340,8 @@ impl Host {
         self.peers().into_iter().next().unwrap_or_default()
     }
 
-    /// Packets that took the fast path, by `tx_packets` or `rx_packets`. `None` if the fast path reaches no peer.
+    /// Packets that took the fast path, by `tx_packets` or `rx_packets`. `None` if the fast path
+    /// reaches no peer.
     pub fn fast_path(&self, which: &str) -> Option<u64> {
         let rows = self.peers();
         let installed = rows
@@ -382,7 +383,8 @@ impl Host {
         self.end(self.daemon_pid(), Signal::SIGKILL);
     }
 
-    /// Starts a container with `weft run` that serves port 80 with `lab-tool serve`. Its names are `name` and `also`.
+    /// Starts a container with `weft run` that serves port 80 with `lab-tool serve`. Its names are
+    /// `name` and `also`.
     pub fn serve(&self, name: &str, also: &[&str]) -> Container {
         let mut flags = Vec::new();
         also.iter().for_each(|n| flags.extend(["--name", n]));
@@ -394,7 +396,8 @@ impl Host {
         Container::serve(self, name, flags)
     }
 
-    /// The same in a network. Waits until the host knows the network, because another host may have just created it.
+    /// The same in a network. Waits until the host knows the network, because another host may have
+    /// just created it.
     pub fn serve_in(&self, network: &str, name: &str) -> Container {
         wait_until(&format!("{} knows {network}", self.name()), 20, || {
             self.network(network).is_some()
@@ -488,7 +491,8 @@ impl Host {
         lock(&self.0.faults)
     }
 
-    /// Creates a service for port 80 of the containers of this name, published on port 8080 of every host.
+    /// Creates a service for port 80 of the containers of this name, published on port 8080 of
+    /// every host.
     pub fn publish(&self, name: &str) {
         let create = ["service", "create", name, "--port", "80"];
         self.weft(&[&create[..], &["--publish", "8080:80"]].concat())
@@ -515,7 +519,8 @@ pub(crate) fn path_text(path: &Path) -> String {
     text.to_owned()
 }
 
-/// Path of a program of this project: in `WEFT_BIN_DIR`, or where cargo put it (two levels above the running test).
+/// Path of a program of this project: in `WEFT_BIN_DIR`, or where cargo put it (two levels above
+/// the running test).
 pub(crate) fn binary(name: &str) -> String {
     let dir = std::env::var_os("WEFT_BIN_DIR").map_or_else(|| above_the_test(2), PathBuf::from);
     // Its commands run elsewhere.

@@ -1,4 +1,5 @@
-//! A lab: a router namespace, subnets and hosts; waiting for conditions, and the report of a failed scenario.
+//! A lab: a router namespace, subnets and hosts; waiting for conditions, and the report of a failed
+//! scenario.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
@@ -69,8 +70,8 @@ impl Subnet {
         self.netns.run(&["conntrack", "-F"]).ok();
     }
 
-    /// Forwards a TCP port of its NAT router to a host behind it, like a port forward at home. Returns the router's
-    /// outer address.
+    /// Forwards a TCP port of its NAT router to a host behind it, like a port forward at home.
+    /// Returns the router's outer address.
     pub fn forward(&self, port: u16, host: &Host, to: u16) -> Ipv4Addr {
         let inside = host.v4();
         self.netns.nft(&format!(
@@ -227,8 +228,8 @@ impl Lab {
         subnet.clone()
     }
 
-    /// Creates a subnet behind a NAT router on `outer`: masquerading, no incoming connections, no IPv6. The router
-    /// keeps a sender's port if it is free, for all destinations.
+    /// Creates a subnet behind a NAT router on `outer`: masquerading, no incoming connections, no
+    /// IPv6. The router keeps a sender's port if it is free, for all destinations.
     pub fn nat(&self, name: &str, outer: &Subnet) -> Subnet {
         self.nat_that(name, outer, "masquerade")
     }
@@ -247,8 +248,8 @@ impl Lab {
             format!("addr add {uplink}/24 dev up0"),
             format!("route add default via {}", outer.gateway4()),
         ]);
-        // Drops unsolicited packets before connection tracking, as home routers do: tracking them would occupy the
-        // port.
+        // Drops unsolicited packets before connection tracking, as home routers do: tracking them
+        // would occupy the port.
         netns.nft(&format!(
             "table ip lab {{
                 chain post {{
@@ -290,7 +291,8 @@ impl Lab {
         netns
     }
 
-    /// Creates a host on `subnet`: addresses, default routes through the router, forwarding off, own directories.
+    /// Creates a host on `subnet`: addresses, default routes through the router, forwarding off,
+    /// own directories.
     pub fn host(&self, name: &str, subnet: &Subnet) -> Host {
         if self.profile.has(Trait::Unprivileged) {
             return self.unprivileged(name, subnet);
@@ -307,8 +309,8 @@ impl Lab {
         host
     }
 
-    /// Creates a plain host whatever the lab's profile is: a client outside the cluster, which servers identify by its
-    /// address.
+    /// Creates a plain host whatever the lab's profile is: a client outside the cluster, which
+    /// servers identify by its address.
     pub fn client(&self, name: &str, subnet: &Subnet) -> Host {
         self.host_in(self.netns(name), name, subnet, &Profile::default())
     }
@@ -347,8 +349,8 @@ impl Lab {
         host
     }
 
-    /// Creates three hosts `h1`, `h2`, `h3`, each on its own subnet, in one cluster, and waits until all see each
-    /// other.
+    /// Creates three hosts `h1`, `h2`, `h3`, each on its own subnet, in one cluster, and waits
+    /// until all see each other.
     pub fn trio(&self) -> [Host; 3] {
         let hosts = ["a", "b", "c"].map(|s| self.subnet(s));
         let hosts =
@@ -369,13 +371,15 @@ impl Lab {
         hosts
     }
 
-    /// Creates two hosts `h1` and `h2` on one subnet and in one cluster, each started with its own flags.
+    /// Creates two hosts `h1` and `h2` on one subnet and in one cluster, each started with its own
+    /// flags.
     pub fn pair_with(&self, subnet: &Subnet, flags: [&[&str]; 2]) -> [Host; 2] {
         self.pair_by(subnet, |_| {}, flags)
     }
 
-    /// The same, after applying `change` to each host. Tests that check how hosts reach each other use
-    /// [`Host::use_ipv4_alone`] or its IPv6 counterpart: with both IP versions, hosts use whichever answers sooner.
+    /// The same, after applying `change` to each host. Tests that check how hosts reach each other
+    /// use [`Host::use_ipv4_alone`] or its IPv6 counterpart: with both IP versions, hosts use
+    /// whichever answers sooner.
     pub fn pair_by(&self, subnet: &Subnet, change: fn(&Host), flags: [&[&str]; 2]) -> [Host; 2] {
         let hosts = ["h1", "h2"].map(|name| self.host(name, subnet));
         hosts.iter().for_each(change);
@@ -383,7 +387,8 @@ impl Lab {
         hosts
     }
 
-    /// Starts the first host with its flags, joins the second with its own, and waits until both see each other.
+    /// Starts the first host with its flags, joins the second with its own, and waits until both
+    /// see each other.
     pub fn cluster_with(&self, hosts: &[Host; 2], flags: [&[&str]; 2]) {
         hosts[0].up(flags[0]);
         let token = hosts[0].token(&[]);
@@ -410,7 +415,8 @@ impl Lab {
         }
     }
 
-    /// Polls `condition` for as long as `patient` allows. If it stays false, fails with the reports of all hosts.
+    /// Polls `condition` for as long as `patient` allows. If it stays false, fails with the reports
+    /// of all hosts.
     #[track_caller]
     pub fn wait(&self, what: &str, secs: u64, condition: impl FnMut() -> bool) {
         assert!(self.becomes_true(secs, condition), "it never came: {what}");
@@ -466,8 +472,8 @@ fn make_router(netns: &Netns) {
     let mut wanted = vec![("net.ipv4.ip_forward", "1")];
     if has_ipv6() {
         wanted.push(("net.ipv6.conf.all.forwarding", "1"));
-        // A router uses its link-local address for neighbour discovery, so the address must be usable at once, without
-        // duplicate address detection.
+        // A router uses its link-local address for neighbour discovery, so the address must be
+        // usable at once, without duplicate address detection.
         wanted.push(("net.ipv6.conf.default.accept_dad", "0"));
     }
     netns.sysctls(&wanted);

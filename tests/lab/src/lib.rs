@@ -7,9 +7,10 @@
 //!  br-b ───── p-h3 ── eth0 | h3
 //! ```
 //!
-//! All names contain the id of the process that made them. Everything is removed when the [`Lab`] is dropped, also
-//! after a failed test; what a killed test left behind is removed by the next one. The library is part of the tests:
-//! errors panic with the reason. It requires root and fails without; it never skips.
+//! All names contain the id of the process that made them. Everything is removed when the [`Lab`]
+//! is dropped, also after a failed test; what a killed test left behind is removed by the next one.
+//! The library is part of the tests: errors panic with the reason. It requires root and fails
+//! without; it never skips.
 
 mod capture;
 mod clock;

@@ -1,5 +1,5 @@
-//! A host with the files and container engines of a Debian release, made by `tests/engines`, and with its own
-//! processes, mounts and `/run`.
+//! A host with the files and container engines of a Debian release, made by `tests/engines`, and
+//! with its own processes, mounts and `/run`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -124,8 +124,8 @@ impl Host {
     }
 }
 
-/// All its threads have ended, and only its parent has not waited for it. The main thread alone may be a zombie while
-/// others still hold sockets.
+/// All its threads have ended, and only its parent has not waited for it. The main thread alone may
+/// be a zombie while others still hold sockets.
 fn is_zombie(process: &Path) -> bool {
     let stat = std::fs::read_to_string(process.join("stat")).unwrap_or_default();
     let threads = std::fs::read_dir(process.join("task")).map_or(0, Iterator::count);

@@ -1,4 +1,5 @@
-//! A host with a booted systemd, which runs weft by the shipped unit, beside Docker with its socket unit.
+//! A host with a booted systemd, which runs weft by the shipped unit, beside Docker with its socket
+//! unit.
 
 use std::path::Path;
 

@@ -111,7 +111,8 @@ impl Netns {
         weft.iter().for_each(|name| remove(name));
     }
 
-    /// Name of weft's network namespace, which is at the other end of `weft0`. The daemon may have ended.
+    /// Name of weft's network namespace, which is at the other end of `weft0`. The daemon may have
+    /// ended.
     pub(crate) fn weft_netns(&self) -> Option<String> {
         let link = self.ip(&["link", "show", "weft0"]).stdout;
         let (_, name) = link.split_once("link-netns ")?;
@@ -119,8 +120,8 @@ impl Netns {
     }
 }
 
-/// A separate directory for the names of namespaces, mounted over `/run/netns`: it contains exactly the names that one
-/// command created.
+/// A separate directory for the names of namespaces, mounted over `/run/netns`: it contains exactly
+/// the names that one command created.
 #[derive(Debug)]
 pub struct Names(tempfile::TempDir);
 
@@ -129,7 +130,8 @@ impl Names {
         Self(tempfile::tempdir().expect("a scratch directory for names"))
     }
 
-    /// Prefixes a command so that it sees these names. It replaces the outer process, so signals reach it.
+    /// Prefixes a command so that it sees these names. It replaces the outer process, so signals
+    /// reach it.
     pub fn with(&self, argv: &[&str]) -> Vec<String> {
         let script =
             format!("mkdir -p {NETNS_DIR} && mount --bind \"$0\" {NETNS_DIR} && exec \"$@\"");
@@ -168,7 +170,8 @@ fn prefix_of_lab(lab: usize) -> String {
     format!("{PREFIX}{}-{lab}-", std::process::id())
 }
 
-/// Removes all namespaces of one lab, including those that its tests made by hand and named after a host.
+/// Removes all namespaces of one lab, including those that its tests made by hand and named after a
+/// host.
 pub(crate) fn remove_of_lab(lab: usize) {
     let prefix = prefix_of_lab(lab);
     let names = names(Path::new(NETNS_DIR)).into_iter();

@@ -1,7 +1,8 @@
 //! Host profiles: traits that make the lab's hosts as untidy as real ones.
 //!
-//! Scenarios that start with [`Lab::profiled`](crate::Lab::profiled) run with the traits in `WEFT_LAB_PROFILE`, such
-//! as `dhcp+crowded`. Without the variable, the lab's name selects them, so a scenario always gets the same ones.
+//! Scenarios that start with [`Lab::profiled`](crate::Lab::profiled) run with the traits in
+//! `WEFT_LAB_PROFILE`, such as `dhcp+crowded`. Without the variable, the lab's name selects them,
+//! so a scenario always gets the same ones.
 
 use std::time::Duration;
 
@@ -56,8 +57,8 @@ const GROUPS: [&[(&str, Trait)]; 2] = [
     ],
 ];
 
-/// Traits that a lab's name may select, one per group: all profiled scenarios pass with them. The others are
-/// run by name.
+/// Traits that a lab's name may select, one per group: all profiled scenarios pass with them. The
+/// others are run by name.
 const DRAWN: [&[Option<Trait>]; 2] = [
     &[
         Some(Trait::TwoUplinks),
@@ -169,7 +170,8 @@ impl Profile {
         }
     }
 
-    /// Starts firewalld on a new host. It takes a second of CPU time, so only the first host of a lab runs it.
+    /// Starts firewalld on a new host. It takes a second of CPU time, so only the first host of a
+    /// lab runs it.
     pub(crate) fn firewall(&self, host: &Host, is_first: bool) -> Option<Firewall> {
         (is_first && self.has(Trait::Firewalld)).then(|| {
             let firewalld = Firewall::firewalld(host);

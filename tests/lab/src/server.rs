@@ -1,5 +1,5 @@
-//! A rented server: systemd, sshd, perhaps Docker, and its own files, which survive a reboot. Nothing of this project
-//! is installed.
+//! A rented server: systemd, sshd, perhaps Docker, and its own files, which survive a reboot.
+//! Nothing of this project is installed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -114,8 +114,8 @@ impl Server {
             .ok();
     }
 
-    /// Gives its Docker an image of this name, since there is no registry. Its containers answer on `port` with
-    /// `name`.
+    /// Gives its Docker an image of this name, since there is no registry. Its containers answer on
+    /// `port` with `name`.
     pub fn has_image(&self, image: &str, name: &str, port: u16) {
         let root = crate::engine::image(&self.host);
         let archive = self.host.dir().join("image.tar");
@@ -175,7 +175,8 @@ pub(crate) fn start(host: &Host, release: &Path, seen: &[&Path]) -> Spawned {
     ];
     argv.extend(seen.iter().map(String::as_str));
     let mut first = Spawned::start(&host.netns().enter(&argv), &[], &host.dir().join("boot"));
-    // A command that entered the new namespace earlier could become its first process, and end it by exiting.
+    // A command that entered the new namespace earlier could become its first process, and end it
+    // by exiting.
     first.wait_for("booting", Duration::from_secs(30));
     first
 }
@@ -190,7 +191,8 @@ pub(crate) fn wait_until_up(run: impl Fn(&[&str]) -> Out) {
     assert!(is_up, "systemd has not started all services: {}", jobs());
 }
 
-/// Finds a control group that systemd may manage: version 2, which has a separate directory beside version 1.
+/// Finds a control group that systemd may manage: version 2, which has a separate directory beside
+/// version 1.
 fn group(name: &str) -> String {
     let root = Path::new("/sys/fs/cgroup");
     let root = match root.join("unified").exists() {

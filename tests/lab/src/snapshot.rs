@@ -43,8 +43,8 @@ const VOLATILE: &[&str] = &[
 impl Snapshot {
     /// Takes a snapshot of `host`.
     ///
-    /// Duplicate address detection on the lab's own links must have finished, because the kernel changes their state
-    /// at its end.
+    /// Duplicate address detection on the lab's own links must have finished, because the kernel
+    /// changes their state at its end.
     pub fn take(host: &Host) -> Self {
         wait_until("no address is tentative", 10, || {
             let tentative = host.run(&["ip", "-6", "-o", "addr", "show", "tentative"]);
@@ -96,7 +96,8 @@ fn steady(lab: &Path, command: &str, line: &str) -> Option<String> {
         let policy = line.rsplit_once(" [");
         return policy.map(|(policy, _)| policy.to_owned());
     }
-    // Other tests mount file systems at the same time. The fifth field is the mount point (proc(5)).
+    // Other tests mount file systems at the same time. The fifth field is the mount point
+    // (proc(5)).
     if command.contains("mountinfo") {
         let place = line.split(' ').nth(4).unwrap_or_default();
         return Path::new(place).starts_with(lab).then(|| place.to_owned());

@@ -9,7 +9,8 @@ use nix::libc::{self, c_void, pid_t};
 use crate::command::wait_until;
 use crate::host::Host;
 
-/// A stopped thread. It continues when this is dropped, which must happen on the thread that created it.
+/// A stopped thread. It continues when this is dropped, which must happen on the thread that
+/// created it.
 #[derive(Debug)]
 pub struct Stalled(pid_t);
 
@@ -46,7 +47,8 @@ impl Stalled {
         Self(id)
     }
 
-    /// Whether it was stopped in futex(2). The file begins with the number of the system call (proc_pid_syscall(5)).
+    /// Whether it was stopped in futex(2). The file begins with the number of the system call
+    /// (proc_pid_syscall(5)).
     fn sleeps(&self) -> bool {
         let call = fs::read_to_string(format!("/proc/{}/syscall", self.0));
         call.is_ok_and(|call| call.starts_with(&format!("{} ", libc::SYS_futex)))

@@ -1,5 +1,5 @@
-//! A host that is an unprivileged container, as LXC and Proxmox create them by default: its root has no rights on the
-//! machine, only over the container's own network, processes and mounts.
+//! A host that is an unprivileged container, as LXC and Proxmox create them by default: its root
+//! has no rights on the machine, only over the container's own network, processes and mounts.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, chown};
@@ -22,8 +22,8 @@ const PREPARE: &str = include_str!("unprivileged.sh");
 const LIMIT: Duration = Duration::from_secs(20);
 
 impl Lab {
-    /// Creates a host like [`Lab::host`] in an unprivileged container. It has `/dev/net/tun`, which weft needs and an
-    /// administrator has to pass to such a container.
+    /// Creates a host like [`Lab::host`] in an unprivileged container. It has `/dev/net/tun`, which
+    /// weft needs and an administrator has to pass to such a container.
     pub fn unprivileged(&self, name: &str, subnet: &Subnet) -> Host {
         let first = first_process(&self.dir().join(format!("{name}-boot")));
         show_programs(&first);
@@ -49,7 +49,8 @@ impl Lab {
     }
 }
 
-/// Lets the container reach the built programs if a directory above them is closed to other users, as `/root` is.
+/// Lets the container reach the built programs if a directory above them is closed to other users,
+/// as `/root` is.
 fn show_programs(first: &Spawned) {
     let target = above_the_test(3);
     let is_closed = |dir: &&Path| fs::metadata(dir).is_ok_and(|dir| dir.mode() & 0o001 == 0);
@@ -72,8 +73,8 @@ fn show_programs(first: &Spawned) {
 /// Holds the container's namespaces. All other processes end with it.
 fn first_process(log: &Path) -> Spawned {
     let split = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
-    // A process without a mapped user id loses its rights with the next exec. So one process creates the user
-    // namespace, and another enters it once ids are mapped.
+    // A process without a mapped user id loses its rights with the next exec. So one process
+    // creates the user namespace, and another enters it once ids are mapped.
     let maker = Spawned::start(&split("unshare --user sleep infinity"), &[], log);
     let process = format!("/proc/{}", maker.pid());
     let own = fs::read_link("/proc/self/ns/user").ok();

@@ -1,7 +1,9 @@
-//! Hosts with several uplinks: a second interface with its own router, or a second address on one interface.
+//! Hosts with several uplinks: a second interface with its own router, or a second address on one
+//! interface.
 //!
-//! Each provider forwards only packets from its own addresses (BCP 38), and the host routes by source as in
-//! `ip-rule(8)`: `from ADDRESS lookup TABLE`. A packet that leaves from the wrong address or interface is lost.
+//! Each provider forwards only packets from its own addresses (BCP 38), and the host routes by
+//! source as in `ip-rule(8)`: `from ADDRESS lookup TABLE`. A packet that leaves from the wrong
+//! address or interface is lost.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -35,8 +37,9 @@ pub enum Loses {
 }
 
 impl Lab {
-    /// Gives `host` a second interface on `subnet`, and a rule for each uplink that routes packets from its addresses
-    /// through its own router. All other packets leave by the first one. Returns both.
+    /// Gives `host` a second interface on `subnet`, and a rule for each uplink that routes packets
+    /// from its addresses through its own router. All other packets leave by the first one. Returns
+    /// both.
     pub fn two_uplinks(&self, host: &Host, subnet: &Subnet) -> [Uplink; 2] {
         let uplinks = self.two_interfaces(host, subnet);
         for (uplink, table) in uplinks.iter().zip(TABLES) {
@@ -45,8 +48,8 @@ impl Lab {
         uplinks
     }
 
-    /// The same without rules, as left by a network manager: two default routes, of which the kernel uses the first
-    /// for all packets.
+    /// The same without rules, as left by a network manager: two default routes, of which the
+    /// kernel uses the first for all packets.
     pub fn two_default_routes(&self, host: &Host, subnet: &Subnet) -> [Uplink; 2] {
         let uplinks = self.two_interfaces(host, subnet);
         for (version, gateway) in uplinks[1].gateways() {
@@ -90,8 +93,8 @@ impl Lab {
 }
 
 impl Host {
-    /// Adds a second address of each IP version to the host's interface, like a failover daemon. The host still sends
-    /// from the first one.
+    /// Adds a second address of each IP version to the host's interface, like a failover daemon.
+    /// The host still sends from the first one.
     pub fn add_floating_address(&self) -> (Ipv4Addr, Option<Ipv6Addr>) {
         let (v4, v6) = self.subnet().next();
         let add = |version, address: String| {

@@ -1,7 +1,9 @@
-//! A cluster over a year: an autoscaler replaces workers and forgets some of the dead, deployments create and remove objects
-//! each day, backups are restored, a host is off for months, and links work in one direction only.
+//! A cluster over a year: an autoscaler replaces workers and forgets some of the dead, deployments
+//! create and remove objects each day, backups are restored, a host is off for months, and links
+//! work in one direction only.
 //!
-//! A day lasts 70 s of virtual time, and the wall clocks skip the rest. `promises.rs` has what must hold.
+//! A day lasts 70 s of virtual time, and the wall clocks skip the rest. `promises.rs` has what must
+//! hold.
 
 mod deployments;
 mod operator;

@@ -1,5 +1,6 @@
-//! A cluster under one seed: one host founds it, the others join by an invitation, and all create containers, services
-//! and names while links and hosts fail. Then the faults end, and every promise must hold.
+//! A cluster under one seed: one host founds it, the others join by an invitation, and all create
+//! containers, services and names while links and hosts fail. Then the faults end, and every
+//! promise must hold.
 
 mod commands;
 mod forks;
@@ -39,8 +40,8 @@ use removals::Removal;
 const STEP: Duration = Duration::from_millis(100);
 /// Time limit for joining without faults.
 const JOINED_WITHIN: Duration = Duration::from_secs(60);
-/// Time limit for agreement after the last fault. Services that share an address wait for a free one, which may still
-/// be held back.
+/// Time limit for agreement after the last fault. Services that share an address wait for a free
+/// one, which may still be held back.
 const AGREE_WITHIN: Duration = ADDRESS_REST.saturating_add(Duration::from_secs(15));
 /// Single-use invitations are created by one of the first hosts, of which there are this many.
 const ISSUERS: usize = 2;
@@ -261,7 +262,8 @@ impl Cluster {
         }
     }
 
-    /// Runs faults and user commands, and then ends both. Returns the time from the last fault to agreement.
+    /// Runs faults and user commands, and then ends both. Returns the time from the last fault to
+    /// agreement.
     fn live_through(&mut self) -> Option<Duration> {
         self.make_scarce();
         let from = self.world.now.plus(Duration::from_secs(2));
@@ -283,7 +285,8 @@ impl Cluster {
         self.remove_by_force();
         // Leaves time for the last commands and joins.
         let mut agreed = self.agree();
-        // If addresses are scarce, a host may need one that another host released and that is still held back.
+        // If addresses are scarce, a host may need one that another host released and that is still
+        // held back.
         if agreed.is_none() && self.small && !self.ledger.is_quiet() {
             agreed = self.agree().map(|took| AGREE_WITHIN + took);
         }
@@ -321,13 +324,14 @@ impl Cluster {
         })
     }
 
-    /// Compares the nodes with the promises, with one exception: a member that forked its roster chain has divided the
-    /// cluster until it is removed, and all nodes must know about the fork.
+    /// Compares the nodes with the promises, with one exception: a member that forked its roster
+    /// chain has divided the cluster until it is removed, and all nodes must know about the fork.
     fn broken(&mut self) -> Vec<String> {
         if !self.forgers().is_empty() {
             return self.blind_to_forks();
         }
-        // If only the forking host itself had the other branch, and it is gone, there is only one branch.
+        // If only the forking host itself had the other branch, and it is gone, there is only one
+        // branch.
         if self.restored_alone && !self.is_fork_seen() {
             return Vec::new();
         }
@@ -434,7 +438,8 @@ impl Cluster {
             Action::Force(host) => self.on_removal(host, 2, true),
             Action::Backup(host) => self.in_backup = self.others_known_to(host),
             Action::Restore(host) => {
-                // It admits hosts and grants them space without asking others, since it knows of no others.
+                // It admits hosts and grants them space without asking others, since it knows of no
+                // others.
                 self.restored_alone |= self.has_forgotten_friends(host);
                 self.ledger.divided |= self.restored_alone;
                 // A backup does not contain members that joined later.
@@ -545,8 +550,8 @@ impl Cluster {
         self.ledger.taint(parts.collect::<Vec<_>>());
     }
 
-    /// Space granted since the backup that only the recipient remembers: the restored host can't know whom to ask, and
-    /// will grant it again.
+    /// Space granted since the backup that only the recipient remembers: the restored host can't
+    /// know whom to ask, and will grant it again.
     fn taint_forgotten_gifts(&mut self, host: usize) {
         let id = self.id_of(host);
         let mut known: BTreeMap<(u32, u32, NodeId), bool> = BTreeMap::new();
@@ -571,7 +576,8 @@ impl Cluster {
 
     fn end_clone(&mut self, host: usize, copy: usize) {
         self.ledger.forget(copy, |_| false);
-        // If one copy overwrote a record of the other, the other writes it again after a pause, if it still runs.
+        // If one copy overwrote a record of the other, the other writes it again after a pause, if
+        // it still runs.
         self.ledger.loosen_made_by(host);
         self.taint(host);
         let since = self.cloned.take();
@@ -630,8 +636,8 @@ impl Cluster {
                 has(Kind::Clone) || has(Kind::Fork) || has(Kind::Stranded) || self.restored_alone
             }
             ClusterWarning::Removed { .. } => self.ledger.evicted.contains(&host),
-            // A lying member may claim that it took over other hosts' space. That has an effect once the owner is
-            // removed.
+            // A lying member may claim that it took over other hosts' space. That has an effect
+            // once the owner is removed.
             ClusterWarning::AddressTaken { .. } => {
                 !(self.ledger.is_quiet() && self.ledger.liars.is_empty())
             }

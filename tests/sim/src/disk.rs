@@ -56,8 +56,8 @@ impl<B> Disk<B> {
         ids
     }
 
-    /// The power fails. An unknown number of the unsynced batches may have reached the disk, in order. Each batch is
-    /// complete or missing, as an ACID store guarantees.
+    /// The power fails. An unknown number of the unsynced batches may have reached the disk, in
+    /// order. Each batch is complete or missing, as an ACID store guarantees.
     pub fn lose_power(&mut self, random: &mut Random) {
         let retained = random.range(self.written.len() as u64 + 1) as usize;
         let retained = self.written.drain(..retained).map(|(_, batch)| batch);

@@ -1,5 +1,5 @@
-//! Faults of a world, planned from its seed. Each fault has its own random generator, so that leaving one out does not
-//! change the others.
+//! Faults of a world, planned from its seed. Each fault has its own random generator, so that
+//! leaving one out does not change the others.
 
 mod kind;
 
@@ -22,7 +22,8 @@ const SPREAD_MILLIS: u64 = 30_000;
 const CLONED: Duration = Duration::from_secs(60);
 const CLONED_MORE_MILLIS: u64 = 30_000;
 const YEAR_MILLIS: u64 = 365 * 86_400_000;
-/// Minimum age of a restored backup: starts are numbered by seconds, and several may happen within one.
+/// Minimum age of a restored backup: starts are numbered by seconds, and several may happen within
+/// one.
 const PUT_BACK: Duration = Duration::from_secs(5);
 /// Time without faults after a restore, in which the host learns from others what it forgot.
 const PEACE: Duration = Duration::from_secs(45);
@@ -161,8 +162,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Plans three to eight faults of the given kinds among `hosts` hosts, starting at `from`. At least two hosts
-    /// survive.
+    /// Plans three to eight faults of the given kinds among `hosts` hosts, starting at `from`. At
+    /// least two hosts survive.
     pub fn draw(hosts: usize, kinds: &[Kind], from: Now, random: &mut Random) -> Self {
         Self::draw_without(hosts, kinds, from, random, &BTreeSet::new())
     }
@@ -328,8 +329,9 @@ impl Plan {
         let calm = self.last_cut(from);
         for fault in &mut self.faults {
             if fault.kind.restores() && !fault.actions.is_empty() {
-                // A node restored from a backup must hear from another host which space it granted since. Without an
-                // answer it continues after half a minute, and then a conflict can't be avoided.
+                // A node restored from a backup must hear from another host which space it granted
+                // since. Without an answer it continues after half a minute, and then a conflict
+                // can't be avoided.
                 let late = calm.since(fault.actions[1].0);
                 fault.actions[1].0 = fault.actions[1].0.plus(late);
                 fault.actions[2].0 = fault.actions[2].0.plus(late);
@@ -365,11 +367,12 @@ impl Plan {
         }
     }
 
-    /// There is one additional host, so only one copy at a time. The copied host is neither wiped nor restored in the
-    /// meantime, because three simultaneous faults with one key exceed what weft promises.
+    /// There is one additional host, so only one copy at a time. The copied host is neither wiped
+    /// nor restored in the meantime, because three simultaneous faults with one key exceed what
+    /// weft promises.
     ///
-    /// At least one host must remain that has met the original: later ones may know only the copy's address, and lose
-    /// the node with the copy.
+    /// At least one host must remain that has met the original: later ones may know only the copy's
+    /// address, and lose the node with the copy.
     fn part_clones(&mut self, hosts: usize) {
         let lasting: BTreeSet<usize> = (0..hosts)
             .filter(|host| !self.lost.contains(host) && !self.late.contains(host))
@@ -405,16 +408,16 @@ impl Plan {
             }
         }
         if let Some(host) = cloned {
-            // Other hosts follow one of two copies. Records of the other copy, needed after a lost log, may not be
-            // heard.
+            // Other hosts follow one of two copies. Records of the other copy, needed after a lost
+            // log, may not be heard.
             let restores = self.faults.iter_mut().filter(|f| f.kind.restores());
             restores.for_each(|fault| fault.actions.clear());
             self.dead.remove(&host);
         }
     }
 
-    /// Two hosts restored at the same time may both have forgotten a grant between them, which no third host has to
-    /// know.
+    /// Two hosts restored at the same time may both have forgotten a grant between them, which no
+    /// third host has to know.
     fn one_restore(&mut self) {
         let of_kind = |fault: &&mut Fault| fault.kind.restores() && !fault.actions.is_empty();
         let restores = self.faults.iter_mut().filter(of_kind);

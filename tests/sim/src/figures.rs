@@ -1,7 +1,7 @@
 //! Tables of measurements: speed, reliability and cost of membership and store.
 //!
-//! All times are virtual and from fixed seeds, so the same program prints the same figures. Only the CPU time per
-//! change differs between runs.
+//! All times are virtual and from fixed seeds, so the same program prints the same figures. Only
+//! the CPU time per change differs between runs.
 
 pub mod cluster;
 pub mod membership;

@@ -1,11 +1,12 @@
-//! The simulator: hosts, links, disks and faults in virtual time, all from one seed. Equal seeds give identical
-//! traces, so a failing seed is a bug report.
+//! The simulator: hosts, links, disks and faults in virtual time, all from one seed. Equal seeds
+//! give identical traces, so a failing seed is a bug report.
 //!
-//! [`world`] knows only the three functions of a sans-IO machine. [`members`] runs membership alone in it, [`nodes`]
-//! whole nodes; [`clusters`] makes them found, join, attach and serve while the [`faults`] of a plan occur. [`watch`]
-//! checks each node after each of its steps, and [`promises`] compares the final state of each node with everything it
-//! confirmed. [`search`] runs many seeds and minimizes failures. [`ageing`] runs one cluster for a year, and also
-//! demands progress and bounded state.
+//! [`world`] knows only the three functions of a sans-IO machine. [`members`] runs membership alone
+//! in it, [`nodes`] whole nodes; [`clusters`] makes them found, join, attach and serve while the
+//! [`faults`] of a plan occur. [`watch`] checks each node after each of its steps, and [`promises`]
+//! compares the final state of each node with everything it confirmed. [`search`] runs many seeds
+//! and minimizes failures. [`ageing`] runs one cluster for a year, and also demands progress and
+//! bounded state.
 
 #![forbid(unsafe_code)]
 

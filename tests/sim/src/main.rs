@@ -28,7 +28,8 @@ struct Args {
     /// Run this many random seeds; the first is printed, and the others follow it
     #[arg(long, value_name = "COUNT")]
     fresh: Option<u64>,
-    /// Hosts in each world [default: 3 to 10, depending on the seed], or with --figures in the large cluster
+    /// Hosts in each world [default: 3 to 10, depending on the seed], or with --figures in the
+    /// large cluster
     #[arg(long, value_parser = clap::value_parser!(u64).range(2..=1000))]
     nodes: Option<u64>,
     /// Kinds of faults (comma-separated) [default: all]

@@ -1,5 +1,5 @@
-//! Membership alone in the world. Each datagram stands for one in a session, so it names its sender and the sender's
-//! generation, as a handshake would have proven them.
+//! Membership alone in the world. Each datagram stands for one in a session, so it names its sender
+//! and the sender's generation, as a handshake would have proven them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -44,7 +44,8 @@ pub struct Gossiper {
 
 impl Gossiper {
     fn boot(boot: Boot<'_, ()>, hosts: usize) -> Self {
-        // Independent of its clock: the node's disk has the last generation, and the next one is greater.
+        // Independent of its clock: the node's disk has the last generation, and the next one is
+        // greater.
         let generation = Generation(1 + boot.boots);
         let me = node_of(boot.host);
         let mut membership = Membership::new(me, generation, boot.random, boot.now);
@@ -209,7 +210,8 @@ pub fn start_all(world: &mut World<Gossiper>) {
     }
 }
 
-/// One more host dies in a settled cluster: all others must notice that, and no live host may be declared dead.
+/// One more host dies in a settled cluster: all others must notice that, and no live host may be
+/// declared dead.
 fn die(world: &mut World<Gossiper>, random: &mut weft_core::crypto::Random) -> Vec<String> {
     let running: Vec<usize> = world.running().map(|(host, _)| host).collect();
     let victim = running[random.range(running.len() as u64) as usize];
@@ -221,7 +223,8 @@ fn die(world: &mut World<Gossiper>, random: &mut weft_core::crypto::Random) -> V
         .collect()
 }
 
-/// Advances the time until all hosts have a correct view. Returns how long that took, unless it exceeds `limit`.
+/// Advances the time until all hosts have a correct view. Returns how long that took, unless it
+/// exceeds `limit`.
 pub fn run_until_whole(world: &mut World<Gossiper>, limit: Duration) -> Option<Duration> {
     let start = world.now;
     loop {

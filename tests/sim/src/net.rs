@@ -87,7 +87,8 @@ impl Net {
 
     /// Delays after which copies of a datagram arrive; none if it is lost.
     pub fn carry(&self, from: usize, to: usize, random: &mut Random) -> Vec<Duration> {
-        // Always draws all three numbers, so that a fault changes the following random numbers as little as possible.
+        // Always draws all three numbers, so that a fault changes the following random numbers as
+        // little as possible.
         let (lost, twice) = (random.range(1000), random.range(1000));
         let jitter = [
             random.range(self.weather.jitter + 1),

@@ -1,4 +1,5 @@
-//! Whole nodes in the world, run like by the daemon: a key, a disk, and a slightly inaccurate wall clock.
+//! Whole nodes in the world, run like by the daemon: a key, a disk, and a slightly inaccurate wall
+//! clock.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -56,12 +57,12 @@ pub fn identity_of(seed: u64, (host, lost): Key) -> Identity {
     Identity::from_bytes(&Secret::new(random.bytes()))
 }
 
-/// Version of a host, by its number and its number of earlier starts: the last kind of record that it knows, or `None`
-/// for today's version.
+/// Version of a host, by its number and its number of earlier starts: the last kind of record that
+/// it knows, or `None` for today's version.
 pub type Versions = Box<dyn Fn(usize, u64) -> Option<Kind>>;
 
-/// In half of all restarts with an unchanged disk only the daemon had ended, and it knows that. After a power failure
-/// it can't know.
+/// In half of all restarts with an unchanged disk only the daemon had ended, and it knows that.
+/// After a power failure it can't know.
 fn past_of(boot: &Boot<'_, Batch>) -> Past {
     match boot.is_as_left && (boot.host as u64 + boot.boots).is_multiple_of(2) {
         true => Past::Whole,
@@ -348,7 +349,8 @@ impl Machine for Shell {
     }
 }
 
-/// A world of whole nodes, all off. A host that starts without an invitation founds a cluster with this range.
+/// A world of whole nodes, all off. A host that starts without an invitation founds a cluster with
+/// this range.
 pub fn world(
     seed: u64,
     hosts: usize,

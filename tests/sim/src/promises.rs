@@ -36,31 +36,34 @@ pub struct Ledger {
     /// Earlier addresses of services.
     former: BTreeSet<(Label, Ipv4Addr)>,
     released: BTreeMap<Ipv4Addr, (usize, Now)>,
-    /// Addresses requested explicitly: the owner grants them with their surroundings, which at first only the
-    /// requesting host knows.
+    /// Addresses requested explicitly: the owner grants them with their surroundings, which at
+    /// first only the requesting host knows.
     sought: BTreeSet<(usize, Ipv4Addr)>,
     /// Released addresses, with their last host.
     pub gone: BTreeMap<EndpointId, NodeId>,
-    /// Space of a node that runs twice, first and last address. For it, weft promises only an alarm.
+    /// Space of a node that runs twice, first and last address. For it, weft promises only an
+    /// alarm.
     tainted: Space,
-    /// Space that administrators take with `--force`. Both sides of a split may do that until they hear of each other.
+    /// Space that administrators take with `--force`. Both sides of a split may do that until they
+    /// hear of each other.
     disputed: Space,
     forced: bool,
     /// Nodes that ran twice: the records of either copy may hold.
     pub cloned: BTreeSet<NodeId>,
     /// Nodes that lied: they may show more than they were promised.
     pub liars: BTreeSet<NodeId>,
-    /// Space that lying members granted and that removed nodes had owned: the lie may have been that they took it
-    /// over.
+    /// Space that lying members granted and that removed nodes had owned: the lie may have been
+    /// that they took it over.
     stolen: Space,
     /// Keys of the hosts: a grant of a lying member may be one of its lies.
     pub lying: BTreeSet<usize>,
-    /// A member forked its roster chain. Until it is removed, hosts on the two branches may know different removals,
-    /// and so different owners.
+    /// A member forked its roster chain. Until it is removed, hosts on the two branches may know
+    /// different removals, and so different owners.
     pub divided: bool,
     /// Hosts whose current key was revoked. Their records are void.
     pub evicted: BTreeSet<usize>,
-    /// Services without a guarantee, because their creator or remover had a wrong clock or lost its disk.
+    /// Services without a guarantee, because their creator or remover had a wrong clock or lost its
+    /// disk.
     loose: BTreeSet<Label>,
 }
 
@@ -115,7 +118,8 @@ impl Ledger {
         self.tainted.0.is_empty() && !self.forced
     }
 
-    /// Both sides have heard of each other. Addresses that one of them released last are unknown to the other.
+    /// Both sides have heard of each other. Addresses that one of them released last are unknown to
+    /// the other.
     pub fn settle(&mut self) {
         let disputed = std::mem::take(&mut self.disputed);
         self.released.retain(|ip, _| !disputed.contains(*ip));
@@ -144,8 +148,8 @@ impl Ledger {
         }
     }
 
-    /// A service got another address because another service has its old one. Hosts that have not heard of it show the
-    /// old one.
+    /// A service got another address because another service has its old one. Hosts that have not
+    /// heard of it show the old one.
     pub fn parted(&mut self, name: &Label, to: Ipv4Addr) {
         if !self.is_quiet() {
             self.loosen(name);
@@ -178,7 +182,8 @@ impl Ledger {
         self.loose.contains(name)
     }
 
-    /// A host lost its disk, or everything since a backup. Only objects selected by `keeps` are still guaranteed.
+    /// A host lost its disk, or everything since a backup. Only objects selected by `keeps` are
+    /// still guaranteed.
     pub fn forget(&mut self, host: usize, keeps: impl Fn(&EndpointId) -> bool) {
         self.endpoints
             .retain(|id, (owner, _)| *owner != host || keeps(id));
@@ -193,8 +198,8 @@ impl Ledger {
         self.sought.insert((host, ip));
     }
 
-    /// A host was assigned an endpoint. Returns the violation, if any. `chosen`: a user requested this address and
-    /// gets it, however recently another host released it.
+    /// A host was assigned an endpoint. Returns the violation, if any. `chosen`: a user requested
+    /// this address and gets it, however recently another host released it.
     pub fn attached(
         &mut self,
         now: Now,

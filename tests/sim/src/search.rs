@@ -29,7 +29,8 @@ pub fn run(
     options: impl Fn(u64) -> Options + Sync,
     mut take: impl FnMut(Outcome) -> Go,
 ) {
-    // Each thread takes the next number. Seeds are computed here, since they may come from any source.
+    // Each thread takes the next number. Seeds are computed here, since they may come from any
+    // source.
     let seeds = std::sync::Mutex::new(seeds.enumerate());
     let stopped = AtomicBool::new(false);
     let (send, receive) = mpsc::sync_channel::<(u64, Outcome)>(jobs * 4);

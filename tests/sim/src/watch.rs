@@ -20,8 +20,8 @@ use crate::promises::Ledger;
 use crate::world::World;
 use logs::{Newest, Start};
 
-/// Maximum number of records about others that a node writes in one world. More means that nodes provoke each other
-/// endlessly.
+/// Maximum number of records about others that a node writes in one world. More means that nodes
+/// provoke each other endlessly.
 const MAX_CHAIN: u32 = 300;
 
 /// A member and its state.
@@ -55,7 +55,8 @@ struct Owned {
     parts: Vec<(u32, u32)>,
 }
 
-/// Observations during one start of a host: released endpoints, all logs, its own log, and removals.
+/// Observations during one start of a host: released endpoints, all logs, its own log, and
+/// removals.
 #[derive(Default)]
 struct Seen {
     live: BTreeSet<EndpointId>,
@@ -181,8 +182,8 @@ impl Watch {
     }
 }
 
-/// Space that lying members granted and a removed node had owned: taking it over has an effect once that node is
-/// removed.
+/// Space that lying members granted and a removed node had owned: taking it over has an effect once
+/// that node is removed.
 fn gifts_of_liars(known: Known<'_>, ledger: &Ledger) -> Vec<(u32, u32)> {
     let removed = known.roster.revoked();
     if ledger.liars.is_empty() || removed.is_empty() {
@@ -254,7 +255,8 @@ fn nothing_returns(known: Known<'_>, ledger: &Ledger, seen: &mut Seen, lines: &m
     }
 }
 
-/// A host that knows of a revoked key has no session with it, and no record that the key signed later.
+/// A host that knows of a revoked key has no session with it, and no record that the key signed
+/// later.
 fn knows_no_removed(known: Known<'_>, now: Now, lines: &mut Vec<String>) {
     let Known {
         host,
@@ -280,8 +282,9 @@ fn knows_no_removed(known: Known<'_>, now: Now, lines: &mut Vec<String>) {
     }
 }
 
-/// A removal that took effect stays in effect, whatever other members are removed or admitted. But it waits again if a
-/// member that approved its precondition is removed by one that had not heard of it, until another member approves.
+/// A removal that took effect stays in effect, whatever other members are removed or admitted. But
+/// it waits again if a member that approved its precondition is removed by one that had not heard
+/// of it, until another member approves.
 fn stays_removed(
     known: Known<'_>,
     ledger: &Ledger,

@@ -89,7 +89,8 @@ pub struct World<M: Machine> {
     sequence: u64,
     trace: Option<String>,
     notes: bool,
-    /// Number of hosts whose disks keep what is written. The others can't restart, but take half the memory.
+    /// Number of hosts whose disks keep what is written. The others can't restart, but take half
+    /// the memory.
     pub disks: usize,
     /// Hosts that did something since the last query, and the actions that affected them.
     touched: Vec<usize>,
@@ -220,8 +221,8 @@ impl<M: Machine> World<M> {
         }
     }
 
-    /// Advances the time to the next event. Returns false if there is none before `until`, which is then the current
-    /// time.
+    /// Advances the time to the next event. Returns false if there is none before `until`, which is
+    /// then the current time.
     pub fn step(&mut self, until: Now) -> bool {
         if let Some(host) = self.catching_up.front() {
             self.catch_up(*host);
@@ -251,7 +252,8 @@ impl<M: Machine> World<M> {
         std::mem::take(&mut self.acted)
     }
 
-    /// From now on neither trace nor hash is computed, which takes half the time of a long measurement.
+    /// From now on neither trace nor hash is computed, which takes half the time of a long
+    /// measurement.
     pub fn take_no_notes(&mut self) {
         self.notes = false;
     }
@@ -261,7 +263,8 @@ impl<M: Machine> World<M> {
         self.run_until(self.now.plus(time));
     }
 
-    /// Passes an input to a running machine and performs the resulting effects. Returns `None` if the host is off.
+    /// Passes an input to a running machine and performs the resulting effects. Returns `None` if
+    /// the host is off.
     pub fn with<R>(
         &mut self,
         host: usize,
@@ -539,9 +542,9 @@ impl<M: Machine> World<M> {
         self.catching_up.push_back(host);
     }
 
-    /// Handles one of the inputs that queued up during a suspension, all at the same virtual time, but each as a
-    /// separate step, so that checks after each step see the state in which the host acted. Sockets before timers,
-    /// like the daemon.
+    /// Handles one of the inputs that queued up during a suspension, all at the same virtual time,
+    /// but each as a separate step, so that checks after each step see the state in which the host
+    /// acted. Sockets before timers, like the daemon.
     fn catch_up(&mut self, host: usize) {
         let this = &mut self.hosts[host];
         if this.pauses > 0 {

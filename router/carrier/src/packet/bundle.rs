@@ -1,13 +1,14 @@
-//! The body of a bundle frame: several small packets, each after a 16-bit little-endian number. Its highest bit is set
-//! if the packet's transport checksum is incomplete; the other bits are the packet's length.
+//! The body of a bundle frame: several small packets, each after a 16-bit little-endian number. Its
+//! highest bit is set if the packet's transport checksum is incomplete; the other bits are the
+//! packet's length.
 
 use std::ops::Range;
 
 /// Bytes before each packet.
 pub(crate) const ITEM_HEAD: usize = 2;
 
-/// Marks a packet with an incomplete transport checksum. No path carries bundles with packets so long that they would
-/// need this bit.
+/// Marks a packet with an incomplete transport checksum. No path carries bundles with packets so
+/// long that they would need this bit.
 const PARTIAL: u16 = 1 << 15;
 /// Length of the longest packet that fits in a bundle.
 pub(crate) const MAX_ITEM: usize = PARTIAL as usize - 1;
@@ -20,15 +21,15 @@ pub(crate) struct Item {
     pub(crate) partial: bool,
 }
 
-/// Writes the header of a packet of `len` bytes. The packet itself must follow [`ITEM_HEAD`] bytes after the start of
-/// `out`.
+/// Writes the header of a packet of `len` bytes. The packet itself must follow [`ITEM_HEAD`] bytes
+/// after the start of `out`.
 pub(crate) fn write_head(out: &mut [u8], len: usize, partial: bool) {
     let flag = if partial { PARTIAL } else { 0 };
     out[..ITEM_HEAD].copy_from_slice(&(len as u16 | flag).to_le_bytes());
 }
 
-/// Iterates over the packets of a bundle. Ends with an error if the body ends in the middle of an item. The packets
-/// before that are valid.
+/// Iterates over the packets of a bundle. Ends with an error if the body ends in the middle of an
+/// item. The packets before that are valid.
 #[derive(Debug, Default)]
 pub(crate) struct Items {
     at: usize,

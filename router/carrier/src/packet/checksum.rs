@@ -1,14 +1,15 @@
 //! The Internet checksum (RFC 1071), optimised because every byte passes it.
 
-/// A one's complement sum in progress. It is kept in the host's byte order, which RFC 1071 §2(B) allows if the two
-/// bytes of the result are stored in the same order.
+/// A one's complement sum in progress. It is kept in the host's byte order, which RFC 1071 §2(B)
+/// allows if the two bytes of the result are stored in the same order.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sum(u64);
 
 impl Sum {
     /// Adds `bytes`. Only the last piece of a sum may have an odd length.
     pub(crate) fn add(mut self, bytes: &[u8]) -> Self {
-        // Two 32-bit lanes per word can't overflow 64 bits within a packet, and the compiler vectorises them.
+        // Two 32-bit lanes per word can't overflow 64 bits within a packet, and the compiler
+        // vectorises them.
         let mut lanes = [0u64; 4];
         let mut blocks = bytes.chunks_exact(32);
         for block in &mut blocks {
@@ -60,8 +61,8 @@ impl Sum {
     }
 }
 
-/// Sums the pseudo-header of TCP and UDP (RFC 9293 §3.1, RFC 8200 §8.1). `addresses` are source and destination;
-/// `length` is the length of transport header and payload.
+/// Sums the pseudo-header of TCP and UDP (RFC 9293 §3.1, RFC 8200 §8.1). `addresses` are source and
+/// destination; `length` is the length of transport header and payload.
 pub(crate) fn pseudo_header(addresses: &[u8], protocol: u8, length: usize) -> Sum {
     Sum::default()
         .add(addresses)

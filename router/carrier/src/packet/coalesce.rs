@@ -1,10 +1,12 @@
-//! Merges consecutive TCP segments or UDP datagrams of one flow into a super-packet, as the kernel's GRO does. So one
-//! write to the TAP and one pass through the kernel replace forty.
+//! Merges consecutive TCP segments or UDP datagrams of one flow into a super-packet, as the
+//! kernel's GRO does. So one write to the TAP and one pass through the kernel replace forty.
 //!
-//! INVARIANT: packets of one flow keep their order. A packet that can't be added to the flow's open group closes it.
+//! INVARIANT: packets of one flow keep their order. A packet that can't be added to the flow's open
+//! group closes it.
 //!
-//! INVARIANT: the receiving kernel treats a group's checksum as incomplete and does not verify the payload. So a packet
-//! only joins if its checksum was verified here, or if its sender sealed it without one.
+//! INVARIANT: the receiving kernel treats a group's checksum as incomplete and does not verify the
+//! payload. So a packet only joins if its checksum was verified here, or if its sender sealed it
+//! without one.
 
 mod frames;
 
@@ -19,8 +21,8 @@ use crate::packet::segment::addresses;
 pub(crate) use frames::Frame;
 use frames::Writer;
 
-/// Maximum number of flows being merged; one more closes the oldest. A batch rarely has more, and each packet is
-/// compared with all of them.
+/// Maximum number of flows being merged; one more closes the oldest. A batch rarely has more, and
+/// each packet is compared with all of them.
 const MAX_OPEN: usize = 8;
 /// Maximum number of segments in a group. A vectored write would take far more.
 const MAX_SEGMENTS: usize = 64;
@@ -68,8 +70,8 @@ struct Group {
     next_sequence: u32,
     /// Bytes of payload in all segments.
     payload: usize,
-    /// Whether the first segment's checksum was verified. This is delayed until a second segment arrives, because most
-    /// groups have only one.
+    /// Whether the first segment's checksum was verified. This is delayed until a second segment
+    /// arrives, because most groups have only one.
     verified: bool,
     ends_with_push: bool,
     spans: Vec<Span>,
@@ -191,7 +193,8 @@ impl<'a> Segment<'a> {
             && a[18..] == b[18..]
     }
 
-    /// Checks the IPv4 ID. With "don't fragment" it is meaningless (RFC 6864 §4.1); otherwise it must increase by one.
+    /// Checks the IPv4 ID. With "don't fragment" it is meaningless (RFC 6864 §4.1); otherwise it
+    /// must increase by one.
     fn id_follows(&self, first: &Self, position: usize) -> bool {
         let id = |s: &Self| u16::from_be_bytes([s.packet[4], s.packet[5]]);
         self.packet[6] & 0x40 != 0 || id(self) == id(first).wrapping_add(position as u16)
@@ -269,8 +272,8 @@ impl Coalescer {
         self.joins = joins;
     }
 
-    /// Adds the packet at `span` of `bytes`, whose header is `inner`. Refuses a packet with an incomplete checksum
-    /// (`partial`) that can't be completed.
+    /// Adds the packet at `span` of `bytes`, whose header is `inner`. Refuses a packet with an
+    /// incomplete checksum (`partial`) that can't be completed.
     pub(crate) fn push(
         &mut self,
         bytes: &[u8],
@@ -362,8 +365,8 @@ impl Coalescer {
         self.used += 1;
     }
 
-    /// Writes all collected packets in order. `mac_of` returns the source MAC for a `from`. If `write` refuses a
-    /// super-packet, its segments are written one by one.
+    /// Writes all collected packets in order. `mac_of` returns the source MAC for a `from`. If
+    /// `write` refuses a super-packet, its segments are written one by one.
     pub(crate) fn drain(
         &mut self,
         bytes: &[u8],

@@ -1,5 +1,6 @@
-//! ECN and traffic class of the outer header. Congestion marks pass the tunnel in both directions (RFC 6040, normal
-//! mode). The traffic class is only copied to the outer header on request (RFC 2983 §3).
+//! ECN and traffic class of the outer header. Congestion marks pass the tunnel in both directions
+//! (RFC 6040, normal mode). The traffic class is only copied to the outer header on request (RFC
+//! 2983 §3).
 
 use weft_model::underlay::Dscp;
 
@@ -16,7 +17,8 @@ pub(crate) const ECT_1: u8 = 0b01;
 /// A congested router has marked the packet.
 pub(crate) const CE: u8 = 0b11;
 
-/// Returns the outer traffic class byte for an inner one. The ECN field is always copied (RFC 6040 §4.1).
+/// Returns the outer traffic class byte for an inner one. The ECN field is always copied (RFC 6040
+/// §4.1).
 pub(crate) fn outer(dscp: Dscp, inner: u8) -> u8 {
     match dscp {
         Dscp::Clear => inner & MASK,
@@ -24,8 +26,8 @@ pub(crate) fn outer(dscp: Dscp, inner: u8) -> u8 {
     }
 }
 
-/// Returns the ECN field of a packet that leaves the tunnel (RFC 6040, figure 4). `None` if the packet must be dropped,
-/// because its sender does not support marks.
+/// Returns the ECN field of a packet that leaves the tunnel (RFC 6040, figure 4). `None` if the
+/// packet must be dropped, because its sender does not support marks.
 fn combined(inner: u8, outer: u8) -> Option<u8> {
     match (inner, outer) {
         (NOT_ECT, CE) => None,
@@ -46,8 +48,8 @@ pub(crate) fn decapsulate(outer: u8, packet: &mut [u8], inner: &Inner) -> Result
     Ok(())
 }
 
-/// Sets a congestion mark in `packet`, whose header is `inner`, and returns its new traffic class byte. `None` if the
-/// sender does not support marks.
+/// Sets a congestion mark in `packet`, whose header is `inner`, and returns its new traffic class
+/// byte. `None` if the sender does not support marks.
 pub(crate) fn mark(packet: &mut [u8], inner: &Inner) -> Option<u8> {
     (inner.tos & MASK != NOT_ECT).then(|| {
         set(packet, CE);

@@ -1,13 +1,13 @@
-//! Fragments packets that IPv6 may send without path MTU discovery (up to 1,280 bytes) but that the path does not
-//! carry. RFC 8200 §5 requires this of the layer below IPv6. A packet is sent in two frames, and the receiver
-//! reassembles it.
+//! Fragments packets that IPv6 may send without path MTU discovery (up to 1,280 bytes) but that the
+//! path does not carry. RFC 8200 §5 requires this of the layer below IPv6. A packet is sent in two
+//! frames, and the receiver reassembles it.
 //!
 //! ```text
 //! | ID, 32 bits little-endian | flags: second fragment, incomplete checksum; 8 bits | bytes ... |
 //! ```
 //!
-//! INVARIANT: two fragments only belong together if session and ID are equal, so the same host has sealed both. A
-//! reassembled packet is checked like any other.
+//! INVARIANT: two fragments only belong together if session and ID are equal, so the same host has
+//! sealed both. A reassembled packet is checked like any other.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,7 +20,8 @@ pub(crate) const FRAGMENT_HEAD: usize = 5;
 pub(crate) const MAX_WHOLE: usize = IPV6_MIN_MTU as usize;
 /// Length of the longest fragment.
 const MAX_FRAGMENT: usize = MAX_WHOLE.div_ceil(2);
-/// Maximum number of fragments that wait for their other half, for all peers. One more displaces the oldest.
+/// Maximum number of fragments that wait for their other half, for all peers. One more displaces
+/// the oldest.
 const MAX_WAITING: usize = 64;
 
 /// Marks the second fragment.
@@ -33,7 +34,8 @@ pub(crate) fn must_fragment(len: usize, mtu: usize) -> bool {
     len > mtu && len <= MAX_WHOLE && len.div_ceil(2) + FRAGMENT_HEAD <= mtu
 }
 
-/// IDs of fragmented packets to one peer. They repeat after 2^32 packets, long after the session has ended.
+/// IDs of fragmented packets to one peer. They repeat after 2^32 packets, long after the session
+/// has ended.
 #[derive(Debug, Default)]
 pub(crate) struct FragmentIds(AtomicU32);
 
@@ -52,7 +54,8 @@ pub(crate) struct Fragmented<'a> {
 }
 
 impl Fragmented<'_> {
-    /// Writes one of the fragments to the start of `out`, which must be large enough. Returns its length.
+    /// Writes one of the fragments to the start of `out`, which must be large enough. Returns its
+    /// length.
     pub(crate) fn write(&self, second: bool, out: &mut [u8]) -> usize {
         let (first, rest) = self.packet.split_at(self.packet.len().div_ceil(2));
         let fragment = if second { rest } else { first };
@@ -93,8 +96,8 @@ pub(crate) struct Whole {
 }
 
 impl Reassembly {
-    /// Adds a fragment from the session `session`. If that completes a packet, it is written to the start of `out`,
-    /// which must have room for [`MAX_WHOLE`] bytes.
+    /// Adds a fragment from the session `session`. If that completes a packet, it is written to the
+    /// start of `out`, which must have room for [`MAX_WHOLE`] bytes.
     pub(crate) fn take(
         &mut self,
         session: u32,

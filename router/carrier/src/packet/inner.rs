@@ -26,7 +26,8 @@ pub(crate) struct Inner {
     pub(crate) protocol: u8,
     /// Offset of the header after the IP header.
     pub(crate) transport: usize,
-    /// Whether the packet is a fragment. Always false for IPv6, where an extension header marks fragments.
+    /// Whether the packet is a fragment. Always false for IPv6, where an extension header marks
+    /// fragments.
     pub(crate) fragment: bool,
     /// Traffic class and ECN field.
     pub(crate) tos: u8,
@@ -35,8 +36,8 @@ pub(crate) struct Inner {
 }
 
 impl Inner {
-    /// Returns a hash of the packet's flow. All packets of a connection have the same one, and so do all fragments of a
-    /// packet. The hash spreads flows evenly, but is not secure.
+    /// Returns a hash of the packet's flow. All packets of a connection have the same one, and so
+    /// do all fragments of a packet. The hash spreads flows evenly, but is not secure.
     pub(crate) fn flow(&self, packet: &[u8]) -> u32 {
         let mut hasher = DefaultHasher::new();
         match self.addresses {
@@ -159,9 +160,9 @@ impl Sources {
     }
 }
 
-/// Checks a packet from the peer that owns `sources`. Overlay addresses are only accepted from their owner. Other
-/// source addresses belong to clients of published ports and are restricted by the packet filter in weft's network
-/// namespace.
+/// Checks a packet from the peer that owns `sources`. Overlay addresses are only accepted from
+/// their owner. Other source addresses belong to clients of published ports and are restricted by
+/// the packet filter in weft's network namespace.
 pub(crate) fn police(
     packet: &[u8],
     plan: &AddressPlan,

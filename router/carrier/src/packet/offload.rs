@@ -1,5 +1,5 @@
-//! State of the offloads, for this host and each peer. An offload that turns out to be broken is switched off at run
-//! time.
+//! State of the offloads, for this host and each peer. An offload that turns out to be broken is
+//! switched off at run time.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
@@ -113,9 +113,9 @@ const ENOUGH: u32 = 256;
 const PAUSE: Duration = Duration::from_secs(60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
 
-/// Watches whether datagrams merged by the kernel (GRO) are still authentic. If most are not, GRO is switched off,
-/// which only costs speed. It is tried again later, because another network card or forged datagrams may have been the
-/// cause.
+/// Watches whether datagrams merged by the kernel (GRO) are still authentic. If most are not, GRO
+/// is switched off, which only costs speed. It is tried again later, because another network card
+/// or forged datagrams may have been the cause.
 #[derive(Debug)]
 pub(crate) struct GroWatch {
     authentic: u32,

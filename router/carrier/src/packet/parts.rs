@@ -1,12 +1,12 @@
-//! Divides multicast and broadcast packets into parts that fit the path to a peer. Containers send them with the MTU of their
-//! interfaces, because no path MTU exists for a group.
+//! Divides multicast and broadcast packets into parts that fit the path to a peer. Containers send
+//! them with the MTU of their interfaces, because no path MTU exists for a group.
 //!
 //! ```text
 //! | ID, 32 bits little-endian | part, 8 bits | number of parts, 8 bits | 1: incomplete checksum, 8 bits | bytes ... |
 //! ```
 //!
-//! INVARIANT: parts only belong together if session and ID are equal, so the same host has sealed all of them. A
-//! reassembled packet is checked like any other.
+//! INVARIANT: parts only belong together if session and ID are equal, so the same host has sealed
+//! all of them. A reassembled packet is checked like any other.
 
 use std::collections::VecDeque;
 
@@ -83,8 +83,8 @@ pub(crate) struct Assembly {
 }
 
 impl Assembly {
-    /// Adds a part from the session `session`. If that completes a packet, it is returned, with whether its checksum is
-    /// incomplete.
+    /// Adds a part from the session `session`. If that completes a packet, it is returned, with
+    /// whether its checksum is incomplete.
     pub(crate) fn take(
         &mut self,
         session: u32,

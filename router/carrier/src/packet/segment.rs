@@ -1,6 +1,7 @@
-//! Does the work that the kernel leaves to the network device: it segments super-packets (TSO, USO), and completes
-//! checksums that the receiver could not complete. Other incomplete checksums stay as they are: the seal protects the
-//! packet, and the receiving kernel completes them if needed.
+//! Does the work that the kernel leaves to the network device: it segments super-packets (TSO,
+//! USO), and completes checksums that the receiver could not complete. Other incomplete checksums
+//! stay as they are: the seal protects the packet, and the receiving kernel completes them if
+//! needed.
 
 use crate::counters::Dropped;
 use crate::packet::checksum::{Sum, pseudo_header};
@@ -39,7 +40,8 @@ pub(crate) enum Prepared {
     Super(Segmentation),
 }
 
-/// Decides how to send `packet`, whose header is `inner`, and completes its checksum if the receiver could not.
+/// Decides how to send `packet`, whose header is `inner`, and completes its checksum if the
+/// receiver could not.
 pub(crate) fn prepare(
     vnet: &VnetHeader,
     packet: &mut [u8],
@@ -66,8 +68,8 @@ pub(crate) fn checksum_offset(protocol: u8) -> Option<usize> {
     }
 }
 
-/// Whether the incomplete checksum belongs to a TCP or UDP header directly after the IP header, where the receiver
-/// expects it.
+/// Whether the incomplete checksum belongs to a TCP or UDP header directly after the IP header,
+/// where the receiver expects it.
 fn is_plain(vnet: &VnetHeader, inner: &Inner) -> bool {
     let offset = checksum_offset(inner.protocol);
     let start = usize::from(vnet.csum_start);
@@ -174,7 +176,8 @@ impl Segmentation {
         (start, (start + self.size).min(self.len))
     }
 
-    /// Writes segment `n` of the super-packet `whole` to the start of `out`, which must be large enough.
+    /// Writes segment `n` of the super-packet `whole` to the start of `out`, which must be large
+    /// enough.
     pub(crate) fn write(&self, whole: &[u8], n: usize, out: &mut [u8]) {
         let (start, end) = self.payload(n);
         let out = &mut out[..self.headers + end - start];

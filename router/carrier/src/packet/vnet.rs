@@ -1,5 +1,5 @@
-//! The header before every frame on the TAP (`struct virtio_net_hdr`, virtio 1.2 §5.1.6). It is only exchanged between
-//! this host's kernel and weft, never with other hosts.
+//! The header before every frame on the TAP (`struct virtio_net_hdr`, virtio 1.2 §5.1.6). It is
+//! only exchanged between this host's kernel and weft, never with other hosts.
 
 /// Length of the header in bytes.
 pub(crate) const VNET_LEN: usize = 10;
@@ -8,8 +8,8 @@ pub(crate) const ETHERNET_LEN: usize = 14;
 /// Offset of the IP packet in a frame from the TAP.
 pub(crate) const FRAME_HEAD: usize = VNET_LEN + ETHERNET_LEN;
 
-/// `VIRTIO_NET_HDR_F_NEEDS_CSUM`: the transport checksum is incomplete, and its field contains the sum of the
-/// pseudo-header.
+/// `VIRTIO_NET_HDR_F_NEEDS_CSUM`: the transport checksum is incomplete, and its field contains the
+/// sum of the pseudo-header.
 pub(crate) const NEEDS_CSUM: u8 = 1;
 /// `VIRTIO_NET_HDR_GSO_NONE`.
 pub(crate) const GSO_NONE: u8 = 0;

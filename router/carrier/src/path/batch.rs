@@ -1,13 +1,13 @@
-//! Collects packets for one peer. Small packets share a frame (a *bundle*), frames are sealed, and datagrams of equal
-//! length form a *run*, which one system call sends.
+//! Collects packets for one peer. Small packets share a frame (a *bundle*), frames are sealed, and
+//! datagrams of equal length form a *run*, which one system call sends.
 //!
 //! ```text
 //! | sealed | sealed | sealed | header, kind, packets of the open bundle ...        |
 //! |<------- the run ------->|end                                                    |
 //! ```
 //!
-//! Datagrams through a relay are sealed twice in place. Room for the outer header, the kind and the relay header is
-//! left before them.
+//! Datagrams through a relay are sealed twice in place. Room for the outer header, the kind and the
+//! relay header is left before them.
 
 use std::io;
 
@@ -37,7 +37,8 @@ pub(crate) trait Wire {
         came
     }
     fn send(&self, destination: Destination, run: Run<'_>) -> io::Result<Sent>;
-    /// Whether the send queue is too long. Returns true once for each packet that should be marked or dropped.
+    /// Whether the send queue is too long. Returns true once for each packet that should be marked
+    /// or dropped.
     fn take_congestion(&self, destination: Destination) -> bool;
     /// How far the send queue exceeds its limit.
     fn fill(&self, _destination: Destination) -> Fill {
@@ -82,8 +83,8 @@ pub(crate) struct Packet {
     pub(crate) len: usize,
     /// Whether the transport checksum is incomplete (checksum offload).
     pub(crate) partial: bool,
-    /// Traffic class and ECN field for the outer header. Packets with different values share neither a datagram nor a
-    /// run.
+    /// Traffic class and ECN field for the outer header. Packets with different values share
+    /// neither a datagram nor a run.
     pub(crate) tos: u8,
 }
 
@@ -163,7 +164,8 @@ impl Batch {
         }
     }
 
-    /// Seals a separate frame. `write` writes the body to the slice that it receives, and returns its length.
+    /// Seals a separate frame. `write` writes the body to the slice that it receives, and returns
+    /// its length.
     fn add_frame(
         &mut self,
         route: Route<'_>,
@@ -323,7 +325,8 @@ impl Batch {
         len: usize,
         load: Load,
     ) {
-        // A datagram larger than the path is sent alone, because the kernel refuses the whole run with it.
+        // A datagram larger than the path is sent alone, because the kernel refuses the whole run
+        // with it.
         let is_large = len > route.peer.mtu + route.overhead();
         let joins = len <= self.stride && self.end + len <= MAX_RUN_BYTES && !is_large;
         if self.count > 0 && !joins {

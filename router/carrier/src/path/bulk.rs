@@ -1,6 +1,7 @@
-//! Lets requests overtake bulk transfers. A stream that is faster than encryption keeps its whole window in the TAP's ring, where
-//! all other packets wait behind it. So its large frames are moved to this queue, and small frames of other flows are sent first.
-//! That costs up to a fifth of the throughput, so it happens only while there are such frames.
+//! Lets requests overtake bulk transfers. A stream that is faster than encryption keeps its whole
+//! window in the TAP's ring, where all other packets wait behind it. So its large frames are moved
+//! to this queue, and small frames of other flows are sent first. That costs up to a fifth of the
+//! throughput, so it happens only while there are such frames.
 //!
 //! INVARIANT: the frames of one flow stay in order.
 
@@ -15,7 +16,8 @@ const MAX_FRAME: usize = 24 + 40 + 65_535;
 const MAX_SMALL: usize = 4096;
 /// Maximum number of queued frames. They have room for TCP's default send buffer of 4 MiB.
 const MAX_QUEUED: usize = 128;
-/// Number of large frames that pass through the queue after a request has met one: about a second at 2 Gbit/s.
+/// Number of large frames that pass through the queue after a request has met one: about a second
+/// at 2 Gbit/s.
 const ACTIVE_FRAMES: u32 = 4096;
 /// Number of bulk transfers that are remembered.
 const BULK_FLOWS: usize = 256;

@@ -1,5 +1,6 @@
-//! Multicast and broadcast packets, and those to link-local addresses. The daemon reads them from the containers' interfaces and chooses the hosts with
-//! receivers. Each of these hosts gets one sealed copy, and its daemon distributes it among its containers.
+//! Multicast and broadcast packets, and those to link-local addresses. The daemon reads them from
+//! the containers' interfaces and chooses the hosts with receivers. Each of these hosts gets one
+//! sealed copy, and its daemon distributes it among its containers.
 //!
 //! Their frames have the layout of those on the TAP: virtio header, Ethernet header, packet.
 

@@ -1,5 +1,5 @@
-//! From the underlay to the TAP: checks a datagram's type, session and seal, and whether the peer may send the packet
-//! in it. Does no I/O itself.
+//! From the underlay to the TAP: checks a datagram's type, session and seal, and whether the peer
+//! may send the packet in it. Does no I/O itself.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -63,7 +63,8 @@ struct Packet {
 /// The state of one reader of the underlay.
 pub(crate) struct Inbound {
     gate: HandshakeGate,
-    /// Limits join-inits before their sender is verified, which costs more than for other handshakes.
+    /// Limits join-inits before their sender is verified, which costs more than for other
+    /// handshakes.
     join_gate: HandshakeGate,
     welcome_gate: HandshakeGate,
     coalescer: Coalescer,
@@ -100,13 +101,15 @@ impl Inbound {
         self.coalescer.set_offloads(offloads);
     }
 
-    /// Begins a batch. The buffer is free for reassembled packets from `room` on. Must follow [`Self::flush`].
+    /// Begins a batch. The buffer is free for reassembled packets from `room` on. Must follow
+    /// [`Self::flush`].
     pub(crate) fn set_room(&mut self, room: usize) {
         self.room = room;
         self.back = None;
     }
 
-    /// Returns the path for replies to a datagram. Only called for authentic datagrams, because it may look up routes.
+    /// Returns the path for replies to a datagram. Only called for authentic datagrams, because it
+    /// may look up routes.
     fn path_back(&mut self, wire: &impl Wire, came: Path) -> Path {
         let Path::Direct(UnderlayAddr::UdpFrom(..)) = came else {
             return came;
@@ -131,8 +134,8 @@ impl Inbound {
         )
     }
 
-    /// Handles the datagram at `span` of the buffer, with its sender and ECN field. Its packets are written by
-    /// [`Self::flush`], which must be called before the buffer changes.
+    /// Handles the datagram at `span` of the buffer, with its sender and ECN field. Its packets are
+    /// written by [`Self::flush`], which must be called before the buffer changes.
     pub(crate) fn handle_datagram(
         &mut self,
         table: &Table,
@@ -169,8 +172,8 @@ impl Inbound {
         }
     }
 
-    /// INVARIANT: a datagram without the cluster's secret does not count against any host's rate limit. Otherwise, a
-    /// flood with a forged source address would lock that host out.
+    /// INVARIANT: a datagram without the cluster's secret does not count against any host's rate
+    /// limit. Otherwise, a flood with a forged source address would lock that host out.
     fn handshake(
         &mut self,
         table: &Table,
@@ -311,7 +314,8 @@ impl Inbound {
         }
     }
 
-    /// Handles a part of a multicast or broadcast packet from the peer with this index, in this session.
+    /// Handles a part of a multicast or broadcast packet from the peer with this index, in this
+    /// session.
     fn group(
         &mut self,
         table: &Table,
@@ -331,8 +335,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Handles a relayed datagram, which is either for this node or forwarded. A relayed datagram can't contain another
-    /// one.
+    /// Handles a relayed datagram, which is either for this node or forwarded. A relayed datagram
+    /// can't contain another one.
     fn relayed(
         &mut self,
         table: &Table,
@@ -395,8 +399,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Handles a fragment from the session `session`. A reassembled packet is written after the received data and
-    /// handled like any other.
+    /// Handles a fragment from the session `session`. A reassembled packet is written after the
+    /// received data and handled like any other.
     fn fragment(
         &mut self,
         table: &Table,
@@ -448,8 +452,8 @@ impl Inbound {
         self.relay_batch.flush(table, shared, wire);
     }
 
-    /// Writes the frames of all packets since the last call. If `write` refuses a super-packet, its segments are
-    /// written one by one.
+    /// Writes the frames of all packets since the last call. If `write` refuses a super-packet, its
+    /// segments are written one by one.
     pub(crate) fn flush(
         &mut self,
         table: &Table,
@@ -493,7 +497,8 @@ fn report_if_moved(table: &Table, shared: &Shared, receiver: &Receiver, from: Pa
     if !peer.state.moved.is_due(shared.now_ms()) {
         return;
     }
-    // A peer may use several source ports. Then some of its datagrams still come from the main port.
+    // A peer may use several source ports. Then some of its datagrams still come from the main
+    // port.
     let is_beside = is_same_host(path, from) && peer.state.on_path.swap(false, Ordering::Relaxed);
     if !is_beside {
         shared.report(CarrierEvent::Moved {

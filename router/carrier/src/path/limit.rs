@@ -1,13 +1,15 @@
-//! Rate limits for handshakes. Those without the cluster's secret are recognised by their MAC in the reading thread.
-//! Each of the others costs the core a Diffie-Hellman computation.
+//! Rate limits for handshakes. Those without the cluster's secret are recognised by their MAC in
+//! the reading thread. Each of the others costs the core a Diffie-Hellman computation.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// Number of buckets for sources. A keyed hash assigns them, so an attacker can't pick the bucket of a victim.
+/// Number of buckets for sources. A keyed hash assigns them, so an attacker can't pick the bucket
+/// of a victim.
 const CELLS: usize = 4096;
-/// Limits for datagrams of handshakes with the cluster's secret. Each side of a handshake sends two.
+/// Limits for datagrams of handshakes with the cluster's secret. Each side of a handshake sends
+/// two.
 pub(crate) const HANDSHAKES: Limits = Limits {
     per_source: Rate {
         per_second: 40,
@@ -18,8 +20,9 @@ pub(crate) const HANDSHAKES: Limits = Limits {
         burst: 2000,
     },
 };
-/// Limits for join-inits, which anybody can send. A flood with forged addresses may cost a joining node some attempts,
-/// but it repeats them every second. At this rate, they take a few percent of one processor.
+/// Limits for join-inits, which anybody can send. A flood with forged addresses may cost a joining
+/// node some attempts, but it repeats them every second. At this rate, they take a few percent of
+/// one processor.
 pub(crate) const JOINS: Limits = Limits {
     per_source: Rate {
         per_second: 20,
@@ -31,8 +34,8 @@ pub(crate) const JOINS: Limits = Limits {
     },
 };
 
-/// Limits for datagrams in the session of a joining node. They cost no Diffie-Hellman computation, and the welcome of an old
-/// cluster has thousands of them.
+/// Limits for datagrams in the session of a joining node. They cost no Diffie-Hellman computation,
+/// and the welcome of an old cluster has thousands of them.
 pub(crate) const WELCOMES: Limits = Limits {
     per_source: Rate {
         per_second: 10_000,
@@ -58,7 +61,8 @@ struct Rate {
     burst: u32,
 }
 
-/// A token bucket with a resolution of a thousandth of a token, so that it also fills within fractions of a second.
+/// A token bucket with a resolution of a thousandth of a token, so that it also fills within
+/// fractions of a second.
 #[derive(Clone, Copy)]
 struct Bucket {
     milli_tokens: u32,
@@ -83,8 +87,8 @@ impl Bucket {
     }
 }
 
-/// Limit for probes of the `vxlan` carrier from all senders. For each probe, the core searches its peers, and any host
-/// on a trusted network can send them.
+/// Limit for probes of the `vxlan` carrier from all senders. For each probe, the core searches its
+/// peers, and any host on a trusted network can send them.
 const PROBES: Rate = Rate {
     per_second: 1000,
     burst: 500,

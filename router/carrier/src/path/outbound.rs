@@ -1,5 +1,5 @@
-//! From the TAP to the underlay: finds the peer for a frame, segments it, completes checksums, and adds it to that
-//! peer's batch. Does no I/O itself.
+//! From the TAP to the underlay: finds the peer for a frame, segments it, completes checksums, and
+//! adds it to that peer's batch. Does no I/O itself.
 
 use std::time::Instant;
 
@@ -177,8 +177,8 @@ impl Outbound {
         !self.waiting.is_empty()
     }
 
-    /// Sends packets whose session is ready, drops those that have waited too long, and requests the other sessions
-    /// again.
+    /// Sends packets whose session is ready, drops those that have waited too long, and requests
+    /// the other sessions again.
     pub(crate) fn release_waiting(&mut self, table: &Table, shared: &Shared, wire: &impl Wire) {
         for (number, expired) in self.waiting.expire(Instant::now()) {
             match table.index_of(number) {
@@ -230,8 +230,8 @@ fn fits(len: usize, fill: Fill) -> bool {
     }
 }
 
-/// Signals congestion to the sender of `packet`, by a mark or by dropping the first segment. Returns the packet's new
-/// traffic class byte and the number of dropped segments.
+/// Signals congestion to the sender of `packet`, by a mark or by dropping the first segment.
+/// Returns the packet's new traffic class byte and the number of dropped segments.
 fn slow_down(peer: &Peer, shared: &Shared, packet: &mut [u8], inner: &Inner) -> (u8, usize) {
     match ecn::mark(packet, inner) {
         Some(tos) => (tos, 0),

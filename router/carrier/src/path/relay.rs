@@ -1,4 +1,5 @@
-//! Forwards datagrams between members that can't reach each other: out of one session, into another.
+//! Forwards datagrams between members that can't reach each other: out of one session, into
+//! another.
 
 use weft_model::wire::RelayHead;
 
@@ -9,7 +10,8 @@ use crate::path::route::{Relayed, Route};
 use crate::path::shared::{CarrierEvent, Shared};
 use crate::path::table::{Peer, Table};
 
-/// Collects datagrams for one peer at a time, because datagrams that arrive together usually have the same destination.
+/// Collects datagrams for one peer at a time, because datagrams that arrive together usually have
+/// the same destination.
 ///
 /// INVARIANT: it is empty between two rounds. The table may only change then.
 #[derive(Default)]
@@ -59,8 +61,8 @@ impl RelayBatch {
     }
 }
 
-/// Returns the next peer on the path: the receiver itself, or the relay through which this node reaches it, unless the
-/// datagram was relayed before.
+/// Returns the next peer on the path: the receiver itself, or the relay through which this node
+/// reaches it, unless the datagram was relayed before.
 fn next(table: &Table, shared: &Shared, from: &Peer, head: RelayHead) -> Result<usize, Dropped> {
     let index = table
         .index_for_relayed(head)

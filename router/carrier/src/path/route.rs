@@ -28,7 +28,8 @@ impl Destination {
 pub(crate) struct Relayed<'a> {
     pub(crate) head: RelayHead,
     pub(crate) datagram: &'a [u8],
-    /// Traffic class for the next outer header. A congestion mark applies to the whole path (RFC 6040).
+    /// Traffic class for the next outer header. A congestion mark applies to the whole path (RFC
+    /// 6040).
     pub(crate) tos: u8,
 }
 
@@ -76,8 +77,8 @@ impl Route<'_> {
         OVERHEAD + self.relay.map_or(0, |_| RELAY_OVERHEAD)
     }
 
-    /// Seals a frame of `frame` bytes, which follows [`Self::lead`] and the data header in `room`. Returns the
-    /// datagram's length.
+    /// Seals a frame of `frame` bytes, which follows [`Self::lead`] and the data header in `room`.
+    /// Returns the datagram's length.
     pub(crate) fn seal(&self, room: &mut [u8], frame: usize) -> Result<usize, SealError> {
         let lead = self.lead();
         let len = self.transport.seal_in_place(&mut room[lead..], frame)?;
@@ -88,8 +89,8 @@ impl Route<'_> {
     }
 }
 
-/// Seals a datagram of `len` bytes for the relay that forwards it. The datagram must follow [`RELAY_LEAD`] bytes in
-/// `room`.
+/// Seals a datagram of `len` bytes for the relay that forwards it. The datagram must follow
+/// [`RELAY_LEAD`] bytes in `room`.
 pub(crate) fn seal_relayed(
     relay: &Transport,
     head: RelayHead,

@@ -17,8 +17,8 @@ use crate::thread_mode::ThreadMode;
 /// An event for the core. The packet threads report it, so the handler must not block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CarrierEvent {
-    /// A handshake or cookie datagram, or a data datagram for the session of a joining node, which the core opens. Only
-    /// version and length were checked. Rate-limited.
+    /// A handshake or cookie datagram, or a data datagram for the session of a joining node, which
+    /// the core opens. Only version and length were checked. Rate-limited.
     Handshake { from: Path, bytes: Vec<u8> },
     /// An authentic frame for the core that was not received before.
     Frame {
@@ -32,28 +32,29 @@ pub enum CarrierEvent {
     },
     /// A multicast or broadcast packet for this host's containers.
     Group(GroupFrame),
-    /// Packets wait for a peer without a session, or its session's key is used up. Reported at most ten times a second
-    /// per peer.
+    /// Packets wait for a peer without a session, or its session's key is used up. Reported at most
+    /// ten times a second per peer.
     Wanted(PeerNumber),
     /// The same for datagrams that this host should relay to the peer.
     WantedForOther(PeerNumber),
-    /// Authentic datagrams arrive on another path than the peer's. Reported at most ten times a second per peer.
+    /// Authentic datagrams arrive on another path than the peer's. Reported at most ten times a
+    /// second per peer.
     Moved {
         /// Index of the session.
         local_index: u32,
         /// The new path.
         from: Path,
     },
-    /// Datagrams are larger than the path allows. The core should read [`crate::Carrier::path_mtu`] again and lower the
-    /// route's MTU. Reported at most ten times a second per peer.
+    /// Datagrams are larger than the path allows. The core should read [`crate::Carrier::path_mtu`]
+    /// again and lower the route's MTU. Reported at most ten times a second per peer.
     TooBig {
         number: PeerNumber,
         to: UnderlayAddr,
     },
     /// A TCP connection that had carried authentic datagrams was closed.
     ConnectionLost(SocketAddr),
-    /// The TAP is gone, because weft's network namespace was removed. Nothing is sent any more, and the carrier must be
-    /// restarted.
+    /// The TAP is gone, because weft's network namespace was removed. Nothing is sent any more, and
+    /// the carrier must be restarted.
     TapLost,
 }
 

@@ -39,9 +39,11 @@ pub struct PeerEntry {
     pub transport: Option<Arc<Transport>>,
     /// The path to the peer. Without a path, packets wait as they do without a session.
     pub path: Option<Path>,
-    /// Ranges that the peer owns. It may use their IPv4 addresses as source, and the corresponding IPv6 addresses.
+    /// Ranges that the peer owns. It may use their IPv4 addresses as source, and the corresponding
+    /// IPv6 addresses.
     pub prefixes: Vec<Ipv4Net>,
-    /// Largest inner packet on the path in bytes, as in the peer's route. Bundles are filled up to this size.
+    /// Largest inner packet on the path in bytes, as in the peer's route. Bundles are filled up to
+    /// this size.
     pub mtu: Option<u16>,
 }
 
@@ -85,7 +87,8 @@ pub(crate) struct PeerState {
 pub(crate) struct Throttle(AtomicU64);
 
 impl Throttle {
-    /// Whether an event is allowed, `now` milliseconds after the carrier's start. Returns true for one thread only.
+    /// Whether an event is allowed, `now` milliseconds after the carrier's start. Returns true for
+    /// one thread only.
     pub(crate) fn is_due(&self, now: u64) -> bool {
         // Stores the time plus one, so that zero means never.
         let last = self.0.load(Ordering::Relaxed);
@@ -147,8 +150,8 @@ pub(crate) struct Table {
 pub(crate) type States = BTreeMap<(PeerNumber, NodeId), Arc<PeerState>>;
 
 impl Table {
-    /// Builds the table. Peers that were in the previous table keep their state. Afterwards, `states` contains exactly
-    /// the peers of this table.
+    /// Builds the table. Peers that were in the previous table keep their state. Afterwards,
+    /// `states` contains exactly the peers of this table.
     pub(crate) fn new(table: PeerTable, states: &mut States) -> Self {
         let mut retained = States::new();
         let mut by_number = vec![u16::MAX; NUMBERS];
@@ -208,14 +211,15 @@ impl Table {
         }
     }
 
-    /// Whether this handshake may be passed to the core. Those without the cluster's secret may not. Before the first
-    /// table, all may.
+    /// Whether this handshake may be passed to the core. Those without the cluster's secret may
+    /// not. Before the first table, all may.
     pub(crate) fn is_known(&self, handshake: &[u8]) -> bool {
         let guard = self.guard.as_ref();
         guard.is_none_or(|guard| guard.knows(handshake))
     }
 
-    /// Whether this is the session index of a joining node. Before the first table, this node may itself be joining.
+    /// Whether this is the session index of a joining node. Before the first table, this node may
+    /// itself be joining.
     pub(crate) fn is_joiner(&self, index: u32) -> bool {
         match self.guard {
             None => is_join_index(index),

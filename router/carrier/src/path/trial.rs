@@ -1,7 +1,8 @@
-//! Tests whether runs and additional source ports reach a peer. Some network cards and drivers accept a run but send
-//! nothing or garbage. So each new session and path is tested with runs of full-sized echo requests, along with single
-//! ones of the same length. If the single ones are answered but some position in the runs never is, runs to that peer
-//! are switched off. An additional source port is only used after an echo request from it was answered.
+//! Tests whether runs and additional source ports reach a peer. Some network cards and drivers
+//! accept a run but send nothing or garbage. So each new session and path is tested with runs of
+//! full-sized echo requests, along with single ones of the same length. If the single ones are
+//! answered but some position in the runs never is, runs to that peer are switched off. An
+//! additional source port is only used after an echo request from it was answered.
 //!
 //! ```text
 //! new session, path or size ──> round ── a whole run answered ──> good
@@ -39,7 +40,8 @@ const AGAIN: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of datagrams in one run.
 const TRAIN: u64 = 4;
-/// Bits of [`Echoes`] per round: the single datagram, the run, and one datagram from each additional source port.
+/// Bits of [`Echoes`] per round: the single datagram, the run, and one datagram from each
+/// additional source port.
 const ROUND_BITS: u32 = 8;
 /// Bits of a whole run.
 const ALL: u64 = ((1 << TRAIN) - 1) << 1;
@@ -54,7 +56,8 @@ const ECHO: usize = 9;
 /// Replies in the trial of one peer, recorded by the receiving threads.
 #[derive(Debug, Default)]
 pub(crate) struct Echoes {
-    /// High bits of this trial's nonces. The low six bits number the reply. Zero if there is no trial.
+    /// High bits of this trial's nonces. The low six bits number the reply. Zero if there is no
+    /// trial.
     base: AtomicU64,
     answered: AtomicU64,
 }
@@ -192,8 +195,8 @@ impl Trials {
 
     fn go_through(&mut self, now: Instant, table: &Table, open: Open, wire: &impl Wire) {
         for route in table.peers.iter().filter_map(Peer::route) {
-            // A peer without traffic needs no runs, and hundreds of trials on an idle cluster would cost more than all
-            // gossip. Relays segment runs themselves, and TCP needs no trial.
+            // A peer without traffic needs no runs, and hundreds of trials on an idle cluster would
+            // cost more than all gossip. Relays segment runs themselves, and TCP needs no trial.
             if route.transport.counters().tx_packets == 0 || !route.is_direct_udp() {
                 continue;
             }
@@ -249,7 +252,8 @@ impl Trial {
             return self.end(route);
         }
         if is_over {
-            // Without replies, there is no result for runs. Additional ports without a reply are not used.
+            // Without replies, there is no result for runs. Additional ports without a reply are
+            // not used.
             self.again = self.open.runs.then(|| now + AGAIN);
             return self.end(route);
         }
@@ -318,7 +322,8 @@ impl Trial {
         }
     }
 
-    /// Seals echo requests for these positions in the current round. Returns `None` if the session's key is used up.
+    /// Seals echo requests for these positions in the current round. Returns `None` if the
+    /// session's key is used up.
     fn questions(&self, route: Route<'_>, places: Range<u64>) -> Option<Vec<u8>> {
         let stride = route.peer.mtu + OVERHEAD;
         let mut bytes = Vec::new();

@@ -1,6 +1,6 @@
-//! Keeps the queue behind a socket short with CoDel (RFC 8289). A slow uplink may have a long queue, which one stream
-//! would fill while everything else waits behind it. The waiting time is computed from the bytes that the kernel has
-//! not sent yet and the rate at which it sends them.
+//! Keeps the queue behind a socket short with CoDel (RFC 8289). A slow uplink may have a long
+//! queue, which one stream would fill while everything else waits behind it. The waiting time is
+//! computed from the bytes that the kernel has not sent yet and the rate at which it sends them.
 
 use std::time::{Duration, Instant};
 
@@ -69,8 +69,8 @@ impl Backlog {
         }
     }
 
-    /// Counts bytes passed to the socket. `waiting` asks the kernel how many it has not sent yet. Returns true when a
-    /// packet should be marked or dropped to slow its sender down.
+    /// Counts bytes passed to the socket. `waiting` asks the kernel how many it has not sent yet.
+    /// Returns true when a packet should be marked or dropped to slow its sender down.
     pub(crate) fn on_sent(
         &mut self,
         now: Instant,
@@ -131,8 +131,8 @@ impl Backlog {
         };
     }
 
-    /// Applies the control law of RFC 8289 §4.3: drops become more frequent until the queue is short. If it was too
-    /// long shortly before, they continue at the previous rate.
+    /// Applies the control law of RFC 8289 §4.3: drops become more frequent until the queue is
+    /// short. If it was too long shortly before, they continue at the previous rate.
     fn is_drop_due(&mut self, now: Instant) -> bool {
         match self.next_drop {
             Some(at) if now < at => return false,
@@ -230,8 +230,8 @@ mod tests {
     fn a_sender_that_reacts_to_losses_ends_with_a_short_queue() {
         for megabits in [100, 1000, 5000] {
             let mut link = Link::new(megabits);
-            // The round-trip time is 10 ms plus the queue. The window grows by a segment per round trip, and shrinks by
-            // three tenths after a loss.
+            // The round-trip time is 10 ms plus the queue. The window grows by a segment per round
+            // trip, and shrinks by three tenths after a loss.
             let pipe = link.rate as f64 / 100.0;
             let (mut window, mut heeded) = (pipe * 4.0, 0.0);
             let mut late = Vec::new();

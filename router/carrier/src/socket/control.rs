@@ -1,5 +1,6 @@
-//! Ancillary data for `sendmsg` (`cmsg(3)`): the source address, the segment size, and the outer header's traffic class.
-//! quinn-udp sets only the ECN field of the latter, so weft calls `sendmsg` itself.
+//! Ancillary data for `sendmsg` (`cmsg(3)`): the source address, the segment size, and the outer
+//! header's traffic class. quinn-udp sets only the ECN field of the latter, so weft calls `sendmsg`
+//! itself.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -20,13 +21,15 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Encodes the source address, the outer header's traffic class (`tos`), and the segment size in bytes.
+    /// Encodes the source address, the outer header's traffic class (`tos`), and the segment size
+    /// in bytes.
     pub(crate) fn new(UdpEnds { to, from }: UdpEnds, tos: u8, segment: Option<u16>) -> Self {
         let mut control = Self {
             bytes: [0; ROOM],
             len: 0,
         };
-        // If no interface is given, the kernel looks up the route for this source address (`ip(7)`, `ipv6(7)`).
+        // If no interface is given, the kernel looks up the route for this source address (`ip(7)`,
+        // `ipv6(7)`).
         match from {
             None => {}
             Some(IpAddr::V4(from)) => {

@@ -1,11 +1,13 @@
-//! Connected sockets for the peers' addresses, on the same port as the main socket, which receives from everybody. A
-//! connected socket caches its route, whereas the main one looks it up for each datagram. They are only an
-//! optimisation: all are read alike, and what a connected socket can't send is sent by the main one.
+//! Connected sockets for the peers' addresses, on the same port as the main socket, which receives
+//! from everybody. A connected socket caches its route, whereas the main one looks it up for each
+//! datagram. They are only an optimisation: all are read alike, and what a connected socket can't
+//! send is sent by the main one.
 //!
-//! A connected socket also keeps the source address that it had when it was connected. So when paths or the host's
-//! routes may have changed, weft checks whether that address is still right.
+//! A connected socket also keeps the source address that it had when it was connected. So when
+//! paths or the host's routes may have changed, weft checks whether that address is still right.
 //!
-//! Closing a socket discards its queue. So a socket that is no longer needed is first retired, and closed later.
+//! Closing a socket discards its queue. So a socket that is no longer needed is first retired, and
+//! closed later.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -20,8 +22,8 @@ use crate::socket::id::{Family, Share, SocketId};
 use crate::socket::readiness::{Readiness, Source};
 use crate::socket::udp::UdpPort;
 
-/// Maximum number of connected sockets. Before Linux 6.13, the kernel searches all sockets of a port for each received
-/// datagram.
+/// Maximum number of connected sockets. Before Linux 6.13, the kernel searches all sockets of a
+/// port for each received datagram.
 const MAX: usize = 32;
 
 /// The connected socket for one peer address.
@@ -95,7 +97,8 @@ impl Keeper {
 }
 
 impl PeerSockets {
-    /// Adds a thread that reads the sockets of `share`. Must be called before the first socket is opened.
+    /// Adds a thread that reads the sockets of `share`. Must be called before the first socket is
+    /// opened.
     pub(crate) fn add_reader(&self, share: Share, readiness: Arc<Readiness>) {
         self.keeper().readers.push((share, readiness));
     }
@@ -124,8 +127,9 @@ impl PeerSockets {
         sockets.iter().try_for_each(|s| s.set_gro(joins))
     }
 
-    /// Opens and closes sockets so that there is one for each of these addresses, up to [`MAX`]. `main_socket` returns
-    /// the main socket. With `ask_routes`, a socket is replaced if `source` returns another source address than it has.
+    /// Opens and closes sockets so that there is one for each of these addresses, up to [`MAX`].
+    /// `main_socket` returns the main socket. With `ask_routes`, a socket is replaced if `source`
+    /// returns another source address than it has.
     pub(crate) fn reconcile<'a>(
         &self,
         wanted: &[UdpEnds],
@@ -372,7 +376,8 @@ mod tests {
             assert_ne!(anew, number);
             me.reconcile_peer_sockets(&[its.into()], true);
             assert_eq!(me.peers.towards(its).unwrap().id.number, anew);
-            // The address is gone. Before any route is checked, the main socket sends what the connected one can't.
+            // The address is gone. Before any route is checked, the main socket sends what the
+            // connected one can't.
             ip("route replace local 192.0.2.9 dev lo src 192.0.2.1");
             ip("addr del 192.0.2.2/32 dev lo");
             assert_eq!(seen_from(), first);
@@ -409,7 +414,8 @@ mod tests {
                     .for_each(|own| ip(&format!("addr add {own} dev lo")));
                 let own = own.map(|own| own.parse::<IpAddr>().unwrap());
                 let (me, peer) = (any_on(everywhere).unwrap(), any_on(everywhere).unwrap());
-                // By default, packets that a host sends to itself have their destination address as source.
+                // By default, packets that a host sends to itself have their destination address as
+                // source.
                 let usual = own[2];
                 let its = SocketAddr::new(usual, peer.port());
                 for (requested, connected) in

@@ -1,5 +1,5 @@
-//! The source addresses that the kernel chooses by its routes. If a peer sends to another address of this host, replies
-//! must leave from that one. This module tells the two cases apart.
+//! The source addresses that the kernel chooses by its routes. If a peer sends to another address
+//! of this host, replies must leave from that one. This module tells the two cases apart.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,8 @@ use weft_model::underlay::UnderlayAddr;
 
 use crate::socket::underlay::Underlay;
 
-/// Maximum number of entries, more than a cluster has peers. Unauthenticated senders cause no entries.
+/// Maximum number of entries, more than a cluster has peers. Unauthenticated senders cause no
+/// entries.
 const MAX: usize = 4096;
 
 /// Source address that the kernel chose for each remote address since routes last changed.
@@ -42,15 +43,15 @@ impl RouteSources {
 }
 
 impl Underlay {
-    /// Returns the path for replies to a datagram. It only names this host's address if the kernel would choose another
-    /// one.
+    /// Returns the path for replies to a datagram. It only names this host's address if the kernel
+    /// would choose another one.
     pub(crate) fn path_back(&self, came: UnderlayAddr) -> UnderlayAddr {
         let UnderlayAddr::UdpFrom(requested, to) = came else {
             return came;
         };
         let source = |to| self.route_sources.towards(to, || self.path_source(to));
-        // Replies can't leave from a broadcast address. The kernel refuses to connect to it (EACCES), so it has no
-        // source.
+        // Replies can't leave from a broadcast address. The kernel refuses to connect to it
+        // (EACCES), so it has no source.
         let is_broadcast = || source(SocketAddr::new(requested, to.port())).is_none();
         let is_group = requested.is_multicast() || requested.is_unspecified();
         if source(to) == Some(requested) || is_group || is_broadcast() {

@@ -1,7 +1,8 @@
-//! Sends to each peer from several source ports. Some clouds limit the rate of each flow between two addresses and
-//! ports, and switches and network cards spread flows over links and queues. An inner flow always uses the same port,
-//! so its packets stay in order. Peers reply to the main port. An additional port is only used after the peer has
-//! replied to an echo request from it (`path/trial.rs`), because a NAT or firewall may block it.
+//! Sends to each peer from several source ports. Some clouds limit the rate of each flow between
+//! two addresses and ports, and switches and network cards spread flows over links and queues. An
+//! inner flow always uses the same port, so its packets stay in order. Peers reply to the main
+//! port. An additional port is only used after the peer has replied to an echo request from it
+//! (`path/trial.rs`), because a NAT or firewall may block it.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -4,14 +4,15 @@
 //! | length, 2 bytes | datagram, as by UDP | length | datagram | ...
 //! ```
 //!
-//! Handshakes, cookies, seals and replay windows are the same as with UDP. They tolerate repeated, late and lost
-//! datagrams. So a broken connection is simply re-established by the side that has something to send, and a full one
-//! drops what does not fit. Senders never wait.
+//! Handshakes, cookies, seals and replay windows are the same as with UDP. They tolerate repeated,
+//! late and lost datagrams. So a broken connection is simply re-established by the side that has
+//! something to send, and a full one drops what does not fit. Senders never wait.
 //!
-//! An unauthenticated client gains nothing over sending UDP datagrams. A connection is closed after some seconds if
-//! nothing authentic arrives, and immediately if it carries anything but datagrams. The number of such connections is
-//! limited, in total and per source, and a new one displaces the oldest, so an attacker can't lock others out by
-//! holding many. Members' connections stay open while a peer's path uses them, or while they carry datagrams.
+//! An unauthenticated client gains nothing over sending UDP datagrams. A connection is closed after
+//! some seconds if nothing authentic arrives, and immediately if it carries anything but datagrams.
+//! The number of such connections is limited, in total and per source, and a new one displaces the
+//! oldest, so an attacker can't lock others out by holding many. Members' connections stay open
+//! while a peer's path uses them, or while they carry datagrams.
 
 pub(crate) mod connection;
 pub(crate) mod frames;
@@ -61,8 +62,9 @@ struct Open {
 }
 
 impl Streams {
-    /// Listens on `port`, if any, for both IP versions in the calling thread's namespace, or adopts matching listeners
-    /// from `given`. `thread/stream_reader.rs` reads the connections with the returned poll.
+    /// Listens on `port`, if any, for both IP versions in the calling thread's namespace, or adopts
+    /// matching listeners from `given`. `thread/stream_reader.rs` reads the connections with the
+    /// returned poll.
     pub(crate) fn open(
         port: Option<u16>,
         (v4, v6): (Ipv4Addr, Ipv6Addr),
@@ -94,7 +96,8 @@ impl Streams {
         self.start.elapsed().as_millis() as u64
     }
 
-    /// Sends a run through the connection with `to`. The run is lost if there is no connection or its queue is full.
+    /// Sends a run through the connection with `to`. The run is lost if there is no connection or
+    /// its queue is full.
     pub(crate) fn send(&self, to: SocketAddr, run: Run<'_>) -> io::Result<Sent> {
         let connection = self.with(to).ok_or(io::ErrorKind::NotConnected)?;
         connection.send(run).map(|()| Sent::Whole)
@@ -111,7 +114,8 @@ impl Streams {
         connection.send(run)
     }
 
-    /// Whether the connection's queue is too long. Returns true once for each packet that should be marked or dropped.
+    /// Whether the connection's queue is too long. Returns true once for each packet that should be
+    /// marked or dropped.
     pub(crate) fn take_congestion(&self, to: SocketAddr) -> bool {
         self.with(to)
             .is_some_and(|connection| connection.take_congestion())

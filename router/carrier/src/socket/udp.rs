@@ -19,7 +19,8 @@ use crate::system::sys::{self, NamespaceOf};
 
 /// A port from which no datagram is ever sent (RFC 863).
 const DISCARD_PORT: u16 = 9;
-/// Buffer size in bytes, for datagrams that arrive while the threads are busy: about 6 ms at 10 Gbit/s.
+/// Buffer size in bytes, for datagrams that arrive while the threads are busy: about 6 ms at 10
+/// Gbit/s.
 const SOCKET_BUFFER: libc::c_int = 8 << 20;
 /// Milliseconds to wait for a full socket: longer than any queue should be.
 const SEND_TIMEOUT_MS: i32 = 100;
@@ -46,13 +47,14 @@ impl UdpPort {
     pub(crate) fn bind(addr: SocketAddr, given: Option<OwnedFd>) -> io::Result<Self> {
         let given = given.map(Socket::from).filter(|s| is_bound_to(s, addr));
         let socket = given.map_or_else(|| bound_to(addr), Ok)?;
-        // Only after binding. Otherwise the bind would succeed even if another program uses the port.
+        // Only after binding. Otherwise the bind would succeed even if another program uses the
+        // port.
         socket.set_reuse_port(true)?;
         Self::set_up(socket, None)
     }
 
-    /// Opens a connected socket for one peer address on the same port. Must be called in the namespace where this
-    /// socket was bound.
+    /// Opens a connected socket for one peer address on the same port. Must be called in the
+    /// namespace where this socket was bound.
     pub(crate) fn connected_to(&self, peer: UdpEnds) -> io::Result<Self> {
         let mut bound = self.local_addr()?;
         if let Some(from) = peer.from {
@@ -70,8 +72,8 @@ impl UdpPort {
         Ok(port)
     }
 
-    /// Makes a connected socket refuse to send, and leaves its peer's next datagrams to the other sockets of the port. Datagrams
-    /// that it has received remain readable.
+    /// Makes a connected socket refuse to send, and leaves its peer's next datagrams to the other
+    /// sockets of the port. Datagrams that it has received remain readable.
     pub(crate) fn retire(&self) {
         // Without a route to the peer, the connection can't be changed, and little arrives.
         if let (Some(peer), Ok(())) = (self.peer, self.socket.shutdown(Shutdown::Write)) {
@@ -92,8 +94,8 @@ impl UdpPort {
         let state = UdpSocketState::new((&socket).into())?;
         // weft searches for lost members through the broadcast addresses of the host's links.
         socket.set_broadcast(true)?;
-        // Timestamps are not used, and a connected socket knows its address. Errors don't matter: each option was just
-        // set, or the kernel lacks it.
+        // Timestamps are not used, and a connected socket knows its address. Errors don't matter:
+        // each option was just set, or the kernel lacks it.
         let _ = sys::set_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 0);
         if let Some(peer) = peer {
             let (level, option) = match peer.to {
@@ -233,8 +235,8 @@ impl UdpPort {
     }
 }
 
-/// Whether the kernel or the device refuses to segment. Linux before 6.13 also returns `EINVAL` for a run whose
-/// datagrams are too large. Each of them is then refused on its own, too.
+/// Whether the kernel or the device refuses to segment. Linux before 6.13 also returns `EINVAL` for
+/// a run whose datagrams are too large. Each of them is then refused on its own, too.
 fn is_refusal(err: &io::Error) -> bool {
     let codes = [libc::EIO, libc::EINVAL, libc::EOPNOTSUPP, libc::ENOPROTOOPT];
     err.raw_os_error().is_some_and(|code| codes.contains(&code))
@@ -266,8 +268,8 @@ fn is_beside(one: &Socket, other: &Socket) -> bool {
     home.is_ok_and(|home| lives_in(one.as_fd(), NamespaceOf::Socket, home.as_fd()))
 }
 
-/// Whether this is a UDP socket on exactly this address and port, in the calling thread's namespace. A previous daemon
-/// may have used another port.
+/// Whether this is a UDP socket on exactly this address and port, in the calling thread's
+/// namespace. A previous daemon may have used another port.
 fn is_bound_to(socket: &Socket, addr: SocketAddr) -> bool {
     let here = std::fs::File::open("/proc/thread-self/ns/net");
     socket.r#type().is_ok_and(|kind| kind == Type::DGRAM)

@@ -1,5 +1,5 @@
-//! The underlay's sockets in the host's namespace: a main UDP socket for each IP version on one port, connected ones
-//! for peers, and additional source ports.
+//! The underlay's sockets in the host's namespace: a main UDP socket for each IP version on one
+//! port, connected ones for peers, and additional source ports.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -57,7 +57,8 @@ pub(crate) struct Underlay {
 }
 
 impl Underlay {
-    /// Opens `port` for both IP versions in the calling thread's namespace, or adopts matching sockets from `given`.
+    /// Opens `port` for both IP versions in the calling thread's namespace, or adopts matching
+    /// sockets from `given`.
     pub(crate) fn bind(
         port: u16,
         (v4, v6): (Ipv4Addr, Ipv6Addr),
@@ -153,13 +154,14 @@ impl Underlay {
             Some(Ok(sent)) => Ok(sent),
             // The call has already waited long enough.
             Some(Err(full)) if full.kind() == io::ErrorKind::WouldBlock => Err(full),
-            // Other errors may only concern the connected socket, such as an old ICMP message or a source address that
-            // no longer exists.
+            // Other errors may only concern the connected socket, such as an old ICMP message or a
+            // source address that no longer exists.
             Some(Err(_)) | None => self.leaving(to.to, source)?.send(to, run),
         }
     }
 
-    /// Whether the queue to `to` was too long. Returns true once for each packet that should be marked or dropped.
+    /// Whether the queue to `to` was too long. Returns true once for each packet that should be
+    /// marked or dropped.
     pub(crate) fn was_congested(&self, to: UdpEnds, source: u8) -> bool {
         let own = self.peers_own(to, source);
         own.is_some_and(|own| own.take_congestion())
@@ -183,8 +185,8 @@ impl Underlay {
         (source == 0).then(|| self.peers.towards(to)).flatten()
     }
 
-    /// Keeps connected sockets for exactly these addresses. With `ask_routes`, sockets with an outdated source address
-    /// are replaced.
+    /// Keeps connected sockets for exactly these addresses. With `ask_routes`, sockets with an
+    /// outdated source address are replaced.
     pub(crate) fn reconcile_peer_sockets(&self, wanted: &[UdpEnds], ask_routes: bool) {
         if ask_routes {
             self.route_sources.forget();
@@ -229,7 +231,8 @@ impl Underlay {
         }
     }
 
-    /// Returns the MTU of the kernel's route between these ends. The kernel lowers it after "packet too big" messages.
+    /// Returns the MTU of the kernel's route between these ends. The kernel lowers it after "packet
+    /// too big" messages.
     pub(crate) fn path_mtu(&self, to: impl Into<UdpEnds>) -> Option<u16> {
         let UdpEnds { to, from } = to.into();
         let Some(from) = from else {
@@ -259,8 +262,8 @@ impl Underlay {
     }
 }
 
-/// Returns MTU and source address of the route from `socket` to `to`. Connecting a datagram socket sends nothing but
-/// looks up the route.
+/// Returns MTU and source address of the route from `socket` to `to`. Connecting a datagram socket
+/// sends nothing but looks up the route.
 fn ask_route(socket: &Socket, to: SocketAddr) -> Option<(u16, Option<IpAddr>)> {
     let (level, option) = match to.ip() {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU),
@@ -315,7 +318,8 @@ pub(crate) mod tests {
         }
     }
 
-    /// Receives once, as the kernel delivers it. Returns the data, the length of each datagram, and the ECN field.
+    /// Receives once, as the kernel delivers it. Returns the data, the length of each datagram, and
+    /// the ECN field.
     pub(crate) fn received(port: &UdpPort) -> (Vec<u8>, usize, u8) {
         let mut buffer = vec![0; 65536];
         let mut meta = [RecvMeta::default()];

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-/// Lower end of the port range. It is below the range from which Linux assigns ports (32768 to 60999,
-/// `ip_local_port_range`), so that no other test gets a port that was just closed.
+/// Lower end of the port range. It is below the range from which Linux assigns ports (32768 to
+/// 60999, `ip_local_port_range`), so that no other test gets a port that was just closed.
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 12_000;
 
@@ -22,8 +22,8 @@ pub(crate) fn unused_port() -> u16 {
     }
 }
 
-/// Reads the kernel's lists. Trying to bind would leave a socket open for a moment in every child process that another
-/// test has just forked.
+/// Reads the kernel's lists. Trying to bind would leave a socket open for a moment in every child
+/// process that another test has just forked.
 fn is_unused(port: u16) -> bool {
     let local = format!(":{port:04X}");
     let stands_in = |list: &str| {

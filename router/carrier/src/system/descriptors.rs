@@ -1,4 +1,5 @@
-//! Descriptors that can be passed on to the next process with a carrier on the same device and port.
+//! Descriptors that can be passed on to the next process with a carrier on the same device and
+//! port.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
@@ -6,9 +7,9 @@ use nix::sys::stat::fstat;
 
 use crate::system::sys::{self, NamespaceOf};
 
-/// The TAP's queues and the underlay's sockets. While a queue is open, the kernel keeps the next hops on the device,
-/// and packets wait in queues and socket buffers. Only one carrier may read at a time: the next one must start after
-/// the last one has stopped.
+/// The TAP's queues and the underlay's sockets. While a queue is open, the kernel keeps the next
+/// hops on the device, and packets wait in queues and socket buffers. Only one carrier may read at
+/// a time: the next one must start after the last one has stopped.
 #[derive(Debug, Default)]
 pub struct Descriptors {
     pub taps: Vec<OwnedFd>,

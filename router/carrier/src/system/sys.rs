@@ -1,5 +1,5 @@
-//! System calls without a safe wrapper: `ioctl` on the TAP, `poll`, event counters, and numeric socket options. This is
-//! the only unsafe code of the crate.
+//! System calls without a safe wrapper: `ioctl` on the TAP, `poll`, event counters, and numeric
+//! socket options. This is the only unsafe code of the crate.
 #![allow(unsafe_code)]
 
 use std::io;
@@ -23,13 +23,15 @@ fn ioctl_request(
     what: libc::Ioctl,
     request: &mut libc::ifreq,
 ) -> io::Result<()> {
-    // SAFETY: callers only pass requests whose argument is a `struct ifreq`, which outlives the call.
+    // SAFETY: callers only pass requests whose argument is a `struct ifreq`, which outlives the
+    // call.
     let result = unsafe { libc::ioctl(fd.as_raw_fd(), what, std::ptr::from_mut(request)) };
     check(result).map(drop)
 }
 
 fn ioctl_number(fd: BorrowedFd<'_>, what: libc::Ioctl, number: libc::c_ulong) -> io::Result<()> {
-    // SAFETY: callers only pass requests whose argument is the number itself, so no memory is accessed.
+    // SAFETY: callers only pass requests whose argument is the number itself, so no memory is
+    // accessed.
     let result = unsafe { libc::ioctl(fd.as_raw_fd(), what, number) };
     check(result).map(drop)
 }
@@ -75,15 +77,16 @@ impl TapKind {
     }
 }
 
-/// Attaches the open `/dev/net/tun` to the TAP `name` as a queue, and creates the device if necessary. Fails with
-/// `EINVAL` if the device has the other kind.
+/// Attaches the open `/dev/net/tun` to the TAP `name` as a queue, and creates the device if
+/// necessary. Fails with `EINVAL` if the device has the other kind.
 pub(crate) fn attach_tap(tun: BorrowedFd<'_>, name: &str, kind: TapKind) -> io::Result<()> {
     let mut request = request(name)?;
     request.ifr_ifru.ifru_flags = kind.flags() as libc::c_short;
     ioctl_request(tun, libc::TUNSETIFF, &mut request)
 }
 
-/// Returns the kind of the TAP `name`, if this descriptor is one of its queues and the device still exists.
+/// Returns the kind of the TAP `name`, if this descriptor is one of its queues and the device still
+/// exists.
 pub(crate) fn tap_kind(fd: BorrowedFd<'_>, name: &str) -> Option<TapKind> {
     let mut found = request(name).ok()?;
     let wanted = found.ifr_name;
@@ -145,7 +148,8 @@ pub(crate) fn set_vnet_length(tun: BorrowedFd<'_>, length: libc::c_int) -> io::R
     check(result).map(drop)
 }
 
-/// Sets the device's MAC address. Here and below, `socket` may be any socket in the device's namespace.
+/// Sets the device's MAC address. Here and below, `socket` may be any socket in the device's
+/// namespace.
 pub(crate) fn set_mac(socket: BorrowedFd<'_>, name: &str, mac: [u8; 6]) -> io::Result<()> {
     let mut request = request(name)?;
     let mut address = libc::sockaddr {
@@ -186,7 +190,8 @@ pub(crate) fn is_running(socket: BorrowedFd<'_>, name: &str) -> io::Result<bool>
     Ok(flags(socket, name)? & libc::IFF_RUNNING as libc::c_short != 0)
 }
 
-/// Whether a process reads the TAP. [`is_running`] may remain true for a second after the last reader has gone.
+/// Whether a process reads the TAP. [`is_running`] may remain true for a second after the last
+/// reader has gone.
 pub(crate) fn has_carrier(socket: BorrowedFd<'_>, name: &str) -> io::Result<bool> {
     /// `struct ethtool_value`.
     #[repr(C)]
@@ -222,8 +227,8 @@ pub(crate) fn event_counter() -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Waits until one of `fds` is readable or broken, or for `timeout` milliseconds (-1: no limit). Returns which ones
-/// are.
+/// Waits until one of `fds` is readable or broken, or for `timeout` milliseconds (-1: no limit).
+/// Returns which ones are.
 pub(crate) fn wait_readable<const N: usize>(
     fds: [BorrowedFd<'_>; N],
     timeout: i32,
@@ -239,9 +244,11 @@ pub(crate) fn wait_any<const N: usize>(
     wait(fds.map(|fd| (fd, libc::POLLIN)), timeout)
 }
 
-/// Waits until `waker` is readable or the TAP is gone. Ignores packets in the TAP. Returns which of the two happened.
+/// Waits until `waker` is readable or the TAP is gone. Ignores packets in the TAP. Returns which of
+/// the two happened.
 pub(crate) fn wait_woken(waker: BorrowedFd<'_>, tap: BorrowedFd<'_>) -> io::Result<[bool; 2]> {
-    // A TAP never reports POLLPRI, but waiting for it still returns POLLERR when the device is removed.
+    // A TAP never reports POLLPRI, but waiting for it still returns POLLERR when the device is
+    // removed.
     wait(
         [(Some(waker), libc::POLLIN), (Some(tap), libc::POLLPRI)],
         -1,
@@ -298,7 +305,8 @@ pub(crate) fn option(
 ) -> io::Result<libc::c_int> {
     let mut value: libc::c_int = 0;
     let mut length = size_of::<libc::c_int>() as libc::socklen_t;
-    // SAFETY: the kernel writes at most `length` bytes, the size of an int, and both variables outlive the call.
+    // SAFETY: the kernel writes at most `length` bytes, the size of an int, and both variables
+    // outlive the call.
     let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
@@ -311,7 +319,8 @@ pub(crate) fn option(
     check(result).map(|_| value)
 }
 
-/// Returns the bytes in the socket's send buffer that have not left the host, including the kernel's overhead.
+/// Returns the bytes in the socket's send buffer that have not left the host, including the
+/// kernel's overhead.
 pub(crate) fn unsent(socket: BorrowedFd<'_>) -> io::Result<u64> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: TIOCOUTQ (SIOCOUTQ) writes one int, which outlives the call.
@@ -325,7 +334,8 @@ pub(crate) fn unsent(socket: BorrowedFd<'_>) -> io::Result<u64> {
     check(result).map(|_| u64::try_from(bytes).unwrap_or(0))
 }
 
-/// Returns the bytes in a TCP socket's send buffer that have not been sent. Unacknowledged bytes are excluded.
+/// Returns the bytes in a TCP socket's send buffer that have not been sent. Unacknowledged bytes
+/// are excluded.
 pub(crate) fn not_sent(socket: BorrowedFd<'_>) -> io::Result<u64> {
     let mut bytes: libc::c_int = 0;
     // SAFETY: SIOCOUTQNSD writes one int, which outlives the call.
@@ -342,7 +352,8 @@ pub(crate) fn not_sent(socket: BorrowedFd<'_>) -> io::Result<u64> {
 /// linux/sockios.h.
 const SIOCOUTQNSD: libc::Ioctl = 0x894b;
 
-/// Opens a non-blocking socket for Ethernet frames of this EtherType on one device, in the calling thread's namespace.
+/// Opens a non-blocking socket for Ethernet frames of this EtherType on one device, in the calling
+/// thread's namespace.
 pub(crate) fn packet_socket(ether_type: u16, device: u32) -> io::Result<OwnedFd> {
     let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
     // With protocol 0, the socket receives nothing until it is bound to the device.

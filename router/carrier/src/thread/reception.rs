@@ -1,4 +1,5 @@
-//! Receives from one socket: reads datagrams, passes them to [`Inbound`], and writes frames to the TAP.
+//! Receives from one socket: reads datagrams, passes them to [`Inbound`], and writes frames to the
+//! TAP.
 
 use std::io::{self, IoSliceMut};
 use std::time::Instant;
@@ -19,12 +20,13 @@ use crate::thread::tap::Tap;
 
 /// Buffer size for one run that the kernel has merged.
 const RECEIVE_BUFFER: usize = 65_536;
-/// Number of buffers in a batch while they are large. No packet is written before its whole batch is decrypted.
+/// Number of buffers in a batch while they are large. No packet is written before its whole batch
+/// is decrypted.
 const LARGE_BATCH: usize = 4;
 /// Bytes of one batch.
 const BATCH_BYTES: usize = BATCH_SIZE * RECEIVE_BUFFER;
-/// Space after the batch for reassembled packets. Each has at least one fragment in the batch. Unused pages take no
-/// memory.
+/// Space after the batch for reassembled packets. Each has at least one fragment in the batch.
+/// Unused pages take no memory.
 const REASSEMBLY_BYTES: usize = 2 * BATCH_BYTES;
 
 /// Receive state of one socket. Any thread may use it.
@@ -48,8 +50,8 @@ impl Reception {
         }
     }
 
-    /// Reads and handles one batch. There may be nothing to read, or an error from an earlier ICMP message, which
-    /// reading clears.
+    /// Reads and handles one batch. There may be nothing to read, or an error from an earlier ICMP
+    /// message, which reading clears.
     pub(crate) fn take_batch(
         &mut self,
         shared: &Shared,
@@ -79,7 +81,8 @@ impl Reception {
         }
     }
 
-    /// Handles the first `count` buffers. Returns the numbers of authentic and forged datagrams in merged buffers.
+    /// Handles the first `count` buffers. Returns the numbers of authentic and forged datagrams in
+    /// merged buffers.
     fn handle(
         &mut self,
         shared: &Shared,
@@ -125,7 +128,8 @@ fn receive(socket: &UdpPort, bytes: &mut [u8], meta: &mut [RecvMeta]) -> io::Res
     socket.receive(&mut buffers[..meta.len()], meta)
 }
 
-/// Writes a frame. Returns false for a super-packet that the kernel refuses; that offload is not used any more.
+/// Writes a frame. Returns false for a super-packet that the kernel refuses; that offload is not
+/// used any more.
 pub(crate) fn write(shared: &Shared, tap: &Tap, table: &Table, frame: &Frame<'_>) -> bool {
     let queue = match tap.queues() {
         1 => 0,

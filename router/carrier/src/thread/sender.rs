@@ -9,7 +9,8 @@ use crate::path::table::Table;
 use crate::socket::underlay::Underlay;
 use crate::thread::tap::Tap;
 
-/// Maximum number of frames read before batches are sent, so that a small packet does not wait indefinitely.
+/// Maximum number of frames read before batches are sent, so that a small packet does not wait
+/// indefinitely.
 const FRAMES_PER_ROUND: usize = 64;
 /// Milliseconds between checks of packets that wait for a session.
 const WAITING_TICK: i32 = 100;

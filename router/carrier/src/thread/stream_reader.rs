@@ -1,4 +1,5 @@
-//! The thread for TCP connections. It accepts and reads them, writes queued data, and closes expired connections.
+//! The thread for TCP connections. It accepts and reads them, writes queued data, and closes
+//! expired connections.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -37,7 +38,8 @@ const READ: usize = 256 << 10;
 const REST: usize = STREAM_HEAD + MAX_STREAMED;
 /// Time between two searches for expired connections.
 const SWEEP: Duration = Duration::from_millis(500);
-/// Maximum number of connections accepted at a time, and the pause when the process has no descriptors left.
+/// Maximum number of connections accepted at a time, and the pause when the process has no
+/// descriptors left.
 const ACCEPTED: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 

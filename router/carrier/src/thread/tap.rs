@@ -1,5 +1,5 @@
-//! The TAP: a persistent device in weft's network namespace. A thread that has entered the namespace creates or adopts
-//! it.
+//! The TAP: a persistent device in weft's network namespace. A thread that has entered the
+//! namespace creates or adopts it.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
@@ -24,8 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The TAP. Any thread may read and write it.
 ///
-/// With several queues, the kernel delivers the packets of a flow to the queue through which packets of the other
-/// direction were last written.
+/// With several queues, the kernel delivers the packets of a flow to the queue through which
+/// packets of the other direction were last written.
 #[derive(Debug)]
 pub(crate) struct Tap {
     /// Contains at least one queue.
@@ -33,9 +33,9 @@ pub(crate) struct Tap {
 }
 
 impl Tap {
-    /// Opens the TAP `name` in the namespace `netns` with this number of queues, or adopts an existing one. `given`
-    /// are queues of a previous carrier. With them, the device never goes down, and the packets in them are not lost.
-    /// Queues of other devices are closed.
+    /// Opens the TAP `name` in the namespace `netns` with this number of queues, or adopts an
+    /// existing one. `given` are queues of a previous carrier. With them, the device never goes
+    /// down, and the packets in them are not lost. Queues of other devices are closed.
     pub(crate) fn open(
         netns: &OwnedFd,
         name: &str,
@@ -48,8 +48,8 @@ impl Tap {
             .filter(|fd| sys::tap_kind(fd.as_fd(), name).is_some())
             .filter(|fd| lives_in(fd.as_fd(), NamespaceOf::Tap, netns.as_fd()));
         let given = given.map(File::from).collect();
-        // A separate thread enters the namespace, so that the caller stays in its own. Opening the device outside would
-        // silently create a second one there.
+        // A separate thread enters the namespace, so that the caller stays in its own. Opening the
+        // device outside would silently create a second one there.
         std::thread::scope(|scope| {
             let inside = std::thread::Builder::new()
                 .name("weft-tap".to_owned())
@@ -75,7 +75,8 @@ impl Tap {
         (&self.queues[queue]).read(frame)
     }
 
-    /// Writes one frame, with its virtio header. Replies of the flow will arrive through the same queue.
+    /// Writes one frame, with its virtio header. Replies of the flow will arrive through the same
+    /// queue.
     pub(crate) fn write(&self, queue: usize, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
         (&self.queues[queue]).write_vectored(pieces)
     }
@@ -91,9 +92,11 @@ impl Tap {
         self.queues.iter().map(again).collect()
     }
 
-    /// Tells the kernel which offloads weft supports. Those that the kernel does not support are switched off.
+    /// Tells the kernel which offloads weft supports. Those that the kernel does not support are
+    /// switched off.
     pub(crate) fn use_offloads(&self, offloads: &Offloads) -> Result<(), CarrierError> {
-        // In this order, the newest offloads go first, and none goes before those that depend on it.
+        // In this order, the newest offloads go first, and none goes before those that depend on
+        // it.
         for absent in [Offload::Uso, Offload::Tso, Offload::Csum] {
             if sys::set_offloads(self.queue(0), flags(offloads)).is_ok() {
                 return Ok(());
@@ -156,7 +159,8 @@ fn open_here(name: &str, mtu: u32, queues: usize, given: Vec<File>) -> Result<Ta
     Ok(tap)
 }
 
-/// Creates the TAP of a WireGuard device in the calling thread's namespace. It exists until the file is closed.
+/// Creates the TAP of a WireGuard device in the calling thread's namespace. It exists until the
+/// file is closed.
 pub(crate) fn create_for_device(name: &str) -> io::Result<File> {
     let (tap, socket) = (open_tun()?, Socket::new(Domain::IPV4, Type::DGRAM, None)?);
     take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
@@ -177,9 +181,9 @@ fn open_tun() -> io::Result<File> {
         .open("/dev/net/tun")
 }
 
-/// Attaches `tun` as the first queue of a device without a reader. Fails with "busy" while another process reads the
-/// device, because a daemon that is shutting down could otherwise swallow packets. A device of the other kind is
-/// replaced.
+/// Attaches `tun` as the first queue of a device without a reader. Fails with "busy" while another
+/// process reads the device, because a daemon that is shutting down could otherwise swallow
+/// packets. A device of the other kind is replaced.
 fn take_over(tun: &File, socket: BorrowedFd<'_>, name: &str, kind: TapKind) -> io::Result<()> {
     until(|| {
         // This fails if there is no such device.
@@ -199,8 +203,8 @@ fn take_over(tun: &File, socket: BorrowedFd<'_>, name: &str, kind: TapKind) -> i
     })
 }
 
-/// Opens further queues until there are `wanted`, if the device supports it. Surplus queues are closed; packets in them
-/// are lost while a previous carrier still has them open.
+/// Opens further queues until there are `wanted`, if the device supports it. Surplus queues are
+/// closed; packets in them are lost while a previous carrier still has them open.
 fn with_further(mut queues: Vec<File>, name: &str, wanted: usize) -> io::Result<Vec<File>> {
     queues.truncate(wanted);
     if sys::tap_kind(queues[0].as_fd(), name) == Some(TapKind::ManyQueues) {

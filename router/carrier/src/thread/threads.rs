@@ -1,4 +1,5 @@
-//! The packet threads. They wait, call a [`Sender`] or a [`Reception`], and measure how long the work took.
+//! The packet threads. They wait, call a [`Sender`] or a [`Reception`], and measure how long the
+//! work took.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -88,7 +89,8 @@ pub(crate) fn send_loop(
         };
         let woke = Instant::now();
         receive_round(shared, tap, underlay, helpers, came.sockets());
-        // The first queue is always read: in single-thread mode it may contain the reply to a packet that just arrived.
+        // The first queue is always read: in single-thread mode it may contain the reply to a
+        // packet that just arrived.
         let further = came.queues().filter(|queue| *queue != 0);
         let round = sender.round(std::iter::once(0).chain(further));
         let now = Instant::now();
@@ -214,7 +216,8 @@ fn timeout(sender: &Sender<'_>, trials: &Trials) -> i32 {
         .unwrap_or(-1)
 }
 
-/// Waits for the first peer table, without which frames can't be assigned to peers. Packets wait in the TAP's queue.
+/// Waits for the first peer table, without which frames can't be assigned to peers. Packets wait in
+/// the TAP's queue.
 fn wait_for_table(shared: &Shared, tap: &Tap, waker: &Waker) {
     let over = || shared.has_table.load(Ordering::Acquire) || shared.stop.load(Ordering::Relaxed);
     while !over() {

@@ -31,8 +31,8 @@ fn sealed(tunnel: &mut Tunn, packet: &[u8]) -> Vec<u8> {
     }
 }
 
-/// Panics if the gateway answers a stranger, follows one, or passes a packet with a forged source. Returns whether the bytes
-/// passed as a packet of the device at 10.32.0.9.
+/// Panics if the gateway answers a stranger, follows one, or passes a packet with a forged source.
+/// Returns whether the bytes passed as a packet of the device at 10.32.0.9.
 pub fn datagram(bytes: &[u8]) -> bool {
     let (mut sessions, mut out) = (Sessions::new(&Secret::new([1; 32])), [0; MAX_DATAGRAM]);
     let device = Device {

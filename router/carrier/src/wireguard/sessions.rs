@@ -1,5 +1,5 @@
-//! The WireGuard sessions of all devices. boringtun implements the protocol. This module finds the device of a datagram, follows
-//! its address, and checks the sources of its packets. No I/O.
+//! The WireGuard sessions of all devices. boringtun implements the protocol. This module finds the
+//! device of a datagram, follows its address, and checks the sources of its packets. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,7 +14,8 @@ use weft_model::objects::PublicKey;
 use weft_model::underlay::UdpEnds;
 use weft_model::{EndpointId, Secret};
 
-/// Longest datagram in bytes. boringtun panics if a buffer is too short, so longer ones never reach it.
+/// Longest datagram in bytes. boringtun panics if a buffer is too short, so longer ones never reach
+/// it.
 pub(crate) const MAX_DATAGRAM: usize = 2048;
 /// Bytes that WireGuard adds to a packet.
 pub(crate) const OVERHEAD: usize = 32;
@@ -69,8 +70,8 @@ impl Sessions {
         }
     }
 
-    /// Adds a device and returns its number. `path` is known after a restart. The gateway then begins the handshake, because
-    /// the device would use its old session for 15 s.
+    /// Adds a device and returns its number. `path` is known after a restart. The gateway then
+    /// begins the handshake, because the device would use its old session for 15 s.
     pub(crate) fn add(
         &mut self,
         device: Device,
@@ -120,7 +121,8 @@ impl Sessions {
             .collect()
     }
 
-    /// Handles a datagram from anybody. If it has a packet, returns the device's number and the packet's length in `out`.
+    /// Handles a datagram from anybody. If it has a packet, returns the device's number and the
+    /// packet's length in `out`.
     pub(crate) fn open(
         &mut self,
         from: UdpEnds,
@@ -159,7 +161,8 @@ impl Sessions {
                 if let TunnResult::WriteToNetwork(reply) = result {
                     send(from, reply);
                 }
-                // Sends the packets that waited for the session. A responder may do so only after the initiator's first one.
+                // Sends the packets that waited for the session. A responder may do so only after
+                // the initiator's first one.
                 while !matches!(packet, Packet::HandshakeInit(_))
                     && let TunnResult::WriteToNetwork(queued) = tunnel.decapsulate(None, &[], out)
                 {
@@ -189,7 +192,8 @@ impl Sessions {
         Some(index >> INDEX_SHIFT)
     }
 
-    /// Returns the destination and length of the datagram in `out`: the sealed packet, or a handshake for which the packet waits.
+    /// Returns the destination and length of the datagram in `out`: the sealed packet, or a
+    /// handshake for which the packet waits.
     pub(crate) fn seal(
         &mut self,
         number: u32,

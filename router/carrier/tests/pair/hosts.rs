@@ -1,5 +1,5 @@
-//! Two hosts connected by a veth pair, each with weft's network namespace. All namespaces are unnamed and disappear
-//! with their last descriptor, however the test ends.
+//! Two hosts connected by a veth pair, each with weft's network namespace. All namespaces are
+//! unnamed and disappear with their last descriptor, however the test ends.
 
 #![allow(dead_code, unreachable_pub)]
 

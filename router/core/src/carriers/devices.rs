@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-/// The carrier's devices, one per IP version of the underlay: data about a device that is up behind its filter, or the
-/// reason why it is not.
+/// The carrier's devices, one per IP version of the underlay: data about a device that is up behind
+/// its filter, or the reason why it is not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Devices<T = ()> {
     pub v4: Result<T, String>,

@@ -1,12 +1,13 @@
-//! The ESP keys of one peer: which keys the kernel should have, which it has, and when new ones are necessary.
+//! The ESP keys of one peer: which keys the kernel should have, which it has, and when new ones are
+//! necessary.
 //!
 //! ```text
 //!   session's keys ---> wanted inbound --installed--> sent to the peer (its SPI) --> the peer encrypts with them
 //!   the peer's SPI ---> wanted outbound --installed--> in use; the previous one is removed
 //! ```
 //!
-//! INVARIANT: a key is installed without interruption, for one pair of addresses, and never again, because its counter
-//! would start again. A host that lost a key, or moved, requests a new session.
+//! INVARIANT: a key is installed without interruption, for one pair of addresses, and never again,
+//! because its counter would start again. A host that lost a key, or moved, requests a new session.
 
 use std::time::Duration;
 
@@ -182,7 +183,8 @@ impl Keyring {
         each.collect()
     }
 
-    /// Keys for sent packets: the one that the peer asked for, and until that is installed the previous one.
+    /// Keys for sent packets: the one that the peer asked for, and until that is installed the
+    /// previous one.
     pub(super) fn outbound(&self) -> Vec<EspSa> {
         let Some(requested) = self.requested else {
             return Vec::new();

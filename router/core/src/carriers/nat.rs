@@ -1,14 +1,17 @@
-//! Detects a NAT between this host and a peer, and the port from which the peer's ESP packets come through it.
+//! Detects a NAT between this host and a peer, and the port from which the peer's ESP packets come
+//! through it.
 //!
-//! ESP has no ports, so a NAT can't assign its packets to a host. There ESP is sent inside UDP (RFC 3948). Both sides
-//! detect the NAT from the same messages: each sees other addresses than the other one.
+//! ESP has no ports, so a NAT can't assign its packets to a host. There ESP is sent inside UDP (RFC
+//! 3948). Both sides detect the NAT from the same messages: each sees other addresses than the
+//! other one.
 
 use std::time::Duration;
 
 use weft_model::Now;
 use weft_model::layout::ESP_UDP_PORT;
 
-/// How long both sides must disagree. While one of them moves, its messages may cross with the other's.
+/// How long both sides must disagree. While one of them moves, its messages may cross with the
+/// other's.
 const SETTLES: Duration = Duration::from_secs(2);
 
 /// NAT between this host and one peer.
@@ -31,8 +34,8 @@ impl Default for Nat {
 }
 
 impl Nat {
-    /// Handles the addresses that the peer sees. `same` says whether this host sees the same ones. Returns true if a NAT
-    /// that was detected before is gone.
+    /// Handles the addresses that the peer sees. `same` says whether this host sees the same ones.
+    /// Returns true if a NAT that was detected before is gone.
     pub(super) fn compare(&mut self, now: Now, same: bool) -> bool {
         if !same {
             self.differs.get_or_insert(now);
@@ -64,7 +67,8 @@ impl Nat {
         differs.map(|since| since.plus(SETTLES))
     }
 
-    /// The peer's port for ESP, as this host sees it. It is the default until a packet came from another one.
+    /// The peer's port for ESP, as this host sees it. It is the default until a packet came from
+    /// another one.
     pub(super) fn port(&self) -> u16 {
         self.port
     }

@@ -18,11 +18,12 @@ use weft_model::layout::{
     ip_header, vxlan_mac,
 };
 
-/// When to repeat an offer that the peer has not confirmed. The wait doubles up to [`REPEAT_LAST`]. The peer may not be
-/// ready yet, or not list the subnet.
+/// When to repeat an offer that the peer has not confirmed. The wait doubles up to [`REPEAT_LAST`].
+/// The peer may not be ready yet, or not list the subnet.
 const REPEAT_FIRST: Duration = Duration::from_secs(2);
 const REPEAT_LAST: Duration = Duration::from_secs(60);
-/// Shortest time between answers to a peer's probes. Any host on a trusted network can forge probes.
+/// Shortest time between answers to a peer's probes. Any host on a trusted network can forge
+/// probes.
 const ANSWER_GAP: Duration = Duration::from_millis(20);
 /// Number of a peer's probes that are remembered until it asks for them.
 const REMEMBERED: usize = 4;
@@ -97,7 +98,8 @@ impl Peer {
             .min(u16::try_from(DEVICE_MTU).unwrap_or(u16::MAX))
     }
 
-    /// The addresses for VXLAN, if both sides offer the same ones, and the kernel has all necessary keys.
+    /// The addresses for VXLAN, if both sides offer the same ones, and the kernel has all necessary
+    /// keys.
     pub(super) fn agreed(&self, devices: &Devices) -> Option<Ends> {
         let (ends, offered) = (self.open(devices)?, self.offered?);
         let is_same = is_same_path(ends, offered, self.nat.is_between());
@@ -259,8 +261,8 @@ impl Peer {
     }
 }
 
-/// Largest packet that becomes no longer than `room` bytes with ESP, both without the IP header. ESP pads the encrypted part,
-/// trailer included, to a multiple of four (RFC 4303 §2.4).
+/// Largest packet that becomes no longer than `room` bytes with ESP, both without the IP header.
+/// ESP pads the encrypted part, trailer included, to a multiple of four (RFC 4303 §2.4).
 fn within_esp(room: u16) -> u16 {
     let sealed = room.saturating_sub(ESP_HEADERS + ESP_TAG) & !3;
     sealed.saturating_sub(ESP_TRAILER)

@@ -1,4 +1,5 @@
-//! Checks whether VXLAN packets reach a peer: sends probes, and asks the peer about those that were not answered.
+//! Checks whether VXLAN packets reach a peer: sends probes, and asks the peer about those that were
+//! not answered.
 //!
 //! ```text
 //!   unknown --------arrived--> reaches --3 lost in a row----> does not reach
@@ -17,15 +18,16 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const SHARE: Duration = Duration::from_millis(50);
 /// How long to wait for an answer before the peer is asked. Any trusted network is faster.
 const ASK_AFTER: Duration = Duration::from_millis(250);
-/// How long to wait for the peer's reply. A peer that doesn't reply is busy or gone, which the session detects. The probe then
-/// counts neither as arrived nor as lost.
+/// How long to wait for the peer's reply. A peer that doesn't reply is busy or gone, which the
+/// session detects. The probe then counts neither as arrived nor as lost.
 const FORGET_AFTER: Duration = Duration::from_secs(1);
-/// Without any answer for this long (or three probes) the path is given up: the peer may have lost the session, and then
-/// accepts nothing from this host.
+/// Without any answer for this long (or three probes) the path is given up: the peer may have lost
+/// the session, and then accepts nothing from this host.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 /// Pause after a lost probe.
 const SOON: Duration = Duration::from_millis(100);
-/// Lost probes in a row after which a path is given up, and arrived ones after which it is used again.
+/// Lost probes in a row after which a path is given up, and arrived ones after which it is used
+/// again.
 const IN_A_ROW: u32 = 3;
 /// First and last interval of probes along a path that never worked, and along one that failed.
 const RETRY: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(5));

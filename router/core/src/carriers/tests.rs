@@ -1,4 +1,5 @@
-//! Tests with two hosts on a virtual network. Messages always arrive, and probes unless the network blocks them.
+//! Tests with two hosts on a virtual network. Messages always arrive, and probes unless the network
+//! blocks them.
 
 use std::time::Duration;
 
@@ -201,7 +202,8 @@ fn no_probe_is_sent_unless_both_hosts_trust_both_addresses() {
 #[test]
 fn hosts_behind_a_nat_stay_on_udp() {
     let mut pair = Pair::new([NET, NET]);
-    // A NAT between them: the second host sees the first at another address, which is trusted as well.
+    // A NAT between them: the second host sees the first at another address, which is trusted as
+    // well.
     pair.set(1, vec![facts(A, "192.0.2.77", "192.0.2.2")]);
     pair.pass(Duration::from_secs(60));
     assert_eq!(pair.carriers(), BOTH_UDP);
@@ -426,8 +428,8 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
-    /// Packets are unencrypted only if this host trusts the network, its device is up, and the peer has agreed. Once all is
-    /// well again, both hosts use VXLAN.
+    /// Packets are unencrypted only if this host trusts the network, its device is up, and the peer
+    /// has agreed. Once all is well again, both hosts use VXLAN.
     #[test]
     fn nothing_is_unencrypted_that_both_did_not_agree_on(ops in proptest::collection::vec(op(), 0..40)) {
         let mut pair = Pair::new([NET, NET]);

@@ -1,5 +1,5 @@
-//! Changes since the last call, so that dependent state is updated only where necessary. With ten thousand endpoints,
-//! adding one must not cost a scan of all.
+//! Changes since the last call, so that dependent state is updated only where necessary. With ten
+//! thousand endpoints, adding one must not cost a scan of all.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,8 @@
 //! Deletes the records of removed nodes, which can't sweep their own logs.
 //!
-//! Each node derives from the records which ones are obsolete, so nodes with the same records agree. A node that judged from
-//! incomplete records gets the deleted ones back, because the sums of its logs differ from those of its peers.
+//! Each node derives from the records which ones are obsolete, so nodes with the same records
+//! agree. A node that judged from incomplete records gets the deleted ones back, because the sums
+//! of its logs differ from those of its peers.
 
 use weft_model::NodeId;
 use weft_model::objects::Kind;

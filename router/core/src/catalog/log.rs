@@ -160,9 +160,9 @@ impl Log {
         Some(stored.record)
     }
 
-    /// Handles the claim of a node with all records up to `upto` that none is missing from `from` on. `end` is the last
-    /// valid sequence of a revoked writer. The records there may be void themselves, so that no record shows how long the
-    /// log is.
+    /// Handles the claim of a node with all records up to `upto` that none is missing from `from`
+    /// on. `end` is the last valid sequence of a revoked writer. The records there may be void
+    /// themselves, so that no record shows how long the log is.
     pub(super) fn extend(&mut self, from: u64, upto: u64, end: Option<u64>) {
         if self.complete >= from {
             // Nobody can claim more than the writer signed, or than its revocation lets count.
@@ -187,7 +187,8 @@ impl Log {
         self.top = self.top.min(last);
     }
 
-    /// Shortens the log to its last record, because a longer one can't be proven to others. Returns whether that changed it.
+    /// Shortens the log to its last record, because a longer one can't be proven to others. Returns
+    /// whether that changed it.
     pub(super) fn cut_to_held(&mut self) -> bool {
         let stored = self
             .by_place
@@ -216,8 +217,9 @@ impl Log {
         places.map(|(place, _)| (place.1, place.0)).max()
     }
 
-    /// Applies a new checkpoint, and returns the slots that it voids. It waits for the records that were written again, unless
-    /// they need the room: containers and grants would vanish until they arrive.
+    /// Applies a new checkpoint, and returns the slots that it voids. It waits for the records that
+    /// were written again, unless they need the room: containers and grants would vanish until they
+    /// arrive.
     pub(super) fn raise_floor(&mut self) -> BTreeSet<Slot> {
         let due = self
             .of_kind(Kind::CHECKPOINT)

@@ -1,9 +1,10 @@
 //! Decides which of several members' records for one cluster-wide name is in force.
 //!
-//! With timestamps alone, a clock that is ahead would make an object impossible to change, and no host can tell whether a
-//! timestamp is ahead or its own clock is behind. So each record names the records that its writer knew
-//! ([`Lineage::covers`]), and replaces those whatever the clocks said. Timestamps only decide among the others. The result
-//! depends on no clock, and hosts with the same records agree.
+//! With timestamps alone, a clock that is ahead would make an object impossible to change, and no
+//! host can tell whether a timestamp is ahead or its own clock is behind. So each record names the
+//! records that its writer knew ([`Lineage::covers`]), and replaces those whatever the clocks said.
+//! Timestamps only decide among the others. The result depends on no clock, and hosts with the same
+//! records agree.
 
 use std::cmp::Reverse;
 
@@ -77,8 +78,8 @@ pub(super) fn short(id: &NodeId) -> [u8; 8] {
 /// Order of cluster-wide records with the same name.
 type Rank = (Stamp, bool, NodeId, (Generation, u64), [u8; 32]);
 
-/// Orders cluster-wide records by timestamp. At the highest possible timestamp, a tombstone counts as later than the record
-/// that it removes.
+/// Orders cluster-wide records by timestamp. At the highest possible timestamp, a tombstone counts
+/// as later than the record that it removes.
 pub(super) fn rank(record: &Record) -> Rank {
     let removes_all = record.stamp() == Stamp::MAX && record.is_tombstone();
     (

@@ -18,8 +18,8 @@ use super::Catalog;
 use super::log::{Slot, slot_of};
 use super::order::{is_covered, rank};
 
-/// An object that is not in force, because another one was created with the same name on the other side of a split. Writing
-/// or removing the name resolves it.
+/// An object that is not in force, because another one was created with the same name on the other
+/// side of a split. Writing or removing the name resolves it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Duplicate {
     /// Writer of the object in force.
@@ -129,7 +129,8 @@ impl Catalog {
         votes.filter_map(|(_, vote)| forced(vote)).collect()
     }
 
-    /// A voter's vote on a node's part. It counts only if no earlier record of the voter is missing.
+    /// A voter's vote on a node's part. It counts only if no earlier record of the voter is
+    /// missing.
     pub fn vote(&self, voter: &NodeId, subject: &NodeId) -> Option<Vote> {
         let log = self.logs.get(voter)?;
         let record = log.record(&(Kind::VOTE, subject.0.to_vec()))?;
@@ -159,7 +160,8 @@ impl Catalog {
         slots.filter_map(|(slot, _)| as_service(self.winner(slot)?))
     }
 
-    /// This node's companion records whose services or networks are gone, or were created again since.
+    /// This node's companion records whose services or networks are gone, or were created again
+    /// since.
     pub(crate) fn orphaned_extras(&self) -> Vec<Slot> {
         let log = self.logs.get(&self.me).into_iter();
         let kinds = [Kind::SERVICE_EXTRAS, Kind::NETWORK_EXTRAS];
@@ -246,8 +248,8 @@ impl Catalog {
             .collect()
     }
 
-    /// Settings of a network. After a split, the stricter setting counts for both sides, and the stricter one of two networks
-    /// with the same name decides for both.
+    /// Settings of a network. After a split, the stricter setting counts for both sides, and the
+    /// stricter one of two networks with the same name decides for both.
     pub fn network_settings(&self, name: &NetworkName) -> NetworkSettings {
         let key = label_key(name);
         let born = self.births_of(&(Kind::NETWORK, key.clone()));
@@ -302,7 +304,8 @@ impl Catalog {
         slots.filter_map(writer).collect()
     }
 
-    /// Blocks of all networks but `default`, including networks that lost against another one of the same name.
+    /// Blocks of all networks but `default`, including networks that lost against another one of
+    /// the same name.
     pub(crate) fn network_blocks(&self) -> Vec<Ipv4Net> {
         let networks = self.networks().into_iter().chain(self.lost_networks());
         let blocks = networks.map(|network| network.net);
@@ -337,8 +340,9 @@ impl Catalog {
             .collect()
     }
 
-    /// All addresses of endpoints and services, including those of nodes that are down, but not of endpoints of `removed`
-    /// nodes. A service has its address until it is removed, even if it lost its name to another one.
+    /// All addresses of endpoints and services, including those of nodes that are down, but not of
+    /// endpoints of `removed` nodes. A service has its address until it is removed, even if it lost
+    /// its name to another one.
     pub fn used_addresses(&self, removed: &BTreeSet<NodeId>) -> BTreeSet<Ipv4Addr> {
         let endpoints = self
             .own_objects(Kind::ENDPOINT)
@@ -396,7 +400,8 @@ impl Catalog {
             .filter_map(move |(slot, _)| Some(&decode(self.winner(slot)?)?.0))
     }
 
-    /// When the objects with this name were created: the one in force, and those that lost the name to it.
+    /// When the objects with this name were created: the one in force, and those that lost the name
+    /// to it.
     pub(super) fn births_of(&self, slot: &Slot) -> Vec<Birth> {
         let Some(retained) = self.winner(slot) else {
             return Vec::new();

@@ -1,5 +1,6 @@
-//! Caches decoded services, and reads only changed records again. With ten thousand services, adding one must not cost a
-//! scan of all. Unchanged services keep their place in memory, by which callers recognise them.
+//! Caches decoded services, and reads only changed records again. With ten thousand services,
+//! adding one must not cost a scan of all. Unchanged services keep their place in memory, by which
+//! callers recognise them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +17,8 @@ use weft_model::objects::{Birth, Kind, Object, Service, ServiceExtras, label_key
 #[derive(Clone, Debug, Default)]
 pub(super) struct Services {
     read: BTreeMap<Vec<u8>, Arc<Service>>,
-    /// Services with records of several members. Which one is in force may depend on how much of their logs is known, so
-    /// these are read each time.
+    /// Services with records of several members. Which one is in force may depend on how much of
+    /// their logs is known, so these are read each time.
     contested: BTreeSet<Vec<u8>>,
 }
 
@@ -61,8 +62,8 @@ impl Catalog {
         Some(Service::read(record, extras))
     }
 
-    /// The companion record of a service. Each member has one in its own log, so that removing it affects no other
-    /// member's. The last one is in force.
+    /// The companion record of a service. Each member has one in its own log, so that removing it
+    /// affects no other member's. The last one is in force.
     pub(super) fn service_extras(&self, name: &ServiceName, born: Birth) -> Option<&ServiceExtras> {
         let slot = (Kind::SERVICE_EXTRAS, label_key(name));
         let logs = self.logs.values().filter(|log| !log.is_mute);

@@ -1,5 +1,5 @@
-//! Corrects wrong timestamps of own records, which this host's clock caused, by writing the records again. Members of the
-//! first release go by timestamps alone.
+//! Corrects wrong timestamps of own records, which this host's clock caused, by writing the records
+//! again. Members of the first release go by timestamps alone.
 
 use std::time::Duration;
 
@@ -49,7 +49,8 @@ impl Catalog {
         Ok(written)
     }
 
-    /// The timestamp that an own record should have; `None` if it is right, or no better one is known.
+    /// The timestamp that an own record should have; `None` if it is right, or no better one is
+    /// known.
     fn better_stamp(
         &self,
         slot: &Slot,
@@ -62,7 +63,8 @@ impl Catalog {
         let latest = self.latest(slot)?;
         let present = self.clock.clone().tick(time);
         if is_credible(record.stamp(), time) {
-            // The record is in force because it names those that it replaced. By now it can also have the latest timestamp.
+            // The record is in force because it names those that it replaced. By now it can also
+            // have the latest timestamp.
             let is_late = holds && latest != record && is_credible(latest.stamp(), time);
             return is_late.then_some(present);
         }

@@ -41,8 +41,8 @@ impl Catalog {
         self.roll_ups(1).iter().fold(0, |all, one| all ^ one)
     }
 
-    /// The same in `count` parts, a power of two. Part n covers the writers whose ids begin with n. The first part also
-    /// covers all cluster-wide objects.
+    /// The same in `count` parts, a power of two. Part n covers the writers whose ids begin with n.
+    /// The first part also covers all cluster-wide objects.
     pub(crate) fn roll_ups(&self, count: usize) -> Vec<u64> {
         let mut parts = vec![0; count.max(1)];
         parts[0] = self.shared_sum;
@@ -87,8 +87,8 @@ impl Catalog {
             })
     }
 
-    /// Contribution of a cluster-wide slot to the digest. It covers all records, also those not in force, and doesn't
-    /// depend on whether a tombstone was deleted already.
+    /// Contribution of a cluster-wide slot to the digest. It covers all records, also those not in
+    /// force, and doesn't depend on whether a tombstone was deleted already.
     pub(super) fn mark(&self, slot: &Slot) -> u64 {
         if !slot.0.counts_for_all() || self.is_old_tombstone(slot) {
             return 0;

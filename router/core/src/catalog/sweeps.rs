@@ -1,7 +1,8 @@
 //! Deletes the records of removed objects, by the writer's [`Sweep`].
 //!
-//! The catalog still depends only on the set of records. The writer waits until the members have its tombstones, so that a
-//! member that goes back to a version without sweeps has not missed a removal.
+//! The catalog still depends only on the set of records. The writer waits until the members have
+//! its tombstones, so that a member that goes back to a version without sweeps has not missed a
+//! removal.
 
 use std::collections::BTreeSet;
 
@@ -247,8 +248,8 @@ impl Catalog {
         self.returned.clear();
     }
 
-    /// Replaces the swept records that a peer still has by tombstones. A version without sweeps could not agree with the
-    /// others otherwise.
+    /// Replaces the swept records that a peer still has by tombstones. A version without sweeps
+    /// could not agree with the others otherwise.
     pub(crate) fn replace_returned(&mut self, identity: &Identity, wall: WallMicros) -> Written {
         let mut written = Written::default();
         let me: NodeId = self.me;

@@ -374,7 +374,8 @@ fn a_log_cut_by_a_void_removal_is_proven_again() {
         .collect();
     let mut one = catalog(1, &member);
     insert_all(&mut one, &records, &member, NOON);
-    // The third record superseded the second one, and is void. So no record shows that the log had a second one.
+    // The third record superseded the second one, and is void. So no record shows that the log had
+    // a second one.
     one.prune(&removed);
     assert_eq!(one.state_of(&identity(2).id()).complete, 2);
     one.prune(&member);
@@ -435,7 +436,8 @@ fn many_short_lived_endpoints_leave_no_tombstones() {
     assert!(one.logs[&me.id()].slots.len() < 600);
     assert_eq!(one.endpoints(&BTreeSet::new()).len(), 1);
     assert_eq!(one.services().len(), 1);
-    // A node that receives everything in the worst order, old records last, agrees once a peer confirms that none is missing.
+    // A node that receives everything in the worst order, old records last, agrees once a peer
+    // confirms that none is missing.
     all.reverse();
     insert_all(&mut two, &all, &roster, NOON);
     insert_all(&mut two, &early, &roster, NOON);
@@ -557,8 +559,8 @@ fn ten_thousand_altered_records_leave_no_trace() {
     assert_eq!(one.digest(), two.digest());
 }
 
-/// Three writers that write and remove objects. Their clocks differ, some by much, and they know none or all of the others'
-/// records.
+/// Three writers that write and remove objects. Their clocks differ, some by much, and they know
+/// none or all of the others' records.
 fn histories(ops: &[(u8, u8, u8, u16)]) -> (Roster, Vec<Record>) {
     let roster = roster(3);
     let mut writers: Vec<Catalog> = (1..=3).map(|n| catalog(n, &roster)).collect();

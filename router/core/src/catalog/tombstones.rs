@@ -11,7 +11,8 @@ use super::log::Slot;
 const MINUTE: u64 = 60_000_000;
 
 impl Catalog {
-    /// Deletes cluster-wide tombstones. `settled` is the catalog's revision whose records all members have.
+    /// Deletes cluster-wide tombstones. `settled` is the catalog's revision whose records all
+    /// members have.
     pub fn collect(&mut self, wall: WallMicros, settled: u64) -> Batch {
         let mut batch = Batch::new();
         self.exclude_old_tombstones(wall);
@@ -32,8 +33,8 @@ impl Catalog {
         slots.any(|slot| self.is_forgettable(slot, u64::MAX))
     }
 
-    /// Excludes old tombstones from the digest, because some members may have deleted them. Call it often: then all hosts
-    /// with correct clocks exclude a tombstone at nearly the same moment.
+    /// Excludes old tombstones from the digest, because some members may have deleted them. Call it
+    /// often: then all hosts with correct clocks exclude a tombstone at nearly the same moment.
     pub(crate) fn exclude_old_tombstones(&mut self, wall: WallMicros) {
         let age = Thresholds::current().tombstone_age;
         let old = wall.0.saturating_sub(age.as_micros() as u64);
@@ -64,7 +65,8 @@ impl Catalog {
 
     pub(super) fn is_old_tombstone(&self, slot: &Slot) -> bool {
         let is_old = |record: &Record| record.is_tombstone() && record.stamp() < self.forgettable;
-        // A record that replaced a tombstone from a clock that was ahead has an earlier timestamp, and is in force.
+        // A record that replaced a tombstone from a clock that was ahead has an earlier timestamp,
+        // and is in force.
         self.latest(slot).is_some_and(is_old) && self.winner(slot).is_some_and(Record::is_tombstone)
     }
 }

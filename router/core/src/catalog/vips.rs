@@ -1,4 +1,5 @@
-//! Tracks the owners of virtual IPs by service name. With ten thousand services, adding one must not cost a scan of all.
+//! Tracks the owners of virtual IPs by service name. With ten thousand services, adding one must
+//! not cost a scan of all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

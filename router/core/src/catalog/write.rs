@@ -57,7 +57,8 @@ impl Catalog {
         self.write(&slot, Some(&value), network, identity, wall)
     }
 
-    /// Writes this node's record again if it is from an earlier start, so that it proves the current one.
+    /// Writes this node's record again if it is from an earlier start, so that it proves the
+    /// current one.
     pub(crate) fn record_start(
         &mut self,
         identity: &Identity,
@@ -119,8 +120,8 @@ impl Catalog {
         Ok(written.and(self.write(&(Kind::SERVICE, key), Some(&value), number, identity, wall)?))
     }
 
-    /// Writes a new network. The companion record of an internal one comes first, so that no member ever sees the network
-    /// without it.
+    /// Writes a new network. The companion record of an internal one comes first, so that no member
+    /// ever sees the network without it.
     pub fn put_network(
         &mut self,
         network: &Network,
@@ -176,7 +177,8 @@ impl Catalog {
         })
     }
 
-    /// Checks that all of these cluster-wide objects of later kinds can be written, and the `removed` ones removed.
+    /// Checks that all of these cluster-wide objects of later kinds can be written, and the
+    /// `removed` ones removed.
     pub(crate) fn check_room(
         &self,
         objects: &[Object],
@@ -269,8 +271,9 @@ impl Catalog {
         }
     }
 
-    /// Writes the records of this start again with new sequences. Necessary if own records came back whose sequences this
-    /// start had used: the disk had lost them, and no peer answered in time; or a copy of this node wrote them.
+    /// Writes the records of this start again with new sequences. Necessary if own records came
+    /// back whose sequences this start had used: the disk had lost them, and no peer answered in
+    /// time; or a copy of this node wrote them.
     pub fn repair(&mut self, identity: &Identity, wall: WallMicros) -> Result<Written, WriteError> {
         let mut written = Written::default();
         if !std::mem::take(&mut self.collided) {
@@ -317,21 +320,22 @@ impl Catalog {
         Ok(())
     }
 
-    /// Latest generation in this node's own log, if this start is no later and has written nothing yet. Its records would
-    /// count as older than those that others have.
+    /// Latest generation in this node's own log, if this start is no later and has written nothing
+    /// yet. Its records would count as older than those that others have.
     pub fn outdated_by(&self) -> Option<Generation> {
         let (last, _) = self.highest_after(&self.me, 0)?;
         (self.first_own.is_none() && last >= self.generation).then_some(last)
     }
 
-    /// Marks the own log as complete, because the node is ready. Records that are still missing were written by a copy of
-    /// this node, and no peer kept them.
+    /// Marks the own log as complete, because the node is ready. Records that are still missing
+    /// were written by a copy of this node, and no peer kept them.
     pub fn close_own_log(&mut self) -> Batch {
         let me = self.me;
         self.update_extent(&me, |log| log.complete = log.top)
     }
 
-    /// Whether own records have the same sequences as lost records or those of a copy. If so, call [`Self::repair`].
+    /// Whether own records have the same sequences as lost records or those of a copy. If so, call
+    /// [`Self::repair`].
     pub fn needs_repair(&self) -> bool {
         self.collided
     }
@@ -354,7 +358,8 @@ impl Catalog {
             .take(MAX_COVERS)
             .map(|r| (short(&r.writer()), r.sequence()));
         Lineage {
-            // The creation time of a new object is just before its record's timestamp, by the same clock.
+            // The creation time of a new object is just before its record's timestamp, by the same
+            // clock.
             born: born.unwrap_or_else(|| (self.clock.clone().tick(wall), short(&self.me))),
             covers: covers.collect(),
         }
@@ -417,7 +422,8 @@ impl Catalog {
         written: &mut Written,
     ) -> Result<(), WriteError> {
         let stamp = self.clock.tick(wall);
-        // A record that doesn't name those that it replaces needs the latest timestamp. The clock does not follow it.
+        // A record that doesn't name those that it replaces needs the latest timestamp. The clock
+        // does not follow it.
         let outdoes = slot.0.scope() == Scope::Shared && (value.is_none() || slot.0.is_later());
         let latest = self.latest(slot).filter(|_| outdoes).map(Record::stamp);
         let draft = Draft {
@@ -453,7 +459,8 @@ impl Catalog {
             .logs
             .get(&self.me)
             .filter(|log| log.is_full_for(&record));
-        // Tombstones of unknown kinds must wait, too: older versions would refuse them, and all later records.
+        // Tombstones of unknown kinds must wait, too: older versions would refuse them, and all
+        // later records.
         if let Some(log) = full.filter(|_| draft.value.is_some() || draft.kind.is_later()) {
             return Err(log.full());
         }

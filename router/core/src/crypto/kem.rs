@@ -1,4 +1,5 @@
-//! ML-KEM-768 (FIPS 203): a key encapsulation that quantum computers are not known to break. Only this module uses ml-kem.
+//! ML-KEM-768 (FIPS 203): a key encapsulation that quantum computers are not known to break. Only
+//! this module uses ml-kem.
 
 use ml_kem::{Decapsulate, Encapsulate, Generate, KeyExport, ml_kem_768};
 use zeroize::Zeroize;
@@ -29,7 +30,8 @@ impl PrivateKey {
     }
 }
 
-/// Creates a secret for the owner of a public key, and the ciphertext that carries it. `None` if the key is invalid.
+/// Creates a secret for the owner of a public key, and the ciphertext that carries it. `None` if
+/// the key is invalid.
 pub(crate) fn encapsulate(
     public: &[u8; PUBLIC_KEY],
     random: &mut Random,

@@ -1,10 +1,11 @@
-//! Caches results of the expensive functions of [`super`]: signature checks and key agreement. A simulator runs all nodes
-//! in one thread, so every node checks the same signatures, and both sides of a handshake compute the same secret. With the
-//! cache a search runs several times as many seeds.
+//! Caches results of the expensive functions of [`super`]: signature checks and key agreement. A
+//! simulator runs all nodes in one thread, so every node checks the same signatures, and both sides
+//! of a handshake compute the same secret. With the cache a search runs several times as many
+//! seeds.
 //!
-//! A cached result is exactly the one that the function returned for the same inputs, so it weakens nothing. The cache is
-//! off until [`enable_for_this_thread`] is called in a thread. The daemon never does that: it would gain nothing, and
-//! secrets would stay in memory.
+//! A cached result is exactly the one that the function returned for the same inputs, so it weakens
+//! nothing. The cache is off until [`enable_for_this_thread`] is called in a thread. The daemon
+//! never does that: it would gain nothing, and secrets would stay in memory.
 
 use std::any::Any;
 use std::cell::RefCell;
@@ -62,7 +63,8 @@ pub(super) fn shared(
     remember(|memo| &mut memo.shared, key, compute)
 }
 
-/// Returns the immutable value with this hash, so that all simulated nodes share its memory and the work of making it.
+/// Returns the immutable value with this hash, so that all simulated nodes share its memory and the
+/// work of making it.
 pub(crate) fn share<T: Any + Send + Sync>(
     hash: impl FnOnce() -> [u8; 32],
     make: impl FnOnce() -> T,

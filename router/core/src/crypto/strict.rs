@@ -1,9 +1,9 @@
-//! Checks Ed25519 signatures with the same result as `VerifyingKey::verify_strict`, in two thirds of its time. A joining
-//! host checks one per record of the cluster.
+//! Checks Ed25519 signatures with the same result as `VerifyingKey::verify_strict`, in two thirds
+//! of its time. A joining host checks one per record of the cluster.
 //!
-//! The strict check refuses a signature whose point R has a small order, and decodes R for that. But a valid signature
-//! contains exactly the R that is computed from it. So R either has one of eight known encodings, or no small order.
-//! Decoded keys are cached for their next signatures.
+//! The strict check refuses a signature whose point R has a small order, and decodes R for that.
+//! But a valid signature contains exactly the R that is computed from it. So R either has one of
+//! eight known encodings, or no small order. Decoded keys are cached for their next signatures.
 
 use std::cell::RefCell;
 
@@ -11,7 +11,8 @@ use ed25519_dalek::{Signature, Verifier, VerifyingKey};
 
 /// Number of cached keys per thread. A key's first byte selects its place.
 const PLACES: usize = 32;
-/// Points whose order divides eight, without the sign bit of x. All but the first two stand for two points each.
+/// Points whose order divides eight, without the sign bit of x. All but the first two stand for two
+/// points each.
 const SMALL_ORDER: [[u8; 32]; 5] = [
     with_ends(1, 0x00, 0x00),
     with_ends(0xec, 0xff, 0x7f),

@@ -1,7 +1,8 @@
-//! Blocks of addresses for networks: which ones are available, their owners, and how one node gets a complete block.
+//! Blocks of addresses for networks: which ones are available, their owners, and how one node gets
+//! a complete block.
 //!
-//! A node can create a network only from a block that it owns completely and that is unused. So two nodes that are
-//! separated can't create overlapping networks.
+//! A node can create a network only from a block that it owns completely and that is unused. So two
+//! nodes that are separated can't create overlapping networks.
 
 use std::collections::BTreeSet;
 
@@ -71,8 +72,8 @@ impl Allocator {
         }
     }
 
-    /// Blocks of one size that can become networks. This node's own ones come first, then those of one other node, then
-    /// those of several.
+    /// Blocks of one size that can become networks. This node's own ones come first, then those of
+    /// one other node, then those of several.
     pub fn blocks(&self, prefix_len: u8) -> Vec<Block> {
         let Ok(nets) = self.plan.range.subnets(prefix_len) else {
             return Vec::new();
@@ -109,7 +110,8 @@ impl Allocator {
             return Err(BlockError::NotOurs(*net).into());
         }
         if parts.iter().any(|part| self.is_locked(*part)) {
-            // Ask for the whole block. Otherwise addresses unlocked for one part would be locked again for the next.
+            // Ask for the whole block. Otherwise addresses unlocked for one part would be locked
+            // again for the next.
             let (start, last) = addresses(net).into_inner();
             return Err(NoDonation::Guarded(start, last));
         }

@@ -1,4 +1,5 @@
-//! Decides which of its own addresses this node may grant: all that its voters have not locked ([`crate::voters`]).
+//! Decides which of its own addresses this node may grant: all that its voters have not locked
+//! ([`crate::voters`]).
 
 use std::net::Ipv4Addr;
 
@@ -13,34 +14,36 @@ use weft_model::{AddressPlan, NodeId};
 const SPARE_SHARE: u64 = 8;
 /// Fewest addresses of a small donation, if there are enough.
 const MIN_DONATION: u64 = 4;
-/// While hosts come and go, a node's first grant is this part of the donor's free addresses, but not below the minimum.
+/// While hosts come and go, a node's first grant is this part of the donor's free addresses, but
+/// not below the minimum.
 const FIRST_SHARE: u64 = 256;
 const MIN_FIRST: u64 = 16;
 /// A further grant is this multiple of the addresses that the node has.
 const GROWTH: u64 = 4;
 
 impl Allocator {
-    /// Sets the locked addresses. With `thrifty` the locks can't be changed at present, because too many voters are down.
-    /// Then the rest is granted in smaller pieces.
+    /// Sets the locked addresses. With `thrifty` the locks can't be changed at present, because too
+    /// many voters are down. Then the rest is granted in smaller pieces.
     pub fn set_locked(&mut self, locked: Vec<Interval>, thrifty: bool) {
         self.locked = locked;
         self.thrifty = thrifty;
     }
 
-    /// Sets whether hosts come and go. Grants are small then: a few dead hosts with half of a block each would use up a network.
+    /// Sets whether hosts come and go. Grants are small then: a few dead hosts with half of a block
+    /// each would use up a network.
     pub(crate) fn set_turnover(&mut self, has_turnover: bool) {
         self.has_turnover = has_turnover;
     }
 
-    /// Addresses that the next requesting node should get in each network: the upper half of the largest free block. They
-    /// should stay unlocked.
+    /// Addresses that the next requesting node should get in each network: the upper half of the
+    /// largest free block. They should stay unlocked.
     pub fn reserves(&self, networks: &[Ipv4Net]) -> Vec<Interval> {
         let regions = self.regions(networks).into_iter();
         regions.filter_map(|net| self.wanted(&net)).collect()
     }
 
-    /// Further addresses that should stay unlocked, in this set of voters and the next one. New hosts get them if the voters
-    /// are lost before they have agreed to a new reserve.
+    /// Further addresses that should stay unlocked, in this set of voters and the next one. New
+    /// hosts get them if the voters are lost before they have agreed to a new reserve.
     pub fn spares(&self, networks: &[Ipv4Net]) -> Vec<Interval> {
         let fixed = [self.plan.default_network(), self.plan.vips()];
         let nets = fixed.iter().chain(networks);
@@ -91,7 +94,8 @@ impl Allocator {
         halves.max_by_key(|(start, last)| (last - start, *start))
     }
 
-    /// Selects the addresses to grant to a node. A small grant comes from the smallest gap, so that there are few routes.
+    /// Selects the addresses to grant to a node. A small grant comes from the smallest gap, so that
+    /// there are few routes.
     pub(super) fn donation(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
         let half = self.half_block(net, to)?;
         if !self.has_turnover {
@@ -113,8 +117,8 @@ impl Allocator {
     }
 
     /// Selects half of the largest free block. Of equal halves it prefers one next to the
-    /// node's own parts, then the upper one. If that is locked, it is half of the largest block that is not locked, unless only
-    /// the spare addresses are left.
+    /// node's own parts, then the upper one. If that is locked, it is half of the largest block
+    /// that is not locked, unless only the spare addresses are left.
     fn half_block(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
         let owned = |ip: Option<u32>| ip.and_then(|ip| self.ring.owner(ip.into())) == Some(*to);
         let beside =
@@ -136,8 +140,8 @@ impl Allocator {
         })
     }
 
-    /// Halves of the largest block in each interval, or the block itself if it is a single address. Leaves out halves
-    /// without an address for an endpoint.
+    /// Halves of the largest block in each interval, or the block itself if it is a single address.
+    /// Leaves out halves without an address for an endpoint.
     fn halves(
         &self,
         net: &Ipv4Net,
@@ -198,7 +202,8 @@ fn unassigned(plan: &AddressPlan, taken: &[Ipv4Net]) -> Vec<Ipv4Net> {
         .collect()
 }
 
-/// The highest addresses of an interval's largest aligned block, at most `limit`, which is a power of two.
+/// The highest addresses of an interval's largest aligned block, at most `limit`, which is a power
+/// of two.
 fn top((start, last): Interval, limit: u64) -> Interval {
     let (start, size) = largest_block(start, last);
     let last = start + (size - 1) as u32;

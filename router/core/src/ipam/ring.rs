@@ -12,17 +12,20 @@ use weft_model::{AddressPlan, NodeId};
 
 /// The address range, divided into parts with exactly one owner each.
 ///
-/// INVARIANT: the ring depends only on the founder, the range, the *set* of grants and the set of removed nodes, and not on
-/// the order in which they arrived. The parts cover the whole range without overlap.
+/// INVARIANT: the ring depends only on the founder, the range, the *set* of grants and the set of
+/// removed nodes, and not on the order in which they arrived. The parts cover the whole range
+/// without overlap.
 ///
-/// Each grant of an address has a higher (epoch, version) than the previous one, so processing them in that order repeats
-/// the history. For each part that it covers, a grant does one of two things, or nothing:
-/// - It *passes on* a part that its writer owns. If two grants collide, because their writer lost its memory or lies, the
-///   first one in that order counts.
-/// - It *takes over* the part of a removed node. The writer has checked its right to do so before ([`crate::voters`]), or
-///   did it by force, which raises the epoch. For a part that was ever taken by force the higher epoch counts, whoever owns
-///   it: both sides of a split may have taken it. The side that lost does not get the part when the winner is removed,
-///   because its grant has no higher version.
+/// Each grant of an address has a higher (epoch, version) than the previous one, so processing them
+/// in that order repeats the history. For each part that it covers, a grant does one of two things,
+/// or nothing:
+/// - It *passes on* a part that its writer owns. If two grants collide, because their writer lost
+///   its memory or lies, the first one in that order counts.
+/// - It *takes over* the part of a removed node. The writer has checked its right to do so before
+///   ([`crate::voters`]), or did it by force, which raises the epoch. For a part that was ever
+///   taken by force the higher epoch counts, whoever owns it: both sides of a split may have taken
+///   it. The side that lost does not get the part when the winner is removed, because its grant has
+///   no higher version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ring {
     range: Ipv4Net,
@@ -184,8 +187,8 @@ impl Ring {
             .collect()
     }
 
-    /// Prefixes that are routed to a node, in ascending order and as few as possible: its parts without the virtual IPs,
-    /// which every node balances itself.
+    /// Prefixes that are routed to a node, in ascending order and as few as possible: its parts
+    /// without the virtual IPs, which every node balances itself.
     pub fn prefixes(&self, node: &NodeId, plan: &AddressPlan) -> Vec<Ipv4Net> {
         prefixes_of(self.parts(node), plan)
     }
@@ -220,7 +223,8 @@ impl Ring {
         }
     }
 
-    /// The grant by which `to` takes over `start..=last` from its removed owner. With `force` it wins against other takeovers.
+    /// The grant by which `to` takes over `start..=last` from its removed owner. With `force` it
+    /// wins against other takeovers.
     pub(crate) fn takeover(&self, start: u32, last: u32, to: NodeId, force: bool) -> Grant {
         let grant = self.grant(start, last, to);
         Grant {

@@ -191,7 +191,8 @@ fn a_grant_is_next_to_the_receivers_own_parts_if_possible() {
     for ip in ["10.32.63.255", "10.32.191.255"] {
         low.allocate_exact(ip.parse().unwrap(), &net).unwrap();
     }
-    // 64/18 and 128/18 are free and of equal size. The owner of the following part gets the upper half of the lower one.
+    // 64/18 and 128/18 are free and of equal size. The owner of the following part gets the upper
+    // half of the lower one.
     low.donate_exact("10.32.128.0".parse().unwrap(), node(4))
         .unwrap();
     low.donate(&net, node(4)).unwrap();
@@ -264,7 +265,8 @@ fn a_removed_node_s_part_is_taken_over_and_the_higher_epoch_wins() {
         &nobody,
     );
     assert_eq!(retained.parts(&node(2)), [(start, last)]);
-    // Both sides of a split took it by force. One of them wins on all nodes, and the same again with a second takeover.
+    // Both sides of a split took it by force. One of them wins on all nodes, and the same again
+    // with a second takeover.
     let [four, five] = [4, 5].map(|n| (node(n), ring.takeover(start, last, node(n), true)));
     assert_eq!(compute(&[four, five]), compute(&[five, four]));
     let again = compute(&[five]).takeover(start, last, node(5), true);
@@ -303,8 +305,8 @@ fn a_stolen_piece_of_a_grant_brings_no_more_than_that() {
         version,
         epoch: 0,
     };
-    // Node 2 got everything, granted 8 to node 3, which was removed, and then 0..=15 to node 4 after node 5 had claimed 8.
-    // its own.
+    // Node 2 got everything, granted 8 to node 3, which was removed, and then 0..=15 to node 4
+    // after node 5 had claimed 8. its own.
     let grants = [
         (node(1), grant(0, 255, 2, 1)),
         (node(2), grant(8, 8, 3, 2)),
@@ -451,8 +453,8 @@ proptest! {
         }
     }
 
-    /// Nodes that only give what they own, each on its own view, never come to share an address, whatever part of the
-    /// grants they have heard of.
+    /// Nodes that only give what they own, each on its own view, never come to share an address,
+    /// whatever part of the grants they have heard of.
     #[test]
     fn honest_nodes_never_assign_an_address_twice(ops in proptest::collection::vec((0usize..3, 0usize..3, 0u8..4, 0usize..40), 1..60)) {
         let plan = small();

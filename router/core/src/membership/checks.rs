@@ -1,9 +1,10 @@
 //! Decides whether a silent node is dead.
 //!
-//! A check begins when foca's probe of a node failed (a *suspicion*; foca's own timer is ignored), when another node
-//! declares it dead (a *charge*), or already when another node suspects it (a *watch*). A watch has the answer ready when
-//! the charge comes: so news of a death travels as fast as gossip, although each node decides for itself. During the check
-//! the node is asked directly, again and again, with the suspected incarnation, so that it can refute by answering.
+//! A check begins when foca's probe of a node failed (a *suspicion*; foca's own timer is ignored),
+//! when another node declares it dead (a *charge*), or already when another node suspects it (a
+//! *watch*). A watch has the answer ready when the charge comes: so news of a death travels as fast
+//! as gossip, although each node decides for itself. During the check the node is asked directly,
+//! again and again, with the suspected incarnation, so that it can refute by answering.
 //!
 //! | the node | suspicion | charge | watch |
 //! |---|---|---|---|
@@ -22,11 +23,11 @@ use super::ident::Ident;
 use super::wire::{Body, ReportedState};
 use super::{Membership, MembershipEvent};
 
-/// Up to this many nodes, a watch asks as often as a suspicion. In larger clusters many nodes watch a suspect, so each asks
-/// less often. It still has asked enough by the time of the charge.
+/// Up to this many nodes, a watch asks as often as a suspicion. In larger clusters many nodes watch
+/// a suspect, so each asks less often. It still has asked enough by the time of the charge.
 const FEW_WATCHERS: usize = 16;
-/// Unanswered checks that a charge needs to be believed. If a fifth of all datagrams is lost, one of 160 such series fails,
-/// and that takes a false charge as well.
+/// Unanswered checks that a charge needs to be believed. If a fifth of all datagrams is lost, one
+/// of 160 such series fails, and that takes a false charge as well.
 const QUESTIONS: u32 = 5;
 
 /// A node that is being checked.
@@ -63,8 +64,8 @@ impl Membership {
         if check.suspected.is_none() {
             check.suspected = Some(now);
             self.recheck_now(now, subject.id);
-            // The suspect should learn of it soon, by any path, to refute it. And the sooner others learn of it, the
-            // further their own checks are when this one ends.
+            // The suspect should learn of it soon, by any path, to refute it. And the sooner others
+            // learn of it, the further their own checks are when this one ends.
             self.schedule_gossip(now);
         }
     }
@@ -208,7 +209,8 @@ impl Membership {
                 }
                 self.send(id, body, out);
                 self.arm(again, Task::Check(id, serial));
-                // A large cluster learns only of lasting silence, because all of its members would ask the suspect.
+                // A large cluster learns only of lasting silence, because all of its members would
+                // ask the suspect.
                 if is_to_report && stored.state() == State::Alive {
                     let suspect = Member::new(*stored.id(), stored.incarnation(), State::Suspect);
                     self.apply(now, vec![suspect], out);

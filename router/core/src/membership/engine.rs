@@ -1,4 +1,5 @@
-//! Connects foca to the rest: passes events to it, and carries out what it wants sent, scheduled and reported.
+//! Connects foca to the rest: passes events to it, and carries out what it wants sent, scheduled
+//! and reported.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -154,8 +155,8 @@ impl Membership {
         self.call_foca(now, &[], out, |foca, rt| foca.handle_data(&bytes, rt));
     }
 
-    /// Calls foca once and processes all effects. `touched` are the members that the call may change, besides those whose
-    /// probe foca gives up.
+    /// Calls foca once and processes all effects. `touched` are the members that the call may
+    /// change, besides those whose probe foca gives up.
     fn call_foca(
         &mut self,
         now: Now,
@@ -197,7 +198,8 @@ impl Membership {
             self.send_wrapped(now, to, &bytes, out);
         }
         if defunct {
-            // Only an overflow of the incarnation leads here: all other causes are handled before foca sees them.
+            // Only an overflow of the incarnation leads here: all other causes are handled before
+            // foca sees them.
             self.renew_identity(now, self.me.life.renewals, out);
         }
     }
@@ -262,7 +264,8 @@ impl Membership {
         self.arm(now.plus(self.probe_gap()), Task::RepeatProbe(serial));
     }
 
-    /// Time after which a ping is repeated. Probes of neighbours have no indirect pings, and are repeated more often instead.
+    /// Time after which a ping is repeated. Probes of neighbours have no indirect pings, and are
+    /// repeated more often instead.
     fn probe_gap(&self) -> Duration {
         self.pace.repeat_probe() / if self.is_sparse() { 2 } else { 1 }
     }
@@ -274,7 +277,8 @@ impl Membership {
         stored.filter(|stored| *stored.id() == probe.target)
     }
 
-    /// Repeats the ping until the target is heard, so that one lost datagram doesn't look like a dead node.
+    /// Repeats the ping until the target is heard, so that one lost datagram doesn't look like a
+    /// dead node.
     fn repeat_probe(&mut self, now: Now, serial: u64, out: &mut Vec<MembershipEvent>) {
         let next = now.plus(self.probe_gap());
         let Some(probe) = &self.probe else { return };
@@ -422,8 +426,8 @@ impl Membership {
         );
     }
 
-    /// Renews this node's identity after the one with `renewals` was declared dead. Returns whether it did: not too often,
-    /// and not for implausible numbers.
+    /// Renews this node's identity after the one with `renewals` was declared dead. Returns whether
+    /// it did: not too often, and not for implausible numbers.
     pub(super) fn renew(
         &mut self,
         now: Now,

@@ -1,5 +1,5 @@
-//! Discovery of members, also after a split: hellos to all known nodes that are no members, a digest in each datagram, and
-//! lists of live members where the digests differ.
+//! Discovery of members, also after a split: hellos to all known nodes that are no members, a
+//! digest in each datagram, and lists of live members where the digests differ.
 
 use std::time::Duration;
 
@@ -12,13 +12,13 @@ use super::ident::Ident;
 use super::wire::{Body, LIST, ReportedState};
 use super::{Membership, MembershipEvent};
 
-/// Interval at which a node considers sending a hello. CPU quotas have a period of 100 ms, and would
-/// never make a multiple of it late.
+/// Interval at which a node considers sending a hello. CPU quotas have a period of 100 ms, and
+/// would never make a multiple of it late.
 const TICK: Duration = Duration::from_millis(230);
 /// The same in a large cluster without lost nodes.
 const CALM_TICK: Duration = Duration::from_secs(2);
-/// Each lost node gets a hello from some node of the cluster once in so many ticks, that is every 0.9 s. With three nodes this
-/// decides how long a split lasts after its cause is gone.
+/// Each lost node gets a hello from some node of the cluster once in so many ticks, that is every
+/// 0.9 s. With three nodes this decides how long a split lasts after its cause is gone.
 const TICKS_PER_HELLO: u64 = 4;
 /// How long after its start a node without members sends two hellos per tick.
 const EAGER: Duration = Duration::from_secs(3);
@@ -28,12 +28,13 @@ const FEW_LOST: usize = 8;
 pub(super) const SOUGHT_FOR: Duration = Duration::from_secs(60);
 /// Shortest time between hellos to one node, apart from those of ticks.
 pub(super) const HELLO_GAP: Duration = Duration::from_millis(200);
-/// Shortest time between lists to one node because of different digests. It grows while the lists don't help.
+/// Shortest time between lists to one node because of different digests. It grows while the lists
+/// don't help.
 pub(super) const LIST_GAP: Duration = Duration::from_millis(400);
 /// Limit of that time.
 const LIST_GAP_MAX: Duration = Duration::from_secs(5);
-/// With more members, lists to all nodes together also keep a distance of `CROWD_GAP`. When a large cluster starts or
-/// heals, all digests differ, and gossip does most of the work anyway.
+/// With more members, lists to all nodes together also keep a distance of `CROWD_GAP`. When a large
+/// cluster starts or heals, all digests differ, and gossip does most of the work anyway.
 const CROWD: usize = 16;
 const CROWD_GAP: Duration = Duration::from_millis(50);
 /// Shortest time between lists that one node requests.
@@ -43,8 +44,8 @@ const LIST_PARTS: usize = 4;
 /// Most members that get a farewell. The others learn of it from these.
 pub(super) const FAREWELLS: usize = 64;
 
-/// One member's part of the digest, which is the XOR of all parts. FNV-1a with a final mix: it protects against accidents,
-/// not against attacks, because members are authenticated.
+/// One member's part of the digest, which is the XOR of all parts. FNV-1a with a final mix: it
+/// protects against accidents, not against attacks, because members are authenticated.
 pub(super) fn digest_of(ident: &Ident) -> u64 {
     let numbers = [
         ident.life.generation.0.to_be_bytes(),
@@ -160,8 +161,8 @@ impl Membership {
         }
     }
 
-    /// Handles this node's state at another one. Returns whether this node renewed its identity because it counts as dead
-    /// there.
+    /// Handles this node's state at another one. Returns whether this node renewed its identity
+    /// because it counts as dead there.
     fn on_reported(
         &mut self,
         now: Now,
@@ -174,7 +175,8 @@ impl Membership {
             ReportedState::Down(life) => (life, life >= self.me.life),
             ReportedState::Contested(life) => (life, life == self.me.life),
         };
-        // Renewing does not help against a later start. The next start of this node will replace both.
+        // Renewing does not help against a later start. The next start of this node will replace
+        // both.
         lost && life.generation == self.me.life.generation && self.renew(now, life.renewals, out)
     }
 
@@ -196,7 +198,8 @@ impl Membership {
         }
     }
 
-    /// Sends the list of live members and requests the other one's, unless that was done a moment ago.
+    /// Sends the list of live members and requests the other one's, unless that was done a moment
+    /// ago.
     pub(super) fn offer_list(&mut self, now: Now, to: NodeId, out: &mut Vec<MembershipEvent>) {
         let Some(peer) = self.peers.get_mut(&to) else {
             return;

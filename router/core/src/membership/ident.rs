@@ -1,14 +1,14 @@
-//! Identities of members in foca, and their encoding in foca's own buffers. They never leave the node: [`super::wire`] has the
-//! format of datagrams.
+//! Identities of members in foca, and their encoding in foca's own buffers. They never leave the
+//! node: [`super::wire`] has the format of datagrams.
 
 use bytes::{Buf, BufMut};
 use foca::{Codec, Header, Identity, Member, Message, State};
 
 use weft_model::{Generation, NodeId};
 
-/// One life of a node. A life consists of a start, and of the number of times that the node had to renew its identity
-/// within that start because others had declared it dead. Only the start is on disk. A later start replaces all lives of
-/// earlier ones.
+/// One life of a node. A life consists of a start, and of the number of times that the node had to
+/// renew its identity within that start because others had declared it dead. Only the start is on
+/// disk. A later start replaces all lives of earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ident {
     pub(super) id: NodeId,
@@ -25,8 +25,9 @@ pub(super) struct Life {
 impl Identity for Ident {
     type Addr = NodeId;
 
-    /// Always `None`. With foca's own renewal a node hears nothing until a packet arrives, and keeps rumours about its old
-    /// identity (foca 2.0 lib.rs:1097, member.rs:114). `super::engine` creates a new foca instead.
+    /// Always `None`. With foca's own renewal a node hears nothing until a packet arrives, and
+    /// keeps rumours about its old identity (foca 2.0 lib.rs:1097, member.rs:114). `super::engine`
+    /// creates a new foca instead.
     fn renew(&self) -> Option<Self> {
         None
     }
@@ -144,8 +145,8 @@ pub(super) fn state_of(tag: u8) -> Result<State, Garbled> {
     }
 }
 
-/// Writes a message. foca also has Announce, Feed, Broadcast and TurnUndead. weft lets it send only the last one, and uses
-/// hellos and lists instead of the others.
+/// Writes a message. foca also has Announce, Feed, Broadcast and TurnUndead. weft lets it send only
+/// the last one, and uses hellos and lists instead of the others.
 pub(super) fn put_message(message: &Message<Ident>, buf: &mut impl BufMut) {
     let (tag, node, number) = match message {
         Message::Ping(number) => (1, None, *number),

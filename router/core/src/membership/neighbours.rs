@@ -1,9 +1,10 @@
-//! Failure detection in large clusters. SWIM sends datagrams to random members, so each node would need a session with every
-//! other one. Here a node probes only its *neighbours*, and gossips only with them.
+//! Failure detection in large clusters. SWIM sends datagrams to random members, so each node would
+//! need a session with every other one. Here a node probes only its *neighbours*, and gossips only
+//! with them.
 //!
-//! The live members are sorted into several rings, each in another random order. The neighbours of a node are the members
-//! before and after it in each ring. So both ends choose each other without a message, news reaches all nodes in a few steps,
-//! and the rings close when members fail.
+//! The live members are sorted into several rings, each in another random order. The neighbours of
+//! a node are the members before and after it in each ring. So both ends choose each other without
+//! a message, news reaches all nodes in a few steps, and the rings close when members fail.
 
 use std::time::Duration;
 
@@ -16,11 +17,11 @@ use super::ident::Ident;
 use super::wire::Body;
 use super::{Membership, MembershipEvent};
 
-/// Number of rings. If half of a cluster fails, one of a thousand failed nodes has no live neighbour, and is detected once
-/// the rings have closed.
+/// Number of rings. If half of a cluster fails, one of a thousand failed nodes has no live
+/// neighbour, and is detected once the rings have closed.
 const RINGS: u64 = 5;
-/// How long a report of a new start waits for the signed record that proves it. Earlier versions write no such record, so
-/// the node itself is asked then.
+/// How long a report of a new start waits for the signed record that proves it. Earlier versions
+/// write no such record, so the node itself is asked then.
 const PROOF_WAIT: Duration = Duration::from_secs(10);
 
 /// State of a node that talks only to its neighbours.

@@ -1,5 +1,6 @@
-//! Timing of failure detection. The constants were found by simulation with round trips below 150 ms: all nodes know of a death
-//! within some four seconds, and no live node is declared dead while a fifth of all datagrams is lost.
+//! Timing of failure detection. The constants were found by simulation with round trips below 150
+//! ms: all nodes know of a death within some four seconds, and no live node is declared dead while
+//! a fifth of all datagrams is lost.
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -8,9 +9,10 @@ use foca::{Config, PeriodicParams};
 
 /// Largest round-trip time for which the times hold unchanged. Beyond it all times are stretched.
 const NEAR: Duration = Duration::from_millis(150);
-/// Most that the times are stretched by. Even unstretched times declare no live node dead with round trips of 900 ms and a
-/// fifth of all datagrams lost; they only cause more traffic than necessary. And a peer that was suspended shows round
-/// trips of seconds for minutes, which must not delay the detection of other deaths to a quarter of a minute.
+/// Most that the times are stretched by. Even unstretched times declare no live node dead with
+/// round trips of 900 ms and a fifth of all datagrams lost; they only cause more traffic than
+/// necessary. And a peer that was suspended shows round trips of seconds for minutes, which must
+/// not delay the detection of other deaths to a quarter of a minute.
 const SLOWEST: u32 = 2;
 
 /// All times, stretched by a small factor that follows the round-trip time and this node's health.
@@ -31,8 +33,8 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Returns the pace for `rtt`, if it is another one. It slows down at once, but speeds up only well below the limit, so
-    /// that it doesn't oscillate.
+    /// Returns the pace for `rtt`, if it is another one. It slows down at once, but speeds up only
+    /// well below the limit, so that it doesn't oscillate.
     pub(super) fn for_rtt(self, rtt: Duration) -> Option<Self> {
         let fits = |rtt: Duration| {
             let mut stretch = 1;
@@ -85,14 +87,14 @@ impl Pace {
         self.millis(500)
     }
 
-    /// Time that a suspect in a large cluster gets to answer its neighbour, and again to refute the neighbour's report. The
-    /// rest of [`Self::silence`] is enough for all others to ask it.
+    /// Time that a suspect in a large cluster gets to answer its neighbour, and again to refute the
+    /// neighbour's report. The rest of [`Self::silence`] is enough for all others to ask it.
     pub(super) fn refutation(self) -> Duration {
         self.millis(1_100)
     }
 
-    /// How long a suspect must stay silent before it is declared dead. It is longer in larger clusters, where rare losses
-    /// are more likely.
+    /// How long a suspect must stay silent before it is declared dead. It is longer in larger
+    /// clusters, where rare losses are more likely.
     pub(super) fn silence(self, nodes: usize) -> Duration {
         self.millis(match nodes {
             0..=5 => 1_900,
@@ -101,14 +103,15 @@ impl Pace {
         })
     }
 
-    /// How long a node that another one declared dead must stay silent here before this node believes it.
+    /// How long a node that another one declared dead must stay silent here before this node
+    /// believes it.
     pub(super) fn charge(self) -> Duration {
         self.millis(1_000)
     }
 
-    /// Configuration of foca. Its periodic announcements are off: they stop just when two nodes lose each other (foca 2.0
-    /// lib.rs:1336), and `super::hello` replaces them. It doesn't notify dead members either: a hello does, and contains
-    /// their identity.
+    /// Configuration of foca. Its periodic announcements are off: they stop just when two nodes
+    /// lose each other (foca 2.0 lib.rs:1336), and `super::hello` replaces them. It doesn't notify
+    /// dead members either: a hello does, and contains their identity.
     ///
     /// Its times are not stretched, because foca can't change them. Its timers are.
     pub(super) fn config() -> Config {
@@ -119,11 +122,13 @@ impl Pace {
             probe_period: pace.probe_period(),
             probe_rtt: pace.millis(250),
             num_indirect_probes: four,
-            // With foca's own value, 2 for three nodes, news is lost on the way (p99 of a known death 45 s instead of 12).
+            // With foca's own value, 2 for three nodes, news is lost on the way (p99 of a known
+            // death 45 s instead of 12).
             max_transmissions: NonZeroU8::new(15).expect("not zero"),
             // Never reached: `super::checks` decides, with its own times.
             suspect_to_down_after: pace.millis(1),
-            // Never: a dead node stays known until a later life of it appears, and the roster limits their number.
+            // Never: a dead node stays known until a later life of it appears, and the roster
+            // limits their number.
             remove_down_after: None,
             max_packet_size: NonZeroUsize::new(super::MAX_DATAGRAM).expect("not zero"),
             notify_down_members: false,

@@ -1,4 +1,5 @@
-//! Tests with a few nodes on a virtual network with a delay of half a millisecond. One of them may misbehave.
+//! Tests with a few nodes on a virtual network with a delay of half a millisecond. One of them may
+//! misbehave.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

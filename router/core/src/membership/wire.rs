@@ -1,4 +1,5 @@
-//! Encoding of membership datagrams, which are sent inside encrypted sessions. All numbers are big endian.
+//! Encoding of membership datagrams, which are sent inside encrypted sessions. All numbers are big
+//! endian.
 //!
 //! ```text
 //! kind 1 | digest 8 | generation 8 | renewals 8 | incarnation 2 | body
@@ -14,7 +15,8 @@
 //! message    tag 1 | probe number 1 | [node id 32, generation 8, renewals 8]
 //! ```
 //!
-//! Sender and recipient are not included. The session identifies them, so no node can send in another one's name.
+//! Sender and recipient are not included. The session identifies them, so no node can send in
+//! another one's name.
 
 use bytes::{Buf, BufMut};
 use foca::{Incarnation, Member, Message};
@@ -23,7 +25,8 @@ use super::ident::{Garbled, Ident, Life};
 use super::ident::{on_message, take_ident, take_life};
 use super::ident::{put_ident, put_life, put_message, state_of, state_tag};
 
-/// Length of the largest datagram, in bytes. With encryption and headers it fits the smallest MTU of the underlay.
+/// Length of the largest datagram, in bytes. With encryption and headers it fits the smallest MTU
+/// of the underlay.
 pub const MAX_DATAGRAM: usize = 1100;
 /// Length of one member in a datagram, in bytes.
 const MEMBER: usize = 51;

@@ -1,5 +1,5 @@
-//! Decides when this node sweeps its log ([`crate::catalog::Catalog::sweep`]): every minute, and sooner if the log fills up.
-//! Also decides which records of removed nodes are obsolete.
+//! Decides when this node sweeps its log ([`crate::catalog::Catalog::sweep`]): every minute, and
+//! sooner if the log fills up. Also decides which records of removed nodes are obsolete.
 
 use std::time::Duration;
 
@@ -26,9 +26,9 @@ pub(super) struct Cleanup {
 }
 
 impl Cluster {
-    /// What the members have that a sweep waits for. Those that are down must not make another one refuse commands: the sweep
-    /// also voids the records that they return with. A tombstone may wait for another writer's sweep, so any live member's log
-    /// counts.
+    /// What the members have that a sweep waits for. Those that are down must not make another one
+    /// refuse commands: the sweep also voids the records that they return with. A tombstone may
+    /// wait for another writer's sweep, so any live member's log counts.
     fn settled(&self) -> Settled {
         let members = || self.roster().members().map(|member| member.id);
         let is_urgent = members().any(|id| !self.is_down(&id) && self.catalog.is_filling(&id));
@@ -74,7 +74,8 @@ impl Cluster {
     pub(super) fn clean_up(&mut self, now: Now, out: &mut Vec<Output>) {
         self.note_cut_off(now);
 
-        // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of a removed node.
+        // A backup can bring back what was deleted without a sweep. But nobody can sweep the log of
+        // a removed node.
         let [records, ..] = self.catalog.usage();
         let may_sweep = self.all_understand(Abilities::CLEANUP);
         if !may_sweep || records.reaches(Thresholds::current().urgent_percent) {
@@ -95,8 +96,9 @@ impl Cluster {
         }
     }
 
-    /// Deletes the obsolete records of removed nodes. A young cluster has room for them, and `weft why` can then name the removed
-    /// host of a container. While an older member exists, the others accept such records again, so that all agree.
+    /// Deletes the obsolete records of removed nodes. A young cluster has room for them, and
+    /// `weft why` can then name the removed host of a container. While an older member exists, the
+    /// others accept such records again, so that all agree.
     pub(super) fn clean_up_removed(&mut self, now: Now, out: &mut Vec<Output>) {
         let roster = &self.meta.roster;
         let is_due = roster.is_old()

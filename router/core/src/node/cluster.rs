@@ -1,5 +1,6 @@
-//! A member of a cluster. It connects the state machines: each appends its events to a buffer of its own, and
-//! [`Cluster::pump`] passes them on until all buffers are empty. So no machine calls another one.
+//! A member of a cluster. It connects the state machines: each appends its events to a buffer of
+//! its own, and [`Cluster::pump`] passes them on until all buffers are empty. So no machine calls
+//! another one.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -54,7 +55,8 @@ impl Events {
     }
 }
 
-/// The state of a member. Each part's file documents it; methods that need several parts are methods of `Cluster`.
+/// The state of a member. Each part's file documents it; methods that need several parts are
+/// methods of `Cluster`.
 pub(super) struct Cluster {
     // This node.
     pub(super) me: Identity,
@@ -376,8 +378,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a datagram of a session. A handshake may carry a chain of roster records that admits a node, or that forks a
-    /// chain known here.
+    /// Handles a datagram of a session. A handshake may carry a chain of roster records that admits
+    /// a node, or that forks a chain known here.
     fn on_session_datagram(
         &mut self,
         now: Now,
@@ -443,7 +445,8 @@ impl Cluster {
     }
 }
 
-/// Random generator of the carriers. Forked only where a carrier uses it, so that all other random draws stay the same.
+/// Random generator of the carriers. Forked only where a carrier uses it, so that all other random
+/// draws stay the same.
 fn carriers_random(config: &NodeConfig, random: &mut Random) -> Random {
     if config.trusted_subnets.is_empty() && config.esp != Esp::Ready {
         Random::from_seed([0; 32])

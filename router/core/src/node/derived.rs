@@ -1,5 +1,5 @@
-//! Updates everything that depends on roster and catalog after they changed: peers, owners of the address range, addresses in
-//! use, and alarms.
+//! Updates everything that depends on roster and catalog after they changed: peers, owners of the
+//! address range, addresses in use, and alarms.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use weft_model::objects::{Abilities, Kind};
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};
 
-/// Pause between two updates for other members' records, per member of a large cluster. An update takes time in proportion to
-/// the cluster, and a node that catches up gets thousands of records.
+/// Pause between two updates for other members' records, per member of a large cluster. An update
+/// takes time in proportion to the cluster, and a node that catches up gets thousands of records.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(250);
 
 /// Limits how often other members' records cause an update.
@@ -36,7 +36,8 @@ impl Cluster {
         }
     }
 
-    /// Handles the records that have arrived during a pause. Must precede decisions about addresses.
+    /// Handles the records that have arrived during a pause. Must precede decisions about
+    /// addresses.
     pub(super) fn end_pause(&mut self, now: Now, out: &mut Vec<Output>) {
         if !std::mem::take(&mut self.upkeep.pause.is_pending) {
             return;
@@ -62,7 +63,8 @@ impl Cluster {
         self.update_secret(now, out);
     }
 
-    /// A member without a record yet is new. If it were old, it could not have joined with a long roster.
+    /// A member without a record yet is new. If it were old, it could not have joined with a long
+    /// roster.
     fn limit_roster(&mut self) {
         let has_older = self
             .roster()

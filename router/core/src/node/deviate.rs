@@ -1,5 +1,5 @@
-//! Lets a node misbehave, for the simulator: it sends what a later version of weft or a lying member might send. Like any
-//! member it can use only its own key and its own sessions.
+//! Lets a node misbehave, for the simulator: it sends what a later version of weft or a lying
+//! member might send. Like any member it can use only its own key and its own sessions.
 
 use std::time::Duration;
 
@@ -91,7 +91,8 @@ impl Cluster {
         }
     }
 
-    /// Acts as if a copy of this node had signed the second record: the own catalog knows only the first.
+    /// Acts as if a copy of this node had signed the second record: the own catalog knows only the
+    /// first.
     fn write_twins(&mut self, now: Now, out: &mut Vec<Output>) {
         let wall = self.time(now);
         let mut copy = self.catalog.clone();
@@ -118,7 +119,8 @@ impl Cluster {
         };
         let (one, other) = (admit(&mut copy, 0xd1), admit(&mut self.meta.roster, 0xd2));
         if let (Some(one), Some(other)) = (one, other) {
-            // Write the record to this node's own disk: without that, `on_synced` would never release it to the peers.
+            // Write the record to this node's own disk: without that, `on_synced` would never
+            // release it to the peers.
             self.publish_roster(now, other, Vec::new(), out);
             self.send_to_half(now, 5, &one.bytes);
         }

@@ -1,7 +1,8 @@
 //! Holds back everything that depends on a batch until the shell reports that the batch is durable.
 //!
-//! While the disk accepts no writes, a node still applies records of other members, because it can fetch them again. It refuses
-//! requests that need a write first, so that clients can turn to another node.
+//! While the disk accepts no writes, a node still applies records of other members, because it can
+//! fetch them again. It refuses requests that need a write first, so that clients can turn to
+//! another node.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -46,7 +47,8 @@ pub(super) enum Then {
         id: u64,
         answer: Answer,
     },
-    /// Request an address from its owner. The batch makes sure that the address rests here also after a restart.
+    /// Request an address from its owner. The batch makes sure that the address rests here also
+    /// after a restart.
     RequestFromOwner(AddressRequest),
     /// Continue as a later start.
     BecomeLater(Generation),
@@ -78,7 +80,8 @@ impl Writing {
         self.refusal.as_deref()
     }
 
-    /// Keeps `then` until the batch is durable. While the disk accepts no writes, commands fail at once instead.
+    /// Keeps `then` until the batch is durable. While the disk accepts no writes, commands fail at
+    /// once instead.
     fn hold(&mut self, id: u64, then: Vec<Then>, out: &mut Vec<Output>) {
         let then: Vec<Then> = match &self.refusal {
             Some(why) => then
@@ -108,8 +111,8 @@ impl Then {
 }
 
 impl Cluster {
-    /// Queues a batch and takes the steps in `then` once it is durable. An empty batch is durable as soon as all earlier
-    /// ones are.
+    /// Queues a batch and takes the steps in `then` once it is durable. An empty batch is durable
+    /// as soon as all earlier ones are.
     pub(super) fn persist(
         &mut self,
         now: Now,
@@ -208,8 +211,9 @@ impl Cluster {
         }
     }
 
-    /// Queues the roster record that admits a node together with the node's first addresses. Both go into one batch: addresses
-    /// granted to a node that was never admitted, because the power failed in between, would be lost.
+    /// Queues the roster record that admits a node together with the node's first addresses. Both
+    /// go into one batch: addresses granted to a node that was never admitted, because the power
+    /// failed in between, would be lost.
     pub(super) fn publish_admission(
         &mut self,
         now: Now,

@@ -89,7 +89,8 @@ impl Cluster {
                 self.forget_seen(&peer);
                 self.sessions
                     .lose_relay(now, &peer, &mut self.events.sessions);
-                // Without a session nothing shows whether the peer answers. Membership goes on checking it.
+                // Without a session nothing shows whether the peer answers. Membership goes on
+                // checking it.
                 self.changes
                     .mark_view_if(self.peers.set_silent(peer, false));
                 self.changes.mark_tunnels();

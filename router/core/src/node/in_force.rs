@@ -1,5 +1,6 @@
-//! Confirms that all records of a member are in force on the others, that is, in the rules by which their kernels select
-//! backends. A host waits for that before it stops a container, but no longer than necessary.
+//! Confirms that all records of a member are in force on the others, that is, in the rules by which
+//! their kernels select backends. A host waits for that before it stops a container, but no longer
+//! than necessary.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,8 @@ use crate::roster::{Rights, Status};
 use weft_model::objects::{Abilities, Liveness};
 use weft_model::{EndpointId, ErrorKind, NodeId, Now};
 
-/// A member's request about its own records, of which some have not arrived here or don't count yet.
+/// A member's request about its own records, of which some have not arrived here or don't count
+/// yet.
 pub(super) struct EarlyRequest {
     from: NodeId,
     /// The member's number for the request.
@@ -38,7 +40,8 @@ impl Cluster {
         peers
     }
 
-    /// Asks [`Self::confirming_peers`] to confirm this node's records. Returns `purpose` if too many requests wait.
+    /// Asks [`Self::confirming_peers`] to confirm this node's records. Returns `purpose` if too
+    /// many requests wait.
     pub(super) fn request_in_force(
         &mut self,
         now: Now,
@@ -101,7 +104,8 @@ impl Cluster {
         upto: u64,
         out: &mut Vec<Output>,
     ) {
-        // The records of a member that counts as down have no effect, and there are no routes to it.
+        // The records of a member that counts as down have no effect, and there are no routes to
+        // it.
         let is_alive = self.peers.liveness(&from) != Liveness::Down;
         if is_alive && self.catalog.state_of(&from).complete >= upto {
             return self.check_in_force(from, id, out);

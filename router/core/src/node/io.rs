@@ -67,9 +67,11 @@ pub enum Start {
     /// Joins a cluster.
     Join {
         token: Box<Token>,
-        /// Addresses in use on this host. The node refuses to join a cluster whose range would take any of them away.
+        /// Addresses in use on this host. The node refuses to join a cluster whose range would take
+        /// any of them away.
         in_use: Vec<InUse>,
-        /// The key was created for this join. A host that lost its database joins again with its old key.
+        /// The key was created for this join. A host that lost its database joins again with its
+        /// old key.
         key_is_new: bool,
     },
     /// Is a member already. The stored state says of which cluster.
@@ -103,20 +105,22 @@ pub enum Input<'a> {
         local_index: u32,
         from: Path,
     },
-    /// A TCP connection with this remote address closed. Authenticated datagrams had arrived along it.
+    /// A TCP connection with this remote address closed. Authenticated datagrams had arrived along
+    /// it.
     ConnectionLost(SocketAddr),
     /// The batch with this number is durable.
     Persisted(u64),
-    /// The disk accepts no writes, for the given reason; `None` once it does again. The shell keeps the batches and retries.
+    /// The disk accepts no writes, for the given reason; `None` once it does again. The shell keeps
+    /// the batches and retries.
     DiskRefuses(Option<String>),
     /// A batch is overdue. The view then shows this node's changes, although peers don't get them
     /// yet.
     DiskLags,
     /// Reading of the wall clock. The shell sends it at least every few seconds.
     Wall(WallMicros),
-    /// The machine may be a copy of one that still runs, as after resuming a snapshot or when the clock jumped. The node
-    /// replaces all keys and its random generator from this seed before it sends anything else. The generation was read
-    /// before the seed was drawn.
+    /// The machine may be a copy of one that still runs, as after resuming a snapshot or when the
+    /// clock jumped. The node replaces all keys and its random generator from this seed before it
+    /// sends anything else. The generation was read before the seed was drawn.
     Snapshot([u8; 32], VmGeneration),
     /// The host's addresses changed.
     HostAddrs {
@@ -149,7 +153,8 @@ pub enum Input<'a> {
     VxlanDevices(Devices),
     /// State of the ESP keys in the kernel.
     Esp(EspState),
-    /// The kernel decrypted ESP packets of this peer from a new address or port: a NAT changed its mapping.
+    /// The kernel decrypted ESP packets of this peer from a new address or port: a NAT changed its
+    /// mapping.
     EspPort {
         peer: PeerNumber,
         from: (IpAddr, u16),
@@ -160,7 +165,8 @@ pub enum Input<'a> {
         from: [u8; 6],
         nonce: u64,
     },
-    /// A command of a user or a program. The node answers with [`Output::Reply`] under the same number.
+    /// A command of a user or a program. The node answers with [`Output::Reply`] under the same
+    /// number.
     Command(u64, Command),
     /// Answer to [`Output::CheckPublish`].
     PublishChecked {
@@ -220,7 +226,8 @@ pub enum Output {
         request: u64,
         ports: Vec<PublishedPort>,
     },
-    /// Another member requests what [`Command::Drain`] does. Answer with [`Input::InForce`] once it is in force on all members.
+    /// Another member requests what [`Command::Drain`] does. Answer with [`Input::InForce`] once it
+    /// is in force on all members.
     Drain {
         /// Number of the request.
         request: u64,
@@ -254,7 +261,8 @@ pub enum Output {
 /// Why joining failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinFailure {
-    /// A member refused, authenticated by the token's secret; or this host's own state doesn't permit it.
+    /// A member refused, authenticated by the token's secret; or this host's own state doesn't
+    /// permit it.
     Refused(String),
     /// No member answered.
     NoAnswer {
@@ -284,7 +292,8 @@ pub enum Command {
         /// All labels, except those in which this node reports about the attachment: they are kept.
         labels: BTreeMap<String, String>,
     },
-    /// Apply a running container's details to its record. Unlike `Describe`, this undoes no concurrent change.
+    /// Apply a running container's details to its record. Unlike `Describe`, this undoes no
+    /// concurrent change.
     Relabel {
         id: EndpointId,
         details: std::sync::Arc<weft_model::objects::Details>,
@@ -308,9 +317,9 @@ pub enum Command {
         /// False if they listen on IPv6, too.
         only: bool,
     },
-    /// Stop or resume new connections to an attachment. On a host's own attachment it applies to all of the host's
-    /// containers. The answer comes once the record is durable, or for another node's attachment once that node reports
-    /// that the change is in force on all members.
+    /// Stop or resume new connections to an attachment. On a host's own attachment it applies to
+    /// all of the host's containers. The answer comes once the record is durable, or for another
+    /// node's attachment once that node reports that the change is in force on all members.
     Drain {
         id: EndpointId,
         /// False to end draining.
@@ -319,7 +328,8 @@ pub enum Command {
     /// Ask the daemon of another member a question.
     Query {
         node: NodeId,
-        /// An encoded [`Question`](weft_model::diagnostics::Question) of at most [`MAX_DIAGNOSTICS`](weft_model::diagnostics::MAX_DIAGNOSTICS) bytes.
+        /// An encoded [`Question`](weft_model::diagnostics::Question) of at most
+        /// [`MAX_DIAGNOSTICS`](weft_model::diagnostics::MAX_DIAGNOSTICS) bytes.
         question: Vec<u8>,
     },
     /// Wait until all records of this node are in force on all live members that can report it.
@@ -333,7 +343,8 @@ pub enum Command {
     AddName(NameSpec),
     /// Unbind a DNS name from one address, or from all.
     RemoveName(BoundName, Option<IpAddr>),
-    /// Create a network. The second value lists addresses in use on this host, which the network must not cover.
+    /// Create a network. The second value lists addresses in use on this host, which the network
+    /// must not cover.
     CreateNetwork(NetworkSpec, Vec<InUse>),
     /// Remove a network without endpoints.
     RemoveNetwork(NetworkName),
@@ -345,8 +356,9 @@ pub enum Command {
     SetMulticast(NetworkName, bool),
     /// Create an invitation.
     MintToken(TokenRequest),
-    /// Search for members at the addresses in an invitation to this cluster. That does not count as a use of it. For an
-    /// invitation to another cluster: check whether this host may leave its own cluster for that one.
+    /// Search for members at the addresses in an invitation to this cluster. That does not count as
+    /// a use of it. For an invitation to another cluster: check whether this host may leave its own
+    /// cluster for that one.
     SearchAt(Box<Token>),
     /// Remove a member permanently.
     RemoveNode {
@@ -357,7 +369,8 @@ pub enum Command {
     },
     /// Withdraw this node's pending removal of the member with this name or id.
     CancelRemoval(String),
-    /// Replace the cluster's secret. The old one remains valid until all members accept the new one.
+    /// Replace the cluster's secret. The old one remains valid until all members accept the new
+    /// one.
     ReplaceSecret,
     /// List the members for which the old secret remains valid.
     WithOldSecret,
@@ -376,11 +389,13 @@ pub enum Reply {
     Network(NetworkView),
     /// Answer to `MintToken`: the token's text, which is a secret.
     Token(String),
-    /// Answer to `RemoveNode`, once all addresses of the node are free again, and to `CancelRemoval`.
+    /// Answer to `RemoveNode`, once all addresses of the node are free again, and to
+    /// `CancelRemoval`.
     Removed { node: NodeId, name: String },
     /// Answer to `WithOldSecret`: names for people.
     Members(Vec<String>),
-    /// Answer to `Query`: the encoded answer to its [`Question`](weft_model::diagnostics::Question).
+    /// Answer to `Query`: the encoded answer to its
+    /// [`Question`](weft_model::diagnostics::Question).
     Data(Vec<u8>),
     /// Answer to all other commands.
     Done,
@@ -441,8 +456,8 @@ pub enum Request {
     SpaceIn(Ipv4Net),
     /// Grant me all that you own of this block: I create a network from it.
     Block(Ipv4Net),
-    /// Answer once your kernel selects backends according to all of my records up to this sequence. Only for members with
-    /// [`Abilities::HEALTH`](weft_model::objects::Abilities::HEALTH).
+    /// Answer once your kernel selects backends according to all of my records up to this sequence.
+    /// Only for members with [`Abilities::HEALTH`](weft_model::objects::Abilities::HEALTH).
     InForce {
         /// Last sequence.
         upto: u64,

@@ -1,5 +1,6 @@
-//! How far the current start of the node has come. A node may write records and allocate addresses only once it knows all
-//! records that it wrote in earlier starts, and owns a part of the address range.
+//! How far the current start of the node has come. A node may write records and allocate addresses
+//! only once it knows all records that it wrote in earlier starts, and owns a part of the address
+//! range.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,8 +14,8 @@ use weft_model::{EndpointId, Generation, Now};
 const GRANT_DELAY: Duration = Duration::from_millis(500);
 /// How long a new node requests others for a part of the default network.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(8);
-/// How far ahead of this node's generation another one is believed to be. Generations count seconds since 1970, or starts.
-/// The limit keeps a lying peer from exhausting the numbers.
+/// How far ahead of this node's generation another one is believed to be. Generations count seconds
+/// since 1970, or starts. The limit keeps a lying peer from exhausting the numbers.
 const MAX_LEAP: u64 = 1 << 32;
 
 /// State of the current start. See the module's documentation.
@@ -29,7 +30,8 @@ pub(super) struct Life {
     brought_along: Vec<Endpoint>,
     /// The node may write records and allocate addresses.
     ready: bool,
-    /// Endpoints released before the node was ready. They are hidden now, and their records are removed later.
+    /// Endpoints released before the node was ready. They are hidden now, and their records are
+    /// removed later.
     released: BTreeSet<EndpointId>,
     /// [`Output::Ready`] was sent.
     announced: bool,
@@ -84,8 +86,8 @@ impl Life {
         std::mem::take(&mut self.brought_along)
     }
 
-    /// Whether peers know this start and it has written records. Then a later start in their memory is another process with
-    /// this node's key.
+    /// Whether peers know this start and it has written records. Then a later start in their memory
+    /// is another process with this node's key.
     pub(super) fn is_in_use(&self) -> bool {
         self.is_known && self.ready
     }
@@ -159,8 +161,9 @@ impl Cluster {
         out.push(Output::Reply(id, Ok(Reply::Done)));
     }
 
-    /// Whether the node still waits for a part of the default network. The part comes with the welcome, or other members are
-    /// asked for one. After [`SPACE_TIMEOUT`] the node starts without one, so that a full default network keeps no host out.
+    /// Whether the node still waits for a part of the default network. The part comes with the
+    /// welcome, or other members are asked for one. After [`SPACE_TIMEOUT`] the node starts without
+    /// one, so that a full default network keeps no host out.
     fn awaits_space(&mut self, now: Now) -> bool {
         if self.has_default_space() {
             return false;

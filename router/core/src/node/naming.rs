@@ -1,4 +1,5 @@
-//! The node's name: the last one that an administrator set, or else the machine's name, which the node then follows.
+//! The node's name: the last one that an administrator set, or else the machine's name, which the
+//! node then follows.
 
 use super::cluster::Cluster;
 use super::entry::meta::Meta;
@@ -7,7 +8,8 @@ use crate::catalog::Catalog;
 use crate::store::{Batch, Stored, Table};
 use weft_model::{Label, NodeId, NodeName, Now};
 
-/// Key of a row with the machine's name while the node follows it. The row is empty once an administrator has named the node.
+/// Key of a row with the machine's name while the node follows it. The row is empty once an
+/// administrator has named the node.
 const FOLLOWED: &[u8] = b"machine-name";
 
 /// Origin of a node's name.

@@ -86,8 +86,8 @@ impl Peers {
         }
     }
 
-    /// Liveness as other parts of weft see it. They would drop a peer's services as soon as it is down, so a peer that this
-    /// start has not heard yet is not down for the first seconds.
+    /// Liveness as other parts of weft see it. They would drop a peer's services as soon as it is
+    /// down, so a peer that this start has not heard yet is not down for the first seconds.
     pub(super) fn shown_liveness(&self, id: &NodeId) -> Liveness {
         match self.liveness(id) {
             Liveness::Down if self.unheard.contains(id) => Liveness::Unheard,

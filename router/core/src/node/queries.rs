@@ -1,4 +1,5 @@
-//! Passes on questions between the daemons of members: see [`Question`](weft_model::diagnostics::Question).
+//! Passes on questions between the daemons of members: see
+//! [`Question`](weft_model::diagnostics::Question).
 
 use super::cluster::Cluster;
 use super::io::{Answer, Output, Reply};

@@ -1,9 +1,10 @@
-//! Replaces the cluster's secret. A member writes the new one into the catalog. All members accept both secrets until each of
-//! them has announced that it accepts the new one; then the old one is void. Sessions continue, because their keys don't
-//! depend on it.
+//! Replaces the cluster's secret. A member writes the new one into the catalog. All members accept
+//! both secrets until each of them has announced that it accepts the new one; then the old one is
+//! void. Sessions continue, because their keys don't depend on it.
 //!
-//! INVARIANT: two members always accept a common secret, also if several are created at the same time. A member forgets the
-//! others only for one that all members accept, and then keeps that one until all accept a later one.
+//! INVARIANT: two members always accept a common secret, also if several are created at the same
+//! time. A member forgets the others only for one that all members accept, and then keeps that one
+//! until all accept a later one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

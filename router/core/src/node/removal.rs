@@ -1,6 +1,6 @@
-//! Permanent removal of nodes, by an administrator on another node or by the node itself. The node's key is void at once.
-//! Its part of the address range is free once its voters have noted the removal ([`super::space`]), or at once if an
-//! administrator declares the node destroyed.
+//! Permanent removal of nodes, by an administrator on another node or by the node itself. The
+//! node's key is void at once. Its part of the address range is free once its voters have noted the
+//! removal ([`super::space`]), or at once if an administrator declares the node destroyed.
 
 mod ephemeral;
 mod observed;
@@ -56,7 +56,8 @@ pub(super) struct Removals {
     classified: u64,
     observations: Observations,
     first_seen: pending::FirstSeen,
-    /// Number of approvals, and revision of the roster, for which this node's next revocation would wait.
+    /// Number of approvals, and revision of the roster, for which this node's next revocation would
+    /// wait.
     waits_at: Option<(usize, u64)>,
 }
 
@@ -255,8 +256,8 @@ impl Cluster {
         !members.is_empty() && members.iter().all(|id| self.is_down(id))
     }
 
-    /// Approves removals of nodes that this node saw down by itself. A member's first removal takes effect at once; its next
-    /// one waits until a majority approves the first.
+    /// Approves removals of nodes that this node saw down by itself. A member's first removal takes
+    /// effect at once; its next one waits until a majority approves the first.
     fn approve_dead_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         let pending = self.roster().pending().iter();
         let records: Vec<_> = pending
@@ -292,7 +293,8 @@ impl Cluster {
         }
     }
 
-    /// Ends communication with nodes that are no members any more: removed nodes, and nodes whose admission is void.
+    /// Ends communication with nodes that are no members any more: removed nodes, and nodes whose
+    /// admission is void.
     pub(super) fn disconnect_removed(&mut self, now: Now, out: &mut Vec<Output>) {
         let linked = self.sessions.linked().chain(self.peers.membership.known());
         let strangers: BTreeSet<NodeId> = linked
@@ -310,7 +312,8 @@ impl Cluster {
         }
     }
 
-    /// Notifies nodes that were just removed, over sessions that end now. Raises an alarm if this node is one of them.
+    /// Notifies nodes that were just removed, over sessions that end now. Raises an alarm if this
+    /// node is one of them.
     fn notify_removed(&mut self, now: Now, removed: &BTreeSet<NodeId>, out: &mut Vec<Output>) {
         for id in removed {
             if !self.sessions.peers().any(|session| session.peer == *id) {
@@ -358,7 +361,8 @@ impl Cluster {
         subject: &NodeId,
         out: &mut Vec<Output>,
     ) -> Result<(), RosterError> {
-        // Name the last record that this node can send to others, so that all members can come to know them all.
+        // Name the last record that this node can send to others, so that all members can come to
+        // know them all.
         let last = self.catalog.state_of(subject).complete;
         let voters = self.live_voters(subject);
         let issued = self
@@ -381,8 +385,8 @@ impl Cluster {
         }
     }
 
-    /// Records that this node knows of removals by other members, unless enough members do so. A removal must survive the
-    /// loss of the member that issued it.
+    /// Records that this node knows of removals by other members, unless enough members do so. A
+    /// removal must survive the loss of the member that issued it.
     pub(super) fn witness_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         let revision = Some(self.roster().revision());
         if std::mem::replace(&mut self.removals.witnessed, revision) == revision
@@ -412,7 +416,8 @@ impl Cluster {
         }
     }
 
-    /// Removes nodes again whose removal was on a void branch of a forked chain. Removing them twice would have no effect.
+    /// Removes nodes again whose removal was on a void branch of a forked chain. Removing them
+    /// twice would have no effect.
     pub(super) fn restore_removals(&mut self, now: Now, out: &mut Vec<Output>) {
         if !self.life.is_ready() || !self.is_member() || mutation::is_on(Mutation::ForgetWitnesses)
         {
@@ -431,7 +436,8 @@ impl Cluster {
         }
     }
 
-    /// Approves another member's removal of the node, because an administrator here requested it, too.
+    /// Approves another member's removal of the node, because an administrator here requested it,
+    /// too.
     fn confirm(&mut self, now: Now, removal: &PendingRemoval, out: &mut Vec<Output>) {
         let record = self
             .roster()
@@ -461,8 +467,8 @@ impl Cluster {
         self.finish_removals(now, out);
     }
 
-    /// Finds a member by its name or id, or else a removed node that still matters: it owns addresses, is a voter, or its removal
-    /// is the last one of another member.
+    /// Finds a member by its name or id, or else a removed node that still matters: it owns
+    /// addresses, is a voter, or its removal is the last one of another member.
     fn find_node(&self, text: &str) -> Result<(NodeId, String), (ErrorKind, String)> {
         let roster = self.roster();
         let is_meant =

@@ -1,6 +1,7 @@
-//! Writes this node's records again when other records with the same sequences came back: the node lost them with an old disk,
-//! or another copy of the node wrote them. The new records get higher sequences. A copy does the same in turn, so repairs
-//! are delayed more and more: otherwise both copies would flood the cluster with all of their records until one is stopped.
+//! Writes this node's records again when other records with the same sequences came back: the node
+//! lost them with an old disk, or another copy of the node wrote them. The new records get higher
+//! sequences. A copy does the same in turn, so repairs are delayed more and more: otherwise both
+//! copies would flood the cluster with all of their records until one is stopped.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Requests between members. Every request has a deadline. A request to several members ends with the first refusal, the
-//! last answer, or the deadline.
+//! Requests between members. Every request has a deadline. A request to several members ends with
+//! the first refusal, the last answer, or the deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -100,7 +100,8 @@ struct Waiting {
 pub(super) struct Requests {
     next: u64,
     waiting: BTreeMap<u64, Waiting>,
-    /// Requests of other members that the shell works on: the member and its number for the request.
+    /// Requests of other members that the shell works on: the member and its number for the
+    /// request.
     checks: BTreeMap<u64, (NodeId, u64)>,
     /// Requests about records that have not arrived yet, oldest first.
     early: VecDeque<EarlyRequest>,
@@ -124,8 +125,8 @@ impl Requests {
         })
     }
 
-    /// Keeps a request that the shell works on, and returns its number. Drops the oldest if there are too many: by then its
-    /// sender has given up.
+    /// Keeps a request that the shell works on, and returns its number. Drops the oldest if there
+    /// are too many: by then its sender has given up.
     pub(super) fn check(&mut self, from: NodeId, id: u64) -> u64 {
         if self.checks.len() >= MAX_CHECKS {
             self.checks.pop_first();
@@ -140,8 +141,8 @@ impl Requests {
         self.checks.remove(&request)
     }
 
-    /// Keeps a request until the records that it is about arrive. Drops the oldest if there are too many: by then its sender
-    /// has given up.
+    /// Keeps a request until the records that it is about arrive. Drops the oldest if there are too
+    /// many: by then its sender has given up.
     pub(super) fn postpone(&mut self, request: EarlyRequest) {
         if self.early.len() >= MAX_CHECKS {
             self.early.pop_front();
@@ -159,8 +160,8 @@ impl Requests {
 }
 
 impl Cluster {
-    /// Sends a request to `peers` and keeps `purpose` for the answer. Returns `purpose` if there are no peers or too many
-    /// requests.
+    /// Sends a request to `peers` and keeps `purpose` for the answer. Returns `purpose` if there
+    /// are no peers or too many requests.
     pub(super) fn send_request(
         &mut self,
         now: Now,
@@ -373,7 +374,8 @@ impl Cluster {
     ) {
         match (purpose, last) {
             (Purpose::Publish { command, service }, Some((node, Answer::Held(owner)))) => {
-                // The text comes from another host: drop control characters, which could change the terminal.
+                // The text comes from another host: drop control characters, which could change the
+                // terminal.
                 let owner: String = owner
                     .chars()
                     .filter(|c| !c.is_control())
@@ -386,7 +388,8 @@ impl Cluster {
                 );
                 fail(command, ErrorKind::Conflict, text, out);
             }
-            // Nodes that did not answer in time check the ports when the record arrives, and report conflicts.
+            // Nodes that did not answer in time check the ports when the record arrives, and report
+            // conflicts.
             (Purpose::Publish { command, service }, _) => {
                 self.store_service(now, command, *service, out)
             }
@@ -515,7 +518,8 @@ impl Cluster {
         }
     }
 
-    /// Quotes an error of another node, without control characters, which could change the terminal.
+    /// Quotes an error of another node, without control characters, which could change the
+    /// terminal.
     pub(super) fn quote(&self, node: &NodeId, words: &str) -> String {
         let words: String = words
             .chars()

@@ -1,6 +1,7 @@
-//! Ownership of parts of the address range over time. This node records the voters of its own part, promises to honour the
-//! voters that other nodes recorded, notes removals, and takes over the parts of removed nodes. [`crate::voters`] has the
-//! rules. Every step is a record: it is durable before others see it, and members that were away receive it later.
+//! Ownership of parts of the address range over time. This node records the voters of its own part,
+//! promises to honour the voters that other nodes recorded, notes removals, and takes over the
+//! parts of removed nodes. [`crate::voters`] has the rules. Every step is a record: it is durable
+//! before others see it, and members that were away receive it later.
 
 mod destroyed;
 pub(super) mod donations;
@@ -29,10 +30,11 @@ use weft_model::waits::Wait;
 use weft_model::warning::ClusterWarning;
 use weft_model::{AddressPlan, EndpointId, NetworkName, NodeId, Now};
 
-/// Shortest time between two sets of voters, so that ten hosts that join together need one new set, not ten.
+/// Shortest time between two sets of voters, so that ten hosts that join together need one new set,
+/// not ten.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long an address may lie in another node's part before this node gives it up. This one applies if the part was taken by
-/// force, or if another node confirmed the owner.
+/// How long an address may lie in another node's part before this node gives it up. This one
+/// applies if the part was taken by force, or if another node confirmed the owner.
 const LOST_FOR_SURE: Duration = Duration::from_secs(2);
 /// The same, if no other node confirmed the owner.
 const LOST: Duration = Duration::from_secs(60);
@@ -50,7 +52,8 @@ pub(super) struct Space {
     /// Owners according to the records. [`Allocator::ring`] is ahead of it.
     pub(super) ring: Ring,
     pub(super) allocator: Allocator,
-    /// Revision of grants and votes, and digest and revision of the roster, for which the ring was checked.
+    /// Revision of grants and votes, and digest and revision of the roster, for which the ring was
+    /// checked.
     checked: Option<(u64, u64, u64)>,
     /// Revisions of grants and roster from which the ring was computed.
     computed_from: Option<(u64, u64)>,
@@ -78,8 +81,8 @@ pub(super) struct Space {
     lost: BTreeMap<EndpointId, Now>,
     /// Number of these endpoints, per network, for which this node has found no other address.
     stranded: BTreeMap<NetworkName, usize>,
-    /// Revisions of votes by force, of own votes, of sets of voters and of the roster, for which no promise was
-    /// missing.
+    /// Revisions of votes by force, of own votes, of sets of voters and of the roster, for which no
+    /// promise was missing.
     promised: Option<(Option<u64>, u64, u64, u64)>,
 }
 
@@ -114,13 +117,15 @@ impl Space {
         due.into_iter().chain(rested).min()
     }
 
-    /// Time since which the node has waited for a part of the default network, from the first call on.
+    /// Time since which the node has waited for a part of the default network, from the first call
+    /// on.
     pub(super) fn waits_since(&mut self, now: Now) -> Now {
         *self.waits_since.get_or_insert(now)
     }
 
-    /// Updates the owners of addresses and the addresses in use after these changes of the catalog. Returns whether anything
-    /// about the owners changed, also if only votes did, and a batch to write.
+    /// Updates the owners of addresses and the addresses in use after these changes of the catalog.
+    /// Returns whether anything about the owners changed, also if only votes did, and a batch to
+    /// write.
     pub(super) fn update(
         &mut self,
         now: Now,
@@ -225,9 +230,9 @@ impl Cluster {
         self.roster().revoked().keys().copied().collect()
     }
 
-    /// Claims addresses that fell back to a removed node. A removal names the last valid record of the removed node, as far
-    /// as the remover knew. Addresses granted to this node by a later record are in use here, and the giver's voters never
-    /// locked them, so this node claims them.
+    /// Claims addresses that fell back to a removed node. A removal names the last valid record of
+    /// the removed node, as far as the remover knew. Addresses granted to this node by a later
+    /// record are in use here, and the giver's voters never locked them, so this node claims them.
     fn reclaim_granted(&mut self, now: Now, out: &mut Vec<Output>) {
         let Some(before) = self.space.former_ring.take() else {
             return;
@@ -257,7 +262,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this node has granted any of these addresses to others after `before`, which may come from an old disk.
+    /// Whether this node has granted any of these addresses to others after `before`, which may
+    /// come from an old disk.
     fn gave_away_since(&self, (start, last): Interval, before: &Ring) -> bool {
         let next = before.takeover(start, last, self.me.id(), false);
         let grants = self.catalog.grants();
@@ -268,9 +274,9 @@ impl Cluster {
         })
     }
 
-    /// Takes back addresses granted to nodes that the roster no longer knows, because the branch of a forked chain that
-    /// admitted them is void. This node must agree with others first: after restoring an old disk it may not know all
-    /// members yet.
+    /// Takes back addresses granted to nodes that the roster no longer knows, because the branch of
+    /// a forked chain that admitted them is void. This node must agree with others first: after
+    /// restoring an old disk it may not know all members yet.
     fn take_back(&mut self, now: Now, out: &mut Vec<Output>) {
         if self.roster().forks().is_empty() {
             return;
@@ -340,11 +346,12 @@ impl Cluster {
         }
     }
 
-    /// Moves own endpoints to new addresses where the ring gives their addresses to another node. That happens if both
-    /// sides of a split took a removed node's part by force, and the other side's claim won. The containers keep running.
+    /// Moves own endpoints to new addresses where the ring gives their addresses to another node.
+    /// That happens if both sides of a split took a removed node's part by force, and the other
+    /// side's claim won. The containers keep running.
     ///
-    /// A node that was restored from a backup knows its endpoints before it knows the grants of their addresses. So the
-    /// loss must last for a while, or be confirmed by other nodes.
+    /// A node that was restored from a backup knows its endpoints before it knows the grants of
+    /// their addresses. So the loss must last for a while, or be confirmed by other nodes.
     fn readdress(&mut self, now: Now, out: &mut Vec<Output>) {
         let before = std::mem::take(&mut self.space.lost);
         let mut stranded = BTreeMap::new();
@@ -474,8 +481,8 @@ impl Cluster {
         let _ = self.put(now, &Object::Voters(set), Vec::new(), out);
     }
 
-    /// Chooses this node, then its present voters, then other members that are up. Absent voters are dropped while a majority
-    /// can still agree to that.
+    /// Chooses this node, then its present voters, then other members that are up. Absent voters
+    /// are dropped while a majority can still agree to that.
     fn choose_voters(&self, before: Option<&Voters>) -> Vec<NodeId> {
         let old = before
             .into_iter()
@@ -507,7 +514,8 @@ impl Cluster {
         voters
     }
 
-    /// Locks everything but the requested addresses, those that the next request would get, and the spare ones.
+    /// Locks everything but the requested addresses, those that the next request would get, and the
+    /// spare ones.
     fn choose_locks(&self) -> Vec<Interval> {
         let mut open: Vec<Interval> = self.space.wanted.iter().copied().collect();
         let networks = self.catalog.network_blocks();
@@ -522,7 +530,8 @@ impl Cluster {
         locked
     }
 
-    /// Whether the locks are still useful: they must leave some addresses to grant, and cover most of the others.
+    /// Whether the locks are still useful: they must leave some addresses to grant, and cover most
+    /// of the others.
     fn are_locks_useful(&self, locked: &[Interval]) -> bool {
         let parts = self.space.ring.parts(&self.me.id());
         let all: u64 = parts.iter().copied().map(size).sum();
@@ -538,8 +547,8 @@ impl Cluster {
     }
 }
 
-/// Computes the owners of the address range. It ignores grants to nodes that never became members, because a removed node
-/// admitted them too late: their part still belongs to the giver.
+/// Computes the owners of the address range. It ignores grants to nodes that never became members,
+/// because a removed node admitted them too late: their part still belongs to the giver.
 pub(super) fn ring_of(meta: &Meta, catalog: &Catalog) -> Ring {
     let mut grants = catalog.grants();
     grants.retain(|(giver, grant)| !meta.roster.was_never_admitted(&grant.to, giver));

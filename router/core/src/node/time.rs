@@ -1,4 +1,5 @@
-//! Applies the cluster's clock: alarms for wrong clocks, and new stamps for records that were stamped in the future.
+//! Applies the cluster's clock: alarms for wrong clocks, and new stamps for records that were
+//! stamped in the future.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Periodic work of a member: it publishes its node record, keeps records and roster tidy, and raises alarms for conditions
-//! that only an administrator can resolve.
+//! Periodic work of a member: it publishes its node record, keeps records and roster tidy, and
+//! raises alarms for conditions that only an administrator can resolve.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,7 +67,8 @@ impl Upkeep {
 }
 
 impl Cluster {
-    /// Periodic work: deletes tombstones that all members have, and shortens long chains of admissions.
+    /// Periodic work: deletes tombstones that all members have, and shortens long chains of
+    /// admissions.
     pub(super) fn run_housekeeping(&mut self, now: Now, out: &mut Vec<Output>) {
         if now < self.upkeep.housekeeping || !self.life.is_ready() {
             return;
@@ -112,7 +113,8 @@ impl Cluster {
         self.request_shares(now);
     }
 
-    /// Admits members again whose chain of admissions is too long: a handshake has room for three links.
+    /// Admits members again whose chain of admissions is too long: a handshake has room for three
+    /// links.
     pub(super) fn shorten_chains(&mut self, now: Now, out: &mut Vec<Output>) {
         let near = self
             .meta
@@ -138,7 +140,8 @@ impl Cluster {
         }
     }
 
-    /// Raises alarms for objects that were created twice under one name during a split. One of the two stays in force.
+    /// Raises alarms for objects that were created twice under one name during a split. One of the
+    /// two stays in force.
     pub(super) fn report_duplicates(&mut self, all: Vec<Duplicate>, out: &mut Vec<Output>) {
         for duplicate in all {
             let warning = ClusterWarning::CreatedTwice {

@@ -1,5 +1,5 @@
-//! Computes the [`View`] and the table of tunnels from the states of a member's parts. The shell plans routes, rules and
-//! names from them.
+//! Computes the [`View`] and the table of tunnels from the states of a member's parts. The shell
+//! plans routes, rules and names from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -63,7 +63,8 @@ impl Changes {
         }
     }
 
-    /// Notifies the shell of changed tunnels, which are part of the view, too. Returns whether they changed.
+    /// Notifies the shell of changed tunnels, which are part of the view, too. Returns whether they
+    /// changed.
     pub(super) fn show_tunnels(&mut self, out: &mut Vec<Output>) -> bool {
         let changed = std::mem::take(&mut self.tunnels);
         if changed {
@@ -117,8 +118,8 @@ impl Cluster {
         }
     }
 
-    /// Abilities of each member, by its record and its current session. A member that went back to an older version announces
-    /// that in its session first.
+    /// Abilities of each member, by its record and its current session. A member that went back to
+    /// an older version announces that in its session first.
     pub(super) fn abilities(&self) -> BTreeMap<NodeId, Abilities> {
         let members = self.roster().members().map(|member| member.id);
         let recorded = members.map(|id| {
@@ -241,8 +242,9 @@ impl Cluster {
             .collect()
     }
 
-    /// Endpoints whose addresses belong to their nodes, so that no node can take another's address by writing a record. Own
-    /// endpoints are always included: this node must see them to give them new addresses.
+    /// Endpoints whose addresses belong to their nodes, so that no node can take another's address
+    /// by writing a record. Own endpoints are always included: this node must see them to give them
+    /// new addresses.
     fn validated(&self, mut endpoints: Vec<Endpoint>) -> Vec<Endpoint> {
         endpoints.retain(|endpoint| !self.life.is_released(&endpoint.id));
         for endpoint in &mut endpoints {
@@ -298,7 +300,8 @@ impl Cluster {
     fn members(&self) -> Vec<Member> {
         let mut prefixes = self.space.ring.prefixes_by_owner(&self.space.plan);
         let sessions = self.sessions_by_peer();
-        // The packet that starts a session needs a route with an MTU. Most paths of a host have the same one.
+        // The packet that starts a session needs a route with an MTU. Most paths of a host have the
+        // same one.
         let smallest = sessions.values().filter_map(|session| session.mtu).min();
         let is_sparse = self.peers.membership.is_sparse();
         let without_session = is_sparse.then_some(smallest.unwrap_or(IPV6_MIN_MTU));

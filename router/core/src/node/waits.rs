@@ -60,7 +60,8 @@ impl Cluster {
         *id != self.me.id() && self.peers.shown_liveness(id) == Liveness::Down
     }
 
-    /// Returns the wait of an owner that has lost the majority of its voters, if that matters or has lasted.
+    /// Returns the wait of an owner that has lost the majority of its voters, if that matters or
+    /// has lasted.
     fn missing_voters(&self, owner: &NodeId) -> Option<Wait> {
         let (wait, silent) = self.lost_majority(owner)?;
         let locked = self.succession().locked(owner);

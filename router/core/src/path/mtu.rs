@@ -1,5 +1,5 @@
-//! Path MTU discovery: datagram packetization layer PMTUD (RFC 8899) with encrypted echo requests as probes. ICMP messages are
-//! only hints, because they may be filtered or forged.
+//! Path MTU discovery: datagram packetization layer PMTUD (RFC 8899) with encrypted echo requests
+//! as probes. ICMP messages are only hints, because they may be filtered or forged.
 //!
 //! ```text
 //!          ceiling known             found              10 s of traffic
@@ -19,10 +19,11 @@ use weft_model::layout::IPV6_MIN_MTU;
 
 /// Packet size that every path without a relay is assumed to carry.
 pub(crate) const BASE: u16 = IPV6_MIN_MTU;
-/// Smallest size that weft works with. Its own messages are nearly as long and can't be split. IPv4 paths may be narrower than
-/// [`BASE`]; IPv6 paths may not.
+/// Smallest size that weft works with. Its own messages are nearly as long and can't be split. IPv4
+/// paths may be narrower than [`BASE`]; IPv6 paths may not.
 pub(crate) const FLOOR: u16 = 1200;
-/// Ethernet's MTU. If the kernel permits it, it is used before any probe was answered, because nearly every path carries it.
+/// Ethernet's MTU. If the kernel permits it, it is used before any probe was answered, because
+/// nearly every path carries it.
 const USUAL: u16 = 1500;
 /// Sizes of common links and tunnels. Only these are probed, so a search takes a few round trips.
 const COMMON: [u16; 22] = [
@@ -133,7 +134,8 @@ impl Mtu {
             _ => {}
         }
         let hoped = self.ceiling.min(USUAL);
-        // A search for a larger size must not send traffic into the black hole that the last one found.
+        // A search for a larger size must not send traffic into the black hole that the last one
+        // found.
         let is_measured = self.raised.is_some() && self.confirmed.is_some();
         let is_too_much = is_measured || self.bad.is_some_and(|bad| hoped >= bad);
         let is_narrow = self.bad.is_some_and(|bad| bad <= self.base);

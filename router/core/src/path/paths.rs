@@ -25,8 +25,8 @@ const MAX_HEARD: usize = 4;
 const MAX_SOURCES: usize = 8;
 /// Most relays that are tried.
 pub(crate) const MAX_RELAYS: usize = 3;
-/// Interval of echo requests to an address from which the peer was heard. An attacker between the hosts could choose such an
-/// address, so the rate is limited.
+/// Interval of echo requests to an address from which the peer was heard. An attacker between the
+/// hosts could choose such an address, so the rate is limited.
 const HEARD_INTERVAL: Duration = Duration::from_secs(1);
 /// First interval of echo requests along a path that may replace the current one at once: better
 /// paths, and all paths while the current one is silent.
@@ -36,17 +36,19 @@ const MAX_SILENT_INTERVAL: Duration = Duration::from_secs(4);
 /// Longest interval of echo requests along better paths, under traffic and without.
 const BETTER_BUSY: Duration = Duration::from_secs(30);
 const BETTER_IDLE: Duration = Duration::from_secs(300);
-/// The same while the current path is a TCP connection. There one lost segment delays all data, so weft leaves it as soon as
-/// possible.
+/// The same while the current path is a TCP connection. There one lost segment delays all data, so
+/// weft leaves it as soon as possible.
 const FROM_TCP_BUSY: Duration = Duration::from_secs(3);
 const FROM_TCP_IDLE: Duration = Duration::from_secs(30);
 /// Interval of echo requests along equal or worse paths, under traffic.
 const OTHERS_BUSY: Duration = Duration::from_secs(120);
 /// Round trips to measure before a path counts as faster than another.
 const SAMPLES: u32 = 3;
-/// How long the current path may take to answer, besides its round-trip time, once the peer sends from elsewhere.
+/// How long the current path may take to answer, besides its round-trip time, once the peer sends
+/// from elsewhere.
 const DOUBT: Duration = Duration::from_millis(200);
-/// Unanswered probes in a row after which a path counts as broken in this direction, although packets of the peer arrive.
+/// Unanswered probes in a row after which a path counts as broken in this direction, although
+/// packets of the peer arrive.
 const ONE_WAY: u32 = 4;
 /// Time that these probes must span, besides the round-trip time.
 const ONE_WAY_AFTER: Duration = Duration::from_millis(350);
@@ -97,8 +99,8 @@ impl Paths {
         super::class(path, &self.trusted)
     }
 
-    /// Order of preference, lowest first. In each class, paths by the kernel's own choice of source address come first, because
-    /// the administrator's routes prefer them.
+    /// Order of preference, lowest first. In each class, paths by the kernel's own choice of source
+    /// address come first, because the administrator's routes prefer them.
     fn quality(&self, path: Path) -> (Class, bool) {
         (self.class(path), path.source().is_some())
     }
@@ -146,8 +148,8 @@ impl Paths {
         self.replace(Origin::Relay, &relays);
     }
 
-    /// Adds paths from this host's other addresses, besides those that leave from the kernel's choice: another uplink may
-    /// work if the first one fails.
+    /// Adds paths from this host's other addresses, besides those that leave from the kernel's
+    /// choice: another uplink may work if the first one fails.
     pub(crate) fn add_sources(&mut self, own: &[IpAddr]) {
         // A single address is the kernel's choice.
         let beside = |ip: &IpAddr| own.iter().any(|o| o != ip && o.is_ipv4() == ip.is_ipv4());
@@ -180,8 +182,8 @@ impl Paths {
         self.current == Some(lost)
     }
 
-    /// Handles the end of the TCP connection along `path`. Returns whether it was the current path and this host can
-    /// connect again.
+    /// Handles the end of the TCP connection along `path`. Returns whether it was the current path
+    /// and this host can connect again.
     pub(crate) fn lose_connection(&mut self, now: Now, path: Path) -> bool {
         let is_present = self.current == Some(path);
         // Nobody listens at the source address of an incoming connection.
@@ -300,8 +302,8 @@ impl Paths {
         recorded.peek().is_some() && recorded.all(|known| Some(known.path) != current)
     }
 
-    /// Handles an encrypted datagram that came along another path than the current one. Returns whether to send an echo
-    /// request there.
+    /// Handles an encrypted datagram that came along another path than the current one. Returns
+    /// whether to send an echo request there.
     pub(crate) fn on_received(&mut self, now: Now, path: Path) -> bool {
         self.unconfirmed.get_or_insert(now);
         let asked_lately = |known: &Known| {
@@ -335,7 +337,8 @@ impl Paths {
             && self.has_answered_within(now, HEARD_INTERVAL + self.slack() * 4)
     }
 
-    /// Position for a new address that the peer was heard from. Removes the oldest such address if there are too many.
+    /// Position for a new address that the peer was heard from. Removes the oldest such address if
+    /// there are too many.
     fn position_of_heard(&mut self) -> usize {
         let is_idle =
             |known: &Known| known.origin == Origin::Heard && Some(known.path) != self.current;
@@ -351,7 +354,8 @@ impl Paths {
             .unwrap_or(self.known.len())
     }
 
-    /// Whether echo requests along the current path get no reply, even if the peer is heard along it.
+    /// Whether echo requests along the current path get no reply, even if the peer is heard along
+    /// it.
     pub(crate) fn is_one_way(&self) -> bool {
         let current = self.current.and_then(|path| self.look_up(path));
         current.is_some_and(|known| {
@@ -391,7 +395,8 @@ impl Paths {
         let current = self.current.and_then(|path| self.look_up(path))?;
         let backed_off = REPLACEMENT_INTERVAL.saturating_mul(1 << known.missed.min(10));
         if known.path == current.path {
-            // Keepalives measure the current path. Measure it faster at first, because the others are compared with it.
+            // Keepalives measure the current path. Measure it faster at first, because the others
+            // are compared with it.
             return (known.samples < SAMPLES).then_some(backed_off.min(BETTER_BUSY));
         }
         if activity.silent {
@@ -426,14 +431,14 @@ impl Paths {
         }
     }
 
-    /// Whether to try TCP. An open connection costs both sides, so none is opened or kept only as an alternative: neither
-    /// if UDP works, nor beside another connection.
+    /// Whether to try TCP. An open connection costs both sides, so none is opened or kept only as
+    /// an alternative: neither if UDP works, nor beside another connection.
     fn wants_tcp(&self, current: Path) -> bool {
         self.class(current) > Class::Tcp
     }
 
-    /// Sets the largest IP packet, in bytes, that the kernel sends along `path` unfragmented. Returns whether that changes
-    /// the MTU of the current path.
+    /// Sets the largest IP packet, in bytes, that the kernel sends along `path` unfragmented.
+    /// Returns whether that changes the MTU of the current path.
     pub(crate) fn set_ceiling(&mut self, path: Path, ceiling: u16) -> bool {
         let before = self.mtu();
         if let Some(known) = self.find(path) {
@@ -472,7 +477,8 @@ impl Paths {
         }
     }
 
-    /// Handles an echo reply along `path`. Returns whether it was requested there, which proves that the path works.
+    /// Handles an echo reply along `path`. Returns whether it was requested there, which proves
+    /// that the path works.
     pub(crate) fn on_echo(&mut self, now: Now, path: Path, nonce: u64) -> bool {
         let current = self.current;
         let Some(known) = self.find(path) else {
@@ -495,7 +501,8 @@ impl Paths {
         true
     }
 
-    /// Handles a complete handshake along `path`, which proves that the path works. Takes the path if no better one works.
+    /// Handles a complete handshake along `path`, which proves that the path works. Takes the path
+    /// if no better one works.
     pub(crate) fn on_handshake(&mut self, now: Now, path: Path, is_silent: bool) {
         if self.find(path).is_none() {
             let place = self.position_of_heard();
@@ -530,7 +537,8 @@ impl Paths {
         let is_urgent = activity.silent && activity.busy;
         let is_gone = is_urgent || is_doubtful;
 
-        // A peer that is down answers nowhere. So a path counts only if it has answered since the current one was last probed.
+        // A peer that is down answers nowhere. So a path counts only if it has answered since the
+        // current one was last probed.
         let since = current.requested.filter(|_| is_urgent);
         let works = |known: &Known| known.is_proven(now) && known.proven >= since;
         let best = self

@@ -1,9 +1,10 @@
 //! Counts approvals of revocations.
 //!
-//! INVARIANT: a revocation that has reached its majority keeps it, whatever admissions and approvals arrive later. So the
-//! present number of voters doesn't matter. Instead each vote states how many voters its node knew, and of the nodes that
-//! knew at most `n`, more than `n / 2` must agree. Otherwise the new members of one side of a split would restore nodes
-//! that the other side removed.
+//! INVARIANT: a revocation that has reached its majority keeps it, whatever admissions and
+//! approvals arrive later. So the present number of voters doesn't matter. Instead each vote states
+//! how many voters its node knew, and of the nodes that knew at most `n`, more than `n / 2` must
+//! agree. Otherwise the new members of one side of a split would restore nodes that the other side
+//! removed.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ use super::verdict::{Links, Revocations};
 pub(super) struct Ballot<'a> {
     links: &'a Links<'a>,
     tree: &'a Tree<'a>,
-    /// Removed nodes, whose votes count up to their last valid record. `None` before they are known: then nobody counts as a
-    /// witness.
+    /// Removed nodes, whose votes count up to their last valid record. `None` before they are
+    /// known: then nobody counts as a witness.
     gone: Option<&'a Revocations>,
     /// For each node, by its number: whether it was admitted with the right to vote.
     is_voter: Vec<bool>,
@@ -30,7 +31,8 @@ pub(super) struct Ballot<'a> {
     revoked: Vec<Option<u32>>,
 }
 
-/// A vote: its index in the voter's chain, and how many voters the node knew besides the revoked one.
+/// A vote: its index in the voter's chain, and how many voters the node knew besides the revoked
+/// one.
 struct Vote {
     index: u32,
     voters: u32,
@@ -62,8 +64,8 @@ impl<'a> Ballot<'a> {
         }
     }
 
-    /// Whether another voter has recorded that this revocation was in force. Its issuer may have been removed since by a
-    /// node that did not know of it.
+    /// Whether another voter has recorded that this revocation was in force. Its issuer may have
+    /// been removed since by a node that did not know of it.
     pub(super) fn is_witnessed(&self, link: &Link) -> bool {
         let others = self.links.values().filter(|l| l.issuer != link.issuer);
         let mut witnesses = others.filter(|l| l.witnessed() == Some(&link.hash));
@@ -79,14 +81,16 @@ impl<'a> Ballot<'a> {
         }
     }
 
-    /// Whether a revocation has a majority. It also has one if no node but its issuer could approve it.
+    /// Whether a revocation has a majority. It also has one if no node but its issuer could approve
+    /// it.
     pub(super) fn is_approved(&self, link: &Link, revocation: &Revocation) -> bool {
         let (issuer, subject) = (
             self.tree.number(&link.issuer),
             self.tree.number(&revocation.id),
         );
         let mut votes = self.votes_on(link, revocation);
-        // Exclude nodes that one of the voters admitted after its vote: new members don't decide about earlier revocations.
+        // Exclude nodes that one of the voters admitted after its vote: new members don't decide
+        // about earlier revocations.
         let ends = BTreeMap::from_iter(votes.iter().map(|(voter, vote)| (*voter, vote.index)));
         let end_of = |node| ends.get(&node).copied().unwrap_or(u32::MAX);
         let old = self.tree.admit(end_of);
@@ -104,7 +108,8 @@ impl<'a> Ballot<'a> {
                     && members.is_voter(*node)
             })
         };
-        // An attacker with a stolen key can admit voters of its own. They must not approve its revocations.
+        // An attacker with a stolen key can admit voters of its own. They must not approve its
+        // revocations.
         let outsiders = self.tree.admit(|node| {
             if Some(node) == issuer {
                 0
@@ -116,14 +121,15 @@ impl<'a> Ballot<'a> {
             votes.retain(|voter, _| Some(*voter) == issuer || outsiders.contains(*voter));
             return has_majority(&votes, 0);
         }
-        // The issuer, or nodes that it admitted, admitted all others. The issuer certainly knew those that it admitted itself.
+        // The issuer, or nodes that it admitted, admitted all others. The issuer certainly knew
+        // those that it admitted itself.
         let children =
             eligible().filter(|node| members.get(*node).map(|(edge, _)| edge.by) == issuer);
         eligible().next().is_none() || has_majority(&votes, children.count() + 1)
     }
 
-    /// All approvals by the voters' numbers: of the issuer, of voters that approve the revocation, and of those that revoked the
-    /// same node.
+    /// All approvals by the voters' numbers: of the issuer, of voters that approve the revocation,
+    /// and of those that revoked the same node.
     fn votes_on(&self, link: &Link, revocation: &Revocation) -> BTreeMap<usize, Vote> {
         let mut votes: BTreeMap<usize, Vote> = BTreeMap::new();
         let all = [&link.hash, &revocation.id.0]
@@ -158,8 +164,8 @@ impl<'a> Ballot<'a> {
     }
 }
 
-/// Whether at least two voters agree, and more than half of `min` and of the number that each of them knew. One vote is
-/// never enough, because its signer could claim that it knew no others.
+/// Whether at least two voters agree, and more than half of `min` and of the number that each of
+/// them knew. One vote is never enough, because its signer could claim that it knew no others.
 fn has_majority(votes: &BTreeMap<usize, Vote>, min: usize) -> bool {
     let mut known: Vec<usize> = votes.values().map(|vote| vote.voters as usize).collect();
     known.sort_unstable();

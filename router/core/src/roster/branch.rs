@@ -1,11 +1,13 @@
 //! Handles forked chains: an issuer signed two different records with the same index.
 //!
-//! Each node keeps the branch that it received first, so the cluster may have both. The issuer's removal names the last
-//! record that its remover knew, and with it the valid branch. Nodes with another branch then switch to that one, and all
-//! agree again. A branch may be forked, too: of the forks along the present chain the last one is tried first.
+//! Each node keeps the branch that it received first, so the cluster may have both. The issuer's
+//! removal names the last record that its remover knew, and with it the valid branch. Nodes with
+//! another branch then switch to that one, and all agree again. A branch may be forked, too: of the
+//! forks along the present chain the last one is tried first.
 //!
-//! INVARIANT: for the same removal a node never returns to a branch that it left. It leaves a branch that is only too short
-//! when it has the records that lead from another branch to the end that the removal names.
+//! INVARIANT: for the same removal a node never returns to a branch that it left. It leaves a
+//! branch that is only too short when it has the records that lead from another branch to the end
+//! that the removal names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,8 +100,8 @@ impl Roster {
         }
     }
 
-    /// Remembers a fork. Of each issuer the first forks along its chain are kept. Other forks begin behind those, on
-    /// another branch.
+    /// Remembers a fork. Of each issuer the first forks along its chain are kept. Other forks begin
+    /// behind those, on another branch.
     pub(super) fn note_fork(&mut self, link: &Link) {
         let mut of_it = self.forks.iter().filter(|f| f.issuer == link.issuer);
         let is_full = self.forks.len() >= MAX_FORKS && of_it.clone().next().is_none();
@@ -117,8 +119,8 @@ impl Roster {
         self.judge();
     }
 
-    /// Forgets forks of an issuer that don't branch off its current chain, except the first if there is no better one, and
-    /// those above the limit.
+    /// Forgets forks of an issuer that don't branch off its current chain, except the first if
+    /// there is no better one, and those above the limit.
     fn prune_forks(&mut self, issuer: &NodeId) {
         let of_it = self.forks.iter().filter(|fork| fork.issuer == *issuer);
         let all: BTreeMap<(u32, [u8; 32]), bool> = of_it
@@ -157,8 +159,8 @@ impl Roster {
         forks.any(|fork| fork.void.hash == link.hash)
     }
 
-    /// Handles a record that doesn't continue the current chain. If the chain was forked, the record may belong to another
-    /// branch, which the issuer's remover may have known.
+    /// Handles a record that doesn't continue the current chain. If the chain was forked, the
+    /// record may belong to another branch, which the issuer's remover may have known.
     pub(super) fn keep_astray(&mut self, link: &Link) {
         let has_room = self.astray.len() < MAX_ASTRAY;
         if has_room && self.may_be_valid_branch(link) && link.verify(&self.cluster) {
@@ -166,21 +168,24 @@ impl Roster {
         }
     }
 
-    /// Whether the record may belong to the branch that the issuer's remover knew, while this node has another one.
+    /// Whether the record may belong to the branch that the issuer's remover knew, while this node
+    /// has another one.
     fn may_be_valid_branch(&self, link: &Link) -> bool {
         let revoked = self.verdict.revoked.get(&link.issuer);
         let is_before = |tip: Tip| link.index < tip.length && !self.leads_to(&link.issuer, tip);
         revoked.is_some_and(|end| is_before(end.tip)) && self.fork_of(&link.issuer).is_some()
     }
 
-    /// Forgets records of branches whose issuer's valid branch is in use, which makes room for others.
+    /// Forgets records of branches whose issuer's valid branch is in use, which makes room for
+    /// others.
     fn forget_astray(&mut self) {
         let mut astray = std::mem::take(&mut self.astray);
         astray.retain(|_, link| self.may_be_valid_branch(link));
         self.astray = astray;
     }
 
-    /// Whether this node has records that lead to this end from another branch, while the current one is too short.
+    /// Whether this node has records that lead to this end from another branch, while the current
+    /// one is too short.
     fn is_too_short(&self, issuer: &NodeId, tip: Tip) -> bool {
         let length = self.chain_len(issuer);
         let mut next = tip.hash;
@@ -210,7 +215,8 @@ impl Roster {
         self.forks.iter().any(|fork| self.is_wrong(fork))
     }
 
-    /// Number of records that the current chain has, or may have, in common with a chain that has this end.
+    /// Number of records that the current chain has, or may have, in common with a chain that has
+    /// this end.
     pub(super) fn common_with(&self, issuer: &NodeId, tip: Tip) -> u32 {
         let stored = |index: u32| self.chains.get(issuer)?.get(index as usize);
         common_with(tip, stored, self.fork_of(issuer).map(|fork| fork.index))
@@ -241,8 +247,8 @@ impl Roster {
         last.map(|(place, _)| place)
     }
 
-    /// Drops admissions known from handshakes whose issuer was removed, if its chain is completely known and doesn't
-    /// contain them.
+    /// Drops admissions known from handshakes whose issuer was removed, if its chain is completely
+    /// known and doesn't contain them.
     fn drop_void_loose(&mut self) -> BTreeSet<[u8; 32]> {
         let is_known = |id| self.verdict.revoked.contains_key(id) && self.knows_admissions_of(id);
         let void = self.loose.keys().filter(|(issuer, _)| is_known(issuer));
@@ -251,7 +257,8 @@ impl Roster {
         links.map(|link| link.hash).collect()
     }
 
-    /// Whether the branch in use from this fork on is not the one that the issuer's remover knew, as far as this node can tell.
+    /// Whether the branch in use from this fork on is not the one that the issuer's remover knew,
+    /// as far as this node can tell.
     fn is_wrong(&self, fork: &Fork) -> bool {
         let revoked = self.verdict.revoked.get(&fork.issuer);
         let (Some(revoked), Some(stored)) = (revoked, self.branch_off(&fork.void)) else {
@@ -283,8 +290,9 @@ impl Roster {
         last.is_some_and(|link| link.hash == tip.hash)
     }
 
-    /// Replaces the current branch from a fork on with the void record. Returns the hashes of the removed records. The
-    /// chain is long enough, because [`Self::is_wrong`] has checked both records.
+    /// Replaces the current branch from a fork on with the void record. Returns the hashes of the
+    /// removed records. The chain is long enough, because [`Self::is_wrong`] has checked both
+    /// records.
     fn change_branch(&mut self, at: usize, batch: &mut Batch) -> BTreeSet<[u8; 32]> {
         let fork = &mut self.forks[at];
         let tip = self.verdict.revoked.get(&fork.issuer).map(|end| end.tip);
@@ -320,7 +328,8 @@ impl Roster {
         batch
     }
 
-    /// Drops chains that continue only records from handshakes, which are not kept on disk. They arrive again with those.
+    /// Drops chains that continue only records from handshakes, which are not kept on disk. They
+    /// arrive again with those.
     pub(super) fn drop_unrooted(&mut self) {
         loop {
             let known: BTreeSet<[u8; 32]> =
@@ -337,7 +346,8 @@ impl Roster {
         }
     }
 
-    /// Drops the chains of nodes that were admitted by removed records, and those of the nodes that they admitted.
+    /// Drops the chains of nodes that were admitted by removed records, and those of the nodes that
+    /// they admitted.
     fn drop_admitted_by(&mut self, mut gone: BTreeSet<[u8; 32]>, batch: &mut Batch) {
         loop {
             let heir = self.chains.iter().find_map(|(issuer, chain)| {
@@ -369,8 +379,8 @@ impl Roster {
         chain
     }
 
-    /// Admissions from handshakes that may count. If the issuer was removed, only the one that the removal names: others
-    /// may be later.
+    /// Admissions from handshakes that may count. If the issuer was removed, only the one that the
+    /// removal names: others may be later.
     pub(super) fn valid_loose(&self) -> impl Iterator<Item = &Link> {
         let mut tips: BTreeMap<NodeId, BTreeSet<Tip>> = BTreeMap::new();
         for link in self
@@ -411,8 +421,8 @@ fn void_row(fork: &Fork) -> Vec<u8> {
     Table::Roster.key(&[&issuer.0, &VOID, &index.to_be_bytes(), &void.hash[..8]])
 }
 
-/// Whether this is the key of a void record, without the table's byte. Earlier versions kept only one per issuer, with a
-/// shorter key.
+/// Whether this is the key of a void record, without the table's byte. Earlier versions kept only
+/// one per issuer, with a shorter key.
 pub(super) fn is_void(key: &[u8]) -> bool {
     key.get(size_of::<NodeId>()..)
         .is_some_and(|rest| rest.starts_with(&VOID))

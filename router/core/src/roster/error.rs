@@ -22,7 +22,8 @@ pub enum RosterError {
     /// The record admits a known node with other keys.
     #[error("{issuer} admits {subject} with other keys than it has")]
     OtherKeys { issuer: NodeId, subject: NodeId },
-    /// The issuer admitted too many nodes within an hour, or has too many records. It may try again later.
+    /// The issuer admitted too many nodes within an hour, or has too many records. It may try again
+    /// later.
     #[error("{0} has admitted too many nodes; try again in an hour")]
     TooMany(NodeId),
     #[error(

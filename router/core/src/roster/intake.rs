@@ -4,15 +4,15 @@ use super::link::{Admission, Body, Link};
 use super::{Intake, Roster, RosterError};
 use weft_model::{ClusterId, NodeId, WallMicros};
 
-/// Most records of a revoked issuer beyond its last valid one. They are void, but may contain a revocation that crossed
-/// with the issuer's own one, which all nodes must judge alike.
+/// Most records of a revoked issuer beyond its last valid one. They are void, but may contain a
+/// revocation that crossed with the issuer's own one, which all nodes must judge alike.
 const MAX_LATE_LINKS: u32 = 16;
 /// Most records of one issuer.
 const MAX_LINKS: u32 = 65_536;
 /// The same on hosts with weft 0.3.0 or older.
 const RELEASED_MAX_LINKS: u32 = 4096;
-/// Most new nodes per hour that one other issuer may admit, or the number of members if that is larger. So a stolen key
-/// can't flood the cluster with members before somebody notices.
+/// Most new nodes per hour that one other issuer may admit, or the number of members if that is
+/// larger. So a stolen key can't flood the cluster with members before somebody notices.
 const ADMITS_PER_HOUR: usize = 64;
 pub(super) const HOUR_MICROS: u64 = 3_600_000_000;
 

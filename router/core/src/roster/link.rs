@@ -1,5 +1,5 @@
-//! Encoding of roster records. The issuer signs `"weft roster 1"`, the cluster id (zeros in the founding record, whose hash
-//! is the id), and all bytes before the signature.
+//! Encoding of roster records. The issuer signs `"weft roster 1"`, the cluster id (zeros in the
+//! founding record, whose hash is the id), and all bytes before the signature.
 //!
 //! | offset | bytes | content |
 //! |---|---|---|
@@ -89,8 +89,8 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Parses a record without checking its signature. `None` if it is malformed. An unknown kind of body becomes
-    /// [`Body::Unknown`].
+    /// Parses a record without checking its signature. `None` if it is malformed. An unknown kind
+    /// of body becomes [`Body::Unknown`].
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         if bytes.len() < HEADER + SIGNATURE || bytes.len() > MAX_LINK {
             return None;

@@ -9,8 +9,9 @@ use crate::identity::Identity;
 use weft_model::NodeId;
 
 impl Roster {
-    /// Revokes a node. Its records up to `last_sequence` and its roster records that this node has still count. The
-    /// revocation takes effect at once, unless this node's previous one still waits for a majority.
+    /// Revokes a node. Its records up to `last_sequence` and its roster records that this node has
+    /// still count. The revocation takes effect at once, unless this node's previous one still
+    /// waits for a majority.
     pub fn revoke(
         &mut self,
         identity: &Identity,
@@ -138,8 +139,8 @@ impl Roster {
         chain.any(|link| matches!(&link.body, Body::Approve(a) if a.revocation == *revocation))
     }
 
-    /// Records that another member's revocation was in force when this node received it. That keeps it in force, even if
-    /// its issuer is removed by a member that did not know of it.
+    /// Records that another member's revocation was in force when this node received it. That keeps
+    /// it in force, even if its issuer is removed by a member that did not know of it.
     pub fn witness(
         &mut self,
         identity: &Identity,
@@ -157,7 +158,8 @@ impl Roster {
         }
     }
 
-    /// Voters that have witnessed or approved each revocation. A removed one counts if its remover knew the statement.
+    /// Voters that have witnessed or approved each revocation. A removed one counts if its remover
+    /// knew the statement.
     pub fn witnesses(&self) -> BTreeMap<[u8; 32], BTreeSet<NodeId>> {
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (issuer, chain) in &self.chains {

@@ -1,4 +1,5 @@
-//! The admissions of a roster, indexed because [`super::ballot`] evaluates them several times for each revocation.
+//! The admissions of a roster, indexed because [`super::ballot`] evaluates them several times for
+//! each revocation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ pub(super) struct Tree<'a> {
     founder: Option<Edge<'a>>,
     /// Admissions of each node, in the order of their issuers and indices.
     parents: Vec<Vec<Edge<'a>>>,
-    /// Admissions by each issuer, but only those of other issuers. Most nodes never admit another one.
+    /// Admissions by each issuer, but only those of other issuers. Most nodes never admit another
+    /// one.
     issuers: Vec<Vec<Edge<'a>>>,
 }
 
@@ -122,7 +124,8 @@ impl<'a> Tree<'a> {
         self.ids.binary_search(id).ok()
     }
 
-    /// Evaluates the admissions, level by level. Records of a node from index `end_of(node)` on don't count.
+    /// Evaluates the admissions, level by level. Records of a node from index `end_of(node)` on
+    /// don't count.
     pub(super) fn admit(&self, end_of: impl Fn(usize) -> u32) -> Admitted<'_> {
         let mut issuers = BTreeMap::new();
         let mut level = Vec::from_iter(&self.founder);

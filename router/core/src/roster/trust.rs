@@ -19,16 +19,18 @@ pub struct Removal {
 const MAX_LOOSE: usize = 64;
 
 impl Roster {
-    /// Whether `id`, which got addresses from `giver`, was never validly admitted, and never can be. A missing admission
-    /// proves nothing: it may be known from handshakes only, which a restart forgets. So either its admission is here and
-    /// void, or `giver` was removed and all of its valid admissions are known.
+    /// Whether `id`, which got addresses from `giver`, was never validly admitted, and never can
+    /// be. A missing admission proves nothing: it may be known from handshakes only, which a
+    /// restart forgets. So either its admission is here and void, or `giver` was removed and all of
+    /// its valid admissions are known.
     pub fn was_never_admitted(&self, id: &NodeId, giver: &NodeId) -> bool {
         let is_gone = || self.verdict.revoked.contains_key(giver);
         self.status(id) == Status::Unknown
             && (self.admitter_of(id).is_some() || is_gone() && self.knows_admissions_of(giver))
     }
 
-    /// Reads the record in a refusal ([`Trust::why_no_member`]). The chain in front of it may introduce its issuer.
+    /// Reads the record in a refusal ([`Trust::why_no_member`]). The chain in front of it may
+    /// introduce its issuer.
     pub fn read_refusal(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
         let record = split_records(bytes, MAX_CHAIN + 1)?.pop()?;
         let before = bytes.len().checked_sub(record.len() + 2)?;
@@ -44,8 +46,8 @@ impl Roster {
         bytes
     }
 
-    /// Content of a revocation by a member. The record may be impossible to add, because earlier ones of its issuer are
-    /// missing.
+    /// Content of a revocation by a member. The record may be impossible to add, because earlier
+    /// ones of its issuer are missing.
     pub fn removal_in(&self, record: &[u8]) -> Option<Removal> {
         let link = Link::parse(record)?;
         let Body::Revoke(revocation) = &link.body else {
@@ -60,8 +62,8 @@ impl Roster {
         })
     }
 
-    /// Whether a node is no member if this revocation counts: it is the revoked one, or was admitted, directly or through
-    /// others, by the revoked one without the remover's knowledge.
+    /// Whether a node is no member if this revocation counts: it is the revoked one, or was
+    /// admitted, directly or through others, by the revoked one without the remover's knowledge.
     pub fn would_exclude(&self, removal: &Removal, id: &NodeId) -> bool {
         let end = self.common_with(&removal.subject, removal.tip);
         let mut at = *id;
@@ -75,7 +77,8 @@ impl Roster {
         *id == removal.subject
     }
 
-    /// The node that admitted `id`, the one that admitted that node, and so on, even if their admissions are void.
+    /// The node that admitted `id`, the one that admitted that node, and so on, even if their
+    /// admissions are void.
     pub(super) fn admitters_of(&self, id: &NodeId) -> Vec<NodeId> {
         let mut admitters = Vec::new();
         let mut at = *id;
@@ -86,7 +89,8 @@ impl Roster {
         admitters
     }
 
-    /// The removed node that causes `id` to be no member: itself, or the nearest of those that admitted it.
+    /// The removed node that causes `id` to be no member: itself, or the nearest of those that
+    /// admitted it.
     pub fn removed_above(&self, id: &NodeId) -> Option<NodeId> {
         let mut all = std::iter::once(*id).chain(self.admitters_of(id));
         all.find(|id| self.verdict.revoked.contains_key(id))
@@ -96,8 +100,9 @@ impl Roster {
         self.admissions_of(id).next().map(|link| link.issuer)
     }
 
-    /// Admissions from the founder to `id`, or the last [`MAX_CHAIN`] if there are more. A node that knows the first issuer
-    /// can verify from them whether `id` is a member. Empty for the founder.
+    /// Admissions from the founder to `id`, or the last [`MAX_CHAIN`] if there are more. A node
+    /// that knows the first issuer can verify from them whether `id` is a member. Empty for the
+    /// founder.
     pub fn chain_of(&self, id: &NodeId) -> Vec<&[u8]> {
         let mut chain = Vec::new();
         let mut at = *id;
@@ -117,7 +122,8 @@ impl Roster {
         chain
     }
 
-    /// Whether this is a chain of signed admissions that begins with one by a known node, which may be a removed one.
+    /// Whether this is a chain of signed admissions that begins with one by a known node, which may
+    /// be a removed one.
     fn is_rooted(&self, links: &[Link]) -> bool {
         let mut issuer = links[0].issuer;
         self.verdict.admitted.contains_key(&issuer)
@@ -140,8 +146,9 @@ impl Roster {
         self.judge();
     }
 
-    /// Returns the changes to write if a chain from a handshake has changed the members since the last call. Such a chain
-    /// may also admit nodes whose revocations count now, or show that another branch of a fork is valid.
+    /// Returns the changes to write if a chain from a handshake has changed the members since the
+    /// last call. Such a chain may also admit nodes whose revocations count now, or show that
+    /// another branch of a fork is valid.
     pub fn take_updates(&mut self) -> Option<Batch> {
         let is_new = std::mem::take(&mut self.is_new) || self.is_astray();
         is_new.then(|| self.update_removers())

@@ -1,21 +1,27 @@
-//! Evaluates the roster's records: a pure function of the set of records, independent of the order in which they arrived.
+//! Evaluates the roster's records: a pure function of the set of records, independent of the order
+//! in which they arrived.
 //!
-//! 1. An admission counts if its issuer is admitted, has the right to invite, grants only rights that it has, and was not
-//!    revoked before. After a record of an unknown kind no admission of that issuer counts.
-//! 2. Revocations are evaluated in the order of their issuers' depth, id and index. A revocation counts if its issuer is
-//!    admitted, has the right, and was not revoked before.
-//!    - It also counts if another voter, which is not revoked itself, has recorded that it was in force. Otherwise a node
-//!      that did not know of it could restore a removed node by removing the remover.
-//!    - Two nodes that revoke each other are both removed: nobody can prove which was first, and this is the safe choice.
-//!    - If several nodes removed the same one, its records, approvals and witness statements count as far as any of them
-//!      knew: a removal that one side of a split has seen must stay. Its admissions count only as far as all of them knew,
-//!      because an attacker may have admitted the later ones.
-//!    - A revocation names the last record of the removed node's chain that its issuer knew. If the chain has another
-//!      record there, it was forked (`branch.rs`), and nothing behind the fork counts. Approvals and witness statements
-//!      behind a fork never count, because the set of valid removals must not depend on the branch.
-//! 3. An issuer's second revocation waits until a majority of the voters has approved its first one, or revoked the same
-//!    node. So one attacker can't evict all members ([`super::ballot`]). A node can always revoke itself, which means
-//!    leaving.
+//! 1. An admission counts if its issuer is admitted, has the right to invite, grants only rights
+//!    that it has, and was not revoked before. After a record of an unknown kind no admission of
+//!    that issuer counts.
+//! 2. Revocations are evaluated in the order of their issuers' depth, id and index. A revocation
+//!    counts if its issuer is admitted, has the right, and was not revoked before.
+//!    - It also counts if another voter, which is not revoked itself, has recorded that it was in
+//!      force. Otherwise a node that did not know of it could restore a removed node by removing
+//!      the remover.
+//!    - Two nodes that revoke each other are both removed: nobody can prove which was first, and
+//!      this is the safe choice.
+//!    - If several nodes removed the same one, its records, approvals and witness statements count
+//!      as far as any of them knew: a removal that one side of a split has seen must stay. Its
+//!      admissions count only as far as all of them knew, because an attacker may have admitted the
+//!      later ones.
+//!    - A revocation names the last record of the removed node's chain that its issuer knew. If the
+//!      chain has another record there, it was forked (`branch.rs`), and nothing behind the fork
+//!      counts. Approvals and witness statements behind a fork never count, because the set of
+//!      valid removals must not depend on the branch.
+//! 3. An issuer's second revocation waits until a majority of the voters has approved its first
+//!    one, or revoked the same node. So one attacker can't evict all members ([`super::ballot`]). A
+//!    node can always revoke itself, which means leaving.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +87,8 @@ struct Candidate<'a> {
     revocation: &'a Revocation,
     /// Number of the revoked node's records whose admissions count.
     end: u32,
-    /// Number of them whose approvals and witness statements count: those that all nodes have, whichever branch they use.
+    /// Number of them whose approvals and witness statements count: those that all nodes have,
+    /// whichever branch they use.
     known: u32,
 }
 
@@ -93,8 +100,8 @@ struct Outcome<'a> {
 }
 
 impl Outcome<'_> {
-    /// Takes the valid branch of a forked chain from a revocation whose issuer is a member on every branch, if there is
-    /// one: other nodes may not know the other revocations.
+    /// Takes the valid branch of a forked chain from a revocation whose issuer is a member on every
+    /// branch, if there is one: other nodes may not know the other revocations.
     fn revoked_as_seen_by(&self, admitted: &BTreeMap<NodeId, MemberKeys>) -> Revocations {
         let mut revoked = self.revoked.clone();
         // In reverse, so that the first revocation of a node decides.
@@ -139,14 +146,14 @@ pub(super) fn judge(founder: &NodeId, links: &Links<'_>, forked: &Ends) -> Verdi
         let revoked = outcome.revoked_as_seen_by(&admitted);
         let do_all_count = sure.counting.len() == all && outcome.counting.len() == all;
         let pending = outcome.pending;
-        // A revocation may have its majority only because a void one counts as well. It keeps that majority. Otherwise it
-        // would be dropped, and its issuer would be admitted again.
+        // A revocation may have its majority only because a void one counts as well. It keeps that
+        // majority. Otherwise it would be dropped, and its issuer would be admitted again.
         approved.extend(outcome.counting.iter().map(|c| c.link.hash));
         let before = candidates.len();
         let ballot = LazyCell::new(|| Ballot::new(&tree, links, Some(&revoked)));
         candidates.retain(|c| admitted.contains_key(&c.link.issuer) || ballot.is_witnessed(c.link));
-        // Each further round drops a revocation whose issuer was admitted by a void record, unless a member has witnessed
-        // the revocation before that was known.
+        // Each further round drops a revocation whose issuer was admitted by a void record, unless
+        // a member has witnessed the revocation before that was known.
         if candidates.len() == before {
             let members = admitted.values().filter(|m| !revoked.contains_key(&m.id));
             return Verdict {
@@ -192,16 +199,16 @@ fn candidates<'a>(
     found.into_iter().map(|(_, c)| c).collect()
 }
 
-/// Number of a revoked node's records that count according to this revocation. Behind a fork they count only if the
-/// revocation names the branch in use.
+/// Number of a revoked node's records that count according to this revocation. Behind a fork they
+/// count only if the revocation names the branch in use.
 fn end_by(revocation: &Revocation, links: &Links<'_>, forked: &Ends) -> u32 {
     let Revocation { id, tip, .. } = revocation;
     let stored = |index| links.get(&(*id, index)).copied();
     common_with(*tip, stored, forked.get(id).copied())
 }
 
-/// Number of records that the chain `stored` has, or may have, in common with a chain that ends at `tip`. `fork` is the index
-/// of the first fork, if there is one.
+/// Number of records that the chain `stored` has, or may have, in common with a chain that ends at
+/// `tip`. `fork` is the index of the first fork, if there is one.
 pub(super) fn common_with<'a>(
     tip: Tip,
     stored: impl FnOnce(u32) -> Option<&'a Link>,
@@ -218,8 +225,9 @@ pub(super) fn common_with<'a>(
     fork.map_or(max, |at| max.min(at))
 }
 
-/// Evaluates the candidates in order. Nodes in `gone` don't witness or approve anything after their removal; while that is
-/// not known, nobody witnesses. Revocations in `approved` have their majority.
+/// Evaluates the candidates in order. Nodes in `gone` don't witness or approve anything after their
+/// removal; while that is not known, nobody witnesses. Revocations in `approved` have their
+/// majority.
 fn revoke<'a>(
     candidates: &'a [Candidate<'a>],
     tree: &Tree<'_>,

@@ -1,6 +1,7 @@
-//! Protection against floods of handshakes, as in WireGuard: mac1 proves that the sender has the cluster's secret, and
-//! under load mac2 proves that it receives datagrams at its address. WireGuard keys mac1 with the receiver's public key
-//! instead. Without the secret a sender never gets any answer.
+//! Protection against floods of handshakes, as in WireGuard: mac1 proves that the sender has the
+//! cluster's secret, and under load mac2 proves that it receives datagrams at its address.
+//! WireGuard keys mac1 with the receiver's public key instead. Without the secret a sender never
+//! gets any answer.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -61,7 +62,8 @@ impl Keyring {
         self.0.iter()
     }
 
-    /// Keys for an initiation. The peer may not know all of the secrets, so repeated initiations use different ones.
+    /// Keys for an initiation. The peer may not know all of the secrets, so repeated initiations
+    /// use different ones.
     pub(super) fn choose(&self, random: &mut Random) -> &Arc<MacKeys> {
         match self.0.as_slice() {
             [only] => only,
@@ -120,7 +122,8 @@ impl MacKeys {
         })
     }
 
-    /// Creates the cookie datagram for a checked handshake. Only its sender can decrypt it, with the secret and mac1.
+    /// Creates the cookie datagram for a checked handshake. Only its sender can decrypt it, with
+    /// the secret and mac1.
     pub(super) fn seal_cookie(
         &self,
         checked: &Checked<'_>,

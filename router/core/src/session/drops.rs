@@ -1,4 +1,5 @@
-//! Counts dropped datagrams by reason. Nothing is logged per datagram, because an attacker could flood the log.
+//! Counts dropped datagrams by reason. Nothing is logged per datagram, because an attacker could
+//! flood the log.
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,8 @@ use weft_model::{ClusterId, Generation, NodeId, Now};
 pub struct SessionConfig {
     /// Datagrams of other clusters are dropped.
     pub cluster: ClusterId,
-    /// Key of mac1. It only keeps outsiders from getting answers; the roster decides who is a member.
+    /// Key of mac1. It only keeps outsiders from getting answers; the roster decides who is a
+    /// member.
     pub secrets: Secrets,
     /// AEAD that this host computes fast.
     pub cipher: Cipher,
@@ -29,7 +30,8 @@ pub struct SessionConfig {
     pub generation: Generation,
     /// Relay datagrams of others.
     pub relay: bool,
-    /// Trusted underlay networks. Paths in them are preferred, and unencrypted VXLAN is permitted there.
+    /// Trusted underlay networks. Paths in them are preferred, and unencrypted VXLAN is permitted
+    /// there.
     pub trusted_subnets: Vec<IpNet>,
     /// Offer ESP.
     pub esp: bool,
@@ -51,10 +53,11 @@ pub trait Trust {
     }
     /// Records that prove to a node without them how `me` was admitted.
     fn admit_chain(&self, me: &NodeId) -> Vec<u8>;
-    /// Reads such records. Returns the node that they admit, if they are valid and it is a member now.
+    /// Reads such records. Returns the node that they admit, if they are valid and it is a member
+    /// now.
     fn learn_chain(&mut self, chain: &[u8]) -> Option<NodeId>;
-    /// Record that explains to a caller with this Noise key and chain why it is no member: its own removal, or that of the node
-    /// that admitted it. `None` for unknown nodes.
+    /// Record that explains to a caller with this Noise key and chain why it is no member: its own
+    /// removal, or that of the node that admitted it. `None` for unknown nodes.
     fn why_no_member(&self, caller: (&NodeId, &[u8; 32]), chain: &[u8]) -> Option<Vec<u8>>;
 }
 
@@ -73,10 +76,12 @@ pub enum SessionEvent {
         by: NodeId,
         /// Final recipient.
         to: NodeId,
-        /// At most [`MAX_RELAYED`](weft_model::wire::MAX_RELAYED) bytes. Only probes that measure the path MTU may be longer.
+        /// At most [`MAX_RELAYED`](weft_model::wire::MAX_RELAYED) bytes. Only probes that measure
+        /// the path MTU may be longer.
         datagram: Vec<u8>,
     },
-    /// A handshake was responded to, so datagrams for this transport may arrive. Decrypt them, but don't encrypt with it yet.
+    /// A handshake was responded to, so datagrams for this transport may arrive. Decrypt them, but
+    /// don't encrypt with it yet.
     Accepting {
         peer: NodeId,
         transport: Arc<Transport>,
@@ -102,7 +107,8 @@ pub enum SessionEvent {
     },
     /// A control message arrived.
     Frame { peer: NodeId, message: Message },
-    /// A frame with inner packets was decrypted here, because it arrived before the carrier knew the session.
+    /// A frame with inner packets was decrypted here, because it arrived before the carrier knew
+    /// the session.
     Packet {
         peer: NodeId,
         /// See [`FrameKind`](weft_model::wire::FrameKind).
@@ -123,7 +129,8 @@ pub enum SessionEvent {
     Deaf { peer: NodeId },
     /// A silent peer replies again.
     Answering { peer: NodeId },
-    /// The session ended, or could not be established. The next message or packet starts a new handshake.
+    /// The session ended, or could not be established. The next message or packet starts a new
+    /// handshake.
     Lost { peer: NodeId },
     /// A handshake got no answer on the direct paths. `Sessions::introduce` then chooses relays.
     Unreached { peer: NodeId },
@@ -154,7 +161,8 @@ pub struct SessionInfo {
     pub path: Option<Path>,
     /// Smoothed round-trip time.
     pub rtt: Option<Duration>,
-    /// Largest inner packet that fits the path, in bytes; `None` until the kernel has reported its path MTU.
+    /// Largest inner packet that fits the path, in bytes; `None` until the kernel has reported its
+    /// path MTU.
     pub mtu: Option<u16>,
     /// Largest IP packet that fits the path, in bytes.
     pub path_mtu: Option<u16>,

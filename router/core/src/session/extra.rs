@@ -1,5 +1,6 @@
-//! Fields that later versions added to handshakes, in the bytes called `extra`: each has a type (1 byte), a length (1 byte)
-//! and a value. Readers skip unknown types. An incomplete field ends the list.
+//! Fields that later versions added to handshakes, in the bytes called `extra`: each has a type (1
+//! byte), a length (1 byte) and a value. Readers skip unknown types. An incomplete field ends the
+//! list.
 //!
 //! | type | field |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Checks handshakes before they are copied, queued or counted for their sender. A datagram from outside the cluster costs the
-//! receiving thread one MAC, and the rest of the node nothing.
+//! Checks handshakes before they are copied, queued or counted for their sender. A datagram from
+//! outside the cluster costs the receiving thread one MAC, and the rest of the node nothing.
 
 use super::cookie::{Keyring, MacKeys};
 use super::join;
@@ -9,8 +9,8 @@ use crate::token::secret_of;
 use weft_model::Secret;
 use weft_model::wire::{DatagramType, MAX_DATAGRAM};
 
-/// Recognises handshakes of senders that have the cluster's secret or a token, by mac1. Who the sender is, and whether the
-/// handshake is new, is checked later.
+/// Recognises handshakes of senders that have the cluster's secret or a token, by mac1. Who the
+/// sender is, and whether the handshake is new, is checked later.
 #[derive(Debug)]
 pub struct Guard {
     secrets: Secrets,
@@ -42,8 +42,8 @@ impl Guard {
         }
     }
 
-    /// Whether the sender of a handshake or cookie has a valid secret. Computes one MAC per secret; for a join-init also three
-    /// hashes, because its key is derived from the token in it.
+    /// Whether the sender of a handshake or cookie has a valid secret. Computes one MAC per secret;
+    /// for a join-init also three hashes, because its key is derived from the token in it.
     pub fn knows(&self, datagram: &[u8]) -> bool {
         if datagram.len() > MAX_DATAGRAM {
             return false;
@@ -63,7 +63,8 @@ impl Guard {
                     })
                 })
             }
-            // A member never uses a token itself, and encrypted frames are recognised by their session.
+            // A member never uses a token itself, and encrypted frames are recognised by their
+            // session.
             Some(DatagramType::JoinResponse | DatagramType::Data) | None => false,
         }
     }

@@ -1,4 +1,5 @@
-//! One side of a handshake whose encrypted payload the caller chooses. Only [`crate::fuzz`] may use it.
+//! One side of a handshake whose encrypted payload the caller chooses. Only [`crate::fuzz`] may use
+//! it.
 
 use super::cookie::{MACS, MacKeys, index_at};
 use super::handshake::{InitPayload, ResponsePayload, session_prologue};
@@ -19,7 +20,8 @@ pub enum Parties<'a> {
     Members(ClusterId, &'a Secret<32>),
     /// A joining node with this token, and a member of its cluster.
     Joiner(&'a Token),
-    /// The same with any bytes in place of the signed token. The cluster's secret makes its MAC valid.
+    /// The same with any bytes in place of the signed token. The cluster's secret makes its MAC
+    /// valid.
     Forged {
         cluster: ClusterId,
         secret: &'a Secret<32>,
@@ -97,7 +99,8 @@ impl KeyOffer {
         Self(Offer::new(random).expect("this is the current version"))
     }
 
-    /// Returns the payload of an initiation with the announcement of this key in place of another one.
+    /// Returns the payload of an initiation with the announcement of this key in place of another
+    /// one.
     pub fn announce(&self, init: &[u8]) -> Option<Vec<u8>> {
         let mut payload: InitPayload = wire::decode(&without_key(init)?).ok()?;
         payload.extra.extend(&self.0.field);
@@ -115,8 +118,8 @@ impl KeyOffer {
     }
 }
 
-/// The responder of the exchange. Returns the payload of the response with its announcement, the datagram after the
-/// response, and the secret.
+/// The responder of the exchange. Returns the payload of the response with its announcement, the
+/// datagram after the response, and the secret.
 pub fn accept_key(
     between: &Parties<'_>,
     (init, key_share): (&[u8], &[u8]),
@@ -138,7 +141,8 @@ fn parse(key_share: &[u8]) -> Option<Share> {
     Share::parse(key_share.get(..key_share.len().checked_sub(MACS)?)?)
 }
 
-/// Returns the payload of an initiation without the announcement of a key share, as earlier versions send it.
+/// Returns the payload of an initiation without the announcement of a key share, as earlier
+/// versions send it.
 pub fn without_key(init: &[u8]) -> Option<Vec<u8>> {
     let mut payload: InitPayload = wire::decode(init).ok()?;
     payload.extra = extra::without_share(&payload.extra);

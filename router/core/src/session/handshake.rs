@@ -1,4 +1,5 @@
-//! The handshake between members: two datagrams with Noise IK under the keys from the roster, protected by MACs.
+//! The handshake between members: two datagrams with Noise IK under the keys from the roster,
+//! protected by MACs.
 //!
 //! ```text
 //! A                                                  B
@@ -13,9 +14,9 @@
 //!
 //! Each of the two messages is followed by a datagram of the ML-KEM exchange (`hybrid.rs`).
 //!
-//! An initiation can be replayed (Noise §7.7, payload security property 1 to 2). So the pair (generation, counter) must
-//! increase, and a session counts only once its first datagram arrived. No clock is involved: a host whose clock was set
-//! back is not locked out.
+//! An initiation can be replayed (Noise §7.7, payload security property 1 to 2). So the pair
+//! (generation, counter) must increase, and a session counts only once its first datagram arrived.
+//! No clock is involved: a host whose clock was set back is not locked out.
 
 use std::sync::Arc;
 
@@ -34,8 +35,8 @@ use weft_model::{ClusterId, Generation, NodeId, Secret};
 /// Value of `framing` in the first version, although it accepts kinds 3 and 4, too.
 const FIRST_FRAMES: u16 = 0b11;
 
-/// Features of a node, sent in both directions. The layout is fixed: later versions add fields to the `extra` bytes of the
-/// messages.
+/// Features of a node, sent in both directions. The layout is fixed: later versions add fields to
+/// the `extra` bytes of the messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
     /// Highest protocol version.
@@ -44,7 +45,8 @@ pub struct Capabilities {
     pub cipher: Cipher,
     /// Accepted kinds of frames: bit n stands for kind n + 1; see [`Self::takes`].
     pub framing: u16,
-    /// The node lists trusted subnets. The addresses for unencrypted VXLAN are exchanged in the session.
+    /// The node lists trusted subnets. The addresses for unencrypted VXLAN are exchanged in the
+    /// session.
     pub plain_vxlan: bool,
     /// The node's kernel supports ESP, and its configuration permits it.
     pub esp: bool,
@@ -65,7 +67,8 @@ impl Capabilities {
         }
     }
 
-    /// Whether the node accepts frames of this kind. Every member accepts those of the first version: 1 to 4 and 16 to 18.
+    /// Whether the node accepts frames of this kind. Every member accepts those of the first
+    /// version: 1 to 4 and 16 to 18.
     pub fn takes(&self, kind: u8) -> bool {
         match kind {
             1..=4 | 16..=18 => true,
@@ -90,7 +93,8 @@ pub(crate) struct InitPayload {
     pub(super) generation: Generation,
     /// Increases with every initiation of a generation.
     pub(super) counter: u64,
-    /// Random number of this start. Two different ones in one generation mean that the node was copied.
+    /// Random number of this start. Two different ones in one generation mean that the node was
+    /// copied.
     pub(super) instance: u64,
     pub(super) capabilities: Capabilities,
     /// Records that prove the membership, for peers that don't know it yet.
@@ -99,15 +103,17 @@ pub(crate) struct InitPayload {
     pub(super) extra: Vec<u8>,
 }
 
-/// Reason why there is no session. Only the initiator can read it, and only the addressed peer can have written it.
+/// Reason why there is no session. Only the initiator can read it, and only the addressed peer can
+/// have written it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// The peer has seen a later generation of the initiator. The initiator was restored from a backup and its clock is
-    /// behind, or it runs twice.
+    /// The peer has seen a later generation of the initiator. The initiator was restored from a
+    /// backup and its clock is behind, or it runs twice.
     Outdated(Generation),
-    /// The initiator is no member. The value is a roster record that proves it: the one that removed the initiator, or the
-    /// node that admitted it; or another record in the place of one that the initiator showed. It has the form of a chain
-    /// in a handshake: each record follows its length of two bytes, and the admissions of its issuer come first.
+    /// The initiator is no member. The value is a roster record that proves it: the one that
+    /// removed the initiator, or the node that admitted it; or another record in the place of one
+    /// that the initiator showed. It has the form of a chain in a handshake: each record follows
+    /// its length of two bytes, and the admissions of its issuer come first.
     NoMember(Vec<u8>),
 }
 
@@ -138,7 +144,8 @@ pub(super) struct Initiation {
     pub(super) macs: Arc<MacKeys>,
 }
 
-/// An initiation that arrived and was decrypted. The sender has the private key of `noise_key`; nothing else is checked.
+/// An initiation that arrived and was decrypted. The sender has the private key of `noise_key`;
+/// nothing else is checked.
 pub(super) struct Received {
     pub(super) index: u32,
     pub(super) noise_key: [u8; 32],
@@ -169,8 +176,8 @@ impl Context {
         }
     }
 
-    /// Creates an initiation with this index, of at most `max` bytes. Leaves out the chain if that is too long: the peer
-    /// may know this node already.
+    /// Creates an initiation with this index, of at most `max` bytes. Leaves out the chain if that
+    /// is too long: the peer may know this node already.
     pub(super) fn initiate(
         &self,
         noise_key: &[u8; 32],
@@ -222,7 +229,8 @@ impl Context {
         })
     }
 
-    /// Creates the response to an initiation, and the keys of the session. `shared` is the secret of the ML-KEM exchange.
+    /// Creates the response to an initiation, and the keys of the session. `shared` is the secret
+    /// of the ML-KEM exchange.
     pub(super) fn answer(
         &self,
         arrived: Received,

@@ -1,8 +1,9 @@
-//! The post-quantum part of the handshake between members: an ML-KEM-768 key exchange beside the one with X25519. The
-//! session's keys depend on both, so they are secret as long as one of the two is unbroken.
+//! The post-quantum part of the handshake between members: an ML-KEM-768 key exchange beside the
+//! one with X25519. The session's keys depend on both, so they are secret as long as one of the two
+//! is unbroken.
 //!
-//! A public key or ciphertext does not fit a datagram with a Noise message. So each side sends a second datagram right
-//! after the first, its *key share*:
+//! A public key or ciphertext does not fit a datagram with a Noise message. So each side sends a
+//! second datagram right after the first, its *key share*:
 //!
 //! ```text
 //! A                                                  B
@@ -14,12 +15,13 @@
 //! |<----------------------------------------------------| needs both
 //! ```
 //!
-//! INVARIANT: a share counts only if an encrypted Noise message names it by its hash, and without the share there is no
-//! session. So an attacker who drops or replaces shares prevents a session, but does not get a weaker one. Only a Noise
-//! message without the field, from an earlier version, results in a session without ML-KEM.
+//! INVARIANT: a share counts only if an encrypted Noise message names it by its hash, and without
+//! the share there is no session. So an attacker who drops or replaces shares prevents a session,
+//! but does not get a weaker one. Only a Noise message without the field, from an earlier version,
+//! results in a session without ML-KEM.
 //!
-//! A key share looks like a response to handshake 0, which does not exist. Earlier versions ignore such a response, whereas
-//! an unknown type of datagram makes them close a TCP connection.
+//! A key share looks like a response to handshake 0, which does not exist. Earlier versions ignore
+//! such a response, whereas an unknown type of datagram makes them close a TCP connection.
 
 use std::collections::VecDeque;
 
@@ -42,13 +44,15 @@ const SHARE: usize = CIPHERTEXT;
 const REST: usize = PUBLIC_KEY - SHARE;
 /// Length of the header of a key share: type and two indices, which are 0.
 const HEADER: usize = 12;
-/// Most shares that wait for the message that names them. That happens only if the network changed their order.
+/// Most shares that wait for the message that names them. That happens only if the network changed
+/// their order.
 const MAX_EARLY: usize = 64;
 
 /// First bytes of a share's SHA-256.
 pub(super) type ShareId = [u8; 16];
 
-/// The initiator's side: a new key pair. Repeated initiations use it again, so that each share has to arrive only once.
+/// The initiator's side: a new key pair. Repeated initiations use it again, so that each share has
+/// to arrive only once.
 pub(super) struct Offer {
     key: PrivateKey,
     pub(super) share: Share,

@@ -1,4 +1,5 @@
-//! Establishes sessions: sends handshake initiations, responses, and the cookies that a busy peer demands.
+//! Establishes sessions: sends handshake initiations, responses, and the cookies that a busy peer
+//! demands.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -109,8 +110,8 @@ impl Sessions {
         }
     }
 
-    /// Searches for a peer on these links by broadcast or multicast. Only the peer can decrypt the initiation, and its response
-    /// shows its address.
+    /// Searches for a peer on these links by broadcast or multicast. Only the peer can decrypt the
+    /// initiation, and its response shows its address.
     pub(crate) fn broadcast_initiation(
         &mut self,
         now: Now,
@@ -272,8 +273,8 @@ impl Sessions {
         }
         if link.starts.note(now, fresh, arrived.payload.instance) {
             out.push(SessionEvent::CloneSuspected { peer });
-            // Copies that started in the same second share a generation. Tell one of them, so that it continues as a later
-            // start.
+            // Copies that started in the same second share a generation. Tell one of them, so that
+            // it continues as a later start.
             self.refuse(now, from, arrived, Refusal::Outdated(fresh.0), out);
             return Err(DropReason::Stale);
         }
@@ -443,7 +444,8 @@ impl Sessions {
         let transport = Arc::new(transport.within(self.config.vm));
         let live = Live::new(transport, true, now, payload.generation, theirs)
             .post_quantum(shared.is_some());
-        // If the response came from the address that the initiation went to, the kernel uses the right source address as well.
+        // If the response came from the address that the initiation went to, the kernel uses the
+        // right source address as well.
         let is_there = attempt.is_broadcast || from.far_end() == attempt.to.far_end();
         let path = if is_there { from } else { attempt.to };
         link.adopt(now, live, path, &mut self.registry, out);

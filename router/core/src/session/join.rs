@@ -15,9 +15,10 @@
 //! |----------------------------------------------------->|
 //! ```
 //!
-//! With IKpsk2 instead of IKpsk1 a member would answer before it could detect a wrong secret. A sender without a valid
-//! secret gets no answer; with an expired or used-up token it gets an encrypted refusal. The joining node repeats each
-//! message until it is answered. Repeated messages have no further effect: one key counts as one use.
+//! With IKpsk2 instead of IKpsk1 a member would answer before it could detect a wrong secret. A
+//! sender without a valid secret gets no answer; with an expired or used-up token it gets an
+//! encrypted refusal. The joining node repeats each message until it is answered. Repeated messages
+//! have no further effect: one key counts as one use.
 
 mod joiner;
 mod responder;
@@ -46,7 +47,8 @@ const BURST: usize = 32;
 /// Most bytes of a refusal's reason.
 const MAX_REASON: usize = 300;
 
-/// Whether the receiver index of a data datagram belongs to a joining node's session. If so, it goes to [`JoinResponder`].
+/// Whether the receiver index of a data datagram belongs to a joining node's session. If so, it
+/// goes to [`JoinResponder`].
 pub fn is_join_index(index: u32) -> bool {
     index & JOIN_BIT != 0
 }
@@ -117,8 +119,8 @@ pub(crate) struct JoinAnswer {
 /// Messages in a joining node's session, in control frames.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JoinMessage {
-    /// Third message of the handshake: a signature over the handshake's hash. It prevents joining under another node's
-    /// identity.
+    /// Third message of the handshake: a signature over the handshake's hash. It prevents joining
+    /// under another node's identity.
     Ready { signature: Vec<u8> },
     /// Part of the welcome.
     Chunk {
@@ -141,7 +143,8 @@ pub(super) fn prologue(cluster: &ClusterId) -> Vec<u8> {
     prologue
 }
 
-/// First signature of the joining node: this X25519 key, with this token and for this member, is its own.
+/// First signature of the joining node: this X25519 key, with this token and for this member, is
+/// its own.
 fn claim(cluster: &ClusterId, token: &[u8; 16], joiner: &[u8; 32], member: &[u8; 32]) -> Vec<u8> {
     [b"weft join claim 1", &cluster.0[..], token, joiner, member].concat()
 }

@@ -1,4 +1,5 @@
-//! The link to one peer: its addresses, sessions, handshakes in progress, keepalives and queued messages.
+//! The link to one peer: its addresses, sessions, handshakes in progress, keepalives and queued
+//! messages.
 //!
 //! ```text
 //!            send, want                    answer came, or its first datagram
@@ -9,8 +10,8 @@
 //!                               10 min unused, spare, Bye, or given up: Lost
 //! ```
 //!
-//! INVARIANT: the path changes only to an address that answered an encrypted echo request, or through which a complete
-//! handshake went.
+//! INVARIANT: the path changes only to an address that answered an encrypted echo request, or
+//! through which a complete handshake went.
 
 mod path;
 mod watch;
@@ -37,11 +38,14 @@ use weft_model::{Generation, NodeId, Now};
 
 /// Most control messages that wait for a session.
 const QUEUE: usize = 64;
-/// Most own handshakes in progress with one peer. An answer may take longer than the pause before the next try.
+/// Most own handshakes in progress with one peer. An answer may take longer than the pause before
+/// the next try.
 pub(super) const ATTEMPTS: usize = 4;
-/// Most responded handshakes that wait for the peer's first datagram; also the most replaced sessions that are kept.
+/// Most responded handshakes that wait for the peer's first datagram; also the most replaced
+/// sessions that are kept.
 const SPARE: usize = 3;
-/// Most sessions of one peer that accept packets: the current one, the responded and the replaced ones.
+/// Most sessions of one peer that accept packets: the current one, the responded and the replaced
+/// ones.
 pub(crate) const MAX_SESSIONS: usize = 1 + 2 * SPARE;
 
 /// An established session.
@@ -211,7 +215,8 @@ pub(super) struct Link {
     pub(super) silent: bool,
     /// When relays were last offered.
     offered: Option<Now>,
-    /// The peer sees this host at an address that is not its own. Only regular traffic keeps a NAT mapping alive.
+    /// The peer sees this host at an address that is not its own. Only regular traffic keeps a NAT
+    /// mapping alive.
     behind_nat: bool,
 }
 
@@ -371,8 +376,8 @@ impl Link {
         self.adopt(now, confirmed.live, confirmed.from, registry, out);
     }
 
-    /// Uses a new session from now on. If both sides established one at the same time, both keep the one that the lower node id
-    /// initiated.
+    /// Uses a new session from now on. If both sides established one at the same time, both keep
+    /// the one that the lower node id initiated.
     pub(super) fn adopt(
         &mut self,
         now: Now,
@@ -448,7 +453,8 @@ impl Link {
     ) -> bool {
         self.last_used = now;
         if self.seal(FrameKind::Control, &body, None, registry, out) {
-            // After a long silence, check soon whether this gets an answer instead of waiting for the next keepalive.
+            // After a long silence, check soon whether this gets an answer instead of waiting for
+            // the next keepalive.
             if now.since(self.last_seen) > KEEPALIVE_BUSY * 2 {
                 self.awaiting_since.get_or_insert(now);
             }

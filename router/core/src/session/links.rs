@@ -1,5 +1,5 @@
-//! The links to all peers. In a large cluster most are at rest: they only remember addresses and handshake counters, and are
-//! kept apart so that timers don't have to visit them.
+//! The links to all peers. In a large cluster most are at rest: they only remember addresses and
+//! handshake counters, and are kept apart so that timers don't have to visit them.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,8 @@ use weft_model::{NodeId, Now, PeerNumber};
 /// Most links of a node.
 const MAX_LINKS: usize = PeerNumber::MAX.0 as usize;
 
-/// INVARIANT: a peer is in at most one of both maps, and links in `resting` are [at rest](Link::is_at_rest).
+/// INVARIANT: a peer is in at most one of both maps, and links in `resting` are [at
+/// rest](Link::is_at_rest).
 #[derive(Default)]
 pub(super) struct Links {
     active: BTreeMap<NodeId, Box<Link>>,

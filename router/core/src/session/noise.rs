@@ -1,5 +1,5 @@
-//! Noise handshakes by the crate snow. Random numbers come from the node's own generator, so that equal seeds give equal
-//! handshakes. The key agreement rejects low-order keys, which snow accepts.
+//! Noise handshakes by the crate snow. Random numbers come from the node's own generator, so that
+//! equal seeds give equal handshakes. The key agreement rejects low-order keys, which snow accepts.
 
 use std::cell::RefCell;
 use std::sync::LazyLock;
@@ -83,7 +83,8 @@ impl Noise {
         Ok(message)
     }
 
-    /// Decrypts the other side's message. After an error the handshake still accepts the right message.
+    /// Decrypts the other side's message. After an error the handshake still accepts the right
+    /// message.
     pub(super) fn read(&mut self, message: &[u8]) -> Result<Vec<u8>, NoiseError> {
         if message.len() > MAX_DATAGRAM {
             return Err(NoiseError);
@@ -98,13 +99,14 @@ impl Noise {
         self.state.get_remote_static()?.try_into().ok()
     }
 
-    /// Hash of all messages. A joining node signs it, so that the signature is valid in this handshake only.
+    /// Hash of all messages. A joining node signs it, so that the signature is valid in this
+    /// handshake only.
     pub(super) fn hash(&self) -> Vec<u8> {
         self.state.get_handshake_hash().to_vec()
     }
 
-    /// The session's keys, one per direction, after both messages. They also depend on `shared`, the secret of the ML-KEM
-    /// exchange, if there was one.
+    /// The session's keys, one per direction, after both messages. They also depend on `shared`,
+    /// the secret of the ML-KEM exchange, if there was one.
     pub(super) fn into_keys(
         mut self,
         cipher: crypto::Cipher,
@@ -166,7 +168,8 @@ fn builder<'a>(terms: &'a Terms<'a>, random: &mut Random) -> Result<Builder<'a>,
     }
 }
 
-/// Provides the node's own random generator and key agreement. Ciphers and hashes are those of ring.
+/// Provides the node's own random generator and key agreement. Ciphers and hashes are those of
+/// ring.
 struct Ours(RefCell<Random>);
 
 impl CryptoResolver for Ours {

@@ -1,5 +1,5 @@
-//! Answers nodes that get no session with the reason: nodes that were removed while they were off, or admitted by a removed
-//! node, and nodes in an outdated generation. All others get no answer.
+//! Answers nodes that get no session with the reason: nodes that were removed while they were off,
+//! or admitted by a removed node, and nodes in an outdated generation. All others get no answer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -17,7 +17,8 @@ use weft_model::{NodeId, Now};
 /// Marks the indices of sessions with joining nodes.
 pub(super) const JOIN_BIT: u32 = 1 << 31;
 
-/// Largest reserved index. The index is also the session's SPI for ESP, and RFC 4303 §2.1 reserves the first 256.
+/// Largest reserved index. The index is also the session's SPI for ESP, and RFC 4303 §2.1 reserves
+/// the first 256.
 const RESERVED: u32 = 255;
 
 /// Extra time for replies, per step of [`Registry::stretch`].

@@ -1,9 +1,11 @@
-//! Relays datagrams between members that can't reach each other. The sender passes them to the relay inside its session
-//! with it, and the relay passes them on inside its session with the recipient. They are encrypted between sender and
-//! recipient: the relay learns only who communicates with whom, and how much.
+//! Relays datagrams between members that can't reach each other. The sender passes them to the
+//! relay inside its session with it, and the relay passes them on inside its session with the
+//! recipient. They are encrypted between sender and recipient: the relay learns only who
+//! communicates with whom, and how much.
 //!
-//! A path has one relay, or two if no single member reaches both sides: the first one passes on to the one through which it
-//! reaches the recipient itself. There are never more than two, whatever the paths of others are.
+//! A path has one relay, or two if no single member reaches both sides: the first one passes on to
+//! the one through which it reaches the recipient itself. There are never more than two, whatever
+//! the paths of others are.
 
 use super::drops::DropReason;
 use super::link::Link;
@@ -116,8 +118,8 @@ impl Sessions {
         }
     }
 
-    /// Whether a datagram may have come along this path. A datagram through a member without the right to relay is dropped, and
-    /// nothing is sent along that path.
+    /// Whether a datagram may have come along this path. A datagram through a member without the
+    /// right to relay is dropped, and nothing is sent along that path.
     pub(super) fn is_permitted_path(&mut self, from: Path, trust: &impl Trust) -> bool {
         let is_open = from.relay().is_none_or(|by| trust.may_relay(&by));
         if !is_open {
@@ -188,7 +190,8 @@ impl Sessions {
         }
     }
 
-    /// Prefers these members as relays to `peer`, because they have sessions with it. Starts handshakes with them if necessary.
+    /// Prefers these members as relays to `peer`, because they have sessions with it. Starts
+    /// handshakes with them if necessary.
     pub(crate) fn introduce(
         &mut self,
         now: Now,

@@ -1,12 +1,13 @@
-//! Detects copies of a peer by its handshakes. Each handshake has the generation of the peer's start, a counter, and a random
-//! instance number. A copied disk or virtual machine shows in two starts that both go on.
+//! Detects copies of a peer by its handshakes. Each handshake has the generation of the peer's
+//! start, a counter, and a random instance number. A copied disk or virtual machine shows in two
+//! starts that both go on.
 
 use std::time::Duration;
 
 use weft_model::{Generation, Now};
 
-/// How long handshakes of an earlier start or instance may arrive after the next one was first seen. Later ones come from a
-/// copy that still runs.
+/// How long handshakes of an earlier start or instance may arrive after the next one was first
+/// seen. Later ones come from a copy that still runs.
 const OVERLAP: Duration = Duration::from_secs(30);
 /// Most instance numbers remembered per generation.
 const INSTANCES: usize = 8;
@@ -20,7 +21,8 @@ pub(super) struct Starts {
     /// When the current generation was first seen, and the latest handshake of the one before.
     began: Now,
     before: Place,
-    /// Instance numbers of the current generation, the latest last, and when that one was first seen.
+    /// Instance numbers of the current generation, the latest last, and when that one was first
+    /// seen.
     instances: Vec<u64>,
     since: Now,
 }
@@ -45,8 +47,9 @@ impl Starts {
         call <= self.seen
     }
 
-    /// Returns whether an old handshake comes from a copy. If it arrives long after the later start was first seen, it
-    /// can't have been delayed that long, so the earlier start still runs. A replay of a known handshake proves nothing.
+    /// Returns whether an old handshake comes from a copy. If it arrives long after the later start
+    /// was first seen, it can't have been delayed that long, so the earlier start still runs. A
+    /// replay of a known handshake proves nothing.
     pub(super) fn note_old(&mut self, now: Now, old: Place) -> bool {
         let lives_on = old.0 < self.seen.0 && old > self.before;
         let is_copy = lives_on && now.since(self.began) >= OVERLAP;
@@ -56,9 +59,10 @@ impl Starts {
         is_copy
     }
 
-    /// Notes a new handshake or response, and returns whether it comes from a copy. A response counts as the first
-    /// handshake of its start. Each start draws an instance number, and so does a resumed snapshot. If an earlier number
-    /// returns long after a later one was first seen, two copies run.
+    /// Notes a new handshake or response, and returns whether it comes from a copy. A response
+    /// counts as the first handshake of its start. Each start draws an instance number, and so does
+    /// a resumed snapshot. If an earlier number returns long after a later one was first seen, two
+    /// copies run.
     pub(super) fn note(&mut self, now: Now, fresh: Place, instance: u64) -> bool {
         if fresh.0 > self.seen.0 {
             self.before = self.seen;

@@ -1,4 +1,5 @@
-//! Tests with nodes on a virtual wire in virtual time: loss, duplication, address changes, forged and replayed datagrams.
+//! Tests with nodes on a virtual wire in virtual time: loss, duplication, address changes, forged
+//! and replayed datagrams.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -253,7 +254,8 @@ impl Net {
         }
     }
 
-    /// Source address of a node's datagrams to `to`: that of its own connection, or of the one that was made from there.
+    /// Source address of a node's datagrams to `to`: that of its own connection, or of the one that
+    /// was made from there.
     fn source(&self, from: usize, to: UnderlayAddr) -> UnderlayAddr {
         let own = self.nodes[from].addr;
         match to.tcp().map(|to| to.port()) {

@@ -11,19 +11,23 @@ pub(super) const POLL: Duration = Duration::from_millis(250);
 pub(super) const KEEPALIVE_BUSY: Duration = Duration::from_millis(500);
 /// Keepalive interval of an idle link. Common NATs keep a UDP mapping for 30 s.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(25);
-/// Extra keepalive interval per session, from some seventy sessions on. Otherwise keepalives would be most of a large cluster's
-/// traffic. Gossip uses all sessions anyway, and nodes behind a NAT keep the 25 s.
+/// Extra keepalive interval per session, from some seventy sessions on. Otherwise keepalives would
+/// be most of a large cluster's traffic. Gossip uses all sessions anyway, and nodes behind a NAT
+/// keep the 25 s.
 const KEEPALIVE_SHARE: Duration = Duration::from_millis(350);
 /// How long a session counts as busy after a packet.
 pub(super) const BUSY_FOR: Duration = Duration::from_secs(15);
-/// Interval of checks and keepalives while packets are sent and none comes back: a client may be waiting for a connection.
+/// Interval of checks and keepalives while packets are sent and none comes back: a client may be
+/// waiting for a connection.
 pub(super) const KEEPALIVE_UNANSWERED: Duration = Duration::from_millis(125);
-/// Silence after which new connections avoid a peer, so that a host that dies is avoided within a second. Noticing it takes
-/// up to [`POLL`] longer.
+/// Silence after which new connections avoid a peer, so that a host that dies is avoided within a
+/// second. Noticing it takes up to [`POLL`] longer.
 pub(super) const REPORT_SILENT_AFTER: Duration = Duration::from_millis(600);
-/// Number of lost keepalives that this needs: a network may lose one or two, or this host may have been suspended.
+/// Number of lost keepalives that this needs: a network may lose one or two, or this host may have
+/// been suspended.
 pub(super) const REPORT_SILENT_PROBES: u32 = 3;
-/// The same two for a peer that is heard but does not reply. They are higher, because a congested path also loses replies.
+/// The same two for a peer that is heard but does not reply. They are higher, because a congested
+/// path also loses replies.
 pub(super) const DEAF_AFTER: Duration = Duration::from_millis(1000);
 pub(super) const DEAF_PROBES: u32 = 6;
 /// Time without a reply after which the user is warned of such a peer.
@@ -32,17 +36,18 @@ pub(super) const WARN_DEAF_AFTER: Duration = Duration::from_secs(8);
 pub(super) const OUTAGE: Duration = Duration::from_secs(6);
 /// Interval at which an idle link measures a round-trip time again that was unusually long.
 pub(super) const REMEASURE_INTERVAL: Duration = Duration::from_secs(5);
-/// Silence after which other paths are tried. Shorter silence may only mean a restart of the peer's daemon. Then its kernel
-/// still forwards packets, but only along the current path.
+/// Silence after which other paths are tried. Shorter silence may only mean a restart of the peer's
+/// daemon. Then its kernel still forwards packets, but only along the current path.
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(1);
-/// Silence after which the peer has probably lost its keys. A new handshake starts while the old session stays.
+/// Silence after which the peer has probably lost its keys. A new handshake starts while the old
+/// session stays.
 pub(super) const REINITIATE_AFTER: Duration = Duration::from_secs(3);
 /// When an unsuccessful handshake is given up, together with the session.
 pub(super) const GIVE_UP_AFTER: Duration = Duration::from_secs(30);
 /// When the initiator renews a session with traffic.
 pub(super) const REKEY_AFTER: Duration = Duration::from_secs(120);
-/// When it renews one without traffic. With hundreds of peers, new keys every two minutes would cost more than all gossip. The
-/// first packet makes them due at once.
+/// When it renews one without traffic. With hundreds of peers, new keys every two minutes would
+/// cost more than all gossip. The first packet makes them due at once.
 pub(super) const REKEY_QUIET: Duration = Duration::from_secs(1800);
 /// How much later the responder renews a session, if the initiator does not.
 pub(super) const REKEY_GRACE: Duration = Duration::from_secs(10);
@@ -52,7 +57,8 @@ pub(super) const KEEP_REPLACED: Duration = Duration::from_secs(10);
 pub(super) const HALF_OPEN: Duration = Duration::from_secs(10);
 /// When a session with nothing but probes is closed.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(600);
-/// The same in a large cluster, for a session without packets. Longer than the keepalive interval of sessions that it relays.
+/// The same in a large cluster, for a session without packets. Longer than the keepalive interval
+/// of sessions that it relays.
 pub(super) const SPARE_AFTER: Duration = Duration::from_secs(40);
 /// The same if the peer doesn't answer.
 pub(super) const SPARE_IF_SILENT: Duration = Duration::from_secs(5);
@@ -94,8 +100,8 @@ pub(super) struct Dial {
     pub(super) since: Now,
     pub(super) next: Now,
     pub(super) tries: u32,
-    /// Only another member needs the session, and the cluster is large or the peer was unreachable. It then uses no relays, or
-    /// all nodes would ask each other to reach a dead one, for ever.
+    /// Only another member needs the session, and the cluster is large or the peer was unreachable.
+    /// It then uses no relays, or all nodes would ask each other to reach a dead one, for ever.
     pub(super) is_for_other: bool,
     /// The only reason is that the peer is silent, so its next datagram ends the tries.
     pub(super) is_for_silence: bool,

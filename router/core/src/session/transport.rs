@@ -1,5 +1,5 @@
-//! An established session: encrypts and decrypts datagrams in place. The core and the carrier's threads share it. It needs
-//! no clock, and blocks only for a look at the replay window.
+//! An established session: encrypts and decrypts datagrams in place. The core and the carrier's
+//! threads share it. It needs no clock, and blocks only for a look at the replay window.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -16,7 +16,8 @@ use weft_model::{NodeId, Secret};
 /// The same limits once the key has encrypted a datagram longer than [`LARGE`].
 const REKEY_AFTER_LARGE: u64 = 1 << 22;
 const STOP_AFTER_LARGE: u64 = 1 << 23;
-/// Longest datagram, in bytes, for which the normal limits hold. With longer ones a key is safe for fewer datagrams.
+/// Longest datagram, in bytes, for which the normal limits hold. With longer ones a key is safe for
+/// fewer datagrams.
 const LARGE: usize = 2048;
 
 /// Why nothing was encrypted. The buffer is unchanged.
@@ -25,7 +26,8 @@ pub enum SealError {
     /// The key has reached its limit. Wait for the next session.
     #[error("the session's key has reached its limit")]
     Exhausted,
-    /// The virtual machine was resumed from a snapshot after the key was made. Wait for the next session.
+    /// The virtual machine was resumed from a snapshot after the key was made. Wait for the next
+    /// session.
     #[error("the session's key may be in use in another copy of this virtual machine")]
     Copied,
     /// The buffer is too short for header, frame and tag, or the frame is empty.
@@ -33,7 +35,8 @@ pub enum SealError {
     NoRoom,
 }
 
-/// Traffic of a session. `packets` and `bytes` count frames with inner packets; `datagrams` counts everything.
+/// Traffic of a session. `packets` and `bytes` count frames with inner packets; `datagrams` counts
+/// everything.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     pub tx_packets: u64,
@@ -147,15 +150,17 @@ impl Transport {
             .inspect_err(|_| out.truncate(start))
     }
 
-    /// Encrypts a frame in place. The frame has `frame_len` bytes (kind and body) and follows [`DATA_HEADER`] free bytes in
-    /// `buf`; [`TAG_LEN`] free bytes follow it. Returns the datagram's length.
+    /// Encrypts a frame in place. The frame has `frame_len` bytes (kind and body) and follows
+    /// [`DATA_HEADER`] free bytes in `buf`; [`TAG_LEN`] free bytes follow it. Returns the
+    /// datagram's length.
     pub fn seal_in_place(&self, buf: &mut [u8], frame_len: usize) -> Result<usize, SealError> {
         let end = DATA_HEADER + frame_len;
         if frame_len == 0 || buf.len() < end + TAG_LEN {
             return Err(SealError::NoRoom);
         }
         let counter = self.next_counter(frame_len)?;
-        // INVARIANT: counter and plaintext are fixed here. A copy of the machine made after this line encrypts the same bytes.
+        // INVARIANT: counter and plaintext are fixed here. A copy of the machine made after this
+        // line encrypts the same bytes.
         if self.vm.next().is_some() {
             return Err(SealError::Copied);
         }
@@ -179,8 +184,8 @@ impl Transport {
         Ok(end + TAG_LEN)
     }
 
-    // INVARIANT: each value is returned once across all threads. The addition is atomic, and the limit prevents wrapping: it is
-    // reached 2^36 times earlier.
+    // INVARIANT: each value is returned once across all threads. The addition is atomic, and the
+    // limit prevents wrapping: it is reached 2^36 times earlier.
     fn next_counter(&self, frame_len: usize) -> Result<u64, SealError> {
         if frame_len > LARGE {
             self.large.store(true, Ordering::Relaxed);
@@ -203,8 +208,8 @@ impl Transport {
         }
     }
 
-    /// Decrypts a datagram in place, and returns the frame's kind and body. The replay window is checked after decryption
-    /// and before any change.
+    /// Decrypts a datagram in place, and returns the frame's kind and body. The replay window is
+    /// checked after decryption and before any change.
     pub fn open<'a>(&self, datagram: &'a mut [u8]) -> Result<(u8, &'a mut [u8]), DropReason> {
         let header = DataHeader::parse(datagram).ok_or(DropReason::Malformed)?;
         if header.receiver != self.local_index {

@@ -1,6 +1,7 @@
-//! Announces changes, for nodes that missed the push. For a moment after a change, nodes that have it tell a few others how
-//! long the writer's log is now, and a node that lacks records requests them. So the last node has the change within a few
-//! hundred milliseconds, even if datagrams are lost, and the cost depends only on the number of changes.
+//! Announces changes, for nodes that missed the push. For a moment after a change, nodes that have
+//! it tell a few others how long the writer's log is now, and a node that lacks records requests
+//! them. So the last node has the change within a few hundred milliseconds, even if datagrams are
+//! lost, and the cost depends only on the number of changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,7 +12,8 @@ use weft_model::{NodeId, Now};
 
 /// Time between two rounds.
 const TICK: Duration = Duration::from_millis(80);
-/// Rounds in which a change is announced. Together with the push, all but one of some thousand nodes have the change then.
+/// Rounds in which a change is announced. Together with the push, all but one of some thousand
+/// nodes have the change then.
 const ROUNDS: u8 = 4;
 /// Peers that get the announcement per round.
 const AUDIENCE: usize = 2;

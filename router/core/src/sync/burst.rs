@@ -29,13 +29,15 @@ pub(super) fn next_burst(job: &mut Job, stores: &Stores<'_>) -> Option<Frame> {
 }
 
 fn next_delta(job: &mut Job, catalog: &Catalog) -> Option<Frame> {
-    // Fetch more records than fit into a frame, so that the frame's last one is never taken for the last of the log.
+    // Fetch more records than fit into a frame, so that the frame's last one is never taken for the
+    // last of the log.
     let rest = catalog.next_records(&job.id, job.at, MAX_BODY / 100);
     let records = pack(rest.iter().map(Record::bytes), 49);
     let complete = catalog.complete_to_send(&job.id);
     let last = match records.len().checked_sub(1) {
         Some(last) => rest.get(last)?.sequence(),
-        // The end of a removed writer's log may be void. Then there are no records to send, only that fact.
+        // The end of a removed writer's log may be void. Then there are no records to send, only
+        // that fact.
         None if complete > job.at => complete,
         None => return None,
     };

@@ -1,4 +1,5 @@
-//! Finds differences between two nodes: compares digests, then heads and states, and requests missing records.
+//! Finds differences between two nodes: compares digests, then heads and states, and requests
+//! missing records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -136,7 +137,8 @@ impl Sync {
             if ours == theirs {
                 continue;
             }
-            // A lasting difference is more than missing records at the end: both sides must see where the chain forks.
+            // A lasting difference is more than missing records at the end: both sides must see
+            // where the chain forks.
             let lasts = self.lasts(now, &from, (What::Chain, id), (ours.hash, theirs.hash));
             let shorter = u64::from(ours.length.min(theirs.length));
             let start = if lasts { 0 } else { shorter };

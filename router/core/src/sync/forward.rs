@@ -9,7 +9,8 @@ use weft_model::{NodeId, Now};
 
 /// Number of peers that get the records.
 const FORWARD_TO: usize = 3;
-/// Shortest time between two pushes in a large cluster, where each record passes through all nodes several times.
+/// Shortest time between two pushes in a large cluster, where each record passes through all nodes
+/// several times.
 const GAP: Duration = Duration::from_millis(20);
 /// Number of waiting records that are pushed without a pause.
 const MAX: usize = 64;

@@ -1,5 +1,5 @@
-//! Bodies of `Message::Sync`. Numbers are big endian. With the message around it, a body has at most
-//! [`weft_model::wire::MAX_CONTROL`] bytes.
+//! Bodies of `Message::Sync`. Numbers are big endian. With the message around it, a body has at
+//! most [`weft_model::wire::MAX_CONTROL`] bytes.
 //!
 //! | first byte | then |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | 8 news | each (writer 32, complete 8): logs that have just grown |
 //! | 9 roll-ups | 2, 4 … or 128 of them, 8 each: for the writers whose ids begin with 0, 1 … in the first 1, 2 … or 7 bits |
 //!
-//! Heads and states cover every id in their span: an id that is not listed is unknown to the sender. So each frame of a
-//! long list is useful on its own, even if others are lost.
+//! Heads and states cover every id in their span: an id that is not listed is unknown to the
+//! sender. So each frame of a long list is useful on its own, even if others are lost.
 
 use std::ops::RangeInclusive;
 

@@ -11,8 +11,8 @@ pub(super) const BULK_RATE: u64 = 1 << 20;
 pub(super) const BULK_BURST: u64 = 32 << 10;
 /// Records per second that are accepted from one peer. Verifying a signature takes some 70 µs.
 const INTAKE_RATE: u64 = 2000;
-/// Limits of records to one peer: per second, and at once. They stay below what the peer accepts, and leave room for new
-/// records, which are pushed outside of these limits.
+/// Limits of records to one peer: per second, and at once. They stay below what the peer accepts,
+/// and leave room for new records, which are pushed outside of these limits.
 const SEND_RATE: u64 = INTAKE_RATE * 9 / 10;
 const SEND_BURST: u64 = INTAKE_RATE * 3 / 4;
 /// Most queued jobs per peer; also most complete logs that are remembered as sent.
@@ -121,8 +121,8 @@ impl Peer {
         self.bulk.has(now, bytes) && self.records.has(now, records)
     }
 
-    /// Adds a job. `is_ours` marks this node's own log. Each node sends its own log first, so that a peer with several
-    /// sources gets everything sooner.
+    /// Adds a job. `is_ours` marks this node's own log. Each node sends its own log first, so that
+    /// a peer with several sources gets everything sooner.
     pub(super) fn queue(&mut self, job: Job, is_ours: bool) {
         let known = self
             .jobs

@@ -52,8 +52,8 @@ impl Sync {
             batch.append(stores.catalog.prune(stores.roster));
         }
         let others = self.audience_besides(from);
-        // Every node must learn of a removal, even if some nodes fail now: send it to all peers once. The member that
-        // admits a node sends the admission to all peers itself.
+        // Every node must learn of a removal, even if some nodes fail now: send it to all peers
+        // once. The member that admits a node sends the admission to all peers itself.
         let to = if admissions_only && others.len() > SMALL {
             self.choose_few(others)
         } else {
@@ -73,8 +73,8 @@ impl Sync {
         self.finish(revision, batch, stores, out);
     }
 
-    /// Applies records and returns the new ones. `None` if one was refused: then the frame's claim to be complete must be
-    /// ignored.
+    /// Applies records and returns the new ones. `None` if one was refused: then the frame's claim
+    /// to be complete must be ignored.
     pub(super) fn take_records(
         &mut self,
         now: Now,
@@ -111,7 +111,8 @@ impl Sync {
                     }
                 }
                 Err(DropReason::Known | DropReason::Superseded) => {}
-                // Of two records with one sequence, this node has the one that counts. So nothing is missing.
+                // Of two records with one sequence, this node has the one that counts. So nothing
+                // is missing.
                 Err(reason @ DropReason::Clone(_)) => self.refuse(&reason, out),
                 Err(reason) => {
                     whole = false;
@@ -170,7 +171,8 @@ impl Sync {
     }
 }
 
-/// Sends both branches of the forks beyond the first `reported`. A node that has only one branch can't detect the fork.
+/// Sends both branches of the forks beyond the first `reported`. A node that has only one branch
+/// can't detect the fork.
 pub(super) fn send_forks(
     roster: &Roster,
     reported: usize,

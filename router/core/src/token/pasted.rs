@@ -1,11 +1,13 @@
-//! Finds a token in pasted text: a command line, JSON, or a mail that was wrapped, quoted or reformatted.
+//! Finds a token in pasted text: a command line, JSON, or a mail that was wrapped, quoted or
+//! reformatted.
 
 use super::{MAX_TEXT, PREFIX, Token, TokenError};
 
 /// Length of a signature, a secret and a checksum in base64: no token is shorter.
 const MIN_ENCODED: usize = 134;
 
-/// The only token in `text`. Its checksum shows where it ends, and which characters in between don't belong to it.
+/// The only token in `text`. Its checksum shows where it ends, and which characters in between
+/// don't belong to it.
 pub(super) fn find(text: &str) -> Result<Token, TokenError> {
     let text = as_printed(text);
     let mut found: Vec<Token> = Vec::new();

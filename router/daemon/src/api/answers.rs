@@ -179,7 +179,8 @@ impl Daemon {
         }
     }
 
-    /// Replaces the cluster's secret, and waits a moment for the other members to accept the new one.
+    /// Replaces the cluster's secret, and waits a moment for the other members to accept the new
+    /// one.
     pub(crate) async fn rekey(&self) -> Result<Rekeying, ApiError> {
         self.core.command(Command::ReplaceSecret).await?;
         let mut rekeying = self.rekeying().await?;
@@ -204,7 +205,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Handles another daemon's request to replace this one. `upgrade` becomes the connection to it.
+    /// Handles another daemon's request to replace this one. `upgrade` becomes the connection to
+    /// it.
     pub(crate) async fn hand_over(self: Arc<Self>, upgrade: hyper::upgrade::OnUpgrade) {
         match Successor::accept(upgrade).await {
             Ok(successor) => self.stop.hand_over(successor),

@@ -1,5 +1,5 @@
-//! Metrics for Prometheus in the OpenMetrics format (`--metrics`). They are computed for each request from what the daemon
-//! counts anyway.
+//! Metrics for Prometheus in the OpenMetrics format (`--metrics`). They are computed for each
+//! request from what the daemon counts anyway.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -36,7 +36,8 @@ use weft_model::waits::Usage;
 
 use crate::Daemon;
 
-/// Delay before listening is tried again. An address of the cluster exists only after the host's interface.
+/// Delay before listening is tried again. An address of the cluster exists only after the host's
+/// interface.
 const AGAIN: Duration = Duration::from_secs(5);
 /// Limit for concurrent clients.
 const MAX_CLIENTS: usize = 8;
@@ -146,8 +147,8 @@ async fn figures(daemon: &Daemon) -> Result<String, ApiError> {
     Ok(text)
 }
 
-/// Converts OpenMetrics to Prometheus's own format, in which metadata has the full name of a counter, and there are no units
-/// and no end marker.
+/// Converts OpenMetrics to Prometheus's own format, in which metadata has the full name of a
+/// counter, and there are no units and no end marker.
 fn older(text: &str) -> String {
     let counters: BTreeSet<&str> = text
         .lines()

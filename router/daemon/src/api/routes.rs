@@ -1,5 +1,5 @@
-//! Routes of the control API: HTTP with JSON under `/v1`, on a socket that only root can open. `weft_model::control` has the
-//! bodies.
+//! Routes of the control API: HTTP with JSON under `/v1`, on a socket that only root can open.
+//! `weft_model::control` has the bodies.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -68,13 +68,15 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     }
 }
 
-/// Creates the socket, replacing that of a dead daemon, or takes over the listener of a previous daemon (`given`).
+/// Creates the socket, replacing that of a dead daemon, or takes over the listener of a previous
+/// daemon (`given`).
 pub(crate) fn listen(
     path: &Path,
     given: Option<OwnedFd>,
 ) -> Result<std::os::unix::net::UnixListener> {
     if let Some(given) = given {
-        // Clients see the process that called listen(2) last as their peer, and name it if it does not answer.
+        // Clients see the process that called listen(2) last as their peer, and name it if it does
+        // not answer.
         let _ = nix::sys::socket::listen(&given, nix::sys::socket::Backlog::MAXCONN);
         return Ok(given.into());
     }

@@ -1,6 +1,8 @@
-//! Connection between two daemons of one host: messages with at most one descriptor each, over a Unix socket.
+//! Connection between two daemons of one host: messages with at most one descriptor each, over a
+//! Unix socket.
 //!
-//! A message is its length in two bytes, network order, followed by JSON. The descriptor is sent with the first byte.
+//! A message is its length in two bytes, network order, followed by JSON. The descriptor is sent
+//! with the first byte.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -89,7 +91,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Receives a message with its descriptor. Returns an error if the connection is closed, or after `timeout`.
+    /// Receives a message with its descriptor. Returns an error if the connection is closed, or
+    /// after `timeout`.
     pub(super) async fn receive(
         &mut self,
         timeout: Duration,

@@ -1,4 +1,5 @@
-//! The predecessor's side of a handover, after it has stopped everything except packet threads and name servers.
+//! The predecessor's side of a handover, after it has stopped everything except packet threads and
+//! name servers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use super::{Inheritance, Successor};
 /// How long to wait for other users of the carrier, such as a reader of its counters.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long name servers may take to answer queries that were read before the handover. Only the exit of this process waits for
-/// it.
+/// How long name servers may take to answer queries that were read before the handover. Only the
+/// exit of this process waits for it.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
 /// A daemon that serves no more requests, with the parts that run until the successor takes over.
@@ -76,7 +77,8 @@ impl Handing {
     }
 }
 
-/// Waits until the packet threads have ended. With two readers, each would get only a part of the packets.
+/// Waits until the packet threads have ended. With two readers, each would get only a part of the
+/// packets.
 async fn stop(carrier: Option<Arc<Carrier>>) {
     let begun = Instant::now();
     let mut left = carrier;

@@ -1,6 +1,7 @@
 //! Backups of a node: a tar archive of the files of its state directory.
 //!
-//! The daemon builds it from what it has open or in memory, so that it also works after the directory was deleted.
+//! The daemon builds it from what it has open or in memory, so that it also works after the
+//! directory was deleted.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

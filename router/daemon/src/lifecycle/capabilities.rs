@@ -1,4 +1,5 @@
-//! The daemon's capabilities. An attacker who takes over the daemon must not get all of root's rights.
+//! The daemon's capabilities. An attacker who takes over the daemon must not get all of root's
+//! rights.
 
 use std::io;
 
@@ -18,11 +19,12 @@ const NEEDED: CapabilitySet = CapabilitySet::NET_ADMIN
     .union(CapabilitySet::SYS_NICE)
     .union(CapabilitySet::IPC_LOCK);
 
-/// Drops all other capabilities, also for programs that this process starts. Must be called before it has other threads, because
-/// each thread has its own capabilities.
+/// Drops all other capabilities, also for programs that this process starts. Must be called before
+/// it has other threads, because each thread has its own capabilities.
 pub(super) fn drop_unneeded() -> io::Result<()> {
     let current = capabilities(None)?;
-    // In weft's container image, this script enters the host's mount namespace, which needs SYS_CHROOT (setns(2)).
+    // In weft's container image, this script enters the host's mount namespace, which needs
+    // SYS_CHROOT (setns(2)).
     let mut needed = NEEDED;
     needed.set(
         CapabilitySet::SYS_CHROOT,

@@ -1,4 +1,5 @@
-//! Decides at the start whether to create, join or resume a cluster, and chooses the address range of a new one.
+//! Decides at the start whether to create, join or resume a cluster, and chooses the address range
+//! of a new one.
 
 use std::fmt::Display;
 
@@ -18,7 +19,8 @@ pub(super) struct Membership {
     pub(super) holds: Option<String>,
 }
 
-/// Decides how the node comes to its cluster. `token`: cluster of the invitation; `range`: configured address range.
+/// Decides how the node comes to its cluster. `token`: cluster of the invitation; `range`:
+/// configured address range.
 pub(super) fn origin(
     stored: Option<&Membership>,
     token: Option<&ClusterId>,
@@ -62,7 +64,8 @@ pub(super) struct FoundingRange {
     pub(super) reason: Option<String>,
 }
 
-/// Chooses a range that is not in use on this host. Returns an error if the configured one is in use.
+/// Chooses a range that is not in use on this host. Returns an error if the configured one is in
+/// use.
 pub(super) fn founding_range(
     requested: Option<Ipv4Net>,
     in_use: &[InUse],

@@ -1,8 +1,10 @@
-//! Identifies the machine: a state directory that was copied to another machine must not be used there.
+//! Identifies the machine: a state directory that was copied to another machine must not be used
+//! there.
 //!
-//! The machine id is not enough, because it is copied with the disk. PCs, servers and most virtual machines also have a UUID in
-//! their firmware (DMI), and boards such as the Raspberry Pi have a serial number in their device tree. Machines with neither
-//! are identified by their built-in network cards. Without those, the other nodes notice that two hosts use one key.
+//! The machine id is not enough, because it is copied with the disk. PCs, servers and most virtual
+//! machines also have a UUID in their firmware (DMI), and boards such as the Raspberry Pi have a
+//! serial number in their device tree. Machines with neither are identified by their built-in
+//! network cards. Without those, the other nodes notice that two hosts use one key.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,7 +42,8 @@ impl Machine {
     pub(super) fn at(root: &Path) -> Self {
         let read = |path: &str| fs::read(root.join(path)).unwrap_or_default();
         let mut id = read("etc/machine-id");
-        // systemd creates another one at each boot if it can't store it (systemd-machine-id-commit.service(8)).
+        // systemd creates another one at each boot if it can't store it
+        // (systemd-machine-id-commit.service(8)).
         if id == read("run/machine-id") {
             id.clear();
         }
@@ -145,7 +148,8 @@ impl Machine {
         )
     }
 
-    /// Content of the file that every version writes. Hashed with the node's id, so that it does not reveal the machine's ids.
+    /// Content of the file that every version writes. Hashed with the node's id, so that it does
+    /// not reveal the machine's ids.
     fn binding(&self, node: &NodeId) -> [u8; 32] {
         sha256(&[&node.0[..], &self.id, &[0], &self.uuid, &[0]].concat())
     }
@@ -184,8 +188,8 @@ struct Board {
 }
 
 impl Board {
-    /// Whether this is certainly another machine. One common network card suffices for the same machine, because cards can be
-    /// added and replaced.
+    /// Whether this is certainly another machine. One common network card suffices for the same
+    /// machine, because cards can be added and replaced.
     fn is_other(&self, present: &Self) -> bool {
         match (&self.serial, &present.serial) {
             (Some(stored), Some(present)) => stored != present,
@@ -205,7 +209,8 @@ impl Board {
     }
 }
 
-/// Whether a number identifies a machine. Some firmware has zeros, one repeated digit or a sequence of digits instead.
+/// Whether a number identifies a machine. Some firmware has zeros, one repeated digit or a sequence
+/// of digits instead.
 fn is_unique(number: &[u8]) -> bool {
     let digits: Vec<u8> = number
         .iter()
@@ -226,7 +231,8 @@ fn text(bytes: &[u8]) -> String {
         .to_owned()
 }
 
-/// Returns the permanent addresses of built-in network cards. USB cards don't count, because they can be moved.
+/// Returns the permanent addresses of built-in network cards. USB cards don't count, because they
+/// can be moved.
 fn cards(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let address = |card: &Path| {

@@ -1,5 +1,6 @@
-//! Finds out from the state directory of which cluster this host is a member. Lost or unreadable data never counts as a host
-//! without a cluster: it would create a new one in place of the old one.
+//! Finds out from the state directory of which cluster this host is a member. Lost or unreadable
+//! data never counts as a host without a cluster: it would create a new one in place of the old
+//! one.
 
 use std::fs;
 use std::io;
@@ -64,8 +65,8 @@ pub(super) fn parse(content: &[u8]) -> Option<(ClusterId, NodeId)> {
     is_whole.then_some((ClusterId(*cluster), NodeId(node)))
 }
 
-/// Checks for an empty file. Must be called before the database is opened, which would initialize it. No daemon leaves an empty
-/// one.
+/// Checks for an empty file. Must be called before the database is opened, which would initialize
+/// it. No daemon leaves an empty one.
 pub(super) fn check_file(database: &Path, joins: bool) -> Result<()> {
     match fs::metadata(database) {
         Ok(file) if file.len() == 0 && !joins => bail!(lost(database, None)),
@@ -82,7 +83,8 @@ pub(super) fn check_database(database: &Path, me: &NodeId) -> Result<()> {
     }
 }
 
-/// Returns the stored cluster. `joins`: cluster of the invitation, with which a lost database can be replaced.
+/// Returns the stored cluster. `joins`: cluster of the invitation, with which a lost database can
+/// be replaced.
 pub(super) fn cluster(
     database: &Path,
     me: &NodeId,

@@ -1,5 +1,5 @@
-//! Runs a daemon from its start to its end. If a successor takes over and then fails, the same process starts again with the
-//! same descriptors.
+//! Runs a daemon from its start to its end. If a successor takes over and then fails, the same
+//! process starts again with the same descriptors.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -85,7 +85,8 @@ fn keep_memory_private() -> Result<()> {
     setrlimit(Resource::RLIMIT_CORE, 0, 0).context("can't disable core files")
 }
 
-/// Raises the limit of open files. Shells and systemd set it to 1,024 for programs that use select(2).
+/// Raises the limit of open files. Shells and systemd set it to 1,024 for programs that use
+/// select(2).
 fn raise_descriptors() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         let wanted = hard.min(DESCRIPTORS);
@@ -109,18 +110,19 @@ fn outlive_containers() -> io::Result<()> {
     Ok(())
 }
 
-/// Before Linux 5.11, the BPF maps of the fast path count as locked memory. Only root with all capabilities can raise the limit.
-/// Under systemd, `LimitMEMLOCK=` sets it.
+/// Before Linux 5.11, the BPF maps of the fast path count as locked memory. Only root with all
+/// capabilities can raise the limit. Under systemd, `LimitMEMLOCK=` sets it.
 fn allow_bpf_maps() {
     let all = nix::libc::RLIM_INFINITY;
     let _ = setrlimit(Resource::RLIMIT_MEMLOCK, all, all);
 }
 
-/// Keeps this process's memory out of swap, because it contains keys. Locking only the keys would not suffice: they are copied
-/// to the stack, and by the libraries that use them.
+/// Keeps this process's memory out of swap, because it contains keys. Locking only the keys would
+/// not suffice: they are copied to the stack, and by the libraries that use them.
 fn keep_memory_out_of_swap() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
-    // Without the capability IPC_LOCK, allocations would fail once they exceed the limit. So it must not permit anything now.
+    // Without the capability IPC_LOCK, allocations would fail once they exceed the limit. So it
+    // must not permit anything now.
     setrlimit(Resource::RLIMIT_MEMLOCK, 0, hard)?;
     // Only pages in use, because most of each thread's stack never is.
     let pages = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
@@ -131,7 +133,8 @@ fn keep_memory_out_of_swap() -> io::Result<()> {
 
 /// Starts and serves, again with the same descriptors each time a successor takes over and fails.
 async fn live(config: UpConfig, ready: Ready) -> Result<()> {
-    // First of all, so that a signal during the start aborts it in order instead of killing the process.
+    // First of all, so that a signal during the start aborts it in order instead of killing the
+    // process.
     let mut signals = Signals::listen()?;
     ready.announce(&config.run_dir);
     // Declared outside, because the predecessor resumes when this connection is dropped.
@@ -205,7 +208,8 @@ async fn one_life(
             if facts.fresh {
                 undo(config, &host, &facts, known);
             }
-            // Service managers start weft wherever there is a key, so a key without a cluster must not stay.
+            // Service managers start weft wherever there is a key, so a key without a cluster must
+            // not stay.
             if let Err(error) = state.settle_identity() {
                 warn!(%error, "can't remove the key of a failed start");
             }

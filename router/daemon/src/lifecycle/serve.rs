@@ -1,4 +1,5 @@
-//! Runs a daemon after its start: follows changes of the cluster, the kernel and the host, until it is asked to stop.
+//! Runs a daemon after its start: follows changes of the cluster, the kernel and the host, until it
+//! is asked to stop.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -46,7 +47,8 @@ const HOST_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay after a change of the host's addresses, which often consists of several steps.
 const SETTLING: Duration = Duration::from_millis(200);
 
-/// How long a stopping daemon waits for other servers' answers to DNS queries that it has forwarded.
+/// How long a stopping daemon waits for other servers' answers to DNS queries that it has
+/// forwarded.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
 /// How long a handover waits for containers that are being attached.
 const QUIET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -289,7 +291,8 @@ pub(super) async fn serve(
     }
 }
 
-/// Duplicates all descriptors for a successor. This daemon keeps its own until the other one is ready.
+/// Duplicates all descriptors for a successor. This daemon keeps its own until the other one is
+/// ready.
 async fn duplicate_descriptors(
     daemon: &Daemon,
     control: &ControlSocket,
@@ -313,7 +316,8 @@ async fn duplicate_descriptors(
     })
 }
 
-/// Stops everything except packet threads, listeners and name servers. Clients wait in the control_listener's queue for the successor.
+/// Stops everything except packet threads, listeners and name servers. Clients wait in the
+/// control_listener's queue for the successor.
 async fn stop_for_successor(
     daemon: &Daemon,
     mut tasks: tokio::task::JoinSet<()>,
@@ -380,8 +384,8 @@ async fn finish(
 }
 
 impl Daemon {
-    /// Marks the database as complete once this node has all records that it ever wrote. The next start then need not ask other
-    /// members for them.
+    /// Marks the database as complete once this node has all records that it ever wrote. The next
+    /// start then need not ask other members for them.
     async fn confirm_disk(self: Arc<Self>) {
         self.core.may_write().await;
         let disk = self.disk.clone();
@@ -395,7 +399,8 @@ async fn record_events(daemon: Arc<Daemon>) {
     events::watch(event_log, kernel, daemon.packets.clone(), warnings).await;
 }
 
-/// Publishes this host's open ports, DNS names and `--docker-api` as labels. The host's own rules don't depend on it.
+/// Publishes this host's open ports, DNS names and `--docker-api` as labels. The host's own rules
+/// don't depend on it.
 async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
     daemon.core.may_write().await;
     let Ok(view) = daemon.core.current_view() else {
@@ -451,7 +456,8 @@ async fn watch_view(daemon: Arc<Daemon>) {
     }
 }
 
-/// Checks the host's name, addresses and resolvers, and occupied ports, all of which may change at any time.
+/// Checks the host's name, addresses and resolvers, and occupied ports, all of which may change at
+/// any time.
 async fn watch_host(
     daemon: Arc<Daemon>,
     config: UpConfig,
@@ -501,8 +507,9 @@ async fn watch_host(
     }
 }
 
-/// Subscribes to changes of the kernel's state. Without it, changes are found only by regular passes. `has_vxlan`: this host
-/// receives VXLAN, which is closed at once if its filter disappears. `host_changed`: notified to check the host's addresses now.
+/// Subscribes to changes of the kernel's state. Without it, changes are found only by regular
+/// passes. `has_vxlan`: this host receives VXLAN, which is closed at once if its filter disappears.
+/// `host_changed`: notified to check the host's addresses now.
 fn watch_kernel(
     daemon: &Daemon,
     has_vxlan: bool,

@@ -1,5 +1,5 @@
-//! Starts a daemon in phases. Each phase is a type, and its method returns the next one, so that no phase can be skipped or run
-//! too early.
+//! Starts a daemon in phases. Each phase is a type, and its method returns the next one, so that no
+//! phase can be skipped or run too early.
 //!
 //! ```text
 //! Prepared    the state directory is read, and it is decided whether to create, join or resume a cluster
@@ -9,7 +9,8 @@
 //! Running     the control socket is served
 //! ```
 //!
-//! The caller undoes a start that failed: [`Underway`] has what was started, and [`Facts`] what was created.
+//! The caller undoes a start that failed: [`Underway`] has what was started, and [`Facts`] what was
+//! created.
 
 mod configured;
 mod connected;
@@ -38,7 +39,8 @@ pub(super) struct Context<'a> {
     pub(crate) host: Arc<Host>,
 }
 
-/// Runs all phases. `inheritance`: sockets of an earlier daemon; `predecessor`: the daemon that this one replaces.
+/// Runs all phases. `inheritance`: sockets of an earlier daemon; `predecessor`: the daemon that
+/// this one replaces.
 pub(super) async fn bring_up(
     context: &Context<'_>,
     prepared: Prepared,
@@ -52,7 +54,8 @@ pub(super) async fn bring_up(
     configured.serve(context, underway).await
 }
 
-/// AES-GCM if the CPU has instructions for it. Without them, ChaCha20-Poly1305 is faster and has no timing side channel.
+/// AES-GCM if the CPU has instructions for it. Without them, ChaCha20-Poly1305 is faster and has no
+/// timing side channel.
 fn fast_cipher() -> Cipher {
     #[cfg(target_arch = "x86_64")]
     let aes = std::arch::is_x86_feature_detected!("aes")

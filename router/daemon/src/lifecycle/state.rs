@@ -1,4 +1,5 @@
-//! The state directory with the node's identity and database. Only root can read it, and a copy on another machine is refused.
+//! The state directory with the node's identity and database. Only root can read it, and a copy on
+//! another machine is refused.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -87,7 +88,8 @@ pub(crate) const PREDECESSOR: Duration = Duration::from_secs(2);
 /// The opened and locked state directory.
 pub(crate) struct StateDir {
     path: PathBuf,
-    /// Held while the daemon lives: two daemons with one state directory would be two nodes with the same key.
+    /// Held while the daemon lives: two daemons with one state directory would be two nodes with
+    /// the same key.
     _lock: Flock<File>,
 }
 
@@ -127,8 +129,9 @@ impl StateDir {
         self.path.join(IDENTITY).exists()
     }
 
-    /// Finishes a first start that was interrupted. The key becomes the node's identity if the node became a member. Otherwise
-    /// it remains pending, so that the same invitation can be used again: members count uses by key.
+    /// Finishes a first start that was interrupted. The key becomes the node's identity if the node
+    /// became a member. Otherwise it remains pending, so that the same invitation can be used
+    /// again: members count uses by key.
     pub(super) fn settle_identity(&self) -> Result<()> {
         let pending = self.path.join(PENDING);
         if !pending.exists() {
@@ -145,15 +148,16 @@ impl StateDir {
         remove_files(&[database])
     }
 
-    /// Returns the key of an earlier attempt to join, unless the state directory was copied from another machine.
+    /// Returns the key of an earlier attempt to join, unless the state directory was copied from
+    /// another machine.
     fn pending_identity(&self, machine: &Machine) -> Option<Identity> {
         let identity = read_identity(&self.path.join(PENDING)).ok()?;
         let is_ours = machine.check(&self.path, &identity.id()).is_ok();
         is_ours.then_some(identity)
     }
 
-    /// Loads the identity, or creates a pending one on the first start. Refuses a state directory from another machine unless
-    /// `rebind` is set. Also returns a warning if a file was damaged.
+    /// Loads the identity, or creates a pending one on the first start. Refuses a state directory
+    /// from another machine unless `rebind` is set. Also returns a warning if a file was damaged.
     pub(crate) fn identity(
         &self,
         random: &mut Random,
@@ -240,7 +244,8 @@ pub(super) fn store_identity(directory: &Path) -> Result<()> {
     }
 }
 
-/// Returns whether the directory holds a node, or an error if a start would refuse it. Changes nothing.
+/// Returns whether the directory holds a node, or an error if a start would refuse it. Changes
+/// nothing.
 pub fn examine(path: &Path) -> Result<bool> {
     if !path.join(IDENTITY).exists() {
         check_key_is_not_lost(path)?;
@@ -288,8 +293,8 @@ fn lock_patiently(mut file: File, path: &Path) -> Result<Flock<File>> {
     }
 }
 
-/// Reads the key. A damaged one is never replaced: this host would become another node, while its records and addresses remain
-/// with the old one.
+/// Reads the key. A damaged one is never replaced: this host would become another node, while its
+/// records and addresses remain with the old one.
 fn read_identity(path: &Path) -> Result<Identity> {
     let bytes = fs::read(path).with_context(|| format!("can't read {}", path.display()))?;
     check_key(path)?;

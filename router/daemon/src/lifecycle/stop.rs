@@ -76,7 +76,8 @@ impl Underway {
         }
     }
 
-    /// Stops all threads and waits until none of them can change the kernel any more. Returns the host's original settings.
+    /// Stops all threads and waits until none of them can change the kernel any more. Returns the
+    /// host's original settings.
     pub(crate) async fn end(mut self) -> Option<HostState> {
         self.remove_socket();
         if let Some((kernel, _)) = &self.kernel {
@@ -148,7 +149,8 @@ pub fn forget(state_dir: &Path) -> Result<()> {
     }
 }
 
-/// Returns the name of the network namespace for the node in this state directory, whether or not the namespace exists.
+/// Returns the name of the network namespace for the node in this state directory, whether or not
+/// the namespace exists.
 pub fn weft_netns_of(state_dir: &Path) -> Option<String> {
     if !has_identity(state_dir) {
         return None;
@@ -167,8 +169,9 @@ pub(crate) fn known_host_state(known: Option<HostState>, state_dir: &Path) -> Ho
     known.unwrap_or_else(|| load_host_state(state_dir).0)
 }
 
-/// Reads the host's original settings. Without the file, nothing was changed. If it is damaged, the same is assumed, with a
-/// warning: the cause is mostly a power cut, which also reset the kernel's settings.
+/// Reads the host's original settings. Without the file, nothing was changed. If it is damaged, the
+/// same is assumed, with a warning: the cause is mostly a power cut, which also reset the kernel's
+/// settings.
 pub(crate) fn load_host_state(state_dir: &Path) -> (HostState, Option<DaemonWarning>) {
     let file = state_dir.join(HOST_STATE);
     let stored = match fs::read(&file) {

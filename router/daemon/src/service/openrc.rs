@@ -1,5 +1,5 @@
-//! weft as an OpenRC service, which starts the daemon at boot and stops it. The daemon runs in the background by itself, as it
-//! does without a service manager.
+//! weft as an OpenRC service, which starts the daemon at boot and stops it. The daemon runs in the
+//! background by itself, as it does without a service manager.
 
 use std::path::Path;
 use std::process::Command;
@@ -48,8 +48,8 @@ pub(super) fn enable() -> anyhow::Result<()> {
     if !is_enabled() {
         run("rc-update", &["--quiet", "add", NAME, "default"])?;
     }
-    // OpenRC updates its list of services only for scripts that are newer by whole seconds, so it would miss a script that was
-    // written in the same second as the list.
+    // OpenRC updates its list of services only for scripts that are newer by whole seconds, so it
+    // would miss a script that was written in the same second as the list.
     run("rc-update", &["--update"])
 }
 

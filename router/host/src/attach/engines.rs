@@ -31,7 +31,8 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
         }
         let begun = Instant::now();
         match listen(&attacher, engine, &mut changes).await {
-            // Without attached containers, waits for the next one, and then listens from its first moment.
+            // Without attached containers, waits for the next one, and then listens from its first
+            // moment.
             Ok(()) => {
                 pause = SOON;
                 continue;

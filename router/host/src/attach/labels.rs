@@ -1,4 +1,5 @@
-//! Stores all labels of this host's containers, and keeps those in their records that the cluster uses.
+//! Stores all labels of this host's containers, and keeps those in their records that the cluster
+//! uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -79,7 +80,8 @@ pub(super) fn take_details(
     Ok(details)
 }
 
-/// Publishes a pod's `hostPort` at the addresses of its own node only: those of IPv4, if it has any.
+/// Publishes a pod's `hostPort` at the addresses of its own node only: those of IPv4, if it has
+/// any.
 fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
     let mut addresses = view
         .me()
@@ -129,7 +131,8 @@ impl Attacher {
         details
     }
 
-    /// Adds what a new container's engine knows of it. The engine answers once the container has started.
+    /// Adds what a new container's engine knows of it. The engine answers once the container has
+    /// started.
     pub async fn add_engine_details(self, id: EndpointId) {
         let find = |a: &Attachment| engine_with_labels(a).zip(a.engine_id());
         let Some((engine, container)) = self.containers.lock().get(&id).and_then(find) else {
@@ -154,8 +157,8 @@ impl Attacher {
         }
     }
 
-    /// Returns a running container's details, and whether Docker's driver attached it. One that an older weft has attached gets
-    /// them from its record.
+    /// Returns a running container's details, and whether Docker's driver attached it. One that an
+    /// older weft has attached gets them from its record.
     fn details_of(&self, endpoint: &Endpoint) -> Option<(Arc<Details>, bool)> {
         let attachments = self.containers.lock();
         let attachment = attachments

@@ -12,7 +12,8 @@ use super::{Attacher, blocking, mismatches, veth_spec};
 use crate::containers::attachments::Attachment;
 
 impl Attacher {
-    /// Attaches all containers whose namespaces still exist to a newly created network namespace of weft.
+    /// Attaches all containers whose namespaces still exist to a newly created network namespace of
+    /// weft.
     pub async fn reattach_all(&self) {
         let _one_at_a_time = self.containers.pause().await;
         let (Ok(view), Ok(veths)) = (
@@ -46,7 +47,8 @@ impl Attacher {
         }
     }
 
-    /// Returns the attachment and its namespace, if the cluster knows it and the namespace still exists.
+    /// Returns the attachment and its namespace, if the cluster knows it and the namespace still
+    /// exists.
     fn living(&self, view: &View, id: EndpointId) -> Option<(Attachment, OwnedFd)> {
         let attachment = self.containers.lock().find(&Which::Id(id)).pop()?;
         let endpoint = view.endpoints.iter().find(|endpoint| endpoint.id == id)?;

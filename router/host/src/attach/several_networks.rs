@@ -15,9 +15,10 @@ const FIRST_CHECK: Duration = Duration::from_millis(20);
 const LAST_CHECK: Duration = Duration::from_secs(10);
 
 impl Attacher {
-    /// Adapts routes and names to what is set up in a new container after weft's interface. Runtimes such as podman set up a
-    /// container's networks in any order, and tell weft only of its own. CNI plugins such as `tuning` set interfaces down and up,
-    /// which removes neighbours and routes.
+    /// Adapts routes and names to what is set up in a new container after weft's interface.
+    /// Runtimes such as podman set up a container's networks in any order, and tell weft only of
+    /// its own. CNI plugins such as `tuning` set interfaces down and up, which removes neighbours
+    /// and routes.
     pub async fn settle_container(self, id: EndpointId) {
         let mut pause = FIRST_CHECK;
         while pause < LAST_CHECK && self.adapt_container(id).await.is_some() {
@@ -42,8 +43,8 @@ impl Attacher {
         Some(())
     }
 
-    /// Sets up a name server inside a container with several networks, because weft's own answers by the network of the
-    /// client's address only.
+    /// Sets up a name server inside a container with several networks, because weft's own answers
+    /// by the network of the client's address only.
     pub(super) async fn join_names(&self, id: EndpointId, netns: &OwnedFd) {
         let others = self.containers.lock().others_in_netns(&id);
         if others.is_empty() {

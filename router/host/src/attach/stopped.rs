@@ -1,4 +1,5 @@
-//! Containers that their engine may start again. While they are stopped, they keep their address, but have no DNS names.
+//! Containers that their engine may start again. While they are stopped, they keep their address,
+//! but have no DNS names.
 //!
 //! ```text
 //! attached --interface disappears--> stopped --engine starts it--> attached, in a new namespace
@@ -23,8 +24,8 @@ pub(crate) fn stopped_id(container: &str) -> String {
 }
 
 impl Attacher {
-    /// Keeps the address of a container that has ended, if Docker may start it again. Returns false if not. The caller must
-    /// then [mark the endpoint as stopped](Self::mark_stopped).
+    /// Keeps the address of a container that has ended, if Docker may start it again. Returns false
+    /// if not. The caller must then [mark the endpoint as stopped](Self::mark_stopped).
     pub(crate) async fn keep_address(&self, id: EndpointId) -> bool {
         let found = self.containers.lock().find(&Which::Id(id)).pop();
         let Some(mut attachment) = found else {
@@ -60,8 +61,8 @@ impl Attacher {
         true
     }
 
-    /// Marks an attachment as stopped, after its interface disappeared. Returns false if it is marked already. The caller must
-    /// also [remove its names](Self::remove_names).
+    /// Marks an attachment as stopped, after its interface disappeared. Returns false if it is
+    /// marked already. The caller must also [remove its names](Self::remove_names).
     pub(crate) async fn mark_stopped(&self, id: EndpointId) -> bool {
         let mut is_new = false;
         self.kernel
@@ -80,8 +81,9 @@ impl Attacher {
         true
     }
 
-    /// Removes the names and labels of a stopped container. After the start of a daemon, this waits until the host may write,
-    /// which can take half a minute. If the container has started again by then, it keeps them.
+    /// Removes the names and labels of a stopped container. After the start of a daemon, this waits
+    /// until the host may write, which can take half a minute. If the container has started again
+    /// by then, it keeps them.
     pub(crate) async fn remove_names(&self, id: EndpointId) {
         let attacher = self.clone();
         let removal = tokio::spawn(async move { attacher.store_without_names(id).await });
@@ -156,7 +158,8 @@ impl Attacher {
         let view = self.core.current_view()?;
         let known = view.endpoints.iter().find(|endpoint| endpoint.id == id);
         if has_interface && attachment.namespace == Namespace::of(&netns) {
-            // The previous daemon may have ended after adding the interface, but before adding the names.
+            // The previous daemon may have ended after adding the interface, but before adding the
+            // names.
             if known.is_none_or(Endpoint::is_blank) {
                 let labels = attachment.again.map(|again| again.labels);
                 self.set_names(id, attachment.attached.names, labels.unwrap_or_default())
@@ -202,7 +205,8 @@ impl Attacher {
         Ok(true)
     }
 
-    /// Ends the drain of a container that starts again. It does not wait, because this host may not be able to write yet.
+    /// Ends the drain of a container that starts again. It does not wait, because this host may not
+    /// be able to write yet.
     pub(crate) fn end_drain(&self, id: EndpointId) {
         let core = self.core.clone();
         let is_drained = |e: &Endpoint| e.id == id && Health::of(e).draining.is_some();

@@ -1,5 +1,5 @@
-//! Ports and addresses of this host that the cluster may publish (`[publish]` in weft.toml). Without limits, every user who can
-//! create services can publish any port of all hosts.
+//! Ports and addresses of this host that the cluster may publish (`[publish]` in weft.toml).
+//! Without limits, every user who can create services can publish any port of all hosts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -68,7 +68,8 @@ impl Allowed {
         ports.is_none_or(|ports| ports.iter().any(is_in))
     }
 
-    /// This host's addresses at which ports may be published. `None` for all. The host's own processes can always use loopback.
+    /// This host's addresses at which ports may be published. `None` for all. The host's own
+    /// processes can always use loopback.
     pub(crate) fn here(&self) -> Option<BTreeSet<IpAddr>> {
         let own: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let mut here = self.matched()?;
@@ -87,7 +88,8 @@ impl Allowed {
         // If the interfaces can't be read, nothing is published.
         let all = getifaddrs().into_iter().flatten().filter_map(|interface| {
             let ip = socket_address(interface.address.as_ref()?)?.ip();
-            // Link-local addresses are ambiguous without an interface, so nobody can listen on them.
+            // Link-local addresses are ambiguous without an interface, so nobody can listen on
+            // them.
             let is_on_a_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
             (!is_on_a_link).then_some((interface.interface_name, ip))
         });

@@ -250,7 +250,8 @@ fn line(text: &str, at: usize) -> usize {
     text[..at].matches('\n').count() + 1
 }
 
-/// A value of the file. Numbers and booleans may be quoted, and a single value is accepted for a list.
+/// A value of the file. Numbers and booleans may be quoted, and a single value is accepted for a
+/// list.
 pub(super) struct Value<'a> {
     value: &'a DeValue<'a>,
     /// The key is the negated form, such as `no-relay`.

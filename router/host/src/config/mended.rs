@@ -1,4 +1,5 @@
-//! Repairs common mistakes in TOML: typographic quotes and spaces, values without quotes, and colons.
+//! Repairs common mistakes in TOML: typographic quotes and spaces, values without quotes, and
+//! colons.
 
 use toml::de::DeValue;
 

@@ -1,4 +1,5 @@
-//! Merges options by their JSON fields, where an option that was not given is null, false or an empty list.
+//! Merges options by their JSON fields, where an option that was not given is null, false or an
+//! empty list.
 
 use std::path::Path;
 
@@ -10,7 +11,8 @@ use super::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, Options};
 const NOT_REPEATED: [&str; 4] = ["name", "range", "rebind", "foreground"];
 
 impl Options {
-    /// Merges these options with those given `before`, which they override. Options in `unset` are removed from `before`.
+    /// Merges these options with those given `before`, which they override. Options in `unset` are
+    /// removed from `before`.
     pub fn over(self, before: &Self) -> Self {
         let mut all = before.given();
         all.retain(|field, _| !self.unset.contains(&name(field)));

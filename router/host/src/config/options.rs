@@ -16,8 +16,9 @@ use crate::esp::EspUse;
 
 /// Options as they were given. `None`, false and empty mean "not given".
 ///
-/// The fields' names are stored in `flags.json` and exchanged between versions of weft: they never change, and unknown ones are
-/// ignored. The doc comments are the help of `weft up`. A new option also needs its key in `KEYS` (`file.rs`).
+/// The fields' names are stored in `flags.json` and exchanged between versions of weft: they never
+/// change, and unknown ones are ignored. The doc comments are the help of `weft up`. A new option
+/// also needs its key in `KEYS` (`file.rs`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Options {
@@ -42,8 +43,8 @@ pub struct Options {
     /// UDP port for WireGuard devices. It is open only while this host has one [default: 6786]
     #[arg(long, value_name = "PORT", env = "WEFT_WIREGUARD_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
     pub wireguard_port: Option<u16>,
-    /// Address or DNS name at which other nodes reach this host: ADDR, ADDR:PORT, NAME or NAME:PORT (may be repeated). Names
-    /// are looked up again when the connection is lost
+    /// Address or DNS name at which other nodes reach this host: ADDR, ADDR:PORT, NAME or NAME:PORT
+    /// (may be repeated). Names are looked up again when the connection is lost
     #[arg(
         long,
         value_name = "ADDR|NAME",
@@ -62,7 +63,8 @@ pub struct Options {
     /// Don't search the local networks (broadcast) for nodes whose addresses have changed
     #[arg(long)]
     pub no_local_discovery: bool,
-    /// Private network between hosts: traffic to nodes that also list theirs is sent as VXLAN, NOT ENCRYPTED (may be repeated)
+    /// Private network between hosts: traffic to nodes that also list theirs is sent as VXLAN, NOT
+    /// ENCRYPTED (may be repeated)
     #[arg(
         long = "trusted-subnet",
         value_name = "CIDR",
@@ -72,8 +74,9 @@ pub struct Options {
         value_parser = typed::trusted
     )]
     pub trusted_subnets: Vec<IpNet>,
-    /// Let containers connect to this port of the host: PORT or PORT/udp (may be repeated). They find the host as
-    /// host.docker.internal. PORT@hosts admits the other hosts of the cluster instead
+    /// Let containers connect to this port of the host: PORT or PORT/udp (may be repeated). They
+    /// find the host as host.docker.internal. PORT@hosts admits the other hosts of the cluster
+    /// instead
     #[arg(
         long = "allow-host",
         value_name = "PORT[/udp][@hosts]",
@@ -86,15 +89,16 @@ pub struct Options {
     /// Serve Prometheus metrics at http://ADDR:PORT/metrics, without authentication
     #[arg(long, value_name = "ADDR:PORT", env = "WEFT_METRICS", hide_env_values = true, value_parser = typed::listener)]
     pub metrics: Option<SocketAddr>,
-    /// Export flows to this IPFIX collector over UDP [default port: 4739]. This disables the fast path between containers
+    /// Export flows to this IPFIX collector over UDP [default port: 4739]. This disables the fast
+    /// path between containers
     #[arg(long, value_name = "HOST[:PORT]", env = "WEFT_IPFIX", hide_env_values = true, value_parser = typed::collector)]
     pub ipfix: Option<String>,
-    /// Apply the host's own firewall (INPUT rules) to published ports. Their traffic then passes through the daemon, which is
-    /// slower
+    /// Apply the host's own firewall (INPUT rules) to published ports. Their traffic then passes
+    /// through the daemon, which is slower
     #[arg(long, env = "WEFT_RESPECT_FIREWALL", hide_env_values = true, value_parser = BoolishValueParser::new())]
     pub respect_firewall: bool,
-    /// Encrypt in the kernel (ESP, AES-GCM) between hosts that support it: `never`, `auto` (if that is faster) or `always`
-    /// [default: auto]
+    /// Encrypt in the kernel (ESP, AES-GCM) between hosts that support it: `never`, `auto` (if that
+    /// is faster) or `always` [default: auto]
     #[arg(
         long,
         value_name = "never|auto|always",
@@ -103,7 +107,8 @@ pub struct Options {
         value_parser = typed::word::<EspUse>
     )]
     pub esp: Option<EspUse>,
-    /// Act as a network driver for Docker on this host, so that its containers can join the cluster's networks
+    /// Act as a network driver for Docker on this host, so that its containers can join the
+    /// cluster's networks
     #[arg(
         long,
         value_name = "WHEN",
@@ -113,10 +118,12 @@ pub struct Options {
         ignore_case = true
     )]
     pub docker: Option<DockerUse>,
-    /// List the containers of all hosts in Docker's API, read-only, at /run/weft/cluster/docker.sock: for Traefik and Prometheus
+    /// List the containers of all hosts in Docker's API, read-only, at
+    /// /run/weft/cluster/docker.sock: for Traefik and Prometheus
     #[arg(long, env = "WEFT_DOCKER_API", hide_env_values = true, value_parser = BoolishValueParser::new())]
     pub docker_api: bool,
-    /// Forward the traffic of Kubernetes services, which kube-proxy translates on this host. This disables the fast path
+    /// Forward the traffic of Kubernetes services, which kube-proxy translates on this host. This
+    /// disables the fast path
     #[arg(long, env = "WEFT_KUBE_PROXY", hide_env_values = true, value_parser = BoolishValueParser::new())]
     pub kube_proxy: bool,
     /// DSCP field of the tunnel packets: `clear`, or `copy` from the inner packets [default: clear]
@@ -128,7 +135,8 @@ pub struct Options {
         value_parser = typed::word::<Dscp>
     )]
     pub dscp: Option<Dscp>,
-    /// Disable an offload that is broken in this host's kernel or network card: gso, gro, tso, uso, csum (may be repeated)
+    /// Disable an offload that is broken in this host's kernel or network card: gso, gro, tso, uso,
+    /// csum (may be repeated)
     #[arg(
         long = "no-offload",
         value_name = "OFFLOAD",
@@ -138,7 +146,8 @@ pub struct Options {
         value_parser = typed::word::<Offload>
     )]
     pub no_offload: Vec<Offload>,
-    /// Number of source ports per peer, 1 to 4, for networks that limit the rate of a single flow [default: 1]
+    /// Number of source ports per peer, 1 to 4, for networks that limit the rate of a single flow
+    /// [default: 1]
     #[arg(
         long = "source-ports",
         value_name = "N",

@@ -1,4 +1,5 @@
-//! Parsers for single values, shared by command line, environment and configuration file. They accept obvious variations.
+//! Parsers for single values, shared by command line, environment and configuration file. They
+//! accept obvious variations.
 
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -11,7 +12,8 @@ use weft_model::objects::parse_host_port;
 use weft_model::underlay::HostName;
 use weft_model::{AddressPlan, Label, NodeName};
 
-/// Removes surrounding whitespace, including special characters of word processors and web pages, and quotes.
+/// Removes surrounding whitespace, including special characters of word processors and web pages,
+/// and quotes.
 pub fn bare(text: &str) -> &str {
     let unseen = |c: char| c.is_whitespace() || matches!(c, '\u{200b}' | '\u{2060}' | '\u{feff}');
     text.trim_matches(|c| unseen(c) || matches!(c, '"' | '\'' | '\u{201c}' | '\u{201d}'))
@@ -168,7 +170,8 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
     parse_host_port(bare(text)).map(|_| text.to_owned())
 }
 
-/// Checks an argument of `--advertise`, but returns it as it was given, because the default port may be set by another flag.
+/// Checks an argument of `--advertise`, but returns it as it was given, because the default port
+/// may be set by another flag.
 pub(crate) fn to_advertise(text: &str) -> Result<String, String> {
     advertise(text, super::DEFAULT_PORT).map(|_| text.to_owned())
 }

@@ -1,4 +1,5 @@
-//! This host's attachments. They are stored on disk, so that interfaces and namespaces are found again after a restart.
+//! This host's attachments. They are stored on disk, so that interfaces and namespaces are found
+//! again after a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -36,8 +37,8 @@ pub struct Attachment {
     pub(crate) kept_for: Option<String>,
 }
 
-/// Prefix of [`Attachment::container_id`] for containers of Docker's network driver. The engine's id follows: of the endpoint,
-/// or of the container while it is stopped.
+/// Prefix of [`Attachment::container_id`] for containers of Docker's network driver. The engine's
+/// id follows: of the endpoint, or of the container while it is stopped.
 pub(crate) const OF_DOCKER: &str = "docker/";
 /// Length of a container id of an engine, in characters.
 const ENGINE_ID: usize = 64;
@@ -66,7 +67,8 @@ impl Attachment {
         id.map(str::to_owned)
     }
 
-    /// Id that Docker's engine has for the endpoint, or for the container while it is stopped. `None` for other attachments.
+    /// Id that Docker's engine has for the endpoint, or for the container while it is stopped.
+    /// `None` for other attachments.
     pub(crate) fn docker_id(&self) -> Option<&str> {
         self.container_id.as_ref()?.strip_prefix(OF_DOCKER)
     }
@@ -109,8 +111,8 @@ impl Attachment {
 #[derive(Debug, Default)]
 pub struct Attachments {
     known: BTreeMap<EndpointId, Attachment>,
-    /// Attachments whose stored data can't be read. They keep their address and interface until they are detached or their
-    /// namespace is gone.
+    /// Attachments whose stored data can't be read. They keep their address and interface until
+    /// they are detached or their namespace is gone.
     unreadable: BTreeSet<EndpointId>,
     /// Stored before the attachment, and removed with it.
     details: BTreeMap<EndpointId, Arc<Details>>,
@@ -158,7 +160,8 @@ impl Attachments {
         Batch(vec![(Table::Details.key(&[&id.0]), Some(row))])
     }
 
-    /// Removes details without an attachment, which a crash or an older weft has left. Nothing may be attaching.
+    /// Removes details without an attachment, which a crash or an older weft has left. Nothing may
+    /// be attaching.
     pub fn remove_unused_details(&mut self) -> Batch {
         let attached = BTreeSet::from_iter(self.ids());
         let unused = Vec::from_iter(
@@ -251,7 +254,8 @@ impl Attachments {
     /// Whether a plugin of a container runtime requested the attachment.
     pub(crate) fn is_of_plugin(&self, id: &EndpointId) -> bool {
         let key = self.known.get(id).and_then(|a| a.container_id.as_ref());
-        // Plugins prefix the container's id with the name of their network. Docker uses weft's driver instead.
+        // Plugins prefix the container's id with the name of their network. Docker uses weft's
+        // driver instead.
         key.is_some_and(|key| key.contains('/') && !key.starts_with(OF_DOCKER))
     }
 
@@ -268,7 +272,8 @@ impl Attachments {
         of_it.filter_map(|a| a.container_id.clone()).collect()
     }
 
-    /// Whether the engine's events are needed. Docker's network driver is notified by the engine itself.
+    /// Whether the engine's events are needed. Docker's network driver is notified by the engine
+    /// itself.
     pub fn needs_events(&self, engine: Engine) -> bool {
         self.of_engine(engine).any(|a| !a.is_of_docker())
     }
@@ -283,7 +288,8 @@ impl Attachments {
     }
 }
 
-/// Identifies a network namespace during one boot of the kernel. Paths and process ids may be reused.
+/// Identifies a network namespace during one boot of the kernel. Paths and process ids may be
+/// reused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Namespace {
     boot: String,

@@ -1,5 +1,5 @@
-//! Order of callers that attach and detach: different containers in parallel, each namespace by one caller at a time.
-//! Operations on all containers run exclusively.
+//! Order of callers that attach and detach: different containers in parallel, each namespace by one
+//! caller at a time. Operations on all containers run exclusively.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

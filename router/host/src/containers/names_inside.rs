@@ -1,14 +1,17 @@
-//! Resolves the cluster's names in containers that have their own name servers: a server in each such namespace
-//! ([`weft_dns::container`]), and rules there that redirect all DNS queries to it ([`DnsRedirect`]).
+//! Resolves the cluster's names in containers that have their own name servers: a server in each
+//! such namespace ([`weft_dns::container`]), and rules there that redirect all DNS queries to it
+//! ([`DnsRedirect`]).
 //!
 //! ```text
 //! program --port 53, any server--> rules --> weft's socket --> the cluster's names
 //!                                                 \-> other names: marked, so exempt from the rules --> the original server
 //! ```
-//! The rules end with the last descriptor of their socket. A service manager keeps one while a daemon restarts, so that queries
-//! wait for the next daemon. Without one, programs use their own servers until then.
+//! The rules end with the last descriptor of their socket. A service manager keeps one while a
+//! daemon restarts, so that queries wait for the next daemon. Without one, programs use their own
+//! servers until then.
 //!
-//! A namespace exists as long as any process has a socket in it. So each is watched, and closed once only weft uses it.
+//! A namespace exists as long as any process has a socket in it. So each is watched, and closed
+//! once only weft uses it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,8 +101,8 @@ impl NamesInside {
         })
     }
 
-    /// Starts resolving the names of the endpoint's network in a namespace. Several endpoints in one namespace share a server,
-    /// which knows the names of all their networks.
+    /// Starts resolving the names of the endpoint's network in a namespace. Several endpoints in
+    /// one namespace share a server, which knows the names of all their networks.
     async fn begin(
         &self,
         endpoint: &EndpointId,
@@ -147,7 +150,8 @@ impl NamesInside {
         self.begin(endpoint, netns, Loopback::Coming).await
     }
 
-    /// Stops resolving the endpoint's names. Rules and server are removed with the last endpoint of the namespace.
+    /// Stops resolving the endpoint's names. Rules and server are removed with the last endpoint of
+    /// the namespace.
     pub async fn end(&self, endpoint: &EndpointId) {
         self.close(|ids| ids.remove(endpoint) && ids.is_empty())
             .await;
@@ -157,7 +161,8 @@ impl NamesInside {
         self.close(|_| true).await;
     }
 
-    /// Stops reading, but leaves rules and sockets for the next daemon. Returns the queries that are not answered yet.
+    /// Stops reading, but leaves rules and sockets for the next daemon. Returns the queries that
+    /// are not answered yet.
     pub async fn leave_sockets(&self) -> PendingQueries {
         let served = std::mem::take(&mut *self.served.lock().await);
         let mut unanswered = PendingQueries::default();
@@ -167,8 +172,8 @@ impl NamesInside {
         unanswered
     }
 
-    /// Takes over an earlier daemon's sockets, and starts missing servers in the background. Other users of a namespace must
-    /// call `begin_or_warn` again before [`Self::remove_unclaimed`].
+    /// Takes over an earlier daemon's sockets, and starts missing servers in the background. Other
+    /// users of a namespace must call `begin_or_warn` again before [`Self::remove_unclaimed`].
     pub async fn resume(self: &Arc<Self>, inherited: NamespaceSockets, attachments: &Attachments) {
         let mut served = self.served.lock().await;
         let inside = || attachments.all().filter(|a| a.own_name_servers);
@@ -205,8 +210,8 @@ impl NamesInside {
         self.close(|ids| ids.is_empty()).await;
     }
 
-    /// Removes endpoints as decided by `is_over`, and closes servers without endpoints in parallel, because the kernel takes a
-    /// while for each.
+    /// Removes endpoints as decided by `is_over`, and closes servers without endpoints in parallel,
+    /// because the kernel takes a while for each.
     async fn close(&self, mut is_unused: impl FnMut(&mut BTreeSet<EndpointId>) -> bool) {
         let mut served = self.served.lock().await;
         let unused = served
@@ -320,7 +325,8 @@ impl Served {
         Ok(std::iter::once(rules).chain(udp).chain(tcp).collect())
     }
 
-    /// `number`: inode of the namespace. The rules are removed first, so that no query is redirected to a closed socket.
+    /// `number`: inode of the namespace. The rules are removed first, so that no query is
+    /// redirected to a closed socket.
     async fn close(self, number: u64) {
         service_manager::forget_inside(number);
         let redirect = self.redirect.clone();
@@ -383,8 +389,8 @@ struct OriginalServers {
 }
 
 impl OriginalServers {
-    /// Opens a socket to that server. A resolver of the host must be queried from the host, because in the container, weft
-    /// itself would answer for it, with fewer names.
+    /// Opens a socket to that server. A resolver of the host must be queried from the host, because
+    /// in the container, weft itself would answer for it, with fewer names.
     async fn socket<T: Send + 'static>(
         &self,
         server: SocketAddr,
@@ -401,8 +407,9 @@ impl OriginalServers {
         !server.ip().is_loopback() && self.hosts.addrs().contains(&server.ip())
     }
 
-    /// Podman's name server in the container's other network, which has the first address there. Programs may send their
-    /// queries to weft's server instead, because podman writes both into `resolv.conf`, in any order.
+    /// Podman's name server in the container's other network, which has the first address there.
+    /// Programs may send their queries to weft's server instead, because podman writes both into
+    /// `resolv.conf`, in any order.
     async fn podman_server(&self) -> Option<IpAddr> {
         let (netns, plan) = (self.netns.clone(), (self.view)().plan);
         let check = move || weft_kernel::other_routes(netns.as_fd(), &plan).ok();

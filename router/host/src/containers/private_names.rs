@@ -1,5 +1,6 @@
-//! Names in the other networks of Docker's containers. They have precedence over the cluster's, as they did before the
-//! container joined the cluster. So if two Compose projects have a service `db`, each finds its own.
+//! Names in the other networks of Docker's containers. They have precedence over the cluster's, as
+//! they did before the container joined the cluster. So if two Compose projects have a service
+//! `db`, each finds its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -15,7 +16,8 @@ use weft_model::Label;
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a daemon that stops waits for inspections.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// Number of removed containers' names to keep. Short-lived containers may have a new name each time.
+/// Number of removed containers' names to keep. Short-lived containers may have a new name each
+/// time.
 const MAX_REMOVED: usize = 1024;
 
 /// Names of all containers of this host's engine.
@@ -55,7 +57,8 @@ pub(crate) struct Container {
     pub(crate) requested_ips: BTreeSet<Ipv4Addr>,
     /// Whether the container still exists after it has ended, so that it can start again.
     pub(crate) persists: bool,
-    /// Networks and names of other containers, for names that exist only in this container (`--link`).
+    /// Networks and names of other containers, for names that exist only in this container
+    /// (`--link`).
     pub(crate) links: BTreeSet<(String, String)>,
     /// Number of the first inspection since the container started.
     pub(crate) inspected: u64,
@@ -63,8 +66,8 @@ pub(crate) struct Container {
     pub(crate) updated: u64,
 }
 
-/// Inspection of one or all containers. Names are not resolved before it is dropped, which must happen once the result is
-/// added.
+/// Inspection of one or all containers. Names are not resolved before it is dropped, which must
+/// happen once the result is added.
 pub(crate) struct Inspection {
     names: Arc<PrivateNames>,
     number: u64,
@@ -79,13 +82,14 @@ impl Drop for Inspection {
 }
 
 impl PrivateNames {
-    /// Returns the private network in which a container finds this name. Pending until the container is inspected, and all
-    /// containers that existed before it.
+    /// Returns the private network in which a container finds this name. Pending until the
+    /// container is inspected, and all containers that existed before it.
     fn network_with(&self, netns: u64, name: &str) -> Poll<Option<String>> {
         self.0.borrow().network_with(netns, name)
     }
 
-    /// Waits until the result of [`Self::network_with`] is known. If the engine doesn't answer, returns `None` after a timeout.
+    /// Waits until the result of [`Self::network_with`] is known. If the engine doesn't answer,
+    /// returns `None` after a timeout.
     pub(crate) async fn find(&self, netns: u64, name: &str) -> Option<String> {
         let mut changes = self.0.subscribe();
         let known = changes.wait_for(|inner| inner.network_with(netns, name).is_ready());
@@ -96,8 +100,8 @@ impl PrivateNames {
         }
     }
 
-    /// Returns the private network in which a container finds this name, and the ids of the containers that have it there.
-    /// Doesn't wait for inspections.
+    /// Returns the private network in which a container finds this name, and the ids of the
+    /// containers that have it there. Doesn't wait for inspections.
     pub fn found(&self, netns: u64, name: &str) -> Option<(String, Vec<String>)> {
         let inner = self.0.borrow();
         let Poll::Ready(Some(network)) = inner.network_with(netns, name) else {
@@ -115,8 +119,8 @@ impl PrivateNames {
         self.0.borrow().namespaces.contains_key(&netns)
     }
 
-    /// Whether an address is kept for a container after it has ended: if the container can start again, and does not request
-    /// the address itself.
+    /// Whether an address is kept for a container after it has ended: if the container can start
+    /// again, and does not request the address itself.
     pub(crate) fn keeps_address(&self, id: &str, ip: Ipv4Addr) -> bool {
         let inner = self.0.borrow();
         let container = inner.containers.get(id);
@@ -165,7 +169,8 @@ impl PrivateNames {
         }
     }
 
-    /// Adds or replaces a container. Inspections may end in any order, so the result of an earlier one is ignored.
+    /// Adds or replaces a container. Inspections may end in any order, so the result of an earlier
+    /// one is ignored.
     pub(crate) fn add(&self, id: &str, mut container: Container, inspection: &Inspection) {
         self.0.send_modify(|inner| {
             let known = inner.containers.get(id);
@@ -199,8 +204,9 @@ impl PrivateNames {
         });
     }
 
-    /// Removes a container that the engine has removed. For running containers, its names remain private: it may be about to be
-    /// replaced, and until then, the names must not resolve to another container in the cluster.
+    /// Removes a container that the engine has removed. For running containers, its names remain
+    /// private: it may be about to be replaced, and until then, the names must not resolve to
+    /// another container in the cluster.
     pub(crate) fn remove(&self, id: &str) {
         self.0.send_modify(|inner| {
             let last = inner.last;
@@ -216,7 +222,8 @@ impl PrivateNames {
         });
     }
 
-    /// Waits until no query depends on an inspection. A daemon that stops earlier can't answer the queries that it has read.
+    /// Waits until no query depends on an inspection. A daemon that stops earlier can't answer the
+    /// queries that it has read.
     pub async fn inspected(&self) {
         let mut changes = self.0.subscribe();
         let is_awaited = |since: &Instant| since.elapsed() < INSPECTION_TIMEOUT;

@@ -26,8 +26,8 @@ use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
 use crate::warning::to_warning;
 
-/// Number of messages that are handled before timers. Reading the sockets first prevents a late wake-up of this thread from
-/// looking like silence of all peers.
+/// Number of messages that are handled before timers. Reading the sockets first prevents a late
+/// wake-up of this thread from looking like silence of all peers.
 const DRAIN: usize = 1024;
 /// Interval for checking the wall clock and the paths' MTU.
 const HOUSEKEEPING: Duration = Duration::from_secs(2);
@@ -71,7 +71,8 @@ pub(super) struct Worker {
     /// The node was last told that the disk refuses writes.
     disk_refuses: bool,
     probes: Devices<Arc<VxlanProbes>>,
-    /// Sessions whose path the kernel was asked about since the last housekeeping, by their local index.
+    /// Sessions whose path the kernel was asked about since the last housekeeping, by their local
+    /// index.
     measured: BTreeSet<(u32, UdpEnds)>,
     /// Alarms for objects that were created twice, with the object's state at that time.
     created_twice: Vec<(ClusterWarning, Option<String>)>,
@@ -318,7 +319,8 @@ impl Worker {
         self.perform(out);
     }
 
-    /// Renews all keys after the virtual machine was resumed from a snapshot, because a copy of it may use the same ones.
+    /// Renews all keys after the virtual machine was resumed from a snapshot, because a copy of it
+    /// may use the same ones.
     fn notice_copy(&mut self, out: &mut Vec<Output>) {
         if let Some(present) = self.vm.next() {
             info!(
@@ -329,8 +331,8 @@ impl Worker {
         }
     }
 
-    /// Renews all keys after the wall clock jumped. Many hypervisors don't report that a snapshot was resumed, but the clock
-    /// jumps when it is set again.
+    /// Renews all keys after the wall clock jumped. Many hypervisors don't report that a snapshot
+    /// was resumed, but the clock jumps when it is set again.
     fn notice_jump(&mut self, now: Now, wall: WallMicros, out: &mut Vec<Output>) {
         // An overloaded host may have stood still between the two readings.
         if self.clock.now().since(now) > JUMP / 2 {
@@ -448,8 +450,8 @@ impl Worker {
         }
     }
 
-    /// Publishes the view. Not after each message, because each update costs time for the whole cluster, and a new member
-    /// receives thousands of records in a row.
+    /// Publishes the view. Not after each message, because each update costs time for the whole
+    /// cluster, and a new member receives thousands of records in a row.
     fn show(&mut self) {
         if std::mem::take(&mut self.view_changed) {
             self.forget_settled();

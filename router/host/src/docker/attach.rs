@@ -1,11 +1,12 @@
 //! Attaches and detaches containers of Docker's network driver.
 //!
-//! weft creates the interface on the host, and the engine moves it into the container. Older engines create the container's
-//! namespace only after the driver's last answer, just before the first process starts. So weft waits until the interface is in
-//! the container, and then configures what the engine can't.
+//! weft creates the interface on the host, and the engine moves it into the container. Older
+//! engines create the container's namespace only after the driver's last answer, just before the
+//! first process starts. So weft waits until the interface is in the container, and then configures
+//! what the engine can't.
 //!
-//! The name server starts as soon as the namespace exists. A query before that reaches the engine's server, which knows no
-//! other hosts, and may answer with another project's container.
+//! The name server starts as soon as the namespace exists. A query before that reaches the engine's
+//! server, which knows no other hosts, and may answer with another project's container.
 
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -21,21 +22,22 @@ use crate::attach::Attacher;
 use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER};
 use crate::error::ApiError;
 
-/// Interval for checking whether the container's namespace exists. The kernel does not report new namespaces.
+/// Interval for checking whether the container's namespace exists. The kernel does not report new
+/// namespaces.
 const NAMESPACE_INTERVAL: Duration = Duration::from_millis(4);
-/// Longest interval for checking the interface in the container. Each check takes a thread, so checks become rarer while many
-/// containers start at once.
+/// Longest interval for checking the interface in the container. Each check takes a thread, so
+/// checks become rarer while many containers start at once.
 const INTERFACE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long to wait for the interface. Engines take up to half a second, but minutes while a hundred containers start on a busy
-/// host.
+/// How long to wait for the interface. Engines take up to half a second, but minutes while a
+/// hundred containers start on a busy host.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Number of failures before giving up, which takes ten seconds. The kernel refuses settings while the engine still configures
-/// the container's interfaces.
+/// Number of failures before giving up, which takes ten seconds. The kernel refuses settings while
+/// the engine still configures the container's interfaces.
 const MAX_ERRORS: u32 = 100;
 
 impl Attacher {
-    /// Creates the interface for an endpoint on the host, from where the engine moves it into the container. Returns its name.
-    /// `engine_id`: the engine's id of the endpoint.
+    /// Creates the interface for an endpoint on the host, from where the engine moves it into the
+    /// container. Returns its name. `engine_id`: the engine's id of the endpoint.
     pub(crate) async fn attach_for_docker(
         &self,
         endpoint: &Endpoint,
@@ -61,17 +63,19 @@ impl Attacher {
         };
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
-        // The rules are in force before the container's first process runs, which takes an engine much longer.
+        // The rules are in force before the container's first process runs, which takes an engine
+        // much longer.
         self.kernel.trigger();
         info!(endpoint = %id, %ip, "attached for Docker");
-        // From Docker 28 on, the namespace exists already, and the first process waits for this answer.
+        // From Docker 28 on, the namespace exists already, and the first process waits for this
+        // answer.
         self.begin_names(id, &sandbox).await;
         tokio::spawn(self.clone().complete(id, ip, sandbox));
         Ok(interface)
     }
 
-    /// Starts the name server in a container, if its namespace exists. Returns whether it runs. [`Self::finish`] tries again,
-    /// and reports errors.
+    /// Starts the name server in a container, if its namespace exists. Returns whether it runs.
+    /// [`Self::finish`] tries again, and reports errors.
     async fn begin_names(&self, id: EndpointId, sandbox: &str) -> bool {
         let Ok(netns) = weft_kernel::open_netns(&Target::Netns(sandbox.to_owned())) else {
             return false;
@@ -88,7 +92,8 @@ impl Attacher {
                 .is_ok_and(|view| view.closed_network(a.attached.ip).is_some())
         };
         if runs && attachment.is_some_and(is_restricted) {
-            // Its routes are not known yet. `confinement::watch` continues when they are, and reports errors.
+            // Its routes are not known yet. `confinement::watch` continues when they are, and
+            // reports errors.
             let _ = tokio::task::spawn_blocking(move || ResolverAccess::Weft.apply(netns.as_fd()))
                 .await;
         }
@@ -108,8 +113,9 @@ impl Attacher {
         }
     }
 
-    /// Waits until the interface is in the container, and completes its configuration. Detaches it after a timeout, because an
-    /// engine that was killed does not report that the container will never start.
+    /// Waits until the interface is in the container, and completes its configuration. Detaches it
+    /// after a timeout, because an engine that was killed does not report that the container will
+    /// never start.
     async fn complete(self, id: EndpointId, ip: Ipv4Addr, sandbox: String) {
         self.set_up_host_end(id, ip).await;
         let start = Instant::now();
@@ -157,7 +163,8 @@ impl Attacher {
         }
     }
 
-    /// Returns the container's namespace and the interface's name there, or `None` while the interface is not there.
+    /// Returns the container's namespace and the interface's name there, or `None` while the
+    /// interface is not there.
     async fn configure_inside(
         &self,
         sandbox: &str,
@@ -179,7 +186,8 @@ impl Attacher {
     }
 
     async fn finish(&self, id: EndpointId, netns: OwnedFd, ifname: String) {
-        // Again, because a busy engine may take longer to get here than queries wait for an inspection.
+        // Again, because a busy engine may take longer to get here than queries wait for an
+        // inspection.
         if let Ok(number) = weft_kernel::netns_number(netns.as_fd()) {
             self.names_inside.private.expect(number);
         }
@@ -204,7 +212,8 @@ impl Attacher {
         true
     }
 
-    /// Saves for which container an address is to be kept, because engines don't report it after a power failure.
+    /// Saves for which container an address is to be kept, because engines don't report it after a
+    /// power failure.
     pub(crate) fn save_container(&self, id: EndpointId, container: &str) {
         let mut attachments = self.containers.lock();
         let Some(attachment) = attachments.find(&Which::Id(id)).pop() else {
@@ -247,8 +256,9 @@ impl Attacher {
         });
     }
 
-    /// Removes the interface and releases the address without waiting for the rules, because a container that starts again may
-    /// request the same address. The rules are updated before another container can get it.
+    /// Removes the interface and releases the address without waiting for the rules, because a
+    /// container that starts again may request the same address. The rules are updated before
+    /// another container can get it.
     async fn detach_at_once(&self, id: EndpointId) -> Result<(), ApiError> {
         let attachment = self.containers.lock().find(&Which::Id(id)).pop();
         let Some(Attachment { attached, .. }) = attachment else {
@@ -279,7 +289,8 @@ impl Attacher {
         Ok(())
     }
 
-    /// Removes the interface immediately, because a container that starts again may get the same one.
+    /// Removes the interface immediately, because a container that starts again may get the same
+    /// one.
     async fn remove_veth(&self, id: EndpointId) -> Result<(), ApiError> {
         let weft_netns = self.weft_netns.clone();
         let removed = tokio::task::spawn_blocking(move || weft_netns.detach(&id));

@@ -1,7 +1,8 @@
 //! Answers Docker while no daemon runs.
 //!
-//! When Docker starts, it connects to the drivers of its networks. For each missing driver, it waits 15 seconds several times.
-//! So systemd listens for this program (`weft-docker.socket`), and starts it for the first request.
+//! When Docker starts, it connects to the drivers of its networks. For each missing driver, it
+//! waits 15 seconds several times. So systemd listens for this program (`weft-docker.socket`), and
+//! starts it for the first request.
 //!
 //! ```text
 //! Docker --/run/docker/plugins/weft.sock--> daemon                       if the daemon runs when Docker starts
@@ -35,7 +36,8 @@ pub const FORGET: &str = "docker-forget";
 /// How long the program waits for another connection before it ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Requests that create something. They fail without a daemon. All others remove something, and succeed.
+/// Requests that create something. They fail without a daemon. All others remove something, and
+/// succeed.
 const CREATING: [&str; 6] = [
     "IpamDriver.RequestPool",
     "IpamDriver.RequestAddress",
@@ -77,7 +79,8 @@ async fn answer(mut engine: UnixStream) {
     }
 }
 
-/// Removes weft's networks from Docker, before weft itself is removed. Containers are disconnected from them.
+/// Removes weft's networks from Docker, before weft itself is removed. Containers are disconnected
+/// from them.
 pub fn forget_networks() -> Result<()> {
     runtime()?.block_on(async {
         let Some(engine) = Engine::find().await else {

@@ -1,7 +1,8 @@
 //! Names and labels of the engine's containers.
 //!
-//! The engine's requests to the driver don't contain them, so weft inspects each container when its event arrives. The engine
-//! answers once the container has started, at about the time of its first instruction.
+//! The engine's requests to the driver don't contain them, so weft inspects each container when its
+//! event arrives. The engine answers once the container has started, at about the time of its first
+//! instruction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -206,7 +207,8 @@ impl Driver {
         let inspection = self.private.begin_inspection();
         let listed: Vec<Listed> = engine.get("/containers/json?all=true").await?;
         let known: BTreeSet<&str> = listed.iter().map(|listed| listed.id.as_str()).collect();
-        // Private names first, because no name is resolved before they are complete, and updating endpoints takes longer.
+        // Private names first, because no name is resolved before they are complete, and updating
+        // endpoints takes longer.
         for container in &listed {
             // It may have been removed since.
             if let Err(error) = self.inspect(engine, &container.id, &inspection).await {
@@ -225,9 +227,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Detaches endpoints for which the engine has no running container, because it does not report containers that were
-    /// killed, or that ended while weft was not running. A container that is just starting is not listed yet, so an endpoint is
-    /// detached only if it was already missing at the previous call.
+    /// Detaches endpoints for which the engine has no running container, because it does not report
+    /// containers that were killed, or that ended while weft was not running. A container that is
+    /// just starting is not listed yet, so an endpoint is detached only if it was already missing
+    /// at the previous call.
     pub(super) async fn detach_missing(
         &self,
         engine: &Engine,

@@ -1,6 +1,6 @@
-//! Finds out which network provides a container's default route and publishes its ports: the one with the highest
-//! `gw-priority`, and among equals the first in `docker run` or in the Compose file. By themselves, engines prefer the network
-//! with more gateways, or else the first by name.
+//! Finds out which network provides a container's default route and publishes its ports: the one
+//! with the highest `gw-priority`, and among equals the first in `docker run` or in the Compose
+//! file. By themselves, engines prefer the network with more gateways, or else the first by name.
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
@@ -18,16 +18,19 @@ use super::messages::EndpointRequest;
 use super::networks::Role;
 use crate::containers::private_names::netns_at;
 
-/// Timeout for listing containers. An engine answers while it starts a container, but not while it is starting itself.
+/// Timeout for listing containers. An engine answers while it starts a container, but not while it
+/// is starting itself.
 const LIST_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Label with the service of the Compose project. It is an alias of the container in all its networks.
+/// Label with the service of the Compose project. It is an alias of the container in all its
+/// networks.
 const COMPOSE_SERVICE: &str = "com.docker.compose.service";
 
 /// Network that provides a container's default route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DefaultRoute {
-    /// weft's network, for IPv4 and IPv6. Engines prefer it to networks with a gateway for only one of them.
+    /// weft's network, for IPv4 and IPv6. Engines prefer it to networks with a gateway for only one
+    /// of them.
     Weft,
     /// Unknown, so the engine chooses by the networks' names.
     Unknown,
@@ -35,7 +38,8 @@ pub(super) enum DefaultRoute {
     Other,
 }
 
-/// Container in the engine's list. Unlike the details of a container, an engine returns the list without taking a lock.
+/// Container in the engine's list. Unlike the details of a container, an engine returns the list
+/// without taking a lock.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Listed {
@@ -96,8 +100,8 @@ impl Listed {
 }
 
 impl Driver {
-    /// The request doesn't contain the container. A running one is recognised by its namespace, and one that is starting must
-    /// be among those that are not running yet.
+    /// The request doesn't contain the container. A running one is recognised by its namespace, and
+    /// one that is starting must be among those that are not running yet.
     pub(super) async fn default_route(&self, request: &EndpointRequest) -> DefaultRoute {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
@@ -120,7 +124,8 @@ impl Driver {
         }
     }
 
-    /// Returns the ids of the containers in this network that may be starting, or `None` if the engine doesn't answer.
+    /// Returns the ids of the containers in this network that may be starting, or `None` if the
+    /// engine doesn't answer.
     pub(super) async fn starting_in(&self, network: &NetworkName) -> Option<Vec<String>> {
         let networks = self.state.lock().networks.clone();
         let is_it = |id: &str| {
@@ -132,7 +137,8 @@ impl Driver {
         Some(starting.map(|listed| listed.id).collect())
     }
 
-    /// Returns names and Compose project of each container that may be starting. Empty if the engine doesn't answer.
+    /// Returns names and Compose project of each container that may be starting. Empty if the
+    /// engine doesn't answer.
     pub(super) async fn starting_names(&self, network: &str) -> Vec<(Vec<Label>, Option<String>)> {
         let starting = self.starting(|id| id == network).await;
         let starting = starting.unwrap_or_default().into_iter();
@@ -150,7 +156,8 @@ impl Driver {
         names.collect()
     }
 
-    /// Returns the containers that may be starting in the networks selected by id, or `None` if the engine doesn't answer.
+    /// Returns the containers that may be starting in the networks selected by id, or `None` if the
+    /// engine doesn't answer.
     async fn starting(&self, is_selected: impl Fn(&str) -> bool) -> Option<Vec<Listed>> {
         let list = async {
             let engine = self.state.engine.lock().await.clone();

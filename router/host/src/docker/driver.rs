@@ -117,7 +117,8 @@ impl Driver {
         Ok(json!({"Address": format!("{}/32", endpoint.ip)}))
     }
 
-    /// Releases the address of a container that was not created. Otherwise, it is released with its endpoint.
+    /// Releases the address of a container that was not created. Otherwise, it is released with its
+    /// endpoint.
     pub(super) async fn release_address(&self, request: AddressRequest) -> Result<Value, ApiError> {
         if let Ok(ip) = parse_address(&request.address) {
             let reserved = self.state.lock().reserved.remove(&ip);
@@ -205,8 +206,8 @@ impl Driver {
         Ok(serde_json::to_value(joined).expect("plain data always encodes"))
     }
 
-    /// Publishes the container's ports. The engine requests this whenever the container's default route uses this network, even
-    /// if it publishes no ports.
+    /// Publishes the container's ports. The engine requests this whenever the container's default
+    /// route uses this network, even if it publishes no ports.
     pub async fn publish(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let Some(id) = self.endpoint_of(&request.endpoint) else {
             return Err(invalid(NOT_YET));
@@ -232,8 +233,9 @@ impl Driver {
         Ok(json!({}))
     }
 
-    /// Returns an error if the ports are in use. Containers with the same name may share ports, but the request doesn't say
-    /// which container is starting. So it is enough if one of those that may be starting can have the ports.
+    /// Returns an error if the ports are in use. Containers with the same name may share ports, but
+    /// the request doesn't say which container is starting. So it is enough if one of those that
+    /// may be starting can have the ports.
     async fn check_ports(
         &self,
         network: &str,
@@ -316,7 +318,8 @@ impl Driver {
         }
     }
 
-    /// Returns the endpoint with this id in the engine, even if it was created before the daemon started.
+    /// Returns the endpoint with this id in the engine, even if it was created before the daemon
+    /// started.
     pub(super) fn endpoint_of(&self, engine_id: &str) -> Option<EndpointId> {
         let known = self.state.lock().endpoints.get(engine_id).copied();
         known.or_else(|| {
@@ -357,7 +360,8 @@ impl Driver {
     }
 }
 
-/// Returns the bandwidth limits in the container's driver options (`docker run --network name=..,driver-opt=..`).
+/// Returns the bandwidth limits in the container's driver options
+/// (`docker run --network name=..,driver-opt=..`).
 fn limits(request: &EndpointRequest) -> Result<Limits, ApiError> {
     let options = LIMIT_LABELS.into_iter().filter_map(|label| {
         let value = request.options.get(label)?;
@@ -378,8 +382,9 @@ fn parse_address(text: &str) -> Result<Ipv4Addr, ApiError> {
     }
 }
 
-/// Returns the interface's configuration for the engine. It always contains routes to weft's network, and a default route
-/// according to `default_route`. `None`: the engine provides the default route.
+/// Returns the interface's configuration for the engine. It always contains routes to weft's
+/// network, and a default route according to `default_route`. `None`: the engine provides the
+/// default route.
 fn joined(
     view: &View,
     endpoint: &Endpoint,

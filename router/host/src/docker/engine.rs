@@ -1,4 +1,5 @@
-//! Client for the parts of the Docker Engine API that weft needs. Each request has its own connection.
+//! Client for the parts of the Docker Engine API that weft needs. Each request has its own
+//! connection.
 
 use std::path::Path;
 use std::time::Duration;

@@ -21,8 +21,8 @@ use crate::engine::Config;
 const MAX_FULL_NAMES: usize = 300;
 /// Length of the shortened id that engines add to a container's names.
 const SHORT_ID: usize = 12;
-/// Parts of Docker's errors for containers that failed to start because weft was not ready. The last three are from earlier
-/// versions of weft, whose errors Docker may still have.
+/// Parts of Docker's errors for containers that failed to start because weft was not ready. The
+/// last three are from earlier versions of weft, whose errors Docker may still have.
 const NOT_READY: [&str; 8] = [
     AWAY,
     NOT_YET,
@@ -159,8 +159,8 @@ impl Inspected {
         names
     }
 
-    /// Returns the container with its names in the networks that are not the cluster's, and its links in all networks. `is_ours`
-    /// gets a network's id.
+    /// Returns the container with its names in the networks that are not the cluster's, and its
+    /// links in all networks. `is_ours` gets a network's id.
     pub(super) fn private(&self, is_ours: impl Fn(&str) -> bool) -> Container {
         let own = self.name.trim_start_matches('/');
         let joined = || self.network_settings.networks.iter().flatten();
@@ -202,7 +202,8 @@ impl Inspected {
         Vec::from_iter(full).join(",")
     }
 
-    /// Returns the labels of the record that the driver derives. [`Details::apply_to`] adds the others.
+    /// Returns the labels of the record that the driver derives. [`Details::apply_to`] adds the
+    /// others.
     pub(super) fn labels(&self, joined: &Joined) -> BTreeMap<String, String> {
         let label = |key: &str| self.config.labels.as_ref()?.get(key).cloned();
         let health = self
@@ -261,7 +262,8 @@ impl Inspected {
         details
     }
 
-    /// Returns the labels with the container's bandwidth limits. Options for the network's driver have priority.
+    /// Returns the labels with the container's bandwidth limits. Options for the network's driver
+    /// have priority.
     pub(super) fn limits(&self, joined: &Joined) -> Vec<(String, String)> {
         let sources = [&joined.driver_opts, &self.config.labels];
         let limit = |label: &str| {
@@ -276,8 +278,9 @@ impl Inspected {
         LIMIT_LABELS.into_iter().filter_map(limit).collect()
     }
 
-    /// Returns the labels of the service that the container declares. Its ports are those of a label, or else the exposed ones.
-    /// `published`: the container's published ports, which become the service's.
+    /// Returns the labels of the service that the container declares. Its ports are those of a
+    /// label, or else the exposed ones. `published`: the container's published ports, which become
+    /// the service's.
     pub(super) fn declared_service(
         &self,
         published: Option<&str>,
@@ -298,7 +301,8 @@ impl Inspected {
         ])
     }
 
-    /// Whether the container failed to start because weft was not ready, and should start as soon as possible.
+    /// Whether the container failed to start because weft was not ready, and should start as soon
+    /// as possible.
     pub(super) fn waits_for_weft(&self) -> bool {
         let starts_always = ["always", "unless-stopped"];
         let error = &self.state.error;

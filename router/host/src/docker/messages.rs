@@ -1,5 +1,6 @@
-//! Requests of Docker's engine to network and IPAM drivers, and their answers, as defined by its libnetwork
-//! (`drivers/remote/api`, `ipams/remote/api`). Contains only the fields that weft uses. Empty fields may be `null` or missing.
+//! Requests of Docker's engine to network and IPAM drivers, and their answers, as defined by its
+//! libnetwork (`drivers/remote/api`, `ipams/remote/api`). Contains only the fields that weft uses.
+//! Empty fields may be `null` or missing.
 
 use std::collections::BTreeMap;
 

@@ -64,8 +64,8 @@ struct Container {
     id: String,
 }
 
-/// Returns the name of one of the cluster's networks in Docker, or `None` if Docker reserves this name. The network "default"
-/// is called "weft" there.
+/// Returns the name of one of the cluster's networks in Docker, or `None` if Docker reserves this
+/// name. The network "default" is called "weft" there.
 pub(super) fn engine_name(network: &Label) -> Option<&str> {
     match network.as_str() {
         "default" => Some("weft"),
@@ -85,7 +85,8 @@ impl Inner {
 }
 
 impl Driver {
-    /// Creates the networks that the engine lacks, and removes those that the cluster no longer has.
+    /// Creates the networks that the engine lacks, and removes those that the cluster no longer
+    /// has.
     pub(super) async fn sync_networks(&self) -> Result<()> {
         let engine = self.state.engine.lock().await;
         let (Some(engine), Ok(view)) = (engine.as_ref(), self.core.current_view()) else {
@@ -152,8 +153,8 @@ impl Driver {
         }
     }
 
-    /// Adds an existing network of weft's driver again, in case this host has lost its state. Removes the network if the
-    /// cluster no longer has it.
+    /// Adds an existing network of weft's driver again, in case this host has lost its state.
+    /// Removes the network if the cluster no longer has it.
     async fn restore_or_remove(&self, engine: &Engine, found: &Listed, networks: &[NetworkView]) {
         let options = found.options.as_ref();
         let option = |key: &str| options?.get(key).map(String::as_str);
@@ -181,9 +182,9 @@ impl Driver {
 }
 
 impl DockerState {
-    /// Removes all networks after this host has left its cluster. They must be removed while the driver still runs, because
-    /// Docker needs a minute to remove a network without a driver. Networks with containers remain, and belong to the next
-    /// cluster that this host joins.
+    /// Removes all networks after this host has left its cluster. They must be removed while the
+    /// driver still runs, because Docker needs a minute to remove a network without a driver.
+    /// Networks with containers remain, and belong to the next cluster that this host joins.
     pub async fn leave(&self) -> Result<(), ApiError> {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
@@ -205,7 +206,8 @@ impl DockerState {
         Err(ApiError::new(ErrorKind::Conflict, text))
     }
 
-    /// For `weft down`: removes the networks that no container uses, running or not. `weft up` creates them again.
+    /// For `weft down`: removes the networks that no container uses, running or not. `weft up`
+    /// creates them again.
     pub async fn remove_unused_networks(&self) -> Result<()> {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
@@ -234,8 +236,8 @@ async fn containers_of(engine: &Engine, network: &Listed) -> Result<Vec<String>>
     Ok(containers.into_iter().map(|found| found.id).collect())
 }
 
-/// Connects stopped containers to a network that was created again. They still refer to the id of the previous one, which was
-/// pruned, so Docker would not start them.
+/// Connects stopped containers to a network that was created again. They still refer to the id of
+/// the previous one, which was pruned, so Docker would not start them.
 async fn rejoin(engine: &Engine, network: &str) -> Result<()> {
     let filters = encoded(&json!({"network": [network], "status": ["created", "exited"]}));
     let path = format!("/containers/json?all=true&filters={filters}");

@@ -1,7 +1,7 @@
 //! Socket of the network driver, to which Docker's engine connects.
 //!
-//! An engine waits for an answer without a timeout, and holds locks while it waits. So answers that depend on other hosts take
-//! at most two seconds, and no answer depends on the engine.
+//! An engine waits for an answer without a timeout, and holds locks while it waits. So answers that
+//! depend on other hosts take at most two seconds, and no answer depends on the engine.
 
 use std::fs;
 use std::future::Future;
@@ -33,15 +33,16 @@ const DIRECTORY: &str = "/run/docker/plugins";
 const SOCKET: &str = "weft.sock";
 /// Timeout for answers. Afterwards, the operation continues. The engine's next requests undo it.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_900);
-/// Timeout for interfaces and ports, which depend only on the kernel. It creates them one at a time, so if a hundred containers
-/// start at once, they wait for it with any network driver.
+/// Timeout for interfaces and ports, which depend only on the kernel. It creates them one at a
+/// time, so if a hundred containers start at once, they wait for it with any network driver.
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Maximum size of a call, in bytes. Engines list each port of a range, with a hundred bytes for each.
+/// Maximum size of a call, in bytes. Engines list each port of a range, with a hundred bytes for
+/// each.
 const MAX_CALL: usize = 32 << 20;
 
-/// An engine sends a request for each container that it starts. It uses a new connection each time, because it could send a
-/// request just when the daemon closes an idle one.
+/// An engine sends a request for each container that it starts. It uses a new connection each time,
+/// because it could send a request just when the daemon closes an idle one.
 pub(super) const CLIENTS: Clients =
     Clients::of("socket of Docker's network driver", MAX_CLIENTS).with_one_request_each();
 pub(super) const MAX_CLIENTS: usize = 256;
@@ -59,7 +60,8 @@ pub(super) fn path() -> PathBuf {
 }
 
 impl DriverSocket {
-    /// Creates the socket, and replaces one that an earlier daemon left. Returns an error if another process serves it.
+    /// Creates the socket, and replaces one that an earlier daemon left. Returns an error if
+    /// another process serves it.
     pub(crate) fn open() -> Result<Self> {
         let path = path();
         if std::os::unix::net::UnixStream::connect(&path).is_ok() {
@@ -210,8 +212,8 @@ async fn dispatch(
     Ok(Some(answer))
 }
 
-/// Parses the body, and calls `work`. Returns an error if the body is missing, which happens when an engine repeats a request
-/// after a broken connection.
+/// Parses the body, and calls `work`. Returns an error if the body is missing, which happens when
+/// an engine repeats a request after a broken connection.
 async fn with<T: DeserializeOwned, F: Future<Output = Result<Value, ApiError>>>(
     body: &Bytes,
     work: impl FnOnce(T) -> F,

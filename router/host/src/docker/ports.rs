@@ -13,8 +13,8 @@ use super::messages::{Options, PORTMAP, PortBinding};
 /// Range for ports that the user leaves to the engine. Linux assigns lower ones to clients.
 const DYNAMIC: std::ops::RangeInclusive<u16> = 61_000..=65_535;
 
-/// Returns the ports in the options. If the user did not choose one, selects a port that neither the cluster nor a program on
-/// this host uses. `owner` returns the program that uses a port.
+/// Returns the ports in the options. If the user did not choose one, selects a port that neither
+/// the cluster nor a program on this host uses. `owner` returns the program that uses a port.
 pub(super) fn requested(
     view: &View,
     options: &Options,

@@ -1,5 +1,6 @@
-//! State of Docker's engine that the network driver must store, because the engine reports it only once: which of its networks
-//! belong to which of the cluster's, and the endpoints of its containers.
+//! State of Docker's engine that the network driver must store, because the engine reports it only
+//! once: which of its networks belong to which of the cluster's, and the endpoints of its
+//! containers.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -20,7 +21,8 @@ use crate::error::ApiError;
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
 
-/// How long an address stays reserved for a container that was not started. An engine that was killed never releases it.
+/// How long an address stays reserved for a container that was not started. An engine that was
+/// killed never releases it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Network of an engine that belongs to one of the cluster's.
@@ -28,7 +30,8 @@ const RESERVATION_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct EngineNetwork {
     /// The cluster's network.
     pub network: NetworkName,
-    /// The engine provides the containers' default route, and publishes their ports on this host only.
+    /// The engine provides the containers' default route, and publishes their ports on this host
+    /// only.
     #[serde(default)]
     pub(super) engine_gateway: bool,
 }
@@ -36,7 +39,8 @@ pub struct EngineNetwork {
 #[derive(Debug, Default)]
 pub struct DockerState {
     inner: Mutex<Inner>,
-    /// The engine that has the cluster's networks, while it runs. Locked while these are created and removed.
+    /// The engine that has the cluster's networks, while it runs. Locked while these are created
+    /// and removed.
     pub engine: tokio::sync::Mutex<Option<Engine>>,
     /// Number of addresses that are being requested from the core.
     requested: AtomicUsize,
@@ -90,7 +94,8 @@ impl DockerState {
         }
     }
 
-    /// Must be called before an address is requested from the core. The guard must live until the endpoint is stored here.
+    /// Must be called before an address is requested from the core. The guard must live until the
+    /// endpoint is stored here.
     pub(super) fn reserving(&self) -> Reserving<'_> {
         self.requested.fetch_add(1, Ordering::AcqRel);
         Reserving(&self.requested)

@@ -1,13 +1,13 @@
-//! Keeps the addresses of stopped containers until the containers are removed, because clients that have resolved a name
-//! continue to use the address.
+//! Keeps the addresses of stopped containers until the containers are removed, because clients that
+//! have resolved a name continue to use the address.
 //!
 //! ```text
 //! running --DeleteEndpoint--> stopped --RequestAddress----------> running with the same address
 //!                              |  \--started with another one--> running with both; its names resolve to the old one
 //!                              \--destroy, disconnect--> address is free
 //! ```
-//! Before Docker 29, requests don't say which container is starting. So a container gets its old address back if no other one
-//! can be starting, and otherwise on an additional interface.
+//! Before Docker 29, requests don't say which container is starting. So a container gets its old
+//! address back if no other one can be starting, and otherwise on an additional interface.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -26,7 +26,8 @@ use crate::containers::attachments::Attachment;
 const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 
 impl Driver {
-    /// Returns the endpoint that the container had before it was stopped, and reserves it. `ip`: the requested address.
+    /// Returns the endpoint that the container had before it was stopped, and reserves it. `ip`:
+    /// the requested address.
     pub(super) async fn former_address(
         &self,
         network: &NetworkName,
@@ -70,8 +71,8 @@ impl Driver {
         Some(endpoint)
     }
 
-    /// Returns the id of the stopped container with this name. While the engine is starting, it has not listed its containers
-    /// yet, so this also compares the names of the attachments.
+    /// Returns the id of the stopped container with this name. While the engine is starting, it has
+    /// not listed its containers yet, so this also compares the names of the attachments.
     fn stopped_called(&self, name: &str, stored: &[Attachment]) -> Option<String> {
         let known = self.private.called(name);
         known.or_else(|| {
@@ -83,8 +84,8 @@ impl Driver {
         })
     }
 
-    /// Returns the id of the container that is starting, if there is only one in this network. While the engine itself is
-    /// starting, it starts all stopped containers.
+    /// Returns the id of the container that is starting, if there is only one in this network.
+    /// While the engine itself is starting, it starts all stopped containers.
     async fn only_starting(&self, network: &NetworkName, stored: &[Attachment]) -> Option<String> {
         let containers = match self.starting_in(network).await {
             Some(starting) => starting,
@@ -104,8 +105,9 @@ impl Driver {
         <[String; 1]>::try_from(containers).ok().map(|[only]| only)
     }
 
-    /// Attaches the kept addresses of a container that runs again with other ones, and frees those of networks that it has
-    /// left. Returns its additional endpoints by network. `pid`: `None` while the container is stopped.
+    /// Attaches the kept addresses of a container that runs again with other ones, and frees those
+    /// of networks that it has left. Returns its additional endpoints by network. `pid`: `None`
+    /// while the container is stopped.
     pub(super) async fn restore_kept(
         &self,
         container: &str,
@@ -137,7 +139,8 @@ impl Driver {
         additional.collect()
     }
 
-    /// Frees the addresses of containers that the engine has removed. `is_removed` gets the container's id.
+    /// Frees the addresses of containers that the engine has removed. `is_removed` gets the
+    /// container's id.
     pub(super) async fn free_kept(&self, is_removed: impl Fn(&str) -> bool) {
         let ids = |a: &Attachment| is_removed(a.docker_id()?).then_some(a.attached.id);
         let is_stopped = |a: &&Attachment| a.is_stopped_in_docker();

@@ -21,8 +21,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(20);
 /// Number of containers that are inspected at the same time.
 const MAX_INSPECTIONS: usize = 8;
 
-/// Opens the network driver's socket, if this host's engine needs it. Must be called before the service manager starts the
-/// engine, which looks for the driver while it starts.
+/// Opens the network driver's socket, if this host's engine needs it. Must be called before the
+/// service manager starts the engine, which looks for the driver while it starts.
 pub async fn open_socket(wanted: DockerUse) -> Result<Option<DriverSocket>> {
     tokio::task::spawn_blocking(move || {
         let needs_driver = wanted != DockerUse::Off && presence::needs_driver(wanted);
@@ -131,7 +131,8 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
 
 struct Inspections {
     slots: Arc<Semaphore>,
-    /// A lock for each container that is being inspected, so that an older state of its health can't replace a newer one.
+    /// A lock for each container that is being inspected, so that an older state of its health
+    /// can't replace a newer one.
     turns: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
 }
 

@@ -21,7 +21,8 @@ use crate::warning::stack::StackWarning;
 const MAX_TEXT: usize = 8 * MAX_LABEL_BYTES;
 /// Room for the other fields of a [`DetailsPart`].
 const ENVELOPE: usize = 80;
-/// Most tasks, and the most containers that each fetches in a row. A host answers 64 questions at a time.
+/// Most tasks, and the most containers that each fetches in a row. A host answers 64 questions at a
+/// time.
 const MAX_TASKS: usize = 16;
 const BATCH: usize = 16;
 /// A host refuses for a moment while it starts, or while a container is being attached.
@@ -222,7 +223,8 @@ impl Fetcher {
     }
 }
 
-/// Fetches containers of one host. After a timeout the rest fails, too, so that a dead host does not occupy the task.
+/// Fetches containers of one host. After a timeout the rest fails, too, so that a dead host does
+/// not occupy the task.
 async fn fetch_batch(core: Core, batch: Vec<(Key, u64)>) -> Vec<Outcome> {
     let (mut outcomes, mut timeout) = (Vec::new(), None);
     for (key @ (node, id), revision) in batch {

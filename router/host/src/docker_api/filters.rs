@@ -1,4 +1,5 @@
-//! The parameter `filters` of Docker's API. Clients don't filter by themselves, so an unknown filter is an error.
+//! The parameter `filters` of Docker's API. Clients don't filter by themselves, so an unknown
+//! filter is an error.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,8 @@ impl Filters {
         })
     }
 
-    /// Whether the container has all labels, and one value of every other filter. `action` is empty in a list.
+    /// Whether the container has all labels, and one value of every other filter. `action` is empty
+    /// in a list.
     pub(super) fn matches(&self, container: &Container, action: &str) -> bool {
         let (labels, image) = (&container.details.labels, &container.details.image);
         let has = |key: &str, value: &str| match key {

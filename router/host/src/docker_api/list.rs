@@ -1,4 +1,5 @@
-//! Derives the list of containers from a view and their details, and the events between two lists. No I/O.
+//! Derives the list of containers from a view and their details, and the events between two lists.
+//! No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -21,8 +22,8 @@ use crate::warning::stack::StackWarning;
 /// A host is unreachable after it was silent for this long. A restart of its daemon takes less.
 const MAX_SILENCE: Duration = Duration::from_secs(2);
 
-/// Endpoints that belong in the list, including those of hosts that are down. Any label can claim a domain, which hosts without
-/// the right to publish must not do.
+/// Endpoints that belong in the list, including those of hosts that are down. Any label can claim a
+/// domain, which hosts without the right to publish must not do.
 pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
     let away = view
         .away
@@ -135,7 +136,8 @@ impl Container {
         }
     }
 
-    /// Returns its networks that the client is in, or else `default`, or else all. Traefik picks any that it is shown.
+    /// Returns its networks that the client is in, or else `default`, or else all. Traefik picks
+    /// any that it is shown.
     pub(super) fn networks_for(&self, client: &ClientNetworks) -> Vec<&NetworkName> {
         let rank = |network: &NetworkName| match client {
             Some(own) if !own.contains(network) => 1 + u8::from(*network != default_network()),
@@ -151,7 +153,8 @@ impl Container {
 
 #[derive(Debug, Default)]
 pub(super) struct List {
-    /// Time of the last change in microseconds since 1970, so that it also grows from one daemon to the next.
+    /// Time of the last change in microseconds since 1970, so that it also grows from one daemon to
+    /// the next.
     pub(super) revision: u64,
     pub(super) view_revision: u64,
     /// By id. Shared between lists of the same revision.
@@ -247,7 +250,8 @@ impl List {
         }
     }
 
-    /// Returns Docker's events that lead from `before` to this list. Traefik reads the list again only after these three kinds.
+    /// Returns Docker's events that lead from `before` to this list. Traefik reads the list again
+    /// only after these three kinds.
     pub(super) fn events_since<'a>(&'a self, before: &'a Self) -> Vec<(String, &'a Container)> {
         if self.revision == before.revision {
             return Vec::new();

@@ -1,4 +1,5 @@
-//! Remembers which list each client has read. A client uses several connections, so it is identified by its process. No I/O.
+//! Remembers which list each client has read. A client uses several connections, so it is
+//! identified by its process. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +51,8 @@ impl ReaderTable {
         }
     }
 
-    /// Returns the list that the client has read. Traefik reads it before it subscribes, and must not miss changes in between.
+    /// Returns the list that the client has read. Traefik reads it before it subscribes, and must
+    /// not miss changes in between.
     pub(super) fn subscribe(&mut self, pid: i32) -> Option<Arc<List>> {
         let reader = self.by_process.entry(pid).or_default();
         reader.subscriptions += 1;

@@ -1,4 +1,5 @@
-//! Containers, networks and events as Docker's API has them. Environment and command line are never known here.
+//! Containers, networks and events as Docker's API has them. Environment and command line are never
+//! known here.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -53,7 +54,8 @@ fn networks(container: &Container, client: &ClientNetworks) -> Map<String, Value
     networks.collect()
 }
 
-/// Returns the container's ports and protocols, each with the addresses and ports at which hosts publish it.
+/// Returns the container's ports and protocols, each with the addresses and ports at which hosts
+/// publish it.
 fn ports(container: &Container) -> BTreeMap<(u16, String), Vec<(IpAddr, u16)>> {
     let exposed = container.details.exposed.iter().filter_map(|text| {
         let (port, proto) = text.split_once('/')?;

@@ -12,7 +12,8 @@ use super::*;
 const RESTRICTED: u8 = 3;
 const OLDER: u8 = 4;
 
-/// Returns the list for these endpoints: number of the host, the container's id and name, and the network.
+/// Returns the list for these endpoints: number of the host, the container's id and name, and the
+/// network.
 fn list(endpoints: &[(u8, &str, &str)], down: &[u8], before: Option<&List>) -> List {
     let (cluster, node) = (ClusterId([1; 16]), |number| NodeId([number; 32]));
     let mut view = View::empty(

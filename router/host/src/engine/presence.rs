@@ -1,7 +1,8 @@
 //! Checks whether an engine runs on this host, without connecting to its socket.
 //!
-//! systemd may listen on this socket (`docker.socket`) and start the engine for the first client, even if an administrator has
-//! just stopped it. The client then waits until the engine is ready. At boot, the engine itself waits for weft.
+//! systemd may listen on this socket (`docker.socket`) and start the engine for the first client,
+//! even if an administrator has just stopped it. The client then waits until the engine is ready.
+//! At boot, the engine itself waits for weft.
 
 use std::fs;
 use std::io;
@@ -27,8 +28,9 @@ const INIT: u32 = 1;
 /// Value of the column `Flags` in `/proc/net/unix` for listening sockets (`__SO_ACCEPTCON`).
 const LISTENING: &str = "00010000";
 
-/// Returns the possible sockets of the engine. Leaves out links to podman's socket, which the package podman-docker creates:
-/// podman has its own network driver, and each connection would start its service.
+/// Returns the possible sockets of the engine. Leaves out links to podman's socket, which the
+/// package podman-docker creates: podman has its own network driver, and each connection would
+/// start its service.
 pub(crate) fn sockets() -> impl Iterator<Item = &'static Path> {
     let sockets = SOCKETS.into_iter().map(Path::new);
     sockets.filter(|socket| {
@@ -37,13 +39,14 @@ pub(crate) fn sockets() -> impl Iterator<Item = &'static Path> {
     })
 }
 
-/// Whether this host's engine needs the network driver, now or when it starts. An engine in another network namespace can't use
-/// the driver's interfaces.
+/// Whether this host's engine needs the network driver, now or when it starts. An engine in another
+/// network namespace can't use the driver's interfaces.
 pub(crate) fn needs_driver(wanted: DockerUse) -> bool {
     if sockets().any(|socket| inode(socket).is_some()) {
         return true;
     }
-    // A socket that is not listed in this namespace belongs to an engine in another one, or to an engine that has ended.
+    // A socket that is not listed in this namespace belongs to an engine in another one, or to an
+    // engine that has ended.
     if sockets().any(|socket| is_in_other_namespace(socket).unwrap_or_default()) {
         return false;
     }
@@ -51,7 +54,8 @@ pub(crate) fn needs_driver(wanted: DockerUse) -> bool {
     wanted == DockerUse::On || (is_installed() && is_first_namespace())
 }
 
-/// Returns whether a connection to the engine's socket would start the engine, because an administrator stopped it.
+/// Returns whether a connection to the engine's socket would start the engine, because an
+/// administrator stopped it.
 pub(crate) async fn is_stopped() -> bool {
     let is_stopped = || {
         let mut inodes = sockets().filter_map(inode);
@@ -72,14 +76,15 @@ fn is_accepted(inode: String) -> bool {
     !has_socket(INIT, &inode) || processes().any(|pid| pid != INIT && has_socket(pid, &inode))
 }
 
-/// Returns the inode of the socket that listens at this path, if it was created in this network namespace.
+/// Returns the inode of the socket that listens at this path, if it was created in this network
+/// namespace.
 fn inode(socket: &Path) -> Option<String> {
     let table = fs::read_to_string("/proc/thread-self/net/unix").ok()?;
     listed(&table, &fs::canonicalize(socket).ok()?)
 }
 
-/// Finds the inode in `/proc/net/unix`. Columns 4, 7 and 8 are flags, inode and the path that was passed to bind(2)
-/// (proc_pid_net(5)).
+/// Finds the inode in `/proc/net/unix`. Columns 4, 7 and 8 are flags, inode and the path that was
+/// passed to bind(2) (proc_pid_net(5)).
 fn listed(table: &str, socket: &Path) -> Option<String> {
     table.lines().skip(1).find_map(|line| {
         let mut columns = line.split_whitespace().skip(3);

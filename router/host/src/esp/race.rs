@@ -1,5 +1,6 @@
-//! Measures whether the kernel (ESP around VXLAN) or weft encrypts faster: both carry TCP streams in turn between two
-//! namespaces of this machine. As both ends run here, this compares the CPU time per byte.
+//! Measures whether the kernel (ESP around VXLAN) or weft encrypts faster: both carry TCP streams
+//! in turn between two namespaces of this machine. As both ends run here, this compares the CPU
+//! time per byte.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

@@ -76,8 +76,8 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
     }
 }
 
-/// Returns the members for which this endpoint can't be an ordinary container. They would drop the packets of a LAN, and connect
-/// to a target's name directly while its gateways are down.
+/// Returns the members for which this endpoint can't be an ordinary container. They would drop the
+/// packets of a LAN, and connect to a target's name directly while its gateways are down.
 pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
     let hosts = Vec::from_iter(
         view.lacking(Abilities::EXTERNAL)

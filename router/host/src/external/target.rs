@@ -51,7 +51,8 @@ pub(super) async fn look_up(view: &View, target: &OutsideTarget) -> Result<Addre
         .map_err(|error| error.to_string())
 }
 
-/// Returns the addresses that are allowed and have a route, those of IPv4 first. Fails if none is left.
+/// Returns the addresses that are allowed and have a route, those of IPv4 first. Fails if none is
+/// left.
 pub(super) fn usable(view: &View, addresses: &[IpAddr]) -> Found {
     let check = |ip: IpAddr| match (view.forbidden_target(ip), probe::source_for(ip)) {
         (Some(what), _) => Err(format!("{ip} is {what}")),
@@ -70,7 +71,8 @@ pub(super) fn usable(view: &View, addresses: &[IpAddr]) -> Found {
     }
 }
 
-/// Selects an address of each IP version: the current one while it works, or else the next. `usable` is sorted.
+/// Selects an address of each IP version: the current one while it works, or else the next.
+/// `usable` is sorted.
 pub(super) fn select(usable: &[IpAddr], before: &TargetState) -> Vec<IpAddr> {
     let of_version = |is_ipv4: bool| {
         let mut all = usable.iter().filter(|ip| ip.is_ipv4() == is_ipv4);
@@ -83,8 +85,9 @@ pub(super) fn select(usable: &[IpAddr], before: &TargetState) -> Vec<IpAddr> {
     [true, false].into_iter().filter_map(of_version).collect()
 }
 
-/// Returns the probes of which one must be answered. A firewall may pass ping and block the ports, so ping counts only without
-/// any. `known`: answered for a gateway before. `requested`: ports that clients use.
+/// Returns the probes of which one must be answered. A firewall may pass ping and block the ports,
+/// so ping counts only without any. `known`: answered for a gateway before. `requested`: ports that
+/// clients use.
 fn candidates(known: &BTreeSet<Probe>, requested: &BTreeSet<Probe>) -> Vec<Probe> {
     let ports = known
         .iter()
@@ -217,7 +220,8 @@ impl Externals {
             view.outside_targets()
                 .filter(|e| e.is_same_target(endpoint)),
         );
-        // A target gets no probes unless their result can change something. A new address is used at once.
+        // A target gets no probes unless their result can change something. A new address is used
+        // at once.
         let has_choice = gateways.len() > 1 || usable.len() > state.addresses.len();
         let is_new = before.failure.is_none() && state.addresses != before.addresses;
         if let Some(ip) = state.addresses.first().filter(|_| has_choice && !is_new) {

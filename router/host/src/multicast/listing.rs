@@ -13,7 +13,8 @@ use crate::address_owner::node_name;
 /// Stands for all groups.
 const WILDCARD: &str = "*";
 
-/// Returns all groups with members, and those to which this host's containers sent or from which they got packets.
+/// Returns all groups with members, and those to which this host's containers sent or from which
+/// they got packets.
 pub(super) fn rows(view: &View, packets: &BTreeMap<(NetworkName, IpAddr), u64>) -> Vec<GroupRow> {
     let member = |endpoint: &Endpoint| GroupMember {
         name: endpoint.called(),

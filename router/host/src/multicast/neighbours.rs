@@ -1,5 +1,6 @@
-//! Answers neighbour solicitations for link-local addresses (RFC 4861), because programs that find each other by multicast may
-//! also choose these addresses for their connections. All other addresses are reached through the gateway.
+//! Answers neighbour solicitations for link-local addresses (RFC 4861), because programs that find
+//! each other by multicast may also choose these addresses for their connections. All other
+//! addresses are reached through the gateway.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -12,7 +13,8 @@ const FLAGS: u8 = 0x60;
 /// Option with the target's MAC address, in units of eight bytes (RFC 4861 §4.6.1).
 const TARGET_MAC: [u8; 2] = [2, 1];
 
-/// Returns the address that a solicitation asks for. Those that check whether an address is unique have no source address.
+/// Returns the address that a solicitation asks for. Those that check whether an address is unique
+/// have no source address.
 pub(super) fn solicited(packet: &Packet<'_>) -> Option<Ipv6Addr> {
     let is_asked = packet.protocol == ICMPV6 && packet.payload.first() == Some(&SOLICITATION);
     let target: [u8; 16] = packet.payload.get(8..24)?.try_into().ok()?;

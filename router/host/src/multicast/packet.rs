@@ -1,4 +1,5 @@
-//! Parses packets to multicast groups and the broadcast address, as far as their distribution needs it.
+//! Parses packets to multicast groups and the broadcast address, as far as their distribution needs
+//! it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -101,7 +102,8 @@ impl<'a> Packet<'a> {
         })
     }
 
-    /// Whether this is a report of groups or another message that concerns only the container's own link.
+    /// Whether this is a report of groups or another message that concerns only the container's own
+    /// link.
     pub(super) fn is_for_link(&self) -> bool {
         match self.protocol {
             IGMP => true,
@@ -111,7 +113,8 @@ impl<'a> Packet<'a> {
         }
     }
 
-    /// Kind of traffic, as policies know it. `None` for other protocols, and for fragments after the first.
+    /// Kind of traffic, as policies know it. `None` for other protocols, and for fragments after
+    /// the first.
     pub(super) fn traffic(&self) -> Option<Traffic> {
         if self.fragment.is_some_and(|fragment| !fragment.is_first) {
             return None;

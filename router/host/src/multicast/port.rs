@@ -1,4 +1,5 @@
-//! The interface of a container of this host: reads its multicast and broadcast packets, and its reports of groups.
+//! The interface of a container of this host: reads its multicast and broadcast packets, and its
+//! reports of groups.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -28,7 +29,8 @@ const NEIGHBOUR: f64 = 0.1;
 const BURST: f64 = 0.2;
 /// Bytes of all fragments of the largest datagram.
 const LARGEST_DATAGRAM: f64 = 70_000.0;
-/// Longest time for which excess packets stay in the socket. They are dropped, because a late packet is worse than a lost one.
+/// Longest time for which excess packets stay in the socket. They are dropped, because a late
+/// packet is worse than a lost one.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// Changes of a container's groups per second that are reported to the cluster.
 const REPORTS: f64 = 5.0;
@@ -195,7 +197,8 @@ impl Port {
             state.dropped.packets += 1;
             state.dropped.last = Some(now);
         } else if self.sources.contains(&packet.from) {
-            // INVARIANT: the lock is not held during the distribution, which locks the ports of other containers.
+            // INVARIANT: the lock is not held during the distribution, which locks the ports of
+            // other containers.
             drop(state);
             if multicast.distribute_own(self.ip, frame) {
                 self.state.lock().bucket.spend(now, SEARCH);
@@ -203,7 +206,8 @@ impl Port {
         }
     }
 
-    /// Asks for the container's groups if it is time, and reports changes to the cluster. Returns the time of the next call.
+    /// Asks for the container's groups if it is time, and reports changes to the cluster. Returns
+    /// the time of the next call.
     async fn reconcile_groups(&self, multicast: &Multicast) -> Instant {
         let (next, changed) = self.check(Instant::now());
         if let Some(groups) = changed {
@@ -214,14 +218,16 @@ impl Port {
             };
             match multicast.core.command(command).await {
                 Ok(_) => self.state.lock().reported = groups,
-                // If the disk is full, the next query tries again. If the endpoint is gone, this task ends soon.
+                // If the disk is full, the next query tries again. If the endpoint is gone, this
+                // task ends soon.
                 Err(error) => debug!(endpoint = %id, %error, "can't report its groups"),
             }
         }
         next
     }
 
-    /// Returns the time of the next call, and the container's groups if the cluster must learn of a change.
+    /// Returns the time of the next call, and the container's groups if the cluster must learn of a
+    /// change.
     fn check(&self, now: Instant) -> (Instant, Option<Groups>) {
         let mut state = self.state.lock();
         if now < state.next_check {

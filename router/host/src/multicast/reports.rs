@@ -1,5 +1,5 @@
-//! Learns which groups a container has joined, from its kernel's reports: IGMP (RFC 3376 §4.2) and MLD (RFC 3810 §5.2), each in
-//! all versions. weft plays the router that asks for them.
+//! Learns which groups a container has joined, from its kernel's reports: IGMP (RFC 3376 §4.2) and
+//! MLD (RFC 3810 §5.2), each in all versions. weft plays the router that asks for them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -49,7 +49,8 @@ pub(super) struct Joined {
 }
 
 impl Joined {
-    /// Groups that an earlier daemon has reported. They count until the container has answered a query.
+    /// Groups that an earlier daemon has reported. They count until the container has answered a
+    /// query.
     pub(super) fn known(groups: &Groups, now: Instant) -> Self {
         let until = now + CHECKED;
         match groups {
@@ -142,7 +143,8 @@ fn mld(message: &[u8]) -> Option<Vec<Report>> {
     }
 }
 
-/// Reads the records of a report with source lists. Both protocols have the same layout, with addresses of N bytes.
+/// Reads the records of a report with source lists. Both protocols have the same layout, with
+/// addresses of N bytes.
 fn records<const N: usize>(message: &[u8]) -> Vec<Report> {
     let mut found = Vec::new();
     let mut rest = message.get(8..).unwrap_or_default();

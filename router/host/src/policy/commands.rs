@@ -83,7 +83,8 @@ impl Policy {
             .command(Command::CheckPolicy(request.changes.clone()))
             .await?;
         if !request.dry_run {
-            // In a task of its own, so that a client that disconnects leaves no half of the changes.
+            // In a task of its own, so that a client that disconnects leaves no half of the
+            // changes.
             let written = tokio::spawn(async move { self.write_policy(request.changes).await });
             written
                 .await
@@ -95,7 +96,8 @@ impl Policy {
     async fn write_policy(&self, changes: Vec<PolicyChange>) -> Result<(), ApiError> {
         let enforces = |change: &PolicyChange| matches!(change, PolicyChange::Mode(set) if set.mode == PolicyMode::Enforce);
         if changes.iter().any(enforces) {
-            // The other hosts must have the new rules first. Those that don't answer are no reason to wait any longer.
+            // The other hosts must have the new rules first. Those that don't answer are no reason
+            // to wait any longer.
             let rules = changes
                 .iter()
                 .filter(|change| matches!(change, PolicyChange::Allow(_)));

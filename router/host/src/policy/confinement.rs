@@ -1,4 +1,5 @@
-//! Watches the ways out of containers that a policy restricts: closes Docker's name server, and warns of other default routes.
+//! Watches the ways out of containers that a policy restricts: closes Docker's name server, and
+//! warns of other default routes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd;
@@ -76,7 +77,8 @@ impl Container {
 /// Runs for as long as the daemon lives.
 pub async fn watch(core: Core, containers: Arc<Containers>, reported: Reported) {
     let (mut views, mut changes) = (core.watch(), containers.changes());
-    // Containers that may have rules. At first these are all, because an earlier daemon may have left some.
+    // Containers that may have rules. At first these are all, because an earlier daemon may have
+    // left some.
     let mut restricted = candidates(&containers);
     let mut next = tokio::time::Instant::now();
     loop {

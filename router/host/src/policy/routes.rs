@@ -26,7 +26,8 @@ pub struct Container {
     pub attachments: Vec<Attachment>,
 }
 
-/// Returns the containers of this host that may have several interfaces. Those get a name server inside.
+/// Returns the containers of this host that may have several interfaces. Those get a name server
+/// inside.
 pub(super) fn candidates(containers: &Containers) -> BTreeMap<u64, Container> {
     let mut found = BTreeMap::new();
     for attachment in containers.lock().all().filter(|a| a.own_name_servers) {
@@ -106,7 +107,8 @@ pub async fn for_member(
     portion(local(containers, view, after).await)
 }
 
-/// Returns the routes of the containers on these hosts, and the names of the hosts that did not report them.
+/// Returns the routes of the containers on these hosts, and the names of the hosts that did not
+/// report them.
 pub async fn of_hosts(
     core: &Core,
     containers: &Containers,

@@ -55,8 +55,9 @@ pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
 }
 
 impl Publisher {
-    /// Returns an error if a port can't be published on this host, because weft, another program or another container uses it.
-    /// Other hosts publish what they can. `names`: `None` if the engine will report them later.
+    /// Returns an error if a port can't be published on this host, because weft, another program or
+    /// another container uses it. Other hosts publish what they can. `names`: `None` if the engine
+    /// will report them later.
     pub(crate) async fn check_container_ports(
         &self,
         names: Option<&[Label]>,
@@ -66,8 +67,9 @@ impl Publisher {
         self.check_programs(places, |_| false).await
     }
 
-    /// Like [`Self::check_container_ports`] for a container of a CNI runtime. Podman binds the ports of a container by itself,
-    /// and keeps them when it sets up the container's network again.
+    /// Like [`Self::check_container_ports`] for a container of a CNI runtime. Podman binds the
+    /// ports of a container by itself, and keeps them when it sets up the container's network
+    /// again.
     pub(crate) async fn check_runtime_ports(
         &self,
         names: &[Label],
@@ -78,7 +80,8 @@ impl Publisher {
         self.check_programs(places, is_podman).await
     }
 
-    /// Returns an error if another program uses one of these ports. `may_have`: whether its owner may have it.
+    /// Returns an error if another program uses one of these ports. `may_have`: whether its owner
+    /// may have it.
     async fn check_programs(
         &self,
         places: Vec<Published>,
@@ -97,7 +100,8 @@ impl Publisher {
         Ok(())
     }
 
-    /// Like [`Self::check_container_ports`], without checking other programs. Returns the requested ports.
+    /// Like [`Self::check_container_ports`], without checking other programs. Returns the requested
+    /// ports.
     pub(crate) fn wanted_ports(
         &self,
         names: Option<&[Label]>,
@@ -126,7 +130,8 @@ impl Publisher {
         Ok(single.collect())
     }
 
-    /// Returns the service or container of this host that already publishes one of these ports exclusively.
+    /// Returns the service or container of this host that already publishes one of these ports
+    /// exclusively.
     fn holder_here(
         &self,
         wanted: &[Published],
@@ -144,7 +149,8 @@ impl Publisher {
                 None => taken.iter().find(|(other, _)| meets(other))?.1,
             };
             let called = &service.spec.name;
-            // This may become another container of a declared service, which the engine reports later.
+            // This may become another container of a declared service, which the engine reports
+            // later.
             if is_declared(&service.spec) {
                 return None;
             }

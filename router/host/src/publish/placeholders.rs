@@ -1,9 +1,11 @@
-//! Placeholder listeners for published ports. Each does two things that rules can't: binding the port detects other programs
-//! that use it, and the listener serves the host's own processes (127.0.0.1, ::1 and the host's own addresses) by relaying to
-//! the service's virtual IP. Traffic from outside never reaches it, because the host's rules translate that earlier.
+//! Placeholder listeners for published ports. Each does two things that rules can't: binding the
+//! port detects other programs that use it, and the listener serves the host's own processes
+//! (127.0.0.1, ::1 and the host's own addresses) by relaying to the service's virtual IP. Traffic
+//! from outside never reaches it, because the host's rules translate that earlier.
 //!
-//! Podman binds the ports of its containers itself, but never reads from these sockets. In that case, the placeholder listens
-//! on another port, to which the host's rules redirect the host's own processes only.
+//! Podman binds the ports of its containers itself, but never reads from these sockets. In that
+//! case, the placeholder listens on another port, to which the host's rules redirect the host's own
+//! processes only.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -59,13 +61,14 @@ pub struct Placeholders {
     addresses: Option<BTreeSet<IpAddr>>,
     /// Ports published at all addresses that have one placeholder for each allowed address.
     split: BTreeSet<Published>,
-    /// The host's firewall applies to published ports, so all traffic from outside passes the placeholders.
+    /// The host's firewall applies to published ports, so all traffic from outside passes the
+    /// placeholders.
     respects_firewall: bool,
 }
 
 impl Placeholders {
-    /// Takes over the previous daemon's listeners, so that clients queue in them during a restart. `relays` counts relayed
-    /// connections.
+    /// Takes over the previous daemon's listeners, so that clients queue in them during a restart.
+    /// `relays` counts relayed connections.
     pub fn with(inherited: BTreeMap<Published, OwnedFd>, relays: Relays) -> Self {
         Self {
             inherited,
@@ -100,9 +103,9 @@ impl Placeholders {
             .collect()
     }
 
-    /// Binds the ports that `view` publishes, and releases all others. Occupied ports are tried again with each call. A
-    /// placeholder that has moved to another port stays there, because the container runtime releases its own port only some
-    /// time after the container has ended.
+    /// Binds the ports that `view` publishes, and releases all others. Occupied ports are tried
+    /// again with each call. A placeholder that has moved to another port stays there, because the
+    /// container runtime releases its own port only some time after the container has ended.
     pub fn update(&mut self, view: &View, runtime_ports: &RuntimePorts) {
         // The firewall filters by the published port, so a placeholder must listen there.
         let nothing = RuntimePorts::default();
@@ -150,7 +153,8 @@ impl Placeholders {
             if !stays && port.proto == Proto::Tcp {
                 open.close();
             } else if opened.contains_key(port) {
-                // Reuse the socket: established connections may keep the port occupied after it is closed.
+                // Reuse the socket: established connections may keep the port occupied after it is
+                // closed.
                 let socket = open.socket.as_fd().try_clone_to_owned();
                 self.inherited
                     .extend(socket.ok().map(|socket| (*port, socket)));
@@ -223,7 +227,8 @@ impl Placeholders {
             .collect()
     }
 
-    /// Returns the first of these ports that another program uses, with its owner. `None` if all are free or weft's own.
+    /// Returns the first of these ports that another program uses, with its owner. `None` if all
+    /// are free or weft's own.
     pub fn owner_of(
         &self,
         ports: impl IntoIterator<Item = Published>,
@@ -408,7 +413,8 @@ fn bind_one(proto: Proto, addr: IpAddr, port: u16) -> io::Result<Socket> {
         socket.set_only_v6(true)?;
     }
     match proto {
-        // Allows binding while earlier connections are in TIME_WAIT. An active listener still causes an error.
+        // Allows binding while earlier connections are in TIME_WAIT. An active listener still
+        // causes an error.
         Proto::Tcp => socket.set_reuse_address(true)?,
         Proto::Udp => {}
     }
@@ -434,8 +440,8 @@ impl Destination {
     }
 }
 
-/// Returns the port that the client connected to, before the redirection to the daemon. Connection tracking has it under the
-/// client's IP version.
+/// Returns the port that the client connected to, before the redirection to the daemon. Connection
+/// tracking has it under the client's IP version.
 fn original_port(client: &TcpStream) -> io::Result<u16> {
     let port = match client.peer_addr()?.ip().to_canonical() {
         IpAddr::V4(_) => getsockopt(client, sockopt::OriginalDst)?.sin_port,
@@ -453,7 +459,8 @@ pub fn called(published: Published) -> String {
     format!("published port {port}/{proto}{}", at.unwrap_or_default())
 }
 
-/// Relays the connections of a listener. With `outside`, connects there from the client's own address.
+/// Relays the connections of a listener. With `outside`, connects there from the client's own
+/// address.
 pub(super) async fn relay_all(
     listener: TcpListener,
     target: Destination,

@@ -1,16 +1,19 @@
-//! Backends that expect the PROXY protocol. Their connections are balanced like all others, on any host. Only in the container
-//! itself, a rule redirects them to a listener of weft's, which sends the header first:
+//! Backends that expect the PROXY protocol. Their connections are balanced like all others, on any
+//! host. Only in the container itself, a rule redirects them to a listener of weft's, which sends
+//! the header first:
 //!
 //! ```text
 //! client --VIP or published port, any host--> container's address --container's rules--> weft's listener there
 //!                       server, at the same address, over loopback <--header, then the client's data--/
 //! ```
 //!
-//! So no client can bypass it and send a forged header, and hosts with an older weft can send connections as well. The rules
-//! remain when a daemon dies: until the next one starts, such a backend refuses connections.
+//! So no client can bypass it and send a forged header, and hosts with an older weft can send
+//! connections as well. The rules remain when a daemon dies: until the next one starts, such a
+//! backend refuses connections.
 //!
-//! The same listener serves IPv6 clients of published ports if the container's server listens on IPv4 only. The daemon then
-//! connects to the server over IPv4, from the host's address, and sends no header.
+//! The same listener serves IPv6 clients of published ports if the container's server listens on
+//! IPv4 only. The daemon then connects to the server over IPv4, from the host's address, and sends
+//! no header.
 
 mod header;
 mod ipv4_only;
@@ -40,7 +43,8 @@ use super::relays::Relays;
 use crate::containers::Containers;
 use crate::warning::DaemonWarning;
 
-/// Directory in the run directory with a file for each container with rules. The file holds the port of its listener.
+/// Directory in the run directory with a file for each container with rules. The file holds the
+/// port of its listener.
 const DIRECTORY: &str = "proxied";
 /// Delay before a failed setup is repeated.
 const RETRY: Duration = Duration::from_secs(10);
@@ -59,8 +63,8 @@ struct Frontend {
     mappings: Vec<PortMapping>,
     /// Published ports whose server listens on IPv4 only.
     ipv4_only: BTreeSet<u16>,
-    /// IPv6 address of the host. Its connections are not redirected, because health checks must see on which ports the server
-    /// itself listens.
+    /// IPv6 address of the host. Its connections are not redirected, because health checks must see
+    /// on which ports the server itself listens.
     host6: Option<Ipv6Addr>,
 }
 
@@ -85,8 +89,8 @@ impl Frontend {
         }
     }
 
-    /// Returns the service's address for connections to this port, in the client's IP version. `None` for ports without a
-    /// service.
+    /// Returns the service's address for connections to this port, in the client's IP version.
+    /// `None` for ports without a service.
     fn service_address(&self, client: IpAddr, port: u16) -> Option<SocketAddr> {
         let mut mappings = self.mappings.iter();
         let mapping = mappings.find(|mapping| mapping.inside.has(Proto::Tcp, port))?;
@@ -101,7 +105,8 @@ impl Frontend {
     }
 }
 
-/// Returns the containers of this host that expect the header. A port of two services belongs to the first one by name.
+/// Returns the containers of this host that expect the header. A port of two services belongs to
+/// the first one by name.
 fn frontends(view: &View) -> BTreeMap<EndpointId, Frontend> {
     let mut frontends = BTreeMap::new();
     let proxied = view.services.iter().filter(|s| s.has_proxy_protocol());
@@ -168,7 +173,8 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
             () = tokio::time::sleep_until(next_check.into()) => {}
         }
     }
-    // The daemon is stopping. If weft's network namespace is removed, the containers' rules must be removed as well.
+    // The daemon is stopping. If weft's network namespace is removed, the containers' rules must be
+    // removed as well.
     while weft_netns.exists() {
         tokio::time::sleep(POLL).await;
     }
@@ -306,7 +312,8 @@ impl ProxyListeners {
         Ok(self.worker.get_or_init(|| worker).clone())
     }
 
-    /// Connects to a container's server for a health check. Waits until it is known whether clients can connect, too.
+    /// Connects to a container's server for a health check. Waits until it is known whether clients
+    /// can connect, too.
     pub(crate) async fn ask(&self, id: EndpointId, port: u16) -> Result<TcpStream, String> {
         let mut all = self.all.subscribe();
         let access = match all.wait_for(|all| all.contains_key(&id)).await {
@@ -323,7 +330,8 @@ impl ProxyListeners {
         server.map_err(|error| format!("port {port}: {error}"))
     }
 
-    /// Waits until a successor has redirected all clients to itself. An older one, which can't, is not waited for.
+    /// Waits until a successor has redirected all clients to itself. An older one, which can't, is
+    /// not waited for.
     pub(super) async fn wait_for_successor(&self) {
         let end = Instant::now() + SUCCESSION;
         let is_ours = |id: &EndpointId, listener: &Result<ProxyListener, String>| {

@@ -1,6 +1,7 @@
-//! Published port ranges. They have no listener for each port, because ten thousand ports would need ten thousand sockets.
-//! Ports on which programs of the host listen are detected and left to them. One listener serves the host's own processes on
-//! all TCP ports of a range: the host's rules redirect only these to it.
+//! Published port ranges. They have no listener for each port, because ten thousand ports would
+//! need ten thousand sockets. Ports on which programs of the host listen are detected and left to
+//! them. One listener serves the host's own processes on all TCP ports of a range: the host's rules
+//! redirect only these to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -46,7 +47,8 @@ impl Drop for LocalListener {
 }
 
 impl Ranges {
-    /// Serves these ranges, each with its virtual address. Ports in `left` are bound by a container runtime.
+    /// Serves these ranges, each with its virtual address. Ports in `left` are bound by a container
+    /// runtime.
     pub(super) fn update(
         &mut self,
         wanted: &BTreeMap<Published, IpAddr>,
@@ -83,8 +85,8 @@ impl Ranges {
                 if !ranges.iter().any(|range| range.span().has(proto, port)) {
                     continue;
                 }
-                // An unconnected UDP socket of a client looks like a server's. If it is still there in the next pass, it is a
-                // server.
+                // An unconnected UDP socket of a client looks like a server's. If it is still there
+                // in the next pass, it is a server.
                 let may_be_client = proto == Proto::Udp && clients.contains(&port);
                 if !may_be_client || self.seen.contains(&socket) {
                     let known = self.occupied.get(&(proto, port)).cloned();

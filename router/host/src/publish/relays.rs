@@ -1,5 +1,6 @@
-//! Connections that the daemon relays itself, so that they end with it: those of the host's own processes to published ports,
-//! and those with a PROXY protocol header. A daemon that was replaced exits only after its relayed connections have ended.
+//! Connections that the daemon relays itself, so that they end with it: those of the host's own
+//! processes to published ports, and those with a PROXY protocol header. A daemon that was replaced
+//! exits only after its relayed connections have ended.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +32,8 @@ const UDP_CLIENTS: usize = 1024;
 
 /// Buffer for each direction, in bytes. Less would reduce throughput, more would cost memory.
 const BUFFER: usize = 32 * 1024;
-/// Idle time after which TCP keepalive probes are sent, so that connections of vanished clients end.
+/// Idle time after which TCP keepalive probes are sent, so that connections of vanished clients
+/// end.
 const IDLE: Duration = Duration::from_secs(60);
 
 /// Counts and limits relayed connections. Clones share their state.
@@ -68,8 +70,8 @@ impl Default for Relays {
     }
 }
 
-/// Limit for connections. Each takes two descriptors, and half of all descriptors are reserved for everything else.
-/// Their buffers may take an eighth of the `memory`, which is in bytes.
+/// Limit for connections. Each takes two descriptors, and half of all descriptors are reserved for
+/// everything else. Their buffers may take an eighth of the `memory`, which is in bytes.
 fn max_relays(descriptors: u64, memory: u64) -> usize {
     let by_memory = memory / 8 / (2 * BUFFER as u64);
     usize::try_from(by_memory.min(descriptors / 4))
@@ -157,7 +159,8 @@ impl Relays {
         ]
     }
 
-    /// Waits for a free slot. Must be called before a connection is accepted, so that further connections queue in the kernel.
+    /// Waits for a free slot. Must be called before a connection is accepted, so that further
+    /// connections queue in the kernel.
     async fn slots(&self, one: &PortLimit) -> Option<[OwnedSemaphorePermit; 2]> {
         let of_one = one.0.clone().acquire_owned().await.ok()?;
         let of_all = self.slots.clone().acquire_owned().await.ok()?;
@@ -203,8 +206,8 @@ impl Relays {
         }
     }
 
-    /// Waits until all connections have ended and the next daemon has taken over all listeners, until a signal arrives, or
-    /// until weft's network namespace is gone.
+    /// Waits until all connections have ended and the next daemon has taken over all listeners,
+    /// until a signal arrives, or until weft's network namespace is gone.
     pub async fn outlast(&self, signals: &mut Signals, weft_netns: &Path) {
         let mut counted = self.count.subscribe();
         let ended = async {
@@ -235,7 +238,8 @@ impl Drop for Relayed {
     }
 }
 
-/// Relays data in both directions until both sides have closed. If one side fails, the other is reset.
+/// Relays data in both directions until both sides have closed. If one side fails, the other is
+/// reset.
 pub(super) async fn carry(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new().with_time(IDLE);

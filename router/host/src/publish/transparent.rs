@@ -1,9 +1,10 @@
-//! Relays published ports if the host's own firewall applies to them (`--respect-firewall`). Packets from outside are
-//! then not translated by rules, which would come before that firewall, but reach a listener here. Accepted connections are
-//! relayed from the client's own address and port, so that servers see the real client.
+//! Relays published ports if the host's own firewall applies to them (`--respect-firewall`).
+//! Packets from outside are then not translated by rules, which would come before that firewall,
+//! but reach a listener here. Accepted connections are relayed from the client's own address and
+//! port, so that servers see the real client.
 //!
-//! Replies to such an address would leave the host. A packet mark and a routing rule return them to the sockets here
-//! (`weft-lb`, `weft-kernel`).
+//! Replies to such an address would leave the host. A packet mark and a routing rule return them to
+//! the sockets here (`weft-lb`, `weft-kernel`).
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSliceMut};
@@ -64,7 +65,8 @@ pub(crate) enum Clients {
     All,
 }
 
-/// Connects from the client's address. Clients on this host are connected from the host's address in the cluster.
+/// Connects from the client's address. Clients on this host are connected from the host's address
+/// in the cluster.
 pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<TcpStream> {
     let client = plain(client);
     let target = target.for_client(client.ip());
@@ -106,8 +108,8 @@ fn plain(addr: SocketAddr) -> SocketAddr {
 /// Client, and the address of this host that it uses, from which replies must be sent.
 type Flow = (SocketAddr, IpAddr);
 
-/// Relays UDP packets of a published port. Each client gets its own sockets from its second packet on. Packets of clients
-/// beyond the limit are dropped.
+/// Relays UDP packets of a published port. Each client gets its own sockets from its second packet
+/// on. Packets of clients beyond the limit are dropped.
 pub(super) async fn relay_datagrams(
     socket: Socket,
     target: Target,
@@ -211,7 +213,8 @@ async fn relay_client(
         (true, Clients::All) => {}
         // The packet arrived before the rules that forward it.
         (true, Clients::Own) => return Ok(()),
-        // For the host's own processes, the kernel chooses the source: the host's address in the cluster.
+        // For the host's own processes, the kernel chooses the source: the host's address in the
+        // cluster.
         (false, _) => server = datagrams()?,
     }
     server.connect(&target.into())?;

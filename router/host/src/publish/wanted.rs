@@ -10,7 +10,8 @@ use weft_model::view::View;
 
 use crate::config::allowed::Allowed;
 
-/// Longest port range for which the host's firewall can apply, because each port needs its own listener.
+/// Longest port range for which the host's firewall can apply, because each port needs its own
+/// listener.
 const MAX_RELAYED: u16 = 256;
 /// Published ports with their targets.
 pub(super) struct Wanted {
@@ -103,7 +104,8 @@ fn first_of(range: &Published) -> Published {
     Published::one(range.proto, range.addr, range.port)
 }
 
-/// Returns the listeners that a published port needs: one for all addresses, or one for each address in `at`.
+/// Returns the listeners that a published port needs: one for all addresses, or one for each
+/// address in `at`.
 pub(crate) fn listeners(port: Published, at: Option<&BTreeSet<IpAddr>>) -> Vec<Published> {
     match (port.addr, at) {
         (None, Some(at)) => at
@@ -117,7 +119,8 @@ pub(crate) fn listeners(port: Published, at: Option<&BTreeSet<IpAddr>>) -> Vec<P
     }
 }
 
-/// Whether the address belongs to this host. Ports published at other hosts' addresses are served there.
+/// Whether the address belongs to this host. Ports published at other hosts' addresses are served
+/// there.
 pub fn is_here(addr: IpAddr) -> bool {
     let switch = match addr {
         IpAddr::V4(_) => "/proc/sys/net/ipv4/ip_nonlocal_bind",

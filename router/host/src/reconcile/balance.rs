@@ -1,5 +1,5 @@
-//! Balancing rules of this host for both namespaces. They are rebuilt only after a change: with a thousand
-//! services, this takes longer than all the rest of a pass.
+//! Balancing rules of this host for both namespaces. They are rebuilt only after a change: with a
+//! thousand services, this takes longer than all the rest of a pass.
 
 use std::sync::Arc;
 

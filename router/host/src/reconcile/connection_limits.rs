@@ -1,5 +1,5 @@
-//! Use of the containers' limit of open connections ([`weft_kernel::filter::connection_limit_filter`]), and the number of
-//! rejected ones.
+//! Use of the containers' limit of open connections
+//! ([`weft_kernel::filter::connection_limit_filter`]), and the number of rejected ones.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -18,7 +18,8 @@ use crate::rows::own_endpoints;
 const PAUSE_FACTOR: u32 = 100;
 const MAX_PAUSE: Duration = Duration::from_secs(30);
 
-/// Open connections of this host's containers. They are counted only while the host tracks a tenth of one container's limit.
+/// Open connections of this host's containers. They are counted only while the host tracks a tenth
+/// of one container's limit.
 #[derive(Default)]
 pub(super) struct OpenConnections {
     usage: Vec<(Label, Usage)>,

@@ -1,5 +1,5 @@
-//! Finds tracked flows that outlive a change of outside targets or LANs. As with services, UDP flows move at once, and TCP
-//! connections stay until their endpoint is gone. No I/O.
+//! Finds tracked flows that outlive a change of outside targets or LANs. As with services, UDP
+//! flows move at once, and TCP connections stay until their endpoint is gone. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -1,5 +1,5 @@
-//! The fast path (BPF) between containers of different hosts. It is removed before anything that it relies on changes, and
-//! added again afterwards.
+//! The fast path (BPF) between containers of different hosts. It is removed before anything that it
+//! relies on changes, and added again afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl FastPathState {
         plan_fast_path(view, facts, self.memory.as_ref()?, &self.by_vxlan)
     }
 
-    /// Virtual addresses as of [`Self::prepare`]. `None` while they can't be stored for the next daemon.
+    /// Virtual addresses as of [`Self::prepare`]. `None` while they can't be stored for the next
+    /// daemon.
     pub(super) fn memory(&self) -> Option<&FastMemory> {
         self.memory.as_ref().filter(|_| self.is_kept)
     }

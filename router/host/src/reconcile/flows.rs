@@ -1,5 +1,5 @@
-//! Removes connection tracking entries that lead to backends which no longer exist ([`weft_lb::CurrentRules`]), and those of
-//! connections that policies no longer allow.
+//! Removes connection tracking entries that lead to backends which no longer exist
+//! ([`weft_lb::CurrentRules`]), and those of connections that policies no longer allow.
 
 mod half_open;
 mod notifier;
@@ -31,9 +31,11 @@ pub(super) struct Flows {
     destinations: Destinations,
     /// This host's containers.
     here: BTreeSet<Ipv4Addr>,
-    /// A container has left since the host's own connections were checked, which may lead to it directly.
+    /// A container has left since the host's own connections were checked, which may lead to it
+    /// directly.
     left_here: bool,
-    /// Nothing has changed since the last pass. False at first, because an earlier daemon may have missed something.
+    /// Nothing has changed since the last pass. False at first, because an earlier daemon may have
+    /// missed something.
     is_settled: bool,
     /// Rules, and the state of each network, when connections were last compared with them.
     policy: (Vec<Rule>, Vec<(bool, PolicyMode)>),
@@ -58,7 +60,8 @@ impl Flows {
         })
     }
 
-    /// Must be called when the rules are in force. Entries that are removed earlier would be created again by the old rules.
+    /// Must be called when the rules are in force. Entries that are removed earlier would be
+    /// created again by the old rules.
     pub(super) fn update(
         &mut self,
         view: &Arc<View>,

@@ -1,4 +1,5 @@
-//! What the policy has seen on this host: lookups, and connections without a rule. Both survive a restart.
+//! What the policy has seen on this host: lookups, and connections without a rule. Both survive a
+//! restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -19,7 +20,8 @@ use crate::system::spool::Spool;
 use crate::system::whole_file;
 
 pub const FILE: &str = "policy-history.json";
-/// Interval for storing changes, in seconds. After a crash, the packet filter still has the newer ones.
+/// Interval for storing changes, in seconds. After a crash, the packet filter still has the newer
+/// ones.
 const SAVE_INTERVAL: u64 = 30;
 
 /// Lookups, shared by the name servers and the kernel thread.

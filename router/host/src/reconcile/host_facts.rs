@@ -12,7 +12,8 @@ pub fn addresses(host: &Host) -> Vec<IpAddr> {
     host.addresses().unwrap_or_default()
 }
 
-/// Returns addresses at which peers may reach this host: configured ones, those of its DNS names, and those of its interfaces.
+/// Returns addresses at which peers may reach this host: configured ones, those of its DNS names,
+/// and those of its interfaces.
 pub fn underlay(config: &UpConfig, names: &OwnNames, host: &Host) -> Vec<SocketAddr> {
     let mut found = config.advertise.clone();
     found.extend(names.addresses());

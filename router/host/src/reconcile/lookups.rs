@@ -1,6 +1,6 @@
-//! Addresses of names outside of the cluster, from the name server's answers. Containers may connect to those of names that
-//! policy rules have. The others name the sites in `weft policy suggest`, and let connections continue that are older than their
-//! rule.
+//! Addresses of names outside of the cluster, from the name server's answers. Containers may
+//! connect to those of names that policy rules have. The others name the sites in
+//! `weft policy suggest`, and let connections continue that are older than their rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -17,7 +17,8 @@ use super::fair_share;
 const LONGER: u64 = 60;
 /// How long the addresses that an earlier daemon left in the packet filter can be used.
 const LEFT: u64 = 600;
-/// Limits of the addresses of a rule's name or wildcard, and of any other name. The oldest ones are dropped first.
+/// Limits of the addresses of a rule's name or wildcard, and of any other name. The oldest ones are
+/// dropped first.
 const MAX_ADDRESSES: usize = 4096;
 const MAX_OTHER_ADDRESSES: usize = 32;
 /// Limit of the names that no rule has.
@@ -169,8 +170,8 @@ impl Lookups {
         std::mem::take(&mut self.refused)
     }
 
-    /// Returns the names by which a container may have found an address: those that it looked up, or else the only one with
-    /// this address.
+    /// Returns the names by which a container may have found an address: those that it looked up,
+    /// or else the only one with this address.
     pub(crate) fn names_of(&self, client: Ipv4Addr, ip: IpAddr) -> Vec<&Domain> {
         let sites = self
             .sites
@@ -186,7 +187,8 @@ impl Lookups {
         meant.into_iter().map(|(name, _)| name).collect()
     }
 
-    /// Adds the addresses that an earlier daemon stored, and those that it left in the packet filter.
+    /// Adds the addresses that an earlier daemon stored, and those that it left in the packet
+    /// filter.
     pub(crate) fn take_over(
         &mut self,
         stored: RuleAddresses,
@@ -267,7 +269,8 @@ impl Lookups {
     }
 }
 
-/// The names and wildcards of rules. A name of `weft dns add` is none: it has only the addresses that were given there.
+/// The names and wildcards of rules. A name of `weft dns add` is none: it has only the addresses
+/// that were given there.
 pub(crate) fn rule_names(view: &View) -> BTreeSet<Domain> {
     let names = view.rules.iter().filter_map(|rule| {
         let name = rule.to.at.domain()?;

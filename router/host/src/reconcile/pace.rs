@@ -1,5 +1,5 @@
-//! How often the kernel's state is reconciled. A pass takes time in proportion to the cluster, and a larger cluster also
-//! changes more often. So its passes are further apart.
+//! How often the kernel's state is reconciled. A pass takes time in proportion to the cluster, and
+//! a larger cluster also changes more often. So its passes are further apart.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,12 +11,14 @@ use super::thread::Kernel;
 
 /// Interval of complete checks in a small cluster.
 pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
-/// The same per member of a large cluster, and its limit. The kernel reports most changes by other programs at once.
+/// The same per member of a large cluster, and its limit. The kernel reports most changes by other
+/// programs at once.
 const RESYNC_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(200);
 const MAX_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Up to this many members, each change of the view is applied without a pause.
 const FEW: u32 = 8;
-/// Limit of the pause, unless the host is so busy that passes would still take more than a tenth of its time.
+/// Limit of the pause, unless the host is so busy that passes would still take more than a tenth of
+/// its time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Returns the interval of complete checks.

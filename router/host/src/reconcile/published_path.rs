@@ -1,4 +1,5 @@
-//! Lets the host's rules forward published ports directly to its containers, once replies find their way back.
+//! Lets the host's rules forward published ports directly to its containers, once replies find
+//! their way back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ impl PublishedPathState {
         }
     }
 
-    /// Last step of a pass in weft's network namespace. Returns true if another pass should update the host's rules.
+    /// Last step of a pass in weft's network namespace. Returns true if another pass should update
+    /// the host's rules.
     pub(super) fn reconcile(
         &mut self,
         devices: &BTreeMap<String, u32>,

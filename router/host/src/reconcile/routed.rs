@@ -1,5 +1,5 @@
-//! Delays balancing to hosts without routes. Balancing rules are applied before routes, so a returning host would get
-//! connections while the kernel still answers "no route to host".
+//! Delays balancing to hosts without routes. Balancing rules are applied before routes, so a
+//! returning host would get connections while the kernel still answers "no route to host".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use weft_model::view::View;
 pub(super) struct Routed(Option<BTreeSet<NodeId>>);
 
 impl Routed {
-    /// Returns the view for the balancer, in which hosts without routes get no new connections. The first pass changes nothing,
-    /// because an earlier daemon may have added the routes.
+    /// Returns the view for the balancer, in which hosts without routes get no new connections. The
+    /// first pass changes nothing, because an earlier daemon may have added the routes.
     pub(super) fn reachable(&self, view: &Arc<View>) -> Arc<View> {
         let Some(routed) = &self.0 else {
             return view.clone();
@@ -31,7 +31,8 @@ impl Routed {
         Arc::new(reachable)
     }
 
-    /// Called when the routes of this view are in force. Returns whether hosts were waiting for them.
+    /// Called when the routes of this view are in force. Returns whether hosts were waiting for
+    /// them.
     pub(super) fn update(&mut self, view: &View) -> bool {
         let now: BTreeSet<NodeId> = has_routes(view).collect();
         let before = self.0.replace(now.clone());

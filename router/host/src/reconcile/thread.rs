@@ -1,6 +1,6 @@
-//! The thread that keeps the kernel's state as it should be. It computes the wanted state from the view and the local
-//! attachments, compares it with the kernel's, and applies the differences: on every change, on request, and every few seconds
-//! in case other programs changed something.
+//! The thread that keeps the kernel's state as it should be. It computes the wanted state from the
+//! view and the local attachments, compares it with the kernel's, and applies the differences: on
+//! every change, on request, and every few seconds in case other programs changed something.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -68,7 +68,8 @@ pub struct LocalInputs {
     pub(crate) wireguard_port: Option<u16>,
     /// Number of connections that a container may have open.
     pub container_connections: u32,
-    /// Endpoints that are being detached. They get no more traffic, although the view still has them.
+    /// Endpoints that are being detached. They get no more traffic, although the view still has
+    /// them.
     pub(crate) leaving: BTreeSet<EndpointId>,
     /// A container has ended, and other hosts can't learn that until the disk has stored it.
     pub(crate) refuses_ended: bool,
@@ -104,7 +105,8 @@ pub struct ReconcileStatus {
     pub over_limit: Vec<KernelWarning>,
     /// Open connections of the containers.
     pub usage: Vec<(Label, Usage)>,
-    /// Number of times that a part was changed by other programs and restored, and the last time in seconds since 1970.
+    /// Number of times that a part was changed by other programs and restored, and the last time in
+    /// seconds since 1970.
     pub restored: BTreeMap<Part, (u32, u64)>,
 }
 
@@ -194,8 +196,8 @@ impl Kernel {
         let _ = self.jobs.send(Job::Stop);
     }
 
-    /// Notes a lookup of a name outside of the cluster. If a rule has the name, returns when its clients can connect to the
-    /// addresses, also if another query has added them.
+    /// Notes a lookup of a name outside of the cluster. If a rule has the name, returns when its
+    /// clients can connect to the addresses, also if another query has added them.
     pub(crate) async fn on_lookup(&self, lookup: Lookup) {
         let needed = self.lookups.lock().add(lookup, seconds());
         if self.names_applied.load(Ordering::Acquire) < needed {
@@ -226,9 +228,10 @@ fn seconds() -> u64 {
     Clock::wall().0 / 1_000_000
 }
 
-/// Restores the routes to peers in a network namespace that an earlier daemon left, as the peers are heard, until `enough` is
-/// closed. Containers need these routes while the start still waits for other members. Peers that were not heard yet get no
-/// route, so packets to them are dropped silently instead of causing an error.
+/// Restores the routes to peers in a network namespace that an earlier daemon left, as the peers
+/// are heard, until `enough` is closed. Containers need these routes while the start still waits
+/// for other members. Peers that were not heard yet get no route, so packets to them are dropped
+/// silently instead of causing an error.
 pub async fn restore_routes(
     weft_netns: Arc<WeftNetns>,
     core: Core,
@@ -292,7 +295,8 @@ struct Worker {
     host_table: Rules,
     /// Revision of the lookups in the last pass.
     names_revision: u64,
-    /// Last plan for weft's network namespace that was applied completely, and the VXLAN devices that were up.
+    /// Last plan for weft's network namespace that was applied completely, and the VXLAN devices
+    /// that were up.
     netns_plan: Option<(NetnsPlan, BTreeSet<&'static str>)>,
     /// Interface indices in weft's network namespace, as of the last pass.
     devices: BTreeMap<String, u32>,
@@ -347,8 +351,9 @@ impl Worker {
         }
     }
 
-    /// One pass, in this order: plans, packet filters, services, keys and interfaces of the carriers, routes and neighbours in
-    /// weft's namespace, fast paths, and the host's own settings.
+    /// One pass, in this order: plans, packet filters, services, keys and interfaces of the
+    /// carriers, routes and neighbours in weft's namespace, fast paths, and the host's own
+    /// settings.
     fn reconcile(&mut self) -> Result<(), Refused> {
         let Some(view) = self.core.view() else {
             return Ok(());
@@ -365,7 +370,8 @@ impl Worker {
         self.fast.prepare(&view, &facts, &balance.plan);
         // Without its awaited endpoints, a policy would reset their connections.
         let policed = view.with_awaited();
-        // Filters come first: an address must not work before it is policed, and nothing is forwarded unfiltered.
+        // Filters come first: an address must not work before it is policed, and nothing is
+        // forwarded unfiltered.
         let netns_rules = self.netns_rules(&policed, &facts, &balance);
         let host_plan = plan_host(&view, &facts);
         let host_rules = self.host_rules(&policed, &facts, &host_plan, &balance);
@@ -491,7 +497,8 @@ impl Worker {
         first_failure(Part::Host, &done.report.failures)
     }
 
-    /// Reads the counters of the policy and of the connection limit. `multicast`: flows that the daemon has counted.
+    /// Reads the counters of the policy and of the connection limit. `multicast`: flows that the
+    /// daemon has counted.
     fn read_counters(&mut self, view: &View, multicast: BTreeMap<UnmatchedFlow, u64>) {
         let (netns, max) = (&self.weft_netns, self.container_connections);
         let recorded = self.history.update(netns, view, multicast, seconds());
@@ -509,7 +516,8 @@ impl Worker {
         balance: &Balance,
     ) -> Result<(), Refused> {
         if balance.takes_over {
-            // The next transaction removes the chains that services had, so the service table must be complete before.
+            // The next transaction removes the chains that services had, so the service table must
+            // be complete before.
             self.reconcile_services(balance)?;
         }
         let filter = filter::netns_filter(view, facts, self.fast.memory());

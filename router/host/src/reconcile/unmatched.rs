@@ -1,4 +1,5 @@
-//! Connections of this host's containers that no policy rule allows, by the rule that would allow them.
+//! Connections of this host's containers that no policy rule allows, by the rule that would allow
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,7 +122,8 @@ impl UnmatchedTraffic {
     ) {
         let stored = &self.recorded.rows;
         let is_stored = |unmatched: &UnmatchedFlow| {
-            // The names of addresses are lost, so any row for the client and port of an outside destination counts.
+            // The names of addresses are lost, so any row for the client and port of an outside
+            // destination counts.
             rows(view, lookups, *unmatched).iter().all(|new| {
                 stored.keys().any(|old| {
                     let is_site = matches!(new.rule.to.at, Selector::Outside(_))
@@ -190,7 +192,8 @@ fn rows_of(
     rows.collect()
 }
 
-/// Returns a row for each name by which the client may have found the address. None if a container has ended.
+/// Returns a row for each name by which the client may have found the address. None if a container
+/// has ended.
 fn rows(
     view: &View,
     lookups: &Lookups,

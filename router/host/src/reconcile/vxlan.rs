@@ -21,16 +21,16 @@ use crate::system::service_manager;
 /// Interval for reading the traffic counters.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Takes the devices down if their filter is missing. Also called directly on changes of the host's rules, because a pass of
-/// the kernel thread may take a while.
+/// Takes the devices down if their filter is missing. Also called directly on changes of the host's
+/// rules, because a pass of the kernel thread may take a while.
 pub fn close_unguarded(weft_netns: &WeftNetns, host: &Host) {
     if let Err(error) = weft_netns.close_unguarded_vxlan(host) {
         warn!(%error, "can't take down the vxlan carrier, whose filter is missing");
     }
 }
 
-/// Reports peers whose VXLAN traffic arrives. The kernel handles it without weft, but the sessions must stay in use, so that a
-/// silent peer is noticed as fast as on other carriers.
+/// Reports peers whose VXLAN traffic arrives. The kernel handles it without weft, but the sessions
+/// must stay in use, so that a silent peer is noticed as fast as on other carriers.
 pub async fn watch_traffic(core: Core, weft_netns: Arc<WeftNetns>) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     let mut known = BTreeMap::new();
@@ -63,7 +63,8 @@ impl Drop for VxlanDevices {
     }
 }
 
-/// The device for IPv6 is needed only while a peer is reached over IPv6; the other one always exists.
+/// The device for IPv6 is needed only while a peer is reached over IPv6; the other one always
+/// exists.
 fn is_wanted(device: &str, vxlan: Option<&VxlanView>) -> bool {
     let Some(vxlan) = vxlan else { return false };
     let mut addresses = vxlan.peers.iter().map(|peer| peer.addr);
@@ -193,14 +194,16 @@ impl VxlanDevices {
         }
     }
 
-    /// Takes devices without a filter down. Called first in each pass, before anything that takes time.
+    /// Takes devices without a filter down. Called first in each pass, before anything that takes
+    /// time.
     pub(crate) fn guard(&mut self, view: &View) {
         if view.vxlan.is_some() {
             close_unguarded(&self.weft_netns, &self.host);
         }
     }
 
-    /// Takes the devices up or down, and returns those that are up. Called after the rules of both namespaces were applied.
+    /// Takes the devices up or down, and returns those that are up. Called after the rules of both
+    /// namespaces were applied.
     pub(crate) fn reconcile(
         &mut self,
         view: &View,
@@ -294,8 +297,8 @@ impl VxlanDevices {
         self.counts = Some(wanted);
     }
 
-    /// Adds a filter that survives a flush of the host's rules. Without it, forged packets could enter for the few milliseconds
-    /// until the device is down.
+    /// Adds a filter that survives a flush of the host's rules. Without it, forged packets could
+    /// enter for the few milliseconds until the device is down.
     fn install_vxlan_filter(&mut self, vxlan: &VxlanView) {
         match self.host.install_vxlan_filter(vxlan) {
             Ok(true) => match self.host.vxlan_filter_socket() {

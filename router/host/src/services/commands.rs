@@ -1,4 +1,5 @@
-//! Commands for services, networks and names: checks them on this host, sends them to the core, and waits for the rules.
+//! Commands for services, networks and names: checks them on this host, sends them to the core, and
+//! waits for the rules.
 
 use std::net::IpAddr;
 

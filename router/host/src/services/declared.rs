@@ -1,5 +1,5 @@
-//! Creates and removes services that containers declare by labels. Every host sees all declarations, but only one acts: the
-//! first in order that has such a container.
+//! Creates and removes services that containers declare by labels. Every host sees all
+//! declarations, but only one acts: the first in order that has such a container.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use weft_model::{NodeId, ServiceName};
 use super::Services;
 use crate::error::ApiError;
 
-/// Changes within this time are handled together, because containers of one deployment start on several hosts at once.
+/// Changes within this time are handled together, because containers of one deployment start on
+/// several hosts at once.
 const SETTLE: Duration = Duration::from_millis(200);
 /// Delay before a failed change is repeated.
 const RETRY: Duration = Duration::from_secs(10);
@@ -106,7 +107,8 @@ fn step_for(view: &View, name: &ServiceName, ports: &[ServicePort]) -> Option<St
             if !same_ports(&spec.ports, ports) {
                 next.ports = ports.to_vec();
             }
-            // Users may have changed the check's intervals, or added a check that no container declares.
+            // Users may have changed the check's intervals, or added a check that no container
+            // declares.
             let is_new = |health: &HealthCheck| {
                 let known = spec.health.as_ref();
                 known.is_none_or(|known| known.check != health.check)

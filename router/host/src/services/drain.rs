@@ -1,4 +1,5 @@
-//! Drains containers: all hosts stop sending them new connections, and the open ones end or reach the time limit.
+//! Drains containers: all hosts stop sending them new connections, and the open ones end or reach
+//! the time limit.
 //!
 //! ```text
 //!  label of the endpoint --> gossip --> rules of every live host --> each confirms --> open connections end
@@ -23,7 +24,8 @@ use crate::containers::attachments::Attachment;
 use crate::error::ApiError;
 use crate::system::connections::POLL_INTERVAL;
 
-/// Timeout for confirmations. Hosts that die while it waits are detected within this time and skipped.
+/// Timeout for confirmations. Hosts that die while it waits are detected within this time and
+/// skipped.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a host that could not confirm is queried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -78,15 +80,16 @@ impl Services {
             .collect()
     }
 
-    /// Drains a container of this host, or all of them, at the request of another member. Doesn't wait for open connections.
+    /// Drains a container of this host, or all of them, at the request of another member. Doesn't
+    /// wait for open connections.
     pub async fn drain_for_other(&self, id: EndpointId, begins: bool) -> Result<(), String> {
         let drained = self.core.command(Command::Drain { id, begins }).await;
         drained.map_err(|error| error.text)?;
         self.in_force_everywhere().await
     }
 
-    /// Waits until all live hosts apply what this one has written. Returns an error with the names of hosts that may not apply
-    /// it.
+    /// Waits until all live hosts apply what this one has written. Returns an error with the names
+    /// of hosts that may not apply it.
     pub(crate) async fn in_force_everywhere(&self) -> Result<(), String> {
         let end = Instant::now() + CONFIRM_TIMEOUT;
         self.kernel.apply().await?;
@@ -110,7 +113,8 @@ impl Services {
         }
     }
 
-    /// Counts open connections of services to one or all containers of this host, for another member.
+    /// Counts open connections of services to one or all containers of this host, for another
+    /// member.
     pub async fn open_for_member(&self, id: Option<EndpointId>) -> Result<Vec<u8>, String> {
         let view = self.core.current_view().map_err(|error| error.0.text)?;
         let here = view.endpoints.iter().filter(|e| e.node == view.me);
@@ -119,7 +123,8 @@ impl Services {
         Ok(self.open_connections(&chosen).await.to_string().into())
     }
 
-    /// Waits until the services' connections to these containers have ended. Returns how many are left after `limit`.
+    /// Waits until the services' connections to these containers have ended. Returns how many are
+    /// left after `limit`.
     async fn outlast(&self, chosen: &Chosen, limit: Duration) -> usize {
         let (begin, mut end) = (Instant::now(), DrainEnd::new(limit));
         let interval = if chosen.elsewhere.is_empty() {
@@ -158,7 +163,8 @@ impl Services {
             // If they can't be counted, assumes one, so that the time limit applies.
             let open =
                 |netns: &OwnedFd, ports| weft_kernel::tcp_served(netns.as_fd(), ports).unwrap_or(1);
-            // A connection with a header has two ends in the container: to the client and to the server.
+            // A connection with a header has two ends in the container: to the client and to the
+            // server.
             let counts = served.iter().map(|(netns, Ports { plain, with_header })| {
                 open(netns, plain) + open(netns, with_header).div_ceil(2)
             });
@@ -382,7 +388,8 @@ fn none(text: String) -> ApiError {
 mod tests {
     use super::*;
 
-    /// Returns the time at which a drain of one second ends, if the connections are counted every 100 ms.
+    /// Returns the time at which a drain of one second ends, if the connections are counted every
+    /// 100 ms.
     fn end_ms(open: &[usize]) -> Option<u64> {
         let mut end = DrainEnd::new(Duration::from_secs(1));
         let mut counts = (0..).step_by(100).zip(open);

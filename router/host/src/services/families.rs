@@ -1,5 +1,5 @@
-//! Finds containers whose servers listen on IPv4 only. Their names get no IPv6 address, because some clients would prefer it,
-//! or alternate between both.
+//! Finds containers whose servers listen on IPv4 only. Their names get no IPv6 address, because
+//! some clients would prefer it, or alternate between both.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,8 +18,8 @@ use crate::core_thread::Core;
 use crate::system::in_netns::run_in_netns;
 use crate::system::listeners::listening;
 
-/// Pauses between checks, doubled from the first up to the longest, because the kernel does not announce new sockets, and most
-/// servers open theirs soon after the start.
+/// Pauses between checks, doubled from the first up to the longest, because the kernel does not
+/// announce new sockets, and most servers open theirs soon after the start.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 

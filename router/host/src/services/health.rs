@@ -52,14 +52,16 @@ async fn perform(services: Services, due: DueCheck) -> (DueCheck, Result<(), Str
     (due, answer)
 }
 
-/// Reports changes. The view includes them before it is compared again, so nothing is reported twice.
+/// Reports changes. The view includes them before it is compared again, so nothing is reported
+/// twice.
 async fn report(services: &Services, schedule: &Schedule, view: &View) {
     for (id, found) in schedule.changes(view) {
         for (service, result) in &found {
             let (state, why) = (result.condition.word(), result.why.as_deref());
             info!(endpoint = %id, %service, state, why, "health");
         }
-        // If the endpoint is gone, the next view won't have it. If the disk is full, the next result tries again.
+        // If the endpoint is gone, the next view won't have it. If the disk is full, the next
+        // result tries again.
         if let Err(error) = services
             .core
             .command(Command::SetHealth { id, found })

@@ -29,7 +29,8 @@ pub(super) fn hosts(view: &View) -> impl Iterator<Item = NodeId> {
 }
 
 impl Services {
-    /// All hosts must have the drain's records. Returns an error with the hosts whose proxies may still use the containers.
+    /// All hosts must have the drain's records. Returns an error with the hosts whose proxies may
+    /// still use the containers.
     pub(super) async fn wait_for_proxies(
         &self,
         view: &View,

@@ -1,5 +1,5 @@
-//! The database file (redb): one table of rows. All checksums are verified when it is opened, because redb may panic on a
-//! damaged page or return its content.
+//! The database file (redb): one table of rows. All checksums are verified when it is opened,
+//! because redb may panic on a damaged page or return its content.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -63,7 +63,8 @@ pub fn from_bytes(bytes: &[u8]) -> Result<Stored> {
     read_all(&checking().create_with_backend(memory)?)
 }
 
-/// A new file is renamed to `path` only when it is complete. An empty one is therefore always a damaged one.
+/// A new file is renamed to `path` only when it is complete. An empty one is therefore always a
+/// damaged one.
 pub fn open_or_create(path: &Path) -> Result<Database> {
     if fs::metadata(path).map_or(true, |file| file.is_file() && file.len() == 0) {
         let new = whole_file::beside(path);
@@ -80,8 +81,8 @@ pub fn open_or_create(path: &Path) -> Result<Database> {
     Ok(checking().open(path)?)
 }
 
-/// Reserves disk space beyond the end of the file, because every start has to write something, even if the disk has become
-/// full.
+/// Reserves disk space beyond the end of the file, because every start has to write something, even
+/// if the disk has become full.
 fn reserve_space(path: &Path) -> Result<()> {
     let file = File::options().write(true).open(path)?;
     let length = i64::try_from(file.metadata()?.len())? + ROOM;
@@ -90,8 +91,8 @@ fn reserve_space(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Opens the file after a failed write. The kernel's cache may contain data that never reached the disk, so it is dropped
-/// first.
+/// Opens the file after a failed write. The kernel's cache may contain data that never reached the
+/// disk, so it is dropped first.
 pub(super) fn reopen(path: &Path) -> Result<Database> {
     let file = File::open(path)?;
     posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;

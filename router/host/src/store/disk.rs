@@ -1,4 +1,5 @@
-//! A thread of its own writes the database, so that a slow, full or broken disk delays nothing else.
+//! A thread of its own writes the database, so that a slow, full or broken disk delays nothing
+//! else.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -54,8 +55,8 @@ struct State {
     closing: bool,
 }
 
-/// Rows to write. Only the last value of each row is kept, so the queue for a disk that refuses writes is never larger than the
-/// data itself.
+/// Rows to write. Only the last value of each row is kept, so the queue for a disk that refuses
+/// writes is never larger than the data itself.
 #[derive(Default)]
 struct Queue {
     rows: BTreeMap<Key, Option<Vec<u8>>>,
@@ -211,7 +212,8 @@ impl Disk {
             .collect()
     }
 
-    /// Writes what is queued and closes the file, so that another process can open it. Later writes are ignored.
+    /// Writes what is queued and closes the file, so that another process can open it. Later writes
+    /// are ignored.
     pub fn close(&self) {
         self.shared.lock().closing = true;
         self.shared.changed.notify_one();
@@ -256,7 +258,8 @@ impl Shared {
         state.refusal.take().is_some()
     }
 
-    /// Returns the next rows to write, and whether they are the last. `None` at the end. Waits after a failed write.
+    /// Returns the next rows to write, and whether they are the last. `None` at the end. Waits
+    /// after a failed write.
     fn next(&self) -> Option<(Queue, bool)> {
         let mut state = self.lock();
         if state.refusal.is_none() {

@@ -1,13 +1,14 @@
-//! Detects whether the database was restored from a backup since this host's last daemon. A restored one may lack recent
-//! records, so that the node would overwrite its own records and assign addresses twice. In that case, it must first ask other
-//! members.
+//! Detects whether the database was restored from a backup since this host's last daemon. A
+//! restored one may lack recent records, so that the node would overwrite its own records and
+//! assign addresses twice. In that case, it must first ask other members.
 //!
-//! The witness is a file in the run directory. It contains the kernel's boot id, and the database's device, inode and change
-//! time (`st_ctime`, which only the kernel can set). Restoring the database changes one of them, whether the file is replaced
-//! or overwritten. The witness must be on another file system, because it would otherwise be restored together with the
-//! database.
+//! The witness is a file in the run directory. It contains the kernel's boot id, and the database's
+//! device, inode and change time (`st_ctime`, which only the kernel can set). Restoring the
+//! database changes one of them, whether the file is replaced or overwritten. The witness must be
+//! on another file system, because it would otherwise be restored together with the database.
 //!
-//! This can't detect an older disk image after a reboot, or a virtual machine that was reset together with its memory.
+//! This can't detect an older disk image after a reboot, or a virtual machine that was reset
+//! together with its memory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -38,7 +39,8 @@ impl Witness {
         }
     }
 
-    /// Whether the database is unchanged since a daemon with all records closed it. Must be called before it is opened.
+    /// Whether the database is unchanged since a daemon with all records closed it. Must be called
+    /// before it is opened.
     pub fn is_unchanged(&self) -> bool {
         let recorded = fs::read_to_string(&self.file).ok();
         recorded.is_some() && recorded == self.database_state()
@@ -61,7 +63,8 @@ impl Witness {
         self.is_enabled.store(true, Ordering::Release);
     }
 
-    /// Notes the database's state after it was written or closed. If this fails, the next start asks other members.
+    /// Notes the database's state after it was written or closed. If this fails, the next start
+    /// asks other members.
     pub fn record(&self) {
         if !self.is_enabled.load(Ordering::Acquire) {
             return;
@@ -110,7 +113,8 @@ mod tests {
         Witness::new(run.path(), database).is_unchanged()
     }
 
-    /// Waits until the kernel's clock for change times advances, which happens every few milliseconds.
+    /// Waits until the kernel's clock for change times advances, which happens every few
+    /// milliseconds.
     fn wait_for_a_tick(since: &Path) {
         let changed = |path: &Path| fs::metadata(path).map(|m| (m.ctime(), m.ctime_nsec()));
         let clock = since.with_file_name("clock");

@@ -13,7 +13,8 @@ use tracing::{debug, warn};
 /// Timeout for the head of a request. A client on an overloaded machine may need seconds.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Extension of each request with the client's process id. It is 0 for a process that the daemon can't see.
+/// Extension of each request with the client's process id. It is 0 for a process that the daemon
+/// can't see.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientPid(pub(crate) i32);
 
@@ -41,8 +42,8 @@ impl Clients {
         }
     }
 
-    /// Admits every user who can open the socket. A request ends when its client stops sending, so that clients which have
-    /// left don't occupy places.
+    /// Admits every user who can open the socket. A request ends when its client stops sending, so
+    /// that clients which have left don't occupy places.
     pub(crate) const fn for_all_users(self) -> Self {
         Self {
             is_for_all_users: true,
@@ -114,7 +115,8 @@ impl Clients {
         }
     }
 
-    /// Whether the client is root. The socket's mode already ensures this, unless somebody has changed it.
+    /// Whether the client is root. The socket's mode already ensures this, unless somebody has
+    /// changed it.
     pub(crate) fn admits(self, stream: &UnixStream) -> bool {
         let own = nix::unistd::geteuid().as_raw();
         let is_root = stream

@@ -14,8 +14,8 @@ pub(crate) fn let_finish(netns: BorrowedFd<'_>) {
     wait_while(|| weft_kernel::tcp_is_finishing(netns));
 }
 
-/// Also waits until all connections are closed. Workers often end a moment after their parent, and without an interface
-/// their clients would not notice it.
+/// Also waits until all connections are closed. Workers often end a moment after their parent, and
+/// without an interface their clients would not notice it.
 pub fn let_close(netns: BorrowedFd<'_>) {
     wait_while(|| weft_kernel::tcp_is_open(netns));
 }

@@ -1,5 +1,5 @@
-//! Resolves the names of hosts. A static program must not use the C library for that: it would load this host's NSS modules,
-//! which are built for another version of it, and crash.
+//! Resolves the names of hosts. A static program must not use the C library for that: it would load
+//! this host's NSS modules, which are built for another version of it, and crash.
 
 use std::fs;
 use std::io;

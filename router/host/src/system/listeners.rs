@@ -7,8 +7,8 @@ use weft_model::Proto;
 
 /// Addresses on which sockets of one protocol listen in the calling thread's namespace.
 pub fn listening(proto: Proto) -> Vec<SocketAddr> {
-    // Reading the TCP table takes milliseconds, because the kernel searches the connections of all namespaces. It is only
-    // needed on kernels without sock_diag.
+    // Reading the TCP table takes milliseconds, because the kernel searches the connections of all
+    // namespaces. It is only needed on kernels without sock_diag.
     if proto == Proto::Tcp
         && let Ok(listeners) = weft_kernel::tcp_listeners_here()
     {
@@ -58,8 +58,8 @@ pub fn acceptance(sockets: &[SocketAddr], to: SocketAddr) -> Acceptance {
     Acceptance::No(others)
 }
 
-/// Reads columns 1, 2 and 3 of proc_net_tcp.txt: local address, remote address and state. A connected UDP socket has a remote
-/// address, and does not listen for others.
+/// Reads columns 1, 2 and 3 of proc_net_tcp.txt: local address, remote address and state. A
+/// connected UDP socket has a remote address, and does not listen for others.
 fn read(proto: Proto, table: &str) -> Vec<SocketAddr> {
     let state = if proto == Proto::Tcp { "0A" } else { "07" };
     let row = |line: &str| {

@@ -32,7 +32,8 @@ pub struct Addresses {
     pub ttl: Duration,
 }
 
-/// Looks up the addresses of a name (IPv4 and IPv6), or the names of an address. Returns `None` if the name doesn't exist.
+/// Looks up the addresses of a name (IPv4 and IPv6), or the names of an address. Returns `None` if
+/// the name doesn't exist.
 pub fn ask(server: IpAddr, text: &str) -> anyhow::Result<Option<Found>> {
     ask_within(TIMEOUT, server, text)
 }
@@ -123,7 +124,8 @@ fn names_in(reply: &Message) -> Vec<String> {
     names.collect()
 }
 
-/// Returns the name without its final dot. Unprintable bytes are escaped, because it is printed on a terminal.
+/// Returns the name without its final dot. Unprintable bytes are escaped, because it is printed on
+/// a terminal.
 fn text_of(name: &Name) -> String {
     name.to_ascii().trim_end_matches('.').to_owned()
 }

@@ -54,7 +54,8 @@ fn listening_inodes(proto: Proto, family: &str, port: u16) -> Vec<String> {
     here.map(|row| row.inode).collect()
 }
 
-/// Rows of `/proc/net/{tcp,udp}[6]` (proc_net_tcp.txt): local address, state and inode are columns 1, 3 and 9.
+/// Rows of `/proc/net/{tcp,udp}[6]` (proc_net_tcp.txt): local address, state and inode are columns
+/// 1, 3 and 9.
 fn rows(proto: Proto, family: &str) -> Vec<Listening> {
     let table =
         fs::read_to_string(format!("/proc/thread-self/net/{proto}{family}")).unwrap_or_default();

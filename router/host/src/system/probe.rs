@@ -1,4 +1,5 @@
-//! Test packets from the calling thread's namespace: a TCP connection, a UDP packet or an echo request (RFC 792, RFC 4443).
+//! Test packets from the calling thread's namespace: a TCP connection, a UDP packet or an echo
+//! request (RFC 792, RFC 4443).
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
@@ -9,7 +10,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 use weft_model::Proto;
 use weft_model::reach::Traffic;
 
-/// Within the cluster, replies take milliseconds. TCP repeats a lost SYN after one second, which must still count.
+/// Within the cluster, replies take milliseconds. TCP repeats a lost SYN after one second, which
+/// must still count.
 const TIMEOUT: Duration = Duration::from_millis(1200);
 /// How long to wait for an ICMP error after a UDP packet. Servers need not answer an empty packet.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(300);
@@ -55,8 +57,8 @@ pub fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
     }
 }
 
-/// Tests whether a TCP port is open, and resets the connection before its handshake is complete. So the server does not see it:
-/// MySQL blocks a host after a hundred connections without a login.
+/// Tests whether a TCP port is open, and resets the connection before its handshake is complete. So
+/// the server does not see it: MySQL blocks a host after a hundred connections without a login.
 pub(crate) fn half_open(to: SocketAddr, timeout: Duration) -> io::Result<()> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
     // Linux then delays the handshake's last ACK (`tcp_rcv_synsent_state_process`).
@@ -124,7 +126,8 @@ fn echo(to: IpAddr, length: u16) -> io::Result<()> {
     Err(ErrorKind::TimedOut.into())
 }
 
-/// Type, code, checksum, identifier, sequence number, data. The kernel computes the checksum of ICMPv6 only.
+/// Type, code, checksum, identifier, sequence number, data. The kernel computes the checksum of
+/// ICMPv6 only.
 fn request(is_ipv6: bool, nonce: &[u8; 8], length: u16) -> Vec<u8> {
     let mut packet = vec![if is_ipv6 { 128 } else { 8 }, 0, 0, 0];
     packet.extend(&nonce[..2]);

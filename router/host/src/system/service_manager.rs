@@ -1,6 +1,7 @@
-//! Protocol with systemd and compatible service managers (sd_notify(3), sd_listen_fds(3)): reports the daemon's state, and
-//! stores descriptors for the next process (`FDSTORE=1`): those of the carrier and of the name servers, so that queries wait
-//! for the next process. Without `NOTIFY_SOCKET`, nothing is done.
+//! Protocol with systemd and compatible service managers (sd_notify(3), sd_listen_fds(3)): reports
+//! the daemon's state, and stores descriptors for the next process (`FDSTORE=1`): those of the
+//! carrier and of the name servers, so that queries wait for the next process. Without
+//! `NOTIFY_SOCKET`, nothing is done.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixListener;
@@ -22,8 +23,8 @@ pub const SHIELD: &str = "weft-shield";
 /// Name server for this host's containers.
 pub const DNS_UDP: &str = "weft-dns-udp";
 pub const DNS_TCP: &str = "weft-dns-tcp";
-/// Prefix for the sockets of a container's own name server; the number of its namespace follows. Short, because all names
-/// together are one environment variable, which may have 128 KiB.
+/// Prefix for the sockets of a container's own name server; the number of its namespace follows.
+/// Short, because all names together are one environment variable, which may have 128 KiB.
 pub const INSIDE: &str = "names-";
 
 /// Returns the stored descriptors with their names.
@@ -86,8 +87,8 @@ pub(crate) fn forget_inside(namespace: u64) {
     remove(&format!("{INSIDE}{namespace}"));
 }
 
-/// Stores the socket that owns the `vxlan` carrier's extra filter, or none. The filter then survives a daemon that is
-/// killed.
+/// Stores the socket that owns the `vxlan` carrier's extra filter, or none. The filter then
+/// survives a daemon that is killed.
 pub fn adopt_vxlan_filter(socket: Option<&OwnedFd>) {
     remove(SHIELD);
     if let Some(socket) = socket {

@@ -16,7 +16,8 @@ const MAX_LISTED: usize = 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum PolicyWarning {
-    /// These hosts don't enforce the policy of a network, because their version does not know policies.
+    /// These hosts don't enforce the policy of a network, because their version does not know
+    /// policies.
     PolicyIgnored {
         network: NetworkName,
         on: Vec<NodeName>,

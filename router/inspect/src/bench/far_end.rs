@@ -1,4 +1,5 @@
-//! The passive end of a measurement that another host has started. It accepts traffic of that host only, for a limited time.
+//! The passive end of a measurement that another host has started. It accepts traffic of that host
+//! only, for a limited time.
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -58,7 +58,8 @@ fn percent(part: u64, all: u64) -> u8 {
     (part.saturating_mul(100) / all.max(1)).min(100) as u8
 }
 
-/// Parses proc_stat(5): user, nice, system, idle, iowait, irq, softirq, steal. Stolen time counts as busy.
+/// Parses proc_stat(5): user, nice, system, idle, iowait, irq, softirq, steal. Stolen time counts
+/// as busy.
 fn ticks(stat: &str) -> (u64, u64) {
     let line = stat.lines().next().unwrap_or_default();
     let numbers: Vec<u64> = line

@@ -20,14 +20,16 @@ use super::traffic::{
     send_stream,
 };
 
-/// Interval of echo requests without other traffic: often enough to detect a loss of 0.1 %, but no load.
+/// Interval of echo requests without other traffic: often enough to detect a loss of 0.1 %, but no
+/// load.
 const IDLE: Duration = Duration::from_millis(2);
 /// Interval of echo requests during a stream.
 const BESIDE_STREAM: Duration = Duration::from_millis(10);
 /// How long the last UDP packets may take to arrive.
 const LAST_ARRIVALS: Duration = Duration::from_millis(150);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// CPU load from which on a processor is considered fully used, in percent. The kernel's share is not always counted.
+/// CPU load from which on a processor is considered fully used, in percent. The kernel's share is
+/// not always counted.
 const BUSY: u8 = 90;
 /// Packet loss from which on TCP becomes notably slower.
 const MUCH_LOSS_PERCENT: f64 = 0.1;
@@ -125,8 +127,8 @@ impl<'a> Ends<'a> {
         self.plan.duration * percent / 100
     }
 
-    /// Measures the carrier in use, and then `udp` if that is another one. Only the traffic between the two hosts themselves is
-    /// switched to it, not that of containers.
+    /// Measures the carrier in use, and then `udp` if that is another one. Only the traffic between
+    /// the two hosts themselves is switched to it, not that of containers.
     fn by_all_carriers(&mut self, weft_netns: &Arc<WeftNetns>) -> io::Result<Vec<Measured>> {
         let (plan, row) = (self.plan, &self.plan.row);
         let mut measured = vec![self.measure(&row.carrier, row.mtu)?];

@@ -1,4 +1,5 @@
-//! Control connection of a measurement: one JSON object per line. It is opened first, and the measurement ends with it.
+//! Control connection of a measurement: one JSON object per line. It is opened first, and the
+//! measurement ends with it.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;

@@ -1,4 +1,5 @@
-//! Traffic of a measurement, with the same code for both ends. All functions return when the measurement ends.
+//! Traffic of a measurement, with the same code for both ends. All functions return when the
+//! measurement ends.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Read, Write};
@@ -16,7 +17,8 @@ const CHUNK: usize = 128 * 1024;
 pub(super) const POLL: Duration = Duration::from_millis(200);
 /// Size of UDP packets, in bytes.
 pub(super) const DATAGRAM: usize = 64;
-/// Limit for UDP packets per second. Beyond it, a host's kernel would be measured rather than the network.
+/// Limit for UDP packets per second. Beyond it, a host's kernel would be measured rather than the
+/// network.
 const MAX_DATAGRAMS: u64 = 2_000_000;
 
 /// Lifetime of a measurement.
@@ -43,7 +45,8 @@ impl Lifetime {
     }
 }
 
-/// Secret at the start of all connections and packets. The far end received it over the encrypted session.
+/// Secret at the start of all connections and packets. The far end received it over the encrypted
+/// session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Key(pub(super) [u8; 16]);
 
@@ -95,8 +98,8 @@ pub(super) fn read_datagram(key: Key, datagram: &[u8]) -> Option<(Kind, u64)> {
     Some((kind, u64::from_be_bytes(number)))
 }
 
-/// Writes for this time, with at most `max` bytes per second. Unsent data is then discarded, because on a slow path it would
-/// take long to arrive.
+/// Writes for this time, with at most `max` bytes per second. Unsent data is then discarded,
+/// because on a slow path it would take long to arrive.
 pub(super) fn send_stream(
     mut stream: &TcpStream,
     duration: Duration,
@@ -129,7 +132,8 @@ fn pause_before_next(begin: Instant, sent: u64, a_second: u64) -> Option<Duratio
         .filter(|wait| !wait.is_zero())
 }
 
-/// Reads until the other end stops, and returns bytes per second, without the first moments in which TCP increases its speed.
+/// Reads until the other end stops, and returns bytes per second, without the first moments in
+/// which TCP increases its speed.
 pub(super) fn receive_stream(
     mut stream: &TcpStream,
     warm: Duration,

@@ -14,7 +14,8 @@ use weft_model::{EndpointId, Label, NodeId, ServiceName};
 
 use super::kind::EventKind;
 
-/// How long to wait for a container's name, which engines report only after attaching it. Without a name, its id is used.
+/// How long to wait for a container's name, which engines report only after attaching it. Without a
+/// name, its id is used.
 const NAMING: Duration = Duration::from_secs(5);
 
 /// Snapshot.
@@ -25,8 +26,8 @@ pub(super) struct Snapshot {
     containers: BTreeMap<EndpointId, Container>,
     /// Containers without a name yet, with the time when they were first seen.
     nameless: BTreeMap<EndpointId, Instant>,
-    /// State of each service's containers: of those with a health check, and of all while one is being drained and in one
-    /// snapshot after that.
+    /// State of each service's containers: of those with a health check, and of all while one is
+    /// being drained and in one snapshot after that.
     backends: BTreeMap<(ServiceName, EndpointId), CheckResult>,
     is_draining: bool,
     services: Vec<Arc<Service>>,
@@ -161,7 +162,8 @@ impl Snapshot {
         }));
     }
 
-    /// Compares peers that have a path in both snapshots. Otherwise, the peer itself went up or down.
+    /// Compares peers that have a path in both snapshots. Otherwise, the peer itself went up or
+    /// down.
     fn compare_paths(&self, before: &Self, all: &mut Vec<EventKind>) {
         for (node, new) in &self.paths {
             let Some(old) = before.paths.get(node) else {

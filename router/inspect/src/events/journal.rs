@@ -1,5 +1,5 @@
-//! Event log on disk: one JSON object per line. When the file is full, it replaces the previous one. Lines that a power cut has
-//! truncated are ignored.
+//! Event log on disk: one JSON object per line. When the file is full, it replaces the previous
+//! one. Lines that a power cut has truncated are ignored.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};

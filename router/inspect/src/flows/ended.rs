@@ -1,5 +1,5 @@
-//! Connections that have ended lately. The kernel announces them only in their own namespace, and only to listeners: so they
-//! are collected while somebody looks at flows, and not otherwise.
+//! Connections that have ended lately. The kernel announces them only in their own namespace, and
+//! only to listeners: so they are collected while somebody looks at flows, and not otherwise.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
@@ -36,11 +36,13 @@ impl Ended {
     }
 }
 
-/// One socket for each namespace: that of the host, which has no number here, and those of its containers.
+/// One socket for each namespace: that of the host, which has no number here, and those of its
+/// containers.
 type Sockets = BTreeMap<Option<u64>, EndedFlows>;
 
 impl Flows {
-    /// Connections that ended after `since`, 10 s ago at most. The first question begins to collect them.
+    /// Connections that ended after `since`, 10 s ago at most. The first question begins to collect
+    /// them.
     pub(crate) fn ended_since(&self, since: Instant) -> Vec<TcpFlow> {
         let mut state = self.ended.lock();
         if state.requested.replace(Instant::now()).is_none() {

@@ -1,7 +1,7 @@
 //! Exports flows of this host to an IPFIX collector (`--ipfix`).
 //!
-//! The kernel counts the traffic of each connection. The exporter reads the counters every few seconds (`meter.rs`), and sends
-//! the differences (`message.rs`).
+//! The kernel counts the traffic of each connection. The exporter reads the counters every few
+//! seconds (`meter.rs`), and sends the differences (`message.rs`).
 
 mod message;
 mod meter;
@@ -32,12 +32,13 @@ const LISTEN: Duration = Duration::from_secs(1);
 const READ_TICKS: u32 = 10;
 /// Interval for resolving the collector's name, and for sending the templates.
 const INTRODUCE: Duration = Duration::from_secs(60);
-/// Number of messages that are sent without a pause, so that the collector's buffer doesn't overflow.
+/// Number of messages that are sent without a pause, so that the collector's buffer doesn't
+/// overflow.
 const BURST: usize = 64;
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Exports flows for as long as the daemon lives. `collector`: name or address with port. Without one, only makes sure that the
-/// kernel does not count for an earlier daemon.
+/// Exports flows for as long as the daemon lives. `collector`: name or address with port. Without
+/// one, only makes sure that the kernel does not count for an earlier daemon.
 pub async fn serve(
     core: Core,
     kernel: Kernel,

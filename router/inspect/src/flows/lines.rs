@@ -112,8 +112,8 @@ fn bytes(row: &FlowRow) -> (u64, u64) {
     (sent.unwrap_or_default(), received.unwrap_or_default())
 }
 
-/// Groups flows. With an earlier look, the lines hold rates per second since then. `refused`: connections that a policy
-/// refused since then, with their numbers.
+/// Groups flows. With an earlier look, the lines hold rates per second since then. `refused`:
+/// connections that a policy refused since then, with their numbers.
 pub fn lines(
     rows: &[FlowRow],
     refused: &[(FlowRow, u64)],

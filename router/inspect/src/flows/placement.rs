@@ -80,8 +80,9 @@ impl Flows {
     }
 }
 
-/// Traffic of connections. Within the cluster, only the server's end knows both parties, because the client may see a service's
-/// address. So connections within the cluster are counted at the server, and those that leave it at the client.
+/// Traffic of connections. Within the cluster, only the server's end knows both parties, because
+/// the client may see a service's address. So connections within the cluster are counted at the
+/// server, and those that leave it at the client.
 fn pairs(view: &View, tcp: &[TcpFlow]) -> Vec<PairTraffic> {
     let mut sums: BTreeMap<(Ipv4Addr, Option<Ipv4Addr>), u64> = BTreeMap::new();
     for flow in tcp {
@@ -163,7 +164,8 @@ impl<'a> Model<'a> {
         endpoint.is_some_and(|e| e.kind == EndpointKind::Container && !e.is_external())
     }
 
-    /// Returns the best move, then the best one after that, and so on. Each container is moved at most once.
+    /// Returns the best move, then the best one after that, and so on. Each container is moved at
+    /// most once.
     fn advise(mut self, min_gain_ms: f64) -> Vec<Hint> {
         let mut hints: Vec<Hint> = Vec::new();
         let mut moved = Vec::new();
@@ -181,7 +183,8 @@ impl<'a> Model<'a> {
         hints
     }
 
-    /// Returns the best move of a container. Only the hosts of its peers are candidates, because no other host can be closest.
+    /// Returns the best move of a container. Only the hosts of its peers are candidates, because no
+    /// other host can be closest.
     fn best_move(&self, container: Ipv4Addr) -> Option<Move> {
         let bytes = total(self.peers(container).map(|(_, bytes)| bytes));
         if bytes < MIN_BYTES || !self.may_move(&container) {
@@ -209,7 +212,8 @@ impl<'a> Model<'a> {
         all.filter_map(|(with, bytes)| Some(((*with)?, *bytes)))
     }
 
-    /// Average round-trip time to all peers from a host, weighted by traffic. `None` if one is unknown.
+    /// Average round-trip time to all peers from a host, weighted by traffic. `None` if one is
+    /// unknown.
     fn mean_rtt(&self, container: Ipv4Addr, from: NodeId) -> Option<f64> {
         let (mut sum, mut bytes) = (0.0, 0.0);
         for (with, count) in self.peers(container) {
@@ -294,7 +298,8 @@ mod tests {
         [10, 32, 0, last].into()
     }
 
-    /// Hosts `h1`, `h2` and `h3`; `db` on the first, `web` and `job` on the second, `log` on the third.
+    /// Hosts `h1`, `h2` and `h3`; `db` on the first, `web` and `job` on the second, `log` on the
+    /// third.
     fn view() -> View {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
@@ -363,7 +368,8 @@ mod tests {
         assert_eq!(names, ["web", "db", "h1"], "{hints:?}");
         assert_eq!((first.share_percent, first.rtt_ms), (100, 12.0));
         assert_eq!((first.mean_rtt_ms, first.mean_rtt_there_ms), (12.0, 0.0));
-        // Then db has its remaining traffic with log, which moves there, rather than db moving away from web.
+        // Then db has its remaining traffic with log, which moves there, rather than db moving away
+        // from web.
         assert_eq!(
             (hints[1].container.as_str(), hints[1].to_node.as_str()),
             ("log", "h1")

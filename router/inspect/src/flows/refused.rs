@@ -27,7 +27,8 @@ impl Flows {
     }
 }
 
-/// Returns the connections that were refused, with their numbers. Those in networks that are only watched were not.
+/// Returns the connections that were refused, with their numbers. Those in networks that are only
+/// watched were not.
 pub(super) fn refused_flows(
     all: &Addresses,
     unmatched: &[(UnmatchedFlow, u64)],

@@ -32,8 +32,9 @@ const MAX_ENDED: usize = 100_000;
 pub(crate) type Lines = Channel<Bytes, Infallible>;
 
 impl Flows {
-    /// Sends a line of JSON for each interval. The daemon sums up the flows, so that it doesn't have to send ten thousand
-    /// connections. With very many connections, the interval is extended to limit CPU usage to 2 %.
+    /// Sends a line of JSON for each interval. The daemon sums up the flows, so that it doesn't
+    /// have to send ten thousand connections. With very many connections, the interval is extended
+    /// to limit CPU usage to 2 %.
     pub async fn top(self, request: TopRequest) -> Result<Lines, ApiError> {
         let every = Duration::from_millis(request.every_ms).clamp(MIN, MAX);
         let begun = Instant::now();
@@ -66,7 +67,8 @@ impl Flows {
                     last_read = now;
                 }
                 let begun = Instant::now();
-                // UDP flows are not counted, only listed, but reading them takes as long as everything else.
+                // UDP flows are not counted, only listed, but reading them takes as long as
+                // everything else.
                 if udp_seen.elapsed() >= UDP_INTERVAL {
                     udp = self.datagrams().await.unwrap_or_default();
                     udp_seen = begun;

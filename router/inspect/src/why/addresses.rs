@@ -1,4 +1,5 @@
-//! Hosts whose address has changed during the test, because a NAT router in front of them lost its mapping.
+//! Hosts whose address has changed during the test, because a NAT router in front of them lost its
+//! mapping.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,8 +22,8 @@ impl PeerAddresses {
         Self(peers.iter().filter_map(place).collect())
     }
 
-    /// Returns a step for each of the `hosts` whose address has changed. Packets to them were lost, which explains other
-    /// faults.
+    /// Returns a step for each of the `hosts` whose address has changed. Packets to them were lost,
+    /// which explains other faults.
     pub(super) fn changes(&self, now: &Self, hosts: &BTreeSet<String>) -> Vec<Step> {
         let step = |host: &String| {
             let (from, to) = (*self.0.get(host)?, *now.0.get(host)?);

@@ -1,4 +1,5 @@
-//! Examines one end of a path on this host: reads the kernel's state and sends test packets from the container's namespace.
+//! Examines one end of a path on this host: reads the kernel's state and sends test packets from
+//! the container's namespace.
 
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd as _;
@@ -232,13 +233,15 @@ impl End {
         restored.values().map(|(times, _)| times).sum()
     }
 
-    /// Tests whether packets as long as the path MTU arrive. Where they don't, connections are established and then hang.
+    /// Tests whether packets as long as the path MTU arrive. Where they don't, connections are
+    /// established and then hang.
     fn check_mtu(&self, tunnel: &Tunnel) -> Option<JoinHandle<Step>> {
         let (ip, bytes) = tunnel.longest?;
         let host = tunnel.host.clone();
         Some(self.blocking(move |end| {
             let probe = || probe::echoes(ip, bytes);
-            // A policy may keep a container from pinging other hosts. The host's own packets take the same tunnel.
+            // A policy may keep a container from pinging other hosts. The host's own packets take
+            // the same tunnel.
             let arrive = match end.view.has_policy() {
                 true => end.tracer.host.run(probe).ok(),
                 false => end.namespace.run(probe).ok(),
@@ -338,7 +341,8 @@ impl End {
         fault.at(Stage::Resolver, &self.place)
     }
 
-    /// Whether all of these addresses belong to containers that have a name in common with the one at `to`.
+    /// Whether all of these addresses belong to containers that have a name in common with the one
+    /// at `to`.
     fn are_replicas(&self, addresses: &[IpAddr], to: IpAddr) -> bool {
         let names = |ip| endpoint_at(&self.view, ip).map_or(&[][..], |endpoint| &endpoint.names);
         !addresses.is_empty()
@@ -347,8 +351,8 @@ impl End {
                 .all(|ip| names(*ip).iter().any(|name| names(to).contains(name)))
     }
 
-    /// Returns the Docker network in which this container finds the name before weft's name server is queried, and whether it
-    /// finds the container with address `to` there.
+    /// Returns the Docker network in which this container finds the name before weft's name server
+    /// is queried, and whether it finds the container with address `to` there.
     fn private_network(&self, name: &str, to: IpAddr) -> Option<(String, bool)> {
         let Namespace::Container { netns, .. } = &self.namespace else {
             return None;
@@ -441,8 +445,8 @@ impl End {
         })
     }
 
-    /// Checks weft's routes and rules on this host, and restores missing ones. `passes`: traffic between the cluster and other
-    /// networks is concerned, so the host's firewall counts, too.
+    /// Checks weft's routes and rules on this host, and restores missing ones. `passes`: traffic
+    /// between the cluster and other networks is concerned, so the host's firewall counts, too.
     async fn check_kernel(&self, passes: bool) -> Vec<Step> {
         let me = node_name(&self.view, &self.view.me);
         let applied = tokio::time::timeout(KERNEL_TIMEOUT, self.tracer.kernel.apply()).await;
@@ -485,8 +489,8 @@ impl End {
         vec![Stage::Kernel.fine(me.as_str(), text)]
     }
 
-    /// Lists published ports of this host that have reached their limit of clients. They are not faults yet, because only the
-    /// caller knows which port was requested.
+    /// Lists published ports of this host that have reached their limit of clients. They are not
+    /// faults yet, because only the caller knows which port was requested.
     fn full_ports(&self) -> Vec<Step> {
         let me = node_name(&self.view, &self.view.me);
         let step = |cause| Step {
@@ -501,7 +505,8 @@ impl End {
             .collect()
     }
 
-    /// Checks whether connection tracking is full. Each namespace has its own count; the limit is shared.
+    /// Checks whether connection tracking is full. Each namespace has its own count; the limit is
+    /// shared.
     fn full_table(&self) -> Option<Step> {
         let read = |name: &str| {
             let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");

@@ -43,7 +43,8 @@ fn called(row: &PeerRow) -> impl Iterator<Item = SocketAddr> + '_ {
     direct.filter_map(|path| path.path)
 }
 
-/// Returns the first address that answers an echo request, and the result of a UDP packet to weft's port there.
+/// Returns the first address that answers an echo request, and the result of a UDP packet to weft's
+/// port there.
 fn probe_addresses(addresses: &[SocketAddr]) -> Option<(SocketAddr, Outcome)> {
     std::thread::scope(|scope| {
         let probes: Vec<_> = addresses

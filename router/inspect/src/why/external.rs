@@ -1,4 +1,5 @@
-//! Examines the path between a gateway and its external endpoint. Test packets for the rest of the path begin at the gateway.
+//! Examines the path between a gateway and its external endpoint. Test packets for the rest of the
+//! path begin at the gateway.
 
 use weft_host::external::Externals;
 use weft_host::system::probe::{self, Outcome};

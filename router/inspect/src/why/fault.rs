@@ -84,7 +84,8 @@ pub(crate) enum Fault {
         host: String,
         owner: String,
     },
-    /// The host does not accept connections to this port. Ports are written as `--allow-host` takes them.
+    /// The host does not accept connections to this port. Ports are written as `--allow-host` takes
+    /// them.
     HostClosed {
         host: String,
         port: Option<String>,
@@ -160,7 +161,8 @@ pub(crate) enum Fault {
         #[serde(skip)]
         repair: Option<String>,
     },
-    /// A Docker network of the sender has a container with this name, and takes precedence over the cluster.
+    /// A Docker network of the sender has a container with this name, and takes precedence over the
+    /// cluster.
     PrivateName {
         name: String,
         network: String,
@@ -276,7 +278,8 @@ impl Fault {
         }
     }
 
-    /// Fault for routes that a container lacks. `enter`: prefix of commands that are to run in the container.
+    /// Fault for routes that a container lacks. `enter`: prefix of commands that are to run in the
+    /// container.
     pub(crate) fn way_lost(lost: &[Defect], enter: &str) -> Option<Self> {
         let first = lost.iter().min_by_key(|lost| lost.what)?;
         let steps: Vec<&str> = lost.iter().map(|lost| lost.repair.as_str()).collect();

@@ -80,7 +80,8 @@ impl Namespace {
         }
     }
 
-    /// Name servers of the container's processes, in order. `None` if there is no process, or its `resolv.conf` can't be read.
+    /// Name servers of the container's processes, in order. `None` if there is no process, or its
+    /// `resolv.conf` can't be read.
     pub(super) fn name_servers(&self) -> Option<Vec<IpAddr>> {
         let Self::Container { pid: Some(pid), .. } = self else {
             return None;
@@ -113,7 +114,8 @@ fn process_in(netns: &OwnedFd) -> Option<u32> {
     pids.filter(is_there).min()
 }
 
-/// Reads a small regular file as a process sees it. Symbolic links can't lead out of the process's root.
+/// Reads a small regular file as a process sees it. Symbolic links can't lead out of the process's
+/// root.
 fn read_inside(pid: u32, path: &Path) -> io::Result<String> {
     let directory = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
     let root = open(

@@ -1,4 +1,5 @@
-//! Resolves what the user typed (names, addresses, hosts, services) to a sender and a receiver. No I/O.
+//! Resolves what the user typed (names, addresses, hosts, services) to a sender and a receiver. No
+//! I/O.
 
 use std::net::IpAddr;
 
@@ -68,8 +69,8 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
     found.ok_or_else(|| unknown(view, input))
 }
 
-/// Finds the receiver, first by the name that the `sender` would resolve. Of several addresses, it prefers one that the sender
-/// may reach, because clients try them all.
+/// Finds the receiver, first by the name that the `sender` would resolve. Of several addresses, it
+/// prefers one that the sender may reach, because clients try them all.
 pub(super) fn receiver(
     view: &View,
     facts: &Facts,
@@ -97,7 +98,8 @@ pub(super) fn receiver(
     let name = short(input);
     if let Some(service) = service_called(view, name) {
         let name = Some(service.spec.name.to_string());
-        // The name resolves to backends in internal networks, which no virtual IP leads to, if the client may reach them.
+        // The name resolves to backends in internal networks, which no virtual IP leads to, if the
+        // client may reach them.
         let is_only_way =
             view.backends(service).is_empty() && matches!(sender, Sender::Endpoint(_));
         if let Some(backend) = view
@@ -318,7 +320,8 @@ pub(super) mod tests {
         Label::parse(text).unwrap()
     }
 
-    /// Hosts `h1` and `h2`; container `client` on the first; `db`, and `vault` in network blue, on the second.
+    /// Hosts `h1` and `h2`; container `client` on the first; `db`, and `vault` in network blue, on
+    /// the second.
     pub(crate) fn view() -> View {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();

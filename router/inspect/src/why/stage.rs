@@ -112,8 +112,8 @@ impl Stage {
         }
     }
 
-    /// Whether a fault at this stage counts although the test packet gets through: users connect by name, and another
-    /// connection may get another backend.
+    /// Whether a fault at this stage counts although the test packet gets through: users connect by
+    /// name, and another connection may get another backend.
     pub(crate) fn outweighs_probe(step: &str) -> bool {
         let stages = [
             Stage::Name,

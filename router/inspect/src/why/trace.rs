@@ -1,5 +1,5 @@
-//! Follows packets as far as this node knows their path: whether it is allowed, the backends of a service, and the hosts that
-//! have to be queried. No I/O.
+//! Follows packets as far as this node knows their path: whether it is allowed, the backends of a
+//! service, and the hosts that have to be queried. No I/O.
 
 use std::net::IpAddr;
 
@@ -100,7 +100,8 @@ fn attempt<'a>(from: &'a Endpoint, receiver: &'a Receiver, traffic: Traffic) -> 
     }
 }
 
-/// Returns the queries, first the one for the sender, or for the host that tests in place of an outside client.
+/// Returns the queries, first the one for the sender, or for the host that tests in place of an
+/// outside client.
 fn queries(
     view: &View,
     sender: &Sender<'_>,
@@ -211,8 +212,8 @@ impl<'a> Destination<'a> {
         destination
     }
 
-    /// Follows packets to the target port of a service. `firsts` returns the first port of each range that is forwarded to the
-    /// port.
+    /// Follows packets to the target port of a service. `firsts` returns the first port of each
+    /// range that is forwarded to the port.
     fn through(
         &mut self,
         view: &'a View,
@@ -342,7 +343,8 @@ impl Asked<'_> {
                     }),
                     _ => None,
                 });
-                // The flag replaces the whole list, so the remedy has to repeat the ports that are open.
+                // The flag replaces the whole list, so the remedy has to repeat the ports that are
+                // open.
                 let host_endpoints = view.endpoints.iter();
                 let mut host_endpoints =
                     host_endpoints.filter(|e| e.kind == EndpointKind::Host && e.node == node);
@@ -573,7 +575,8 @@ mod tests {
         db.labels = BTreeMap::from([(HEALTH_LABEL.to_owned(), "*=draining@9".to_owned())]);
         let trace = traced(&view, "client", "web", WEB);
         assert!(trace.steps.iter().all(|step| step.ok), "{trace:?}");
-        // Another one that does not pass the check changes nothing, and it gets no connections if it is the only one.
+        // Another one that does not pass the check changes nothing, and it gets no connections if
+        // it is the only one.
         let service = Arc::make_mut(view.services.last_mut().unwrap());
         service.spec.health = Some(HealthCheck::new(Check::Tcp));
         service.spec.when_unready = Some(WhenUnready::Refuse);

@@ -16,7 +16,8 @@ pub(super) struct Question {
     pub(crate) to: String,
 }
 
-/// Finds the first fault among the steps. `rtt_micros`: round-trip time of the test packet, if it was answered.
+/// Finds the first fault among the steps. `rtt_micros`: round-trip time of the test packet, if it
+/// was answered.
 pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Option<u64>) -> Why {
     steps.sort_by_key(|step| Stage::of_step(&step.step));
     let probe = steps.iter().find(|step| step.step == Stage::Probe.name());

@@ -82,7 +82,8 @@ const END_TO_BE: u8 = 0xd8;
 const ALWAYS: u8 = 0x00;
 const CALL: u8 = 0x80;
 const EXIT: u8 = 0x90;
-/// Immediates of atomic instructions, which select the operation. Since Linux 5.12, except for adding.
+/// Immediates of atomic instructions, which select the operation. Since Linux 5.12, except for
+/// adding.
 const COMPARE_AND_EXCHANGE: i32 = 0xf1;
 /// Source register of a load whose immediate is the descriptor of a map.
 const PSEUDO_MAP_FD: u8 = 1;

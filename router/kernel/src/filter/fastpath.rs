@@ -1,23 +1,27 @@
-//! Fast path between containers of one network on different hosts. A BPF program at the ingress of each container
-//! interface sends packets directly to the carrier, and one at the ingress of each carrier sends them into the
-//! container. They skip the network stack of weft's namespace, which costs a VXLAN stream a quarter of its speed, and
-//! a round trip over the sealed carrier a seventh of its time (`docs/internals/performance.md`).
+//! Fast path between containers of one network on different hosts. A BPF program at the ingress of
+//! each container interface sends packets directly to the carrier, and one at the ingress of each
+//! carrier sends them into the container. They skip the network stack of weft's namespace, which
+//! costs a VXLAN stream a quarter of its speed, and a round trip over the sealed carrier a seventh
+//! of its time (`docs/internals/performance.md`).
 //!
 //! The programs accept only packets that the namespace's filter accepts, too:
 //!
-//! * The source has the container's own address and MAC, or the peer's own MAC and one of its addresses. Both
-//!   addresses are in one network.
-//! * Neither address is the translated target of a virtual IP, in either direction: translation needs connection
-//!   tracking.
-//! * If the network enforces its policy, a rule allows the connection. These connections are in a table
-//!   ([`FastPath::allowed`]). If the network is watched, the first segment of a connection takes the slow path.
-//! * A TCP connection is accepted from its first segment to its last. The maximum segment size is clamped to the path,
-//!   as the namespace's filter does. The slow path does not track these connections either (`base_plain`), so packets
-//!   may switch between the two.
-//! * The packet, or each segment of a GSO packet, fits the path: otherwise the slow path informs the sender.
+//! * The source has the container's own address and MAC, or the peer's own MAC and one of its
+//!   addresses. Both addresses are in one network.
+//! * Neither address is the translated target of a virtual IP, in either direction: translation
+//!   needs connection tracking.
+//! * If the network enforces its policy, a rule allows the connection. These connections are in a
+//!   table ([`FastPath::allowed`]). If the network is watched, the first segment of a connection
+//!   takes the slow path.
+//! * A TCP connection is accepted from its first segment to its last. The maximum segment size is
+//!   clamped to the path, as the namespace's filter does. The slow path does not track these
+//!   connections either (`base_plain`), so packets may switch between the two.
+//! * The packet, or each segment of a GSO packet, fits the path: otherwise the slow path informs
+//!   the sender.
 //! * The container on this host has no bandwidth limit, because limits are queues on the slow path.
 //!
-//! All other packets continue as if there were no program, so the programs may be removed at any time.
+//! All other packets continue as if there were no program, so the programs may be removed at any
+//! time.
 
 pub(crate) mod program;
 
@@ -66,7 +70,8 @@ impl FastMemory {
         self.translated
             .retain(|backend| known.contains(&backend.ip));
         self.translated.extend(backends);
-        // Any host may translate an outside target's address. A device's connections are counted for `weft top`.
+        // Any host may translate an outside target's address. A device's connections are counted
+        // for `weft top`.
         let devices = view.own_externals().filter(|e| e.is_device());
         for endpoint in view.outside_targets().chain(devices) {
             self.translated
@@ -126,13 +131,15 @@ pub struct FastPath {
     /// Destinations of the containers' packets.
     pub(crate) routes: Vec<(Ipv4Net, Route)>,
     pub(crate) memory: FastMemory,
-    /// Connections that rules allow in networks that enforce their policy, and whether any network has a policy.
+    /// Connections that rules allow in networks that enforce their policy, and whether any network
+    /// has a policy.
     pub(crate) allowed: Option<BTreeSet<Allowed>>,
     /// Common prefix of all IPv6 addresses, if this host has IPv6.
     pub(crate) ula: Option<[u8; 6]>,
 }
 
-/// TCP connections from a client to a server that a policy rule allows. Port 0 stands for all ports.
+/// TCP connections from a client to a server that a policy rule allows. Port 0 stands for all
+/// ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Allowed {
     pub(crate) client: Ipv4Addr,
@@ -144,8 +151,8 @@ const MAX_ALLOWED: usize = 65_536;
 /// Ranges of more ports take the slow path.
 const MAX_PORTS: u16 = 64;
 
-/// Returns the connections between containers of this host and of others in networks that enforce their policy. `None` if no
-/// network has a policy.
+/// Returns the connections between containers of this host and of others in networks that enforce
+/// their policy. `None` if no network has a policy.
 fn allowed(view: &View, local: &LocalFacts) -> Option<BTreeSet<Allowed>> {
     let mut networks = view.networks.iter();
     if !networks.any(|network| network.policy != PolicyMode::Off) {
@@ -201,7 +208,8 @@ fn tcp_ports(span: Option<Span>) -> impl Iterator<Item = u16> {
     ports.into_iter().flatten()
 }
 
-/// Returns `None` if no traffic could take the fast path. `by_vxlan`: devices of the `vxlan` carrier that it may use.
+/// Returns `None` if no traffic could take the fast path. `by_vxlan`: devices of the `vxlan`
+/// carrier that it may use.
 pub fn plan_fast_path(
     view: &View,
     local: &LocalFacts,

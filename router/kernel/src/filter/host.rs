@@ -13,13 +13,15 @@ use weft_model::view::View;
 
 use super::{CLAMP, for_host, host_sets, kube_proxy, lan, outside, vxlan};
 
-/// Devices (by index) whose packets the host forwards only because weft enabled forwarding. Packets from them that are
-/// not for the cluster are dropped. Rules use indices, because device names may contain any character.
+/// Devices (by index) whose packets the host forwards only because weft enabled forwarding. Packets
+/// from them that are not for the cluster are dropped. Rules use indices, because device names may
+/// contain any character.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
     pub v4: BTreeSet<u32>,
     pub v6: BTreeSet<u32>,
-    /// Whether other programs route the host's packets by ip rules (ip-rule(8)), possibly by source address.
+    /// Whether other programs route the host's packets by ip rules (ip-rule(8)), possibly by source
+    /// address.
     pub by_rules: bool,
 }
 
@@ -35,29 +37,29 @@ impl Guard {
         rules.collect()
     }
 
-    /// Drops packets forwarded from one device to another. Packets that leave by their input device are excluded here,
-    /// because they may have been bridged.
+    /// Drops packets forwarded from one device to another. Packets that leave by their input device
+    /// are excluded here, because they may have been bridged.
     fn across(&self) -> Vec<String> {
         self.rules(|family, devices, same| {
             format!("meta nfproto {family} iif {devices} iif . oif != {same} counter drop")
         })
     }
 
-    /// Drops packets that are routed back to their input device. This runs at the NAT hook, which bridged packets don't
-    /// reach.
+    /// Drops packets that are routed back to their input device. This runs at the NAT hook, which
+    /// bridged packets don't reach.
     fn back(&self) -> Vec<String> {
         self.rules(|family, _, same| format!("meta nfproto {family} iif . oif {same} counter drop"))
     }
 }
 
-/// Returns the base filter of the host's namespace. Each rule begins with the condition that excludes most packets at
-/// the lowest cost. Comparing an address is cheaper than looking up a device name, and comparing it with the whole
-/// range is cheaper than looking up the claimed parts.
+/// Returns the base filter of the host's namespace. Each rule begins with the condition that
+/// excludes most packets at the lowest cost. Comparing an address is cheaper than looking up a
+/// device name, and comparing it with the whole range is cheaper than looking up the claimed parts.
 ///
-/// For IPv4, a bridge on this host may use addresses that the cluster uses, too. With `br_netfilter`, bridged frames
-/// pass the hooks for prerouting, forwarding and postrouting as if the host had routed them. So at these hooks, no
-/// packet is dropped or masqueraded because of its address alone. It must also come from the overlay, go there, or have
-/// been translated.
+/// For IPv4, a bridge on this host may use addresses that the cluster uses, too. With
+/// `br_netfilter`, bridged frames pass the hooks for prerouting, forwarding and postrouting as if
+/// the host had routed them. So at these hooks, no packet is dropped or masqueraded because of its
+/// address alone. It must also come from the overlay, go there, or have been translated.
 pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     let mut table = Table::default();
     let (range, range6, near) = (view.plan.range, view.plan.range6(), near());
@@ -96,7 +98,8 @@ fn near() -> String {
     format!("{{ \"{HOST_VETH}\", \"lo\" }}")
 }
 
-/// Adds the chains that drop packets from and to the addresses that this host routes to the cluster.
+/// Adds the chains that drop packets from and to the addresses that this host routes to the
+/// cluster.
 fn host_claims(table: &mut Table, led: &[Ipv4Net]) {
     for (chain, end) in [("base_from_cluster", "saddr"), ("base_to_cluster", "daddr")] {
         let rule = (!led.is_empty()).then(|| format!("ip {end} {} counter drop", anonymous(led)));
@@ -104,13 +107,13 @@ fn host_claims(table: &mut Table, led: &[Ipv4Net]) {
     }
 }
 
-/// Makes replies of published ports leave by the uplink on which the client's packets arrived. The kernel routes a
-/// reply before it translates its source, which is still an address of a container or a virtual IP then. Other programs
-/// have no ip rules for those. So this chain sets the source to the address that the client used before the reply is
-/// routed.
+/// Makes replies of published ports leave by the uplink on which the client's packets arrived. The
+/// kernel routes a reply before it translates its source, which is still an address of a container
+/// or a virtual IP then. Other programs have no ip rules for those. So this chain sets the source
+/// to the address that the client used before the reply is routed.
 ///
-/// For this, `weft0` accepts the host's own addresses as source (`accept_local`). All other packets with such a source
-/// are dropped.
+/// For this, `weft0` accepts the host's own addresses as source (`accept_local`). All other packets
+/// with such a source are dropped.
 fn host_answers(table: &mut Table) {
     let hook = "filter hook prerouting priority mangle";
     let rules = rules!["iifname \"{HOST_VETH}\" jump base_answer"];
@@ -123,12 +126,13 @@ fn host_answers(table: &mut Table) {
     table.chain("base_answer", rules);
 }
 
-/// Masquerades packets from the overlay, and packets that the host's processes send from its overlay address. Other
-/// hosts treat every address of the range as one of the cluster's, whether it is claimed or not. So a client with such
-/// an address appears there as this host.
+/// Masquerades packets from the overlay, and packets that the host's processes send from its
+/// overlay address. Other hosts treat every address of the range as one of the cluster's, whether
+/// it is claimed or not. So a client with such an address appears there as this host.
 ///
-/// Two published ports may stand for the same port of a virtual IP, and a client may use the same source port for both.
-/// The masquerading rule lets the kernel choose another source port for the second connection.
+/// Two published ports may stand for the same port of a virtual IP, and a client may use the same
+/// source port for both. The masquerading rule lets the kernel choose another source port for the
+/// second connection.
 fn host_egress(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard) {
     let (range, masquerade) = (view.plan.range, format!("oifname != {} masquerade", near()));
     let inward =
@@ -145,7 +149,8 @@ fn host_egress(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard
     table.base_chain("base_egress", hook, Policy::Accept, rules);
 }
 
-/// Adds the chain that accepts connections to ports that the host opens to containers or to other hosts.
+/// Adds the chain that accepts connections to ports that the host opens to containers or to other
+/// hosts.
 fn host_open(table: &mut Table, view: &View, local: &LocalFacts) {
     if local.host_ports.is_empty() {
         return table.chain("base_open", Vec::new());
@@ -197,13 +202,14 @@ fn host_input(table: &mut Table, view: &View) {
     table.chain("base_from_overlay", rules);
 }
 
-/// Connection status bits from linux/netfilter/nf_conntrack_common.h: `IPS_ASSURED` (packets were seen in both
-/// directions) and `IPS_DST_NAT` (the destination was translated). All but the first packets to published ports have
-/// both. The first ones pass all rules, which also clamp the segment size.
+/// Connection status bits from linux/netfilter/nf_conntrack_common.h: `IPS_ASSURED` (packets were
+/// seen in both directions) and `IPS_DST_NAT` (the destination was translated). All but the first
+/// packets to published ports have both. The first ones pass all rules, which also clamp the
+/// segment size.
 const LED_ON: u32 = 1 << 2 | 1 << 5;
 
-/// Adds the forwarding chains. A packet that neither comes from `weft0` nor goes there may still be translated to an
-/// address that the cluster claims.
+/// Adds the forwarding chains. A packet that neither comes from `weft0` nor goes there may still be
+/// translated to an address that the cluster claims.
 fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard) {
     let (range, range6) = (view.plan.range, view.plan.range6());
     let rules = rules![
@@ -216,11 +222,12 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
     ];
     let hook = "filter hook forward priority filter";
     table.base_chain("base_forward", hook, Policy::Accept, rules);
-    // weft's namespace is one more router than a bridge has. Metadata services send replies with a TTL that is just enough for
-    // a bridge. A user namespace may not change packets.
+    // weft's namespace is one more router than a bridge has. Metadata services send replies with a
+    // TTL that is just enough for a bridge. A user namespace may not change packets.
     let second_hop =
         ["ip ttl", "ip6 hoplimit"].map(|ttl| format!("{ttl} 1 ct direction reply {ttl} set 2"));
-    // The segment size is clamped in both directions, to the smaller MTU of the routes there and back.
+    // The segment size is clamped in both directions, to the smaller MTU of the routes there and
+    // back.
     let rules = rules![
         "{CLAMP} rt mtu",
         second_hop.into_iter().filter(|_| !local.in_user_namespace),

@@ -1,7 +1,9 @@
-//! ICMP errors between hosts, such as "host unreachable" for the address of a container that has ended.
+//! ICMP errors between hosts, such as "host unreachable" for the address of a container that has
+//! ended.
 //!
-//! The kernel sends them from the name server's address, because weft's namespace has no other routable one. Peers accept
-//! only addresses that the sender owns, so the errors get the host's address instead.
+//! The kernel sends them from the name server's address, because weft's namespace has no other
+//! routable one. Peers accept only addresses that the sender owns, so the errors get the host's
+//! address instead.
 
 use weft_model::host::LocalFacts;
 use weft_model::layout::carriers_text;
@@ -11,8 +13,8 @@ use weft_model::view::View;
 
 /// Adds the chains for weft's namespace.
 ///
-/// Clients of a virtual IP don't get another host's error about a missing backend. The backend is about to be removed
-/// from the service, and their next attempt then reaches another one.
+/// Clients of a virtual IP don't get another host's error about a missing backend. The backend is
+/// about to be removed from the service, and their next attempt then reaches another one.
 pub(super) fn icmp_errors(table: &mut Table, view: &View, local: &LocalFacts) {
     let rules = rules![
         "ct status dnat ip saddr @base_hosts4 icmp type destination-unreachable icmp code host-unreachable counter drop",

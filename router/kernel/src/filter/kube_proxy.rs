@@ -3,9 +3,10 @@
 //! ```text
 //! pod A --A to ClusterIP--> weft's namespace --> host: kube-proxy --A to B--> weft's namespace --> pod B, on any host
 //! ```
-//! The connection passes weft's namespace twice, and keeps its source. So B sees A's address, and the second pass gets the same
-//! verdict as a direct connection. Its replies must return through the host, which undoes the translation. That needs connection
-//! tracking for all packets, so these hosts have no fast path.
+//! The connection passes weft's namespace twice, and keeps its source. So B sees A's address, and
+//! the second pass gets the same verdict as a direct connection. Its replies must return through
+//! the host, which undoes the translation. That needs connection tracking for all packets, so these
+//! hosts have no fast path.
 
 use weft_model::host::LocalFacts;
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, THROUGH_HOST};
@@ -15,7 +16,8 @@ use weft_model::view::View;
 
 use super::{address_sets, both};
 
-/// Returns rules for packets from this host's containers, in either namespace. Without kube-proxy there are none.
+/// Returns rules for packets from this host's containers, in either namespace. Without kube-proxy
+/// there are none.
 pub(super) fn from_local(local: &LocalFacts, before: &str, verdict: &str) -> Vec<String> {
     let rules = both(|Family { ip, version, .. }| {
         format!("{before}{ip} saddr @base_local{version} {verdict}")
@@ -23,8 +25,9 @@ pub(super) fn from_local(local: &LocalFacts, before: &str, verdict: &str) -> Vec
     rules.into_iter().filter(|_| local.kube_proxy).collect()
 }
 
-/// Adds the chains that route replies through the host. Returns the rules that accept the second pass before it is tracked. Its
-/// own zone keeps it apart from a direct connection with the same ports.
+/// Adds the chains that route replies through the host. Returns the rules that accept the second
+/// pass before it is tracked. Its own zone keeps it apart from a direct connection with the same
+/// ports.
 pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> {
     let number = THROUGH_HOST.0;
     if local.kube_proxy {
@@ -36,7 +39,8 @@ pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> 
             Policy::Accept,
             rules,
         );
-        // This namespace's own errors, such as "packet too big", mean nothing to the client without the translation.
+        // This namespace's own errors, such as "packet too big", mean nothing to the client without
+        // the translation.
         table.base_chain(
             "base_kube_errors",
             "route hook output priority mangle",
@@ -47,8 +51,8 @@ pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> 
     from_local(local, "", &format!("ct original zone set {number} accept"))
 }
 
-/// Returns the rules that accept outside clients of a NodePort with `externalTrafficPolicy: Local`. The host forwards only
-/// translated connections.
+/// Returns the rules that accept outside clients of a NodePort with `externalTrafficPolicy: Local`.
+/// The host forwards only translated connections.
 pub(super) fn node_ports(table: &mut Table, view: &View, local: &LocalFacts) -> Vec<String> {
     let pods = view
         .own_pods()
@@ -65,8 +69,8 @@ pub(super) fn node_ports(table: &mut Table, view: &View, local: &LocalFacts) -> 
     }
 }
 
-/// Returns the rules that let pods reach the programs of their own node. Its overlay address stays closed, because policies
-/// don't apply to it.
+/// Returns the rules that let pods reach the programs of their own node. Its overlay address stays
+/// closed, because policies don't apply to it.
 pub(super) fn pods_to_node(table: &mut Table, view: &View) -> Vec<String> {
     let (pods, range, range6) = (
         Vec::from_iter(view.own_pods()),
@@ -83,8 +87,9 @@ pub(super) fn pods_to_node(table: &mut Table, view: &View) -> Vec<String> {
     ]
 }
 
-/// Adds the host's chain that decides about sources before kube-proxy's does. If kube-proxy masqueraded a container, it would get
-/// the host's rights. Only a pod that reaches itself needs another source, and so does the host.
+/// Adds the host's chain that decides about sources before kube-proxy's does. If kube-proxy
+/// masqueraded a container, it would get the host's rights. Only a pod that reaches itself needs
+/// another source, and so does the host.
 pub(super) fn host_sources(table: &mut Table, view: &View, local: &LocalFacts) {
     if !local.kube_proxy {
         return;

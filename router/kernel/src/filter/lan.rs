@@ -1,5 +1,5 @@
-//! Rules for LANs (`weft attach --lan`). Their gateway applies the policy. Other hosts treat the machines like clients of a
-//! published port, but accept all ports.
+//! Rules for LANs (`weft attach --lan`). Their gateway applies the policy. Other hosts treat the
+//! machines like clients of a published port, but accept all ports.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -31,7 +31,8 @@ fn published(view: &View) -> impl Iterator<Item = (Ipv4Addr, Span)> {
         .map(|(service, ports)| (service.vip, Span::new(ports.proto, ports.port, ports.count)))
 }
 
-/// Returns the rules that accept machines of other gateways. The connection's mark is the peer that it came from.
+/// Returns the rules that accept machines of other gateways. The connection's mark is the peer that
+/// it came from.
 pub(super) fn from_peers(view: &View) -> Vec<String> {
     let rules = view.lans_of_peers().into_iter().map(|(peer, subnet)| {
         let Family { ip, version, .. } = Family::of(subnet.addr());
@@ -44,7 +45,8 @@ pub(super) fn from_peers(view: &View) -> Vec<String> {
     rules.collect()
 }
 
-/// Adds a chain for each of this host's LANs to weft's namespace. Returns the rules that jump to them.
+/// Adds a chain for each of this host's LANs to weft's namespace. Returns the rules that jump to
+/// them.
 pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
     let (mut jumps, mut all) = (Vec::new(), None);
     for lan in own_lans(view) {
@@ -65,7 +67,8 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
     jumps
 }
 
-/// The rules of `base_policy` select clients by their cluster addresses, which the machines don't have.
+/// The rules of `base_policy` select clients by their cluster addresses, which the machines don't
+/// have.
 fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admissions) -> Vec<String> {
     let mut servers: BTreeMap<Option<Span>, Vec<Ipv4Addr>> = BTreeMap::new();
     for (ip, admissions) in admissions {
@@ -161,7 +164,8 @@ fn record(view: &View) -> Vec<String> {
     .collect()
 }
 
-/// Returns the host's rules for packets to the cluster. They see every packet that was not sent to a published port.
+/// Returns the host's rules for packets to the cluster. They see every packet that was not sent to
+/// a published port.
 pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
     let mut jumps = Vec::new();
     for lan in own_lans(view) {
@@ -199,7 +203,8 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
     jumps
 }
 
-/// Whether the LAN may connect to each backend, because the host can't know which one gets the connection.
+/// Whether the LAN may connect to each backend, because the host can't know which one gets the
+/// connection.
 fn reaches_all(view: &View, lan: &Endpoint, service: &Service, ports: &ForwardedPorts) -> bool {
     let Span { proto, first, last } = Span::new(ports.proto, ports.target, ports.count);
     reach::published_backends(view, service)

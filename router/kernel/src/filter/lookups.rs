@@ -1,9 +1,10 @@
-//! Exempts DNS queries to weft's name server from connection tracking. An answered query would otherwise stay in the
-//! connection table for half a minute and count as an open connection.
+//! Exempts DNS queries to weft's name server from connection tracking. An answered query would
+//! otherwise stay in the connection table for half a minute and count as an open connection.
 //!
-//! Queries to the host's resolvers are redirected to weft's name server. The replies must come from the resolver that
-//! was asked. For UDP, dynamic sets remember which resolver a client used. Each resolver has its own set, because nft
-//! 1.0.6 can't add an IPv6 address and a port to a map from a rule. TCP uses connection tracking.
+//! Queries to the host's resolvers are redirected to weft's name server. The replies must come from
+//! the resolver that was asked. For UDP, dynamic sets remember which resolver a client used. Each
+//! resolver has its own set, because nft 1.0.6 can't add an IPv6 address and a port to a map from a
+//! rule. TCP uses connection tracking.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,13 +17,14 @@ use weft_model::view::View;
 
 /// How long a query is remembered: longer than any client waits for the reply.
 const ANSWER: &str = "10s";
-/// Maximum number of remembered queries per set. A container has 65,535 ports, so a single one can't fill the set.
+/// Maximum number of remembered queries per set. A container has 65,535 ports, so a single one
+/// can't fill the set.
 const QUERIES: u32 = 131_072;
 
 /// Adds the chains and sets for weft's namespace.
 pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
-    // Rules in a user namespace may not change packets, so UDP is tracked there, too. Answered queries then count as open
-    // connections for half a minute.
+    // Rules in a user namespace may not change packets, so UDP is tracked there, too. Answered
+    // queries then count as open connections for half a minute.
     let tracked = if local.in_user_namespace {
         table.chain("base_lookups", Vec::new());
         "meta l4proto { tcp, udp } th"

@@ -23,11 +23,12 @@ use super::{
 };
 use crate::plan::{path, veth_name};
 
-/// Bytes of the IPv6 and TCP headers without options, which the maximum segment size excludes (RFC 9293 §3.7.1).
+/// Bytes of the IPv6 and TCP headers without options, which the maximum segment size excludes (RFC
+/// 9293 §3.7.1).
 const IPV6_AND_TCP_HEADER: u16 = 40 + 20;
 
-/// Returns the base filter of weft's namespace. `memory` contains the present and former backends of virtual IPs, if
-/// known.
+/// Returns the base filter of weft's namespace. `memory` contains the present and former backends
+/// of virtual IPs, if known.
 pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>) -> Table {
     let mut table = Table::default();
     sets(&mut table, view, local);
@@ -42,8 +43,9 @@ pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>
     table
 }
 
-/// Clamps the maximum TCP segment size to the route's MTU. IPv6 routes can't have less than IPv6's minimum MTU.
-/// Segments for paths with a smaller MTU are clamped separately, so that they still fit in one datagram.
+/// Clamps the maximum TCP segment size to the route's MTU. IPv6 routes can't have less than IPv6's
+/// minimum MTU. Segments for paths with a smaller MTU are clamped separately, so that they still
+/// fit in one datagram.
 fn mss_chain(table: &mut Table, view: &View, local: &LocalFacts) {
     let mut rules = rules!["{CLAMP} rt mtu"];
     for (mtu, nets) in narrow(view, local) {
@@ -96,7 +98,8 @@ fn sets(table: &mut Table, view: &View, local: &LocalFacts) {
         .chain(targets);
     address_sets(table, view, "base_local", &Vec::from_iter(own));
     vxlan::netns_sets(table, view);
-    // These define reachability: the address blocks of each network, and the hosts, which all containers may reach.
+    // These define reachability: the address blocks of each network, and the hosts, which all
+    // containers may reach.
     pair_sets(table, view, "base_nets", |_| true);
     host_sets(table, view);
 }
@@ -105,9 +108,10 @@ fn sets(table: &mut Table, view: &View, local: &LocalFacts) {
 const ND: &str =
     "{ nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert, nd-redirect }";
 
-/// Exempts TCP between containers of one network from connection tracking. Such a connection may alternate between the
-/// fast path and this namespace, and neither sees all of its packets: an entry whose end is missed would stay for days.
-/// Only connections of virtual IPs need tracking, in both directions.
+/// Exempts TCP between containers of one network from connection tracking. Such a connection may
+/// alternate between the fast path and this namespace, and neither sees all of its packets: an
+/// entry whose end is missed would stay for days. Only connections of virtual IPs need tracking, in
+/// both directions.
 fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemory>) {
     let backends = memory.into_iter().flat_map(|memory| &memory.translated);
     let tcp = backends.filter(|backend| backend.proto == Proto::Tcp);
@@ -144,8 +148,9 @@ fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemor
     table.chain("base_datagrams", rules!["udp dport 53 goto base_lookups"]);
 }
 
-/// Drops spoofed packets of containers, and all neighbour discovery. All neighbours are permanent, so nothing needs it,
-/// and forged advertisements or redirects (RFC 4861) could divert other containers' traffic.
+/// Drops spoofed packets of containers, and all neighbour discovery. All neighbours are permanent,
+/// so nothing needs it, and forged advertisements or redirects (RFC 4861) could divert other
+/// containers' traffic.
 fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     let (range, range6, claimed) = (view.plan.range, view.plan.range6(), claimed(view));
     vxlan::netns_chains(table, view);
@@ -220,8 +225,8 @@ fn claimed(view: &View) -> String {
 fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     let carriers = carriers_text(view.vxlan.is_some());
     let policy = PolicyRules::new(table, view, local);
-    // weft ends TCP connections and UDP flows that policies no longer allow. Of other protocols, such as ICMP, each packet
-    // of the client is checked again.
+    // weft ends TCP connections and UDP flows that policies no longer allow. Of other protocols,
+    // such as ICMP, each packet of the client is checked again.
     let rules = rules![
         "tcp flags syn jump base_mss",
         "ct state established,related meta l4proto {{ tcp, udp }} accept",
@@ -251,7 +256,8 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     chains_by_source(table, view, local);
 }
 
-/// Returns the rules that keep WireGuard devices from the networks around their gateway, whatever routes their users add.
+/// Returns the rules that keep WireGuard devices from the networks around their gateway, whatever
+/// routes their users add.
 fn devices(table: &mut Table, view: &View) -> Vec<String> {
     let devices = Vec::from_iter(view.own_externals().filter(|e| e.is_device()).map(|e| e.ip));
     if devices.is_empty() {

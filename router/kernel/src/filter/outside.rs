@@ -5,8 +5,9 @@
 //! address of a working gateway  -->  policy; source: the name server's   -->  real address; masquerading
 //! ```
 //!
-//! The real address appears only after the policy, so a target is filtered like a container. The source is replaced because the
-//! client may be the gateway itself, or have an address that the gateway routes elsewhere.
+//! The real address appears only after the policy, so a target is filtered like a container. The
+//! source is replaced because the client may be the gateway itself, or have an address that the
+//! gateway routes elsewhere.
 
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
@@ -15,7 +16,8 @@ use weft_model::view::View;
 
 use super::{address_sets, both};
 
-/// Sets of target and TCP port of recent connections, for IPv4 and IPv6. The gateway probes these ports.
+/// Sets of target and TCP port of recent connections, for IPv4 and IPv6. The gateway probes these
+/// ports.
 pub(crate) const REQUESTED: [&str; 2] = ["base_requested4", "base_requested6"];
 const MAX_REQUESTED: u32 = 4096;
 
@@ -85,7 +87,8 @@ fn gateway_chains(table: &mut Table, view: &View) {
         Policy::Accept,
         rules,
     );
-    // Like a container's, a target's replies to outside clients return through the host that these entered by.
+    // Like a container's, a target's replies to outside clients return through the host that these
+    // entered by.
     let mark = format!(
         "iifname \"{HOST_VETH_FAR}\" ct direction reply meta mark set ct mark and {PEER_MARK_MASK:#x}"
     );
@@ -101,7 +104,8 @@ fn is_gateway(view: &View) -> bool {
     view.own_externals().any(|e| e.is_outside())
 }
 
-/// Returns a rule for each IP version of this host's targets, if it has any. `end` is `saddr` or `daddr`.
+/// Returns a rule for each IP version of this host's targets, if it has any. `end` is `saddr` or
+/// `daddr`.
 pub(super) fn for_own(view: &View, end: &str, rest: &str) -> Vec<String> {
     let rules = is_gateway(view).then(|| {
         both(|Family { ip, version, .. }| format!("{ip} {end} @base_own_targets{version} {rest}"))
@@ -109,7 +113,8 @@ pub(super) fn for_own(view: &View, end: &str, rest: &str) -> Vec<String> {
     rules.into_iter().flatten().collect()
 }
 
-/// Returns rules for connections through a service. A failover is a translation too, but must not connect networks.
+/// Returns rules for connections through a service. A failover is a translation too, but must not
+/// connect networks.
 pub(super) fn through_service(view: &View, rest: &str) -> Vec<String> {
     if view.outside_targets().next().is_none() {
         return rules!["ct status dnat {rest}"];
@@ -120,8 +125,8 @@ pub(super) fn through_service(view: &View, rest: &str) -> Vec<String> {
     .into()
 }
 
-/// Adds the host's chain, which translates to the real addresses. Without one in a client's IP version, it refuses the
-/// connection.
+/// Adds the host's chain, which translates to the real addresses. Without one in a client's IP
+/// version, it refuses the connection.
 pub(super) fn host_chain(table: &mut Table, view: &View) {
     if !is_gateway(view) {
         return;

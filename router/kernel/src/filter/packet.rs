@@ -1,5 +1,5 @@
-//! Common parts of all BPF programs: parsing and rewriting the headers of IPv4 and IPv6 packets. R6 is the context, R7
-//! the start of the packet, and R8 its end.
+//! Common parts of all BPF programs: parsing and rewriting the headers of IPv4 and IPv6 packets. R6
+//! is the context, R7 the start of the packet, and R8 its end.
 
 use crate::bpf::Reg::{self, Frame, R0, R1, R2, R6, R7, R8};
 use crate::bpf::Size::{self, Byte, Half, Word};
@@ -61,7 +61,8 @@ const V6: IpVersion = IpVersion {
 };
 
 impl IpVersion {
-    /// Passes on packets with IP options, and fragments. IPv6 extension headers have other protocol numbers.
+    /// Passes on packets with IP options, and fragments. IPv6 extension headers have other protocol
+    /// numbers.
     fn plain_header(&self, program: &mut Assembler, pass: Label) {
         program.load(Byte, R0, (R7, ETHERNET));
         if self.version == 4 {
@@ -74,7 +75,8 @@ impl IpVersion {
         }
     }
 
-    /// Passes on packets unless the address there is the cluster's: its prefix, a network's block number, and zeroes.
+    /// Passes on packets unless the address there is the cluster's: its prefix, a network's block
+    /// number, and zeroes.
     pub(super) fn own_address(&self, program: &mut Assembler, at: i16, pass: Label) {
         let Some(ula) = self.ula else { return };
         let (first, rest) = word_and_half(ula);
@@ -86,7 +88,8 @@ impl IpVersion {
         program.jump_if(R0, Compare::Unequal, 0, pass);
     }
 
-    /// Offset of the last four bytes of an address. In the cluster's IPv6 addresses these are the IPv4 address.
+    /// Offset of the last four bytes of an address. In the cluster's IPv6 addresses these are the
+    /// IPv4 address.
     pub(super) fn last_word(&self, at: i16) -> i16 {
         ETHERNET + at + self.address_len - 4
     }
@@ -112,7 +115,8 @@ impl IpVersion {
     /// Decrements the TTL or hop limit.
     pub(super) fn hop(&self, program: &mut Assembler) {
         if self.version == 4 {
-            // RFC 1624: decrementing the upper byte of a 16-bit word increments the checksum, with carry.
+            // RFC 1624: decrementing the upper byte of a 16-bit word increments the checksum, with
+            // carry.
             let whole = program.label();
             program.load(Half, R0, (R7, ETHERNET + 10));
             program.add(R0, half(0x0100));
@@ -127,8 +131,10 @@ impl IpVersion {
     }
 }
 
-/// Generates a program that handles unfragmented packets to this device, without IP options and with a TTL of at least
-/// 2. `rest` generates the code for each IP version. All IP headers and this many bytes after them are readable in R7.
+/// Generates a program that handles unfragmented packets to this device, without IP options and
+/// with a TTL of at least
+/// 2. `rest` generates the code for each IP version. All IP headers and this many bytes after them
+///    are readable in R7.
 /// Other packets continue as if there were no program.
 pub(super) fn program(
     ula: Option<[u8; 6]>,

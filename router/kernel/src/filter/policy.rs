@@ -9,8 +9,8 @@
 //! | `base_ports_…` | applies the backends' rules to connections through the published ports of other hosts (`policy/published.rs`) |
 //! | `base_unruled` | records connections that no rule allows ([`UNMATCHED`]), and refuses them where the policy is enforced |
 //!
-//! Names of chains and sets are hashes, because users choose the names of containers. They depend on the rules alone, so a
-//! container that starts only adds elements.
+//! Names of chains and sets are hashes, because users choose the names of containers. They depend
+//! on the rules alone, so a container that starts only adds elements.
 
 mod outside;
 mod published;
@@ -32,7 +32,8 @@ use weft_model::view::View;
 pub(crate) use self::outside::name_set;
 use super::{address_sets, both, for_host, pair_sets};
 
-/// Sets of client, server, protocol and port of recent connections that no rule allows, with counters, for IPv4 and IPv6.
+/// Sets of client, server, protocol and port of recent connections that no rule allows, with
+/// counters, for IPv4 and IPv6.
 pub(crate) const UNMATCHED: [&str; 2] = ["base_unruled4", "base_unruled6"];
 /// Most elements of each set, and how long one is kept.
 pub const MAX_UNMATCHED: u32 = 4096;
@@ -66,7 +67,8 @@ const FROM_SERVER: Direction = Direction {
 };
 
 impl Direction {
-    /// Returns the rules that jump to the chain of a packet's server. Without admissions there are none.
+    /// Returns the rules that jump to the chain of a packet's server. Without admissions there are
+    /// none.
     fn look_up(self, admissions: &Admissions) -> Vec<String> {
         let Self { map, server, .. } = self;
         let rules =
@@ -87,7 +89,8 @@ impl Direction {
     }
 }
 
-/// Rules for other chains. Empty without policies, because untracked packets pass all of these rules.
+/// Rules for other chains. Empty without policies, because untracked packets pass all of these
+/// rules.
 #[derive(Default)]
 pub(super) struct PolicyRules {
     /// Sends traffic of networks with a policy to `base_policy`.
@@ -144,8 +147,9 @@ fn network_set(
     !blocks.is_empty()
 }
 
-/// The client's host refuses a connection, so that the client notices. The server's host drops it: it may not know the
-/// client yet, whose next attempt then succeeds. An end of a connection that is no longer allowed gets a reset.
+/// The client's host refuses a connection, so that the client notices. The server's host drops it:
+/// it may not know the client yet, whose next attempt then succeeds. An end of a connection that is
+/// no longer allowed gets a reset.
 fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: &Admissions) {
     let (range, range6) = (view.plan.range, view.plan.range6());
     let carriers = carriers_text(view.vxlan.is_some());
@@ -201,7 +205,8 @@ fn unmatched_chain(table: &mut Table, local: &LocalFacts) {
             ));
         }
     }
-    // An internal network may be watched, too. Hosts have addresses of `default`, but its policy does not cover them.
+    // An internal network may be watched, too. Hosts have addresses of `default`, but its policy
+    // does not cover them.
     let rules = rules![
         record,
         "ip saddr . ip daddr @base_watched4 return",
@@ -260,8 +265,8 @@ fn sorted(rules: impl Iterator<Item = [String; 2]>) -> Vec<String> {
     BTreeSet::from_iter(rules).into_iter().flatten().collect()
 }
 
-/// Adds a chain that is named after its rules, and returns the name. The hashed text determines the name, so it must not
-/// change between versions.
+/// Adds a chain that is named after its rules, and returns the name. The hashed text determines the
+/// name, so it must not change between versions.
 fn hashed_chain(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
     let text: String = rules.iter().flat_map(|rule| ["  ", rule, "\n"]).collect();
     let name = format!("{prefix}_{}", hash(&text));

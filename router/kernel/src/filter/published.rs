@@ -1,18 +1,19 @@
-//! Fast path of published ports. The host's rules forward a TCP connection directly to a container of this host
-//! (`weft_lb::host_fragment`). A BPF program at the other end of `weft0` sends its packets into the container, and one
-//! at the container interfaces returns the replies. They skip a second network stack with routing, filter and
-//! connection tracking, which cost a third of the speed (`docs/internals/performance.md`); the host's own stack sees
-//! every packet.
+//! Fast path of published ports. The host's rules forward a TCP connection directly to a container
+//! of this host (`weft_lb::host_fragment`). A BPF program at the other end of `weft0` sends its
+//! packets into the container, and one at the container interfaces returns the replies. They skip a
+//! second network stack with routing, filter and connection tracking, which cost a third of the
+//! speed (`docs/internals/performance.md`); the host's own stack sees every packet.
 //!
-//! Replies must return through the host that the client connected to, which may be another one. So the programs
-//! remember connections that arrived by `weft0` ([`memory`]), and only those take the fast path. Forgotten connections
-//! continue on the slow path.
+//! Replies must return through the host that the client connected to, which may be another one. So
+//! the programs remember connections that arrived by `weft0` ([`memory`]), and only those take the
+//! fast path. Forgotten connections continue on the slow path.
 //!
-//! A client may use one source port for connections through several hosts. If all of them lead to one container, it
-//! would see a single connection. So the source port belongs to the host through which the client first used it, and
-//! nftables rules replace it in connections through other hosts. The programs remember the owner of each port and mark
-//! these connections ([`TWIN_MARK`]). The replacements come from [`TWIN_PORTS`], which never take the fast path:
-//! connection tracking sees all of them, so it never picks one that is in use.
+//! A client may use one source port for connections through several hosts. If all of them lead to
+//! one container, it would see a single connection. So the source port belongs to the host through
+//! which the client first used it, and nftables rules replace it in connections through other
+//! hosts. The programs remember the owner of each port and mark these connections ([`TWIN_MARK`]).
+//! The replacements come from [`TWIN_PORTS`], which never take the fast path: connection tracking
+//! sees all of them, so it never picks one that is in use.
 
 pub(crate) mod memory;
 
@@ -52,7 +53,8 @@ pub(crate) struct PortTarget {
 
 impl PortTarget {
     pub(crate) const LEN: usize = 8;
-    /// Highest device index that programs can store. A namespace reaches it only after a million containers.
+    /// Highest device index that programs can store. A namespace reaches it only after a million
+    /// containers.
     pub(crate) const MAX_DEVICES: u32 = DEVICE as u32;
     const BLOCK: i16 = 4;
 
@@ -113,13 +115,15 @@ pub(crate) fn from_host(setting: &Setting) -> Vec<Instruction> {
     })
 }
 
-/// Program for container interfaces: returns packets to the host through its interface with this index.
+/// Program for container interfaces: returns packets to the host through its interface with this
+/// index.
 pub(crate) fn from_containers(setting: &Setting, host_veth: u32) -> Vec<Instruction> {
     programmed(setting, |program, version, pass| {
         OUTWARD.hash(program, version, setting, pass);
         let memory = setting.memory;
         memory.recall(program, pass, pass);
-        // Only the container itself may reply, and connections that arrived by a carrier have no device.
+        // Only the container itself may reply, and connections that arrived by a carrier have no
+        // device.
         program.load(Word, R1, (R6, Context::Device as i16));
         program.mask(R8, IS_LONG | DEVICE);
         program.jump_if_both(R1, Compare::Unequal, R8, pass);
@@ -136,7 +140,8 @@ pub(crate) fn from_containers(setting: &Setting, host_veth: u32) -> Vec<Instruct
     })
 }
 
-/// Program for carriers: redirects no packet, but stores through which host a client first used a source port.
+/// Program for carriers: redirects no packet, but stores through which host a client first used a
+/// source port.
 pub(crate) fn from_peers(setting: &Setting) -> Vec<Instruction> {
     programmed(setting, |program, version, pass| {
         let (unknown, twin) = (program.label(), program.label());
@@ -160,8 +165,9 @@ pub(crate) fn from_peers(setting: &Setting) -> Vec<Instruction> {
     })
 }
 
-/// Leaves in R1 what is stored in place of a device for connections that arrive by a carrier: the last 20 bits of the
-/// peer's MAC. On `udp` they contain the whole peer number, on `vxlan` a part of the hash.
+/// Leaves in R1 what is stored in place of a device for connections that arrive by a carrier: the
+/// last 20 bits of the peer's MAC. On `udp` they contain the whole peer number, on `vxlan` a part
+/// of the hash.
 fn peer(program: &mut Assembler) {
     program.load(Word, R1, (R7, 8));
     program.shift_right(R1, 12);

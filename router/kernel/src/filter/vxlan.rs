@@ -1,11 +1,12 @@
-//! Filter rules for the `vxlan` carrier. VXLAN does not authenticate the sender. The host accepts it only from the
-//! outer address and inner MAC of a peer that has agreed to use it, and weft's namespace only accepts the peer's own
-//! overlay addresses from that MAC. For peers that agreed to use ESP, packets without it are dropped in both
-//! directions, even if the kernel's IPsec policies are missing. Hosts without trusted subnets and ESP have none of
-//! these rules.
+//! Filter rules for the `vxlan` carrier. VXLAN does not authenticate the sender. The host accepts
+//! it only from the outer address and inner MAC of a peer that has agreed to use it, and weft's
+//! namespace only accepts the peer's own overlay addresses from that MAC. For peers that agreed to
+//! use ESP, packets without it are dropped in both directions, even if the kernel's IPsec policies
+//! are missing. Hosts without trusted subnets and ESP have none of these rules.
 //!
-//! Packets are dropped unless a rule accepts them. The opposite, a rule that drops packets that are *not* in a set,
-//! would never match a fragment that ends before the inner header, and so accept it.
+//! Packets are dropped unless a rule accepts them. The opposite, a rule that drops packets that are
+//! *not* in a set, would never match a fragment that ends before the inner header, and so accept
+//! it.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -16,7 +17,8 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::rules;
 use weft_model::view::View;
 
-/// The chains on the host, with their number of rules. Any other number means that another program has changed them.
+/// The chains on the host, with their number of rules. Any other number means that another program
+/// has changed them.
 pub(crate) const HOST_CHAINS: [(&str, usize); 5] = [
     ("base_raw", 1),
     ("base_vxlan_in", 5),
@@ -51,8 +53,9 @@ pub struct CarrierTraffic {
     pub rx_bytes: u64,
 }
 
-/// Returns commands that count the traffic of these MACs. They extend an existing table, so that its counters continue.
-/// The rules are at the devices' own hooks, because an outgoing packet has no MAC addresses before.
+/// Returns commands that count the traffic of these MACs. They extend an existing table, so that
+/// its counters continue. The rules are at the devices' own hooks, because an outgoing packet has
+/// no MAC addresses before.
 pub(crate) fn counting(devices: &BTreeSet<&str>, macs: &[[u8; 6]]) -> String {
     let mut out = format!("add table netdev {NFT_TABLE}\n");
     let macs: Vec<String> = macs.iter().map(|mac| mac_text(*mac)).collect();
@@ -88,18 +91,19 @@ add rule netdev {NFT_TABLE} {chain} ether {end} @{set}"
     out
 }
 
-/// Returns the first rules of the host's chains for incoming and outgoing packets. They come first so that VXLAN
-/// packets pass no other rules.
+/// Returns the first rules of the host's chains for incoming and outgoing packets. They come first
+/// so that VXLAN packets pass no other rules.
 pub(super) fn host_first(view: &View) -> [Option<String>; 2] {
     let rule = |chain| format!("udp dport {VXLAN_PORT} goto {chain}");
     ["base_vxlan_in", "base_vxlan_sent"].map(|chain| view.vxlan.as_ref().map(|_| rule(chain)))
 }
 
-/// Adds the host's chains. The carrier's own packets come from weft's namespace, so no local user has a socket for
-/// them. They bypass connection tracking, which would cost more than the carrier itself.
+/// Adds the host's chains. The carrier's own packets come from weft's namespace, so no local user
+/// has a socket for them. They bypass connection tracking, which would cost more than the carrier
+/// itself.
 ///
-/// The peers are listed in anonymous sets. Between two packets of 50 KB, a named set's structures drop out of the
-/// processor's cache, and loading them again costs more than the rest of the chain.
+/// The peers are listed in anonymous sets. Between two packets of 50 KB, a named set's structures
+/// drop out of the processor's cache, and loading them again costs more than the rest of the chain.
 pub(super) fn host(table: &mut Table, view: &View) {
     let Some(vxlan) = &view.vxlan else { return };
     let (mut received, mut sent) = (Vec::new(), rules!["meta skuid >= 0 counter drop"]);
@@ -122,8 +126,9 @@ pub(super) fn host(table: &mut Table, view: &View) {
     table.base_chain("base_vxlan_through", hook, Policy::Accept, rules);
 }
 
-/// Returns two anonymous sets: the peers' outer addresses with and without the inner source MAC. The MAC follows the UDP
-/// header (64 bits), the VXLAN header (64) and the inner destination MAC (48).
+/// Returns two anonymous sets: the peers' outer addresses with and without the inner source MAC.
+/// The MAC follows the UDP header (64 bits), the VXLAN header (64) and the inner destination MAC
+/// (48).
 fn listed(vxlan: &VxlanView, seal: Seal, family: Family) -> (String, String) {
     let is_among = |peer: &&VxlanPeer| peer.seal == seal && Family::of(peer.addr) == family;
     let peers = || vxlan.peers.iter().filter(is_among);
@@ -144,7 +149,8 @@ fn listed(vxlan: &VxlanView, seal: Seal, family: Family) -> (String, String) {
     (anonymous(senders), anonymous(addresses))
 }
 
-/// Adds the sets of weft's namespace: the peers' MACs, and the overlay addresses that each may send from.
+/// Adds the sets of weft's namespace: the peers' MACs, and the overlay addresses that each may send
+/// from.
 pub(super) fn netns_sets(table: &mut Table, view: &View) {
     let Some(vxlan) = &view.vxlan else { return };
     let macs = vxlan.peers.iter().map(|peer| mac_text(peer.mac));
@@ -163,9 +169,9 @@ pub(super) fn netns_sets(table: &mut Table, view: &View) {
     }
 }
 
-/// Adds the chains of weft's namespace that check the sender, as the daemon does for packets from `wu0`. They also
-/// clear the packet mark of outgoing packets. The mark identifies a peer in this namespace, but may have another
-/// meaning where the outer packet is routed.
+/// Adds the chains of weft's namespace that check the sender, as the daemon does for packets from
+/// `wu0`. They also clear the packet mark of outgoing packets. The mark identifies a peer in this
+/// namespace, but may have another meaning where the outer packet is routed.
 pub(super) fn netns_chains(table: &mut Table, view: &View) {
     if view.vxlan.is_none() {
         return;

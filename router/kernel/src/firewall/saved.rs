@@ -128,7 +128,8 @@ fn device(name: &str) -> Vec<u8> {
     }
 }
 
-/// Translates a protocol name. Unknown protocols become 255, which is reserved: weft's ports only use TCP and UDP.
+/// Translates a protocol name. Unknown protocols become 255, which is reserved: weft's ports only
+/// use TCP and UDP.
 fn protocol(name: &str) -> Vec<u8> {
     let number = match name {
         "tcp" => 6,

@@ -1,4 +1,5 @@
-//! Access to nftables by nft(8) and netlink, tables that belong to a socket, and the rules of other firewalls.
+//! Access to nftables by nft(8) and netlink, tables that belong to a socket, and the rules of other
+//! firewalls.
 
 pub(crate) mod command;
 pub(crate) mod encode;

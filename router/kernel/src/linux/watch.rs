@@ -1,5 +1,5 @@
-//! Watches the kernel for changes by other programs. Periodic reconciliation would find them, too; notifications make
-//! the reaction immediate.
+//! Watches the kernel for changes by other programs. Periodic reconciliation would find them, too;
+//! notifications make the reaction immediate.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,11 +42,12 @@ const SYSCTLS: u32 = group(24) | group(25);
 const NEXT_HOP: u32 = group(32);
 const NFTABLES: u32 = group(7);
 
-/// A change in the kernel. weft's own changes are reported, too: the reconciliation that follows finds nothing to do.
+/// A change in the kernel. weft's own changes are reported, too: the reconciliation that follows
+/// finds nothing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KernelEvent {
-    /// A container's interface is gone, because the container ended or someone deleted it. Contains the interface name
-    /// from [`crate::veth_name`].
+    /// A container's interface is gone, because the container ended or someone deleted it. Contains
+    /// the interface name from [`crate::veth_name`].
     VethGone(String),
     /// Links, routes, rules, neighbours or next hops in weft's namespace changed.
     Netns,
@@ -58,8 +59,8 @@ pub enum KernelEvent {
     HostAddresses,
     /// nftables rules on the host changed, weft's or others'.
     HostRules,
-    /// A peer's ESP packets arrive from a new UDP port because of a NAT. Contains the new source address. The kernel
-    /// has authenticated the packet.
+    /// A peer's ESP packets arrive from a new UDP port because of a NAT. Contains the new source
+    /// address. The kernel has authenticated the packet.
     EspPort(PeerNumber, (IpAddr, u16)),
 }
 
@@ -85,7 +86,8 @@ impl Source {
 
 /// The kind of notifications from a socket.
 enum Subject {
-    /// Changes, which are reported as `event`. `besides` extracts a more specific event from some messages.
+    /// Changes, which are reported as `event`. `besides` extracts a more specific event from some
+    /// messages.
     Changes {
         event: KernelEvent,
         besides: fn(&Message) -> Option<KernelEvent>,
@@ -94,8 +96,8 @@ enum Subject {
     EspPorts,
 }
 
-/// Watches both namespaces on a separate thread. `on_event` is called once per kind of event for each burst of
-/// notifications. It must not block for long and must not drop the [`Watch`].
+/// Watches both namespaces on a separate thread. `on_event` is called once per kind of event for
+/// each burst of notifications. It must not block for long and must not drop the [`Watch`].
 pub fn watch(
     host: &Host,
     netns: &WeftNetns,

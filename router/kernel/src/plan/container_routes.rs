@@ -1,11 +1,12 @@
 //! Plans the routes inside containers. Pure.
 //!
-//! The first of weft's interfaces by name gets a route to the whole cluster, and the default route unless another network of
-//! the container has it. The other interfaces only get routes to their own networks.
+//! The first of weft's interfaces by name gets a route to the whole cluster, and the default route
+//! unless another network of the container has it. The other interfaces only get routes to their
+//! own networks.
 //!
-//! Packets that already have a source address must leave by the interface with that address, because weft drops them
-//! elsewhere. This needs ip rules, which slow down every route look-up. So they are only added if there are several
-//! interfaces to choose from.
+//! Packets that already have a source address must leave by the interface with that address,
+//! because weft drops them elsewhere. This needs ip rules, which slow down every route look-up. So
+//! they are only added if there are several interfaces to choose from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,8 +26,8 @@ pub(crate) struct ContainerInterface {
     /// Interface index.
     pub(crate) index: u32,
     pub(crate) ip: Ipv4Addr,
-    /// Whether IPv6 is enabled on it. Users disable it by sysctl, and engines enable it after they have set the IPv4
-    /// address.
+    /// Whether IPv6 is enabled on it. Users disable it by sysctl, and engines enable it after they
+    /// have set the IPv4 address.
     pub(crate) ipv6: bool,
 }
 
@@ -47,9 +48,10 @@ pub enum RoutedBy {
     Engine,
 }
 
-/// Plans what weft adds if the container engine configures the main table: routes to the virtual IPs, and default routes
-/// for containers without another one, such as those that have left the network that provided it. A route to the whole
-/// cluster would make Docker refuse the container's next network.
+/// Plans what weft adds if the container engine configures the main table: routes to the virtual
+/// IPs, and default routes for containers without another one, such as those that have left the
+/// network that provided it. A route to the whole cluster would make Docker refuse the container's
+/// next network.
 pub(crate) fn plan_beside_engine(
     (addresses, networks): (&AddressPlan, &[NetworkView]),
     interfaces: Vec<ContainerInterface>,
@@ -72,8 +74,8 @@ pub(crate) fn plan_beside_engine(
     let vips = addresses.vips();
     let is_default = !others.routes.contains(&Ipv4Net::default().into());
     for interface in &interfaces {
-        // Several of the container's networks can reach them. The network with the lowest number is preferred, and
-        // internal ones come last, because nothing leaves them.
+        // Several of the container's networks can reach them. The network with the lowest number is
+        // preferred, and internal ones come last, because nothing leaves them.
         let network = addresses.network_number(interface.ip);
         let last = if is_internal(networks, interface.ip) {
             1 << 16
@@ -112,7 +114,8 @@ pub(crate) fn plan_container_routes(
     mut interfaces: Vec<ContainerInterface>,
     others: &OtherNetworks,
 ) -> Kernel {
-    // By length first, so that `eth10` comes after `eth9`. Internal networks lead nowhere else, so they come last.
+    // By length first, so that `eth10` comes after `eth9`. Internal networks lead nowhere else, so
+    // they come last.
     interfaces.sort_by_cached_key(|interface| {
         let internal = is_internal(networks, interface.ip);
         (internal, interface.name.len(), interface.name.clone())
@@ -177,7 +180,8 @@ impl RoutePlanner<'_> {
         let neighbour = (interface.name.clone(), addresses.gateway);
         self.kernel.neighbours.insert(neighbour, GATEWAY_MAC);
         if addresses.gateway.is_ipv4() {
-            // Not needed for forwarding, but `ip route get` and programs that read the table expect it.
+            // Not needed for forwarding, but `ip route get` and programs that read the table expect
+            // it.
             let via = Via::Device(interface.name.clone());
             self.route(MAIN_TABLE, addresses.gateway.into(), via);
         }
@@ -247,7 +251,8 @@ mod tests {
         plan_container_routes((&addresses, &networks), interfaces, others)
     }
 
-    /// Returns destination and interface of the IPv4 routes in the main table, without those to gateways.
+    /// Returns destination and interface of the IPv4 routes in the main table, without those to
+    /// gateways.
     fn destinations(kernel: &Kernel) -> Vec<String> {
         let routes = kernel.routes.iter().filter(|(key, _)| {
             key.table == MAIN_TABLE && key.to.addr().is_ipv4() && key.to.prefix_len() < 32

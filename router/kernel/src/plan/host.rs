@@ -1,4 +1,5 @@
-//! Plans the host's own network namespace, and chooses the routing table for its routes to the cluster. Pure.
+//! Plans the host's own network namespace, and chooses the routing table for its routes to the
+//! cluster. Pure.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,7 +22,8 @@ use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction
 pub struct HostPlan {
     /// Addresses and neighbours of `weft0`, and the routes to the cluster (in the main table).
     pub kernel: Kernel,
-    /// Whether the host must forward packets, for published ports or for containers' outgoing traffic.
+    /// Whether the host must forward packets, for published ports or for containers' outgoing
+    /// traffic.
     pub forward: bool,
     /// Whether the kernel supports IPv6.
     pub ipv6: bool,
@@ -74,7 +76,8 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     }
 }
 
-/// Delivers packets with the relay mark to the daemon's sockets, whatever their destination address is.
+/// Delivers packets with the relay mark to the daemon's sockets, whatever their destination address
+/// is.
 fn add_relay_routes(kernel: &mut Kernel, ipv6: bool) {
     let any4: IpNet = Ipv4Net::default().into();
     let any6: IpNet = Ipv6Net::default().into();
@@ -128,13 +131,14 @@ fn add_cluster_routes(
 }
 
 impl HostPlan {
-    /// Returns the plan adapted to other programs' routing. If a family has routes or ip rules that could take
-    /// precedence, weft's routes move to their own table, with a rule before all others. This is avoided otherwise: the
-    /// first additional ip rule in a namespace makes the kernel evaluate the rules for every route look-up
-    /// (`fib_has_custom_rules`), which costs VXLAN 3 % of its throughput.
+    /// Returns the plan adapted to other programs' routing. If a family has routes or ip rules that
+    /// could take precedence, weft's routes move to their own table, with a rule before all others.
+    /// This is avoided otherwise: the first additional ip rule in a namespace makes the kernel
+    /// evaluate the rules for every route look-up (`fib_has_custom_rules`), which costs VXLAN 3 %
+    /// of its throughput.
     ///
-    /// The rule covers the cluster's whole range. Unclaimed parts have no route in the table, so the next rules apply
-    /// to them.
+    /// The rule covers the cluster's whole range. Unclaimed parts have no route in the table, so
+    /// the next rules apply to them.
     pub(crate) fn with_other_routing(&self, others: &OtherRouting) -> Kernel {
         let mut kernel = self.kernel.clone();
         for family in self.conflicting(others) {
@@ -162,7 +166,8 @@ impl HostPlan {
         kernel
     }
 
-    /// Returns the families in which others have ip rules, or routes into the ranges that weft routes to the cluster.
+    /// Returns the families in which others have ip rules, or routes into the ranges that weft
+    /// routes to the cluster.
     fn conflicting(&self, others: &OtherRouting) -> BTreeSet<Family> {
         let main = self
             .kernel

@@ -1,7 +1,7 @@
-//! Source-based routing for hosts with several uplinks, each with a default route. The kernel sends all packets by the
-//! preferred uplink, where the other provider's addresses don't work. So weft's datagrams leave by the uplink that
-//! their source address belongs to. When one provider fails, peers that use the address of the other one still get
-//! replies.
+//! Source-based routing for hosts with several uplinks, each with a default route. The kernel sends
+//! all packets by the preferred uplink, where the other provider's addresses don't work. So weft's
+//! datagrams leave by the uplink that their source address belongs to. When one provider fails,
+//! peers that use the address of the other one still get replies.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +12,8 @@ use weft_model::layout::HOST_TABLE;
 use super::METRIC_ROUTE;
 use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
 
-/// Directly before the kernel's rule for the main table, so that other programs' rules take precedence.
+/// Directly before the kernel's rule for the main table, so that other programs' rules take
+/// precedence.
 const PRIORITY: u32 = 32_764;
 /// Maximum number of addresses that get rules.
 const MAX: usize = 16;
@@ -26,8 +27,8 @@ pub(crate) struct Uplink {
     pub(crate) gateway: Option<IpAddr>,
 }
 
-/// Routes datagrams from each of these addresses and `ports` by the address's own uplink. Routes more specific than a
-/// default route still take precedence.
+/// Routes datagrams from each of these addresses and `ports` by the address's own uplink. Routes
+/// more specific than a default route still take precedence.
 pub(crate) fn add_uplinks(kernel: &mut Kernel, uplinks: &[Uplink], ports: &BTreeSet<u16>) {
     for uplink in uplinks.iter().take(MAX) {
         let family = Family::of(&uplink.address);

@@ -50,7 +50,8 @@ fn service(name: &str, vip: Ipv4Addr, published: u16) -> Service {
     ServiceSpec::new(label(name), ports).at(vip)
 }
 
-/// Creates a view in which containers 0 and 1 are backends of `web`. Service `empty` has no backend.
+/// Creates a view in which containers 0 and 1 are backends of `web`. Service `empty` has no
+/// backend.
 fn view(lab: &Lab, web: &[usize]) -> View {
     let me = NodeId([1; 32]);
     let endpoint = |n: usize| Endpoint {
@@ -117,7 +118,8 @@ fn ask(ns: &Ns, kind: Type, from: Option<SocketAddr>, to: SocketAddr) -> (String
     parse_reply(&reply.unwrap_or_else(|e| panic!("{to}: {e}")))
 }
 
-/// Sends requests from many ports. Returns the servers that replied, and the client addresses that they saw.
+/// Sends requests from many ports. Returns the servers that replied, and the client addresses that
+/// they saw.
 fn ask_often(ns: &Ns, to: SocketAddr) -> (BTreeSet<String>, BTreeSet<IpAddr>) {
     let mut names = BTreeSet::new();
     let mut seen = BTreeSet::new();

@@ -1,4 +1,5 @@
-//! Connections of the host from before weft was started continue while weft runs and after it has stopped.
+//! Connections of the host from before weft was started continue while weft runs and after it has
+//! stopped.
 
 use std::net::Ipv4Addr;
 
@@ -136,8 +137,8 @@ impl Network {
     }
 }
 
-/// Returns a command that sends requests until a reply arrives. The first ones on a new link may be lost, because the
-/// kernel only sends packets a moment after the link is up.
+/// Returns a command that sends requests until a reply arrives. The first ones on a new link may be
+/// lost, because the kernel only sends packets a moment after the link is up.
 fn ask(to: &str, seconds: u8) -> String {
     format!("ping -n -i0.2 -c1 -w{seconds} {to}")
 }

@@ -1,4 +1,5 @@
-//! DNS queries of a namespace's programs are redirected to weft's sockets there, but weft's own queries are not.
+//! DNS queries of a namespace's programs are redirected to weft's sockets there, but weft's own
+//! queries are not.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -26,7 +27,8 @@ fn hears(socket: &UdpSocket) -> (String, SocketAddr) {
     )
 }
 
-/// A program that queries a server, which need not exist, and only accepts replies from that address.
+/// A program that queries a server, which need not exist, and only accepts replies from that
+/// address.
 struct Program(UdpSocket);
 
 impl Program {
@@ -90,7 +92,8 @@ fn queries_are_redirected_and_their_original_server_is_known() {
         engine.send_to(b"me", weft).unwrap();
         assert_eq!(hears(&onward).0, "me");
         drop(onward);
-        // While another test starts a command, the new process has duplicates of all sockets. So they may close later.
+        // While another test starts a command, the new process has duplicates of all sockets. So
+        // they may close later.
         let mut program = None;
         eventually("the port is free", || {
             program = UdpSocket::bind(weft).ok();

@@ -457,7 +457,8 @@ fn settings_of_the_first_release_are_taken_over_and_restored() {
     on_a_host(|lab| {
         let _lan = lab.lan();
         let before = snapshot();
-        // The state as that release left it: everything enabled, with the previous values in its format.
+        // The state as that release left it: everything enabled, with the previous values in its
+        // format.
         let boot = read("/proc/sys/kernel/random/boot_id").unwrap();
         let devices = ["default", "lo", "up0"];
         let own = |family: &str| {

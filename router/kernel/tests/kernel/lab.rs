@@ -1,4 +1,5 @@
-//! A simulated host for each test: a network namespace with weft's namespace and containers, removed in any case.
+//! A simulated host for each test: a network namespace with weft's namespace and containers,
+//! removed in any case.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +27,8 @@ use weft_model::{
     AddressPlan, ClusterId, EndpointId, Generation, Label, NodeId, PeerNumber, Proto,
 };
 
-/// Returns the base filter with the sets that the balancer's rules declare, and these elements of `published4`.
+/// Returns the base filter with the sets that the balancer's rules declare, and these elements of
+/// `published4`.
 pub(crate) fn with_published(mut filter: Table, elements: &[&str]) -> Table {
     let types = |addr| format!("{addr} . inet_proto . inet_service");
     filter.set("published4", SetKind::Plain, types("ipv4_addr"), elements);
@@ -47,7 +49,8 @@ pub(crate) fn on_a_host(test: impl FnOnce(&mut Lab) + Send) {
     std::thread::scope(|scope| {
         let worker = scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET).expect("these tests need root");
-            // Without duplicate address detection, because an address's state would change between two snapshots.
+            // Without duplicate address detection, because an address's state would change between
+            // two snapshots.
             sh("sysctl -qw net.ipv6.conf.all.accept_dad=0 net.ipv6.conf.default.accept_dad=0");
             sh("ip link set lo up");
             let mut lab = Lab::new();
@@ -323,8 +326,8 @@ fn switches() -> String {
     text + &read("/proc/sys/net/ipv4/ip_forward").unwrap()
 }
 
-/// Repeats a call that a signal interrupts. Linux doesn't restart calls on a socket with a timeout, and other tests' commands
-/// send `SIGCHLD`.
+/// Repeats a call that a signal interrupts. Linux doesn't restart calls on a socket with a timeout,
+/// and other tests' commands send `SIGCHLD`.
 pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {

@@ -1,4 +1,5 @@
-//! Converts the balancer's plan for the table of services, and to rules for tests that evaluate only rules.
+//! Converts the balancer's plan for the table of services, and to rules for tests that evaluate
+//! only rules.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -1,5 +1,6 @@
-//! Tests of the adapters with the real kernel. Each test creates its own host, a network namespace with weft's
-//! namespace and containers, and removes it in any case. The tests need root and fail without it.
+//! Tests of the adapters with the real kernel. Each test creates its own host, a network namespace
+//! with weft's namespace and containers, and removes it in any case. The tests need root and fail
+//! without it.
 
 // The lint knows test functions, but not their helpers.
 #![allow(clippy::unwrap_used)]

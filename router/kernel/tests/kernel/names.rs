@@ -1,4 +1,5 @@
-//! Names and labels are text from users, images and other programs. No text may change a packet filter rule.
+//! Names and labels are text from users, images and other programs. No text may change a packet
+//! filter rule.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,8 +61,8 @@ fn text() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Renames everything. Names that were equal remain equal, because services select containers by name. The texts are also used
-/// unchanged, where any text is possible.
+/// Renames everything. Names that were equal remain equal, because services select containers by
+/// name. The texts are also used unchanged, where any text is possible.
 fn rename(view: &mut View, texts: &[String]) {
     let mut valid = texts
         .iter()
@@ -95,7 +96,8 @@ proptest! {
     #[test]
     fn ten_thousand_names_change_no_rule(view in views(1..=HOSTS), texts in vec(text(), NAMES)) {
         let mut view = view;
-        // Policies select containers by name. Their sets and chains are called by hashes of the names.
+        // Policies select containers by name. Their sets and chains are called by hashes of the
+        // names.
         view.rules.clear();
         let mut other = view.clone();
         rename(&mut other, &texts);

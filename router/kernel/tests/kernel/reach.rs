@@ -1,5 +1,6 @@
-//! Checks that the rules of all hosts together accept exactly what [`reach`] allows. For generated clusters, the rules
-//! are evaluated in the test. For some of them, real packets verify that evaluation.
+//! Checks that the rules of all hosts together accept exactly what [`reach`] allows. For generated
+//! clusters, the rules are evaluated in the test. For some of them, real packets verify that
+//! evaluation.
 
 pub(crate) mod journey;
 mod rules;
@@ -142,8 +143,9 @@ proptest! {
                 n => {
                     let from = &view.endpoints[n];
                     let ip = both(&view.plan, from.ip)[family];
-                    // No rule of the cluster applies to packets that a host sends to the network around it, or that any
-                    // endpoint sends to itself. Unclaimed addresses belong to the network around the hosts.
+                    // No rule of the cluster applies to packets that a host sends to the network
+                    // around it, or that any endpoint sends to itself. Unclaimed addresses belong
+                    // to the network around the hosts.
                     let is_host = from.kind == EndpointKind::Host;
                     let is_around = |ip| match ip {
                         IpAddr::V4(ip) => !claims::holds(&claimed, ip),
@@ -227,7 +229,8 @@ fn the_kernel_evaluates_the_rules_in_the_same_way() {
             nft::apply(place, &Table::merged([&services, &base])).unwrap();
             let mut services = ServiceTable::default();
             services.reconcile(place, &service_map(&balance)).unwrap();
-            // Without this, the kernel sends only one ICMP error per second, and clients wait for it.
+            // Without this, the kernel sends only one ICMP error per second, and clients wait for
+            // it.
             lab.in_weft_netns("sysctl -qw net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0");
             let listeners = Listeners::open(&containers);
             let cluster = Cluster::of(&view);
@@ -262,7 +265,8 @@ fn the_kernel_evaluates_the_rules_in_the_same_way() {
                 }
             }
             closed += refused.len();
-            // In parallel, because over IPv6 a client only gets the error when it retries after a second.
+            // In parallel, because over IPv6 a client only gets the error when it retries after a
+            // second.
             std::thread::scope(|scope| {
                 for (container, to, port, what) in refused {
                     scope.spawn(move || assert!(connect(container, to, port).is_err(), "{what}"));

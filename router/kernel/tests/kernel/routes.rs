@@ -34,7 +34,8 @@ fn further(lab: &mut Lab, container: &Container, ip: [u8; 4], ifname: &str) -> C
     further
 }
 
-/// Checks both directions and both IP versions. The filter drops packets with a wrong source address.
+/// Checks both directions and both IP versions. The filter drops packets with a wrong source
+/// address.
 fn meets(lab: &Lab, container: &Container, addresses: &[Container], others: &[&Container]) {
     for other in others {
         assert!(container.pings(other.ip), "to {}", other.ip);

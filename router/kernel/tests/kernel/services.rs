@@ -1,4 +1,5 @@
-//! The table of services in the kernel: it matches the plan, and a change only touches what differs.
+//! The table of services in the kernel: it matches the plan, and a change only touches what
+//! differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;

@@ -36,7 +36,8 @@ fn own_mac() -> [u8; 6] {
     vxlan_mac(&NodeId([1; 32]))
 }
 
-/// Creates the view and the filter of a host that accepts VXLAN from these peers. Returns the device's index.
+/// Creates the view and the filter of a host that accepts VXLAN from these peers. Returns the
+/// device's index.
 fn trusting(lab: &mut Lab, peers: Vec<VxlanPeer>) -> u32 {
     let mac = own_mac();
     let host = peers.first().map(|peer| peer.addr);

@@ -103,7 +103,8 @@ pub struct Progress {
 pub struct FarEnd {
     /// Overlay address of the asking host. Only that host is served.
     pub from: Ipv4Addr,
-    /// First bytes of everything that the asking host sends, as 32 hexadecimal digits. A repeated request gets the same answer.
+    /// First bytes of everything that the asking host sends, as 32 hexadecimal digits. A repeated
+    /// request gets the same answer.
     pub key: String,
     /// Time after which it ends by itself.
     pub seconds: u32,

@@ -1,4 +1,5 @@
-//! `weft flows --placement`: finds containers that exchange most of their traffic with distant ones, and better hosts for them.
+//! `weft flows --placement`: finds containers that exchange most of their traffic with distant
+//! ones, and better hosts for them.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

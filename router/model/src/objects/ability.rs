@@ -1,5 +1,6 @@
-//! Abilities: features that were added after the first version. Each member announces its own in its record and in its
-//! handshakes. A feature that others would lose or misread is used only once all members support it.
+//! Abilities: features that were added after the first version. Each member announces its own in
+//! its record and in its handshakes. A feature that others would lose or misread is used only once
+//! all members support it.
 
 use std::ops::BitAnd;
 
@@ -10,25 +11,29 @@ pub struct Abilities(pub u32);
 impl Abilities {
     /// Reads records with additional fields, and ignores unknown ones.
     pub const LONGER_VALUES: Abilities = Abilities(1);
-    /// Checks the health of its containers, leaves out those of others that fail, and reports when its rules include
-    /// another member's records.
+    /// Checks the health of its containers, leaves out those of others that fail, and reports when
+    /// its rules include another member's records.
     pub const HEALTH: Abilities = Abilities(2);
     /// Reports its observations along a path through the cluster ([`crate::diagnostics`]).
     pub const DIAGNOSTICS: Abilities = Abilities(4);
-    /// Enforces policies: keeps traffic inside of internal networks, and refuses what no rule allows.
+    /// Enforces policies: keeps traffic inside of internal networks, and refuses what no rule
+    /// allows.
     pub const POLICY: Abilities = Abilities(8);
     /// Accepts two secrets of the cluster while its members replace one by the other.
     pub const REKEYING: Abilities = Abilities(16);
     /// Distributes multicast and broadcast packets among containers.
     pub const MULTICAST: Abilities = Abilities(32);
-    /// Enforces wildcards, several conditions, `@internet` and `@host/` in rules, and the sources of published ports. Reports
-    /// the routes of its containers.
+    /// Enforces wildcards, several conditions, `@internet` and `@host/` in rules, and the sources
+    /// of published ports. Reports the routes of its containers.
     pub const EXTENDED_POLICY: Abilities = Abilities(64);
-    /// Deletes the records that a sweep voids and those of removed nodes, acts on pending removals, and accepts a long roster.
+    /// Deletes the records that a sweep voids and those of removed nodes, acts on pending removals,
+    /// and accepts a long roster.
     pub const CLEANUP: Abilities = Abilities(128);
-    /// Keeps all labels of its containers and answers questions for them. Runs the checks of containers without a service.
+    /// Keeps all labels of its containers and answers questions for them. Runs the checks of
+    /// containers without a service.
     pub const DETAILS: Abilities = Abilities(256);
-    /// Accepts the machines of attached LANs, and keeps the name and address of an outside target while its gateway is down.
+    /// Accepts the machines of attached LANs, and keeps the name and address of an outside target
+    /// while its gateway is down.
     pub const EXTERNAL: Abilities = Abilities(512);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(

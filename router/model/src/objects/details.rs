@@ -1,7 +1,8 @@
-//! Details of a container that don't fit its record: all of its labels, and what its engine knows. Only its own host stores
-//! them. Other hosts fetch them by a question if they need them.
+//! Details of a container that don't fit its record: all of its labels, and what its engine knows.
+//! Only its own host stores them. Other hosts fetch them by a question if they need them.
 //!
-//! The record has the labels that every host needs ([`Details::apply_to`]), and the revision of the details.
+//! The record has the labels that every host needs ([`Details::apply_to`]), and the revision of the
+//! details.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,9 +42,11 @@ const TOOLS: [&str; 6] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Details {
-    /// Time of the last change, in microseconds since 1970. A hash would let other hosts guess secrets.
+    /// Time of the last change, in microseconds since 1970. A hash would let other hosts guess
+    /// secrets.
     pub revision: u64,
-    /// 64 hexadecimal digits, equal for all endpoints of a container. The engine's id, if it has one.
+    /// 64 hexadecimal digits, equal for all endpoints of a container. The engine's id, if it has
+    /// one.
     pub id: String,
     /// Name as the engine writes it.
     pub name: String,
@@ -111,8 +114,9 @@ impl Details {
         self.labels = labels.into_iter().collect();
     }
 
-    /// Sets the labels of the container's record. The interpreted ones stay. While there is room, it adds [`common_labels`], then
-    /// those with the `selected` keys, and then some plain ones, which `weft ps` shows on all hosts.
+    /// Sets the labels of the container's record. The interpreted ones stay. While there is room,
+    /// it adds [`common_labels`], then those with the `selected` keys, and then some plain ones,
+    /// which `weft ps` shows on all hosts.
     pub fn apply_to(&self, endpoint: &mut Endpoint, selected: &BTreeSet<String>) {
         let reports = [HEALTH_LABEL, GROUPS_LABEL].map(|key| endpoint.labels.remove_entry(key));
         endpoint.labels.retain(|key, _| is_interpreted(key));
@@ -158,7 +162,8 @@ impl Details {
 }
 
 impl Endpoint {
-    /// Whether its record leaves this many bytes, besides the room for draining and the result of a check.
+    /// Whether its record leaves this many bytes, besides the room for draining and the result of a
+    /// check.
     pub fn has_room(&self, bytes: usize) -> bool {
         Object::Endpoint(self.clone())
             .encode(Lineage::default())

@@ -27,7 +27,8 @@ pub enum ToDrain {
     Endpoint(EndpointId),
     /// A container of this host, by name, address or id.
     Container(String),
-    /// Backends of a service: all on this host, or a single one on any host, by name, address or id.
+    /// Backends of a service: all on this host, or a single one on any host, by name, address or
+    /// id.
     Service(ServiceName, Option<String>),
     /// All present and future containers of a node: this one, or another one by name or id.
     Node(Option<String>),
@@ -50,7 +51,8 @@ pub struct DrainedRow {
     pub id: EndpointId,
     pub name: Label,
     pub ip: Ipv4Addr,
-    /// It gets no new connections. After `undo` that has another reason: it may be drained both by itself and with its host.
+    /// It gets no new connections. After `undo` that has another reason: it may be drained both by
+    /// itself and with its host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// It still gets connections, because a service has no other healthy backend.

@@ -17,7 +17,8 @@ pub const MAX_LABEL_COUNT: usize = 16;
 /// Most bytes in the key of such a label, and in its value.
 pub const MAX_LABEL_PART: usize = 63;
 
-/// Label with names that contain dots, such as `mail.example.com`, separated by commas. Every version keeps labels.
+/// Label with names that contain dots, such as `mail.example.com`, separated by commas. Every
+/// version keeps labels.
 pub const FULL_NAMES_LABEL: &str = "weft.names";
 /// Label of a Kubernetes pod whose CNI configuration has the key `kubernetes`.
 pub const POD_LABEL: &str = "weft.pod";
@@ -47,12 +48,12 @@ pub struct AttachRequest {
     /// The container's id, if a runtime gave one. `detach`, `check` and garbage collection use it.
     #[serde(default)]
     pub container_id: Option<String>,
-    /// The container has name servers of its own, or may get some, so nobody writes weft's into its `resolv.conf`. weft
-    /// makes its names available beside theirs.
+    /// The container has name servers of its own, or may get some, so nobody writes weft's into its
+    /// `resolv.conf`. weft makes its names available beside theirs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_name_servers: bool,
-    /// Container engine with a container of this id. Whenever the engine starts it again, with a new namespace, weft
-    /// attaches it again with the same address.
+    /// Container engine with a container of this id. Whenever the engine starts it again, with a
+    /// new namespace, weft attaches it again with the same address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<Engine>,
 }
@@ -125,8 +126,9 @@ pub enum Which {
     Target(Target, String),
     /// By container id and interface, as in CNI.
     Container(String, String),
-    /// All on this host whose container id begins with the first value, except those in the list of (container id,
-    /// interface). It is for CNI's GC, which concerns a single network configuration.
+    /// All on this host whose container id begins with the first value, except those in the list of
+    /// (container id, interface). It is for CNI's GC, which concerns a single network
+    /// configuration.
     AllContainersBut(String, Vec<(String, String)>),
 }
 
@@ -172,7 +174,8 @@ pub struct Endpoint {
     pub kind: EndpointKind,
     pub names: Vec<EndpointName>,
     pub network: NetworkName,
-    /// IPv4 address. The IPv6 address is derived from it ([`AddressPlan::v6`](crate::AddressPlan::v6)).
+    /// IPv4 address. The IPv6 address is derived from it
+    /// ([`AddressPlan::v6`](crate::AddressPlan::v6)).
     pub ip: Ipv4Addr,
     /// Labels for selectors.
     pub labels: BTreeMap<String, String>,

@@ -1,6 +1,7 @@
 //! External endpoints: machines that run no weft, and join through one host, their gateway.
 //!
-//! Each is stored as a container with one of three labels, which every version keeps. The record is its only state.
+//! Each is stored as a container with one of three labels, which every version keeps. The record is
+//! its only state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +36,8 @@ pub const EXTERNAL_LABELS: [&str; 6] = [
 pub enum External {
     /// A server behind the gateway, which translates the endpoint's address to the server's.
     Outside(OutsideTarget),
-    /// Clients that enter through the gateway with their own addresses. No packet has the endpoint's address.
+    /// Clients that enter through the gateway with their own addresses. No packet has the
+    /// endpoint's address.
     Lan(Vec<IpNet>),
     /// A device with the endpoint's address.
     Wireguard(PublicKey),
@@ -180,7 +182,8 @@ impl Endpoint {
         self.labels.get(WIREGUARD_LABEL)?.parse().ok()
     }
 
-    /// Whether both are the same outside target. An address does not show that, because two sites may use the same subnet.
+    /// Whether both are the same outside target. An address does not show that, because two sites
+    /// may use the same subnet.
     pub fn is_same_target(&self, other: &Self) -> bool {
         let shares_name = || match (self.outside_name(), other.outside_name()) {
             (None, None) => self.names.first() == other.names.first(),

@@ -1,7 +1,7 @@
 //! Multicast groups that containers have joined, as their own hosts report them.
 //!
-//! They are stored in a label of the endpoint, because every version keeps labels, and so that they disappear with the
-//! endpoint.
+//! They are stored in a label of the endpoint, because every version keeps labels, and so that they
+//! disappear with the endpoint.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,7 +19,8 @@ const WILDCARD: &str = "*";
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Groups {
     Listed(BTreeSet<IpAddr>),
-    /// So many that the endpoint gets the packets of all groups. Its kernel ignores those of other groups.
+    /// So many that the endpoint gets the packets of all groups. Its kernel ignores those of other
+    /// groups.
     Every,
 }
 
@@ -59,7 +60,8 @@ impl Groups {
     }
 }
 
-/// Whether weft distributes packets to this address: multicast groups that leave the host, and the limited broadcast address.
+/// Whether weft distributes packets to this address: multicast groups that leave the host, and the
+/// limited broadcast address.
 pub fn is_group(ip: IpAddr) -> bool {
     is_for_all(ip) || must_be_joined(ip)
 }
@@ -77,8 +79,9 @@ const ALL_SYSTEMS: Ipv4Addr = Ipv4Addr::new(224, 0, 0, 1);
 /// All nodes on a link (RFC 4291 §2.7.1).
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
-/// Whether this is a group that programs join. Kernels join the others by themselves: those of routers, and those for neighbour
-/// discovery (RFC 4291 §2.7.1) and for reports of groups (RFC 3376 §4.2.14, RFC 3810 §5.2.14).
+/// Whether this is a group that programs join. Kernels join the others by themselves: those of
+/// routers, and those for neighbour discovery (RFC 4291 §2.7.1) and for reports of groups (RFC 3376
+/// §4.2.14, RFC 3810 §5.2.14).
 fn must_be_joined(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_multicast() && !matches!(ip.octets(), [224, 0, 0, 0..=2 | 22]),

@@ -1,7 +1,9 @@
-//! Health of an endpoint, as its own host reports it: results of health checks, and whether it is being drained.
+//! Health of an endpoint, as its own host reports it: results of health checks, and whether it is
+//! being drained.
 //!
-//! It is stored in a label of the endpoint, because every version keeps labels, and so that it disappears with the
-//! endpoint. The label of a host's own endpoint applies to all containers of the host.
+//! It is stored in a label of the endpoint, because every version keeps labels, and so that it
+//! disappears with the endpoint. The label of a host's own endpoint applies to all containers of
+//! the host.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,7 +14,8 @@ use super::Endpoint;
 use crate::{Label, ServiceName};
 
 pub const HEALTH_LABEL: &str = "weft.health";
-/// Label with a [`Condition`] by the engine's own health check. Absent while that passes, and without one.
+/// Label with a [`Condition`] by the engine's own health check. Absent while that passes, and
+/// without one.
 pub const ENGINE_HEALTH_LABEL: &str = "weft.engine-health";
 /// Longest reason of a failed check, in bytes. The endpoint's record has other content, too.
 const MAX_WHY: usize = 80;
@@ -77,7 +80,8 @@ impl CheckResult {
         }
     }
 
-    /// Whether `reported` has the same information. Reasons may be missing, because a record may have no room for them.
+    /// Whether `reported` has the same information. Reasons may be missing, because a record may
+    /// have no room for them.
     pub fn is_reported_by(&self, reported: &Self) -> bool {
         let is_same = self.condition != Condition::Failing || self.why == reported.why;
         self.condition == reported.condition && (is_same || reported.why.is_none())
@@ -160,7 +164,8 @@ impl Health {
         health
     }
 
-    /// Text of the label; `None` if there is nothing to report. `reasons` includes why checks failed.
+    /// Text of the label; `None` if there is nothing to report. `reasons` includes why checks
+    /// failed.
     pub fn label(&self, reasons: bool) -> Option<String> {
         let draining = self.draining.map(|since| {
             let condition = Condition::Draining;
@@ -209,7 +214,8 @@ fn read_entry(entry: &str) -> Option<(&str, HealthState)> {
     Some((about, state))
 }
 
-/// Reduces a text of a program or another host to one short line without control characters and separators.
+/// Reduces a text of a program or another host to one short line without control characters and
+/// separators.
 pub(super) fn plain(text: &str) -> String {
     let mut plain: String = text
         .chars()

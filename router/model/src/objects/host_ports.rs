@@ -1,5 +1,6 @@
-//! Ports of a host's own programs that are open to the cluster's containers, or to its other hosts. They are stored in a
-//! label of the host's endpoint, because every version keeps labels, and so that all hosts know them.
+//! Ports of a host's own programs that are open to the cluster's containers, or to its other hosts.
+//! They are stored in a label of the host's endpoint, because every version keeps labels, and so
+//! that all hosts know them.
 
 use std::collections::BTreeSet;
 

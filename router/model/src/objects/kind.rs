@@ -1,7 +1,8 @@
 //! Kinds of records, and the rules that follow from a kind's number alone.
 //!
-//! Nodes compare their logs by digests, so all of them must treat a record alike, including older versions that don't know
-//! its kind. What an older version does with an unknown kind is therefore the rule for all kinds from 11 on:
+//! Nodes compare their logs by digests, so all of them must treat a record alike, including older
+//! versions that don't know its kind. What an older version does with an unknown kind is therefore
+//! the rule for all kinds from 11 on:
 //!
 //! | kinds | valid record | digest of | right to publish | checkpoint of the writer | tombstone is kept |
 //! |---|---|---|---|---|---|
@@ -10,16 +11,18 @@
 //! | 11 to 127 | the last one | the writer | required, or it is kept but ignored | keeps it | until a sweep |
 //! | 128 to 239, 0 | each writer's | the writer | - | keeps it | until a sweep |
 //!
-//! A writer [sweeps](super::Sweep) only while all members support [`CLEANUP`](super::Abilities::CLEANUP).
+//! A writer [sweeps](super::Sweep) only while all members support
+//! [`CLEANUP`](super::Abilities::CLEANUP).
 //!
-//! All records of one writer with kinds from 11 on, including tombstones, have at most 64 KiB, because older versions
-//! accept no more. Numbers from 240 on are not valid kinds: the store uses them for its own rows.
+//! All records of one writer with kinds from 11 on, including tombstones, have at most 64 KiB,
+//! because older versions accept no more. Numbers from 240 on are not valid kinds: the store uses
+//! them for its own rows.
 //!
 //! # Changing a value
-//! The first byte is the version of the kind. Fields may be added at the end once all members support
-//! [`LONGER_VALUES`](super::Abilities::LONGER_VALUES): nodes that don't know them ignore them. To members without that
-//! ability, a longer value or another version is no object at all. Until then a new field goes into a companion record of a
-//! new kind with the same key.
+//! The first byte is the version of the kind. Fields may be added at the end once all members
+//! support [`LONGER_VALUES`](super::Abilities::LONGER_VALUES): nodes that don't know them ignore
+//! them. To members without that ability, a longer value or another version is no object at all.
+//! Until then a new field goes into a companion record of a new kind with the same key.
 
 use crate::objects::older;
 
@@ -38,8 +41,8 @@ impl Kind {
     pub const NAME: Kind = Kind(5);
     pub const NETWORK: Kind = Kind(6);
     pub const PUBLISH_CONFLICT: Kind = Kind(7);
-    /// A checkpoint: the writer's records of voidable kinds below a sequence are void, because it has written the valid
-    /// ones again.
+    /// A checkpoint: the writer's records of voidable kinds below a sequence are void, because it
+    /// has written the valid ones again.
     pub const CHECKPOINT: Kind = Kind(8);
     pub const VOTERS: Kind = Kind(9);
     pub const VOTE: Kind = Kind(10);
@@ -59,7 +62,8 @@ impl Kind {
     pub const PENDING_REMOVAL: Kind = Kind(130);
     pub const TOKEN_USES: Kind = Kind(131);
 
-    /// Which record of this kind counts. It follows from the number, so that it is known for unknown kinds as well.
+    /// Which record of this kind counts. It follows from the number, so that it is known for
+    /// unknown kinds as well.
     pub fn scope(self) -> Scope {
         match self {
             _ if !older::is_known(self) => Scope::Own,

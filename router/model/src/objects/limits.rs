@@ -86,8 +86,8 @@ impl Rate {
 impl FromStr for Rate {
     type Err = RateError;
 
-    /// Reads a rate as people and `tc` write it: `50mbit`, `50 Mbit/s`, `50M`. `tc` means bytes by `mbps`, but most
-    /// people mean bits, so that is refused.
+    /// Reads a rate as people and `tc` write it: `50mbit`, `50 Mbit/s`, `50M`. `tc` means bytes by
+    /// `mbps`, but most people mean bits, so that is refused.
     fn from_str(text: &str) -> Result<Self, RateError> {
         let text = text.trim();
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
@@ -109,7 +109,8 @@ impl FromStr for Rate {
     }
 }
 
-/// Multiplies a decimal number, without rounding errors. Digits below one bit per second are ignored.
+/// Multiplies a decimal number, without rounding errors. Digits below one bit per second are
+/// ignored.
 fn scaled(number: &str, factor: u64) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let mut sum = whole.parse::<u64>().ok()?.checked_mul(factor)?;

@@ -14,12 +14,14 @@ const MAX_NAME: usize = 253 - ".weft.internal".len();
 /// Most addresses of one name. That many IPv6 addresses fit in a record.
 pub const MAX_ADDRESSES: usize = 32;
 
-/// One or more labels below the cluster's domain, in lower case, such as `galera` or `db.example.com`.
+/// One or more labels below the cluster's domain, in lower case, such as `galera` or
+/// `db.example.com`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct BoundName(String);
 
-/// A name bound to an address (`weft dns add`). A name with several addresses has one of these for each.
+/// A name bound to an address (`weft dns add`). A name with several addresses has one of these for
+/// each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ManualName {
@@ -36,8 +38,9 @@ pub type NameRow = ManualName;
 /// Fields of the record as in [the first release](super).
 type Stored = (Label, IpAddr);
 
-/// Addresses that the record of a name has no room for (kind 12): all but the first, or all for a name with dots, which has
-/// no such record. Versions that don't know this kind keep it and pass it on.
+/// Addresses that the record of a name has no room for (kind 12): all but the first, or all for a
+/// name with dots, which has no such record. Versions that don't know this kind keep it and pass it
+/// on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoreAddresses {
     pub name: BoundName,
@@ -87,7 +90,8 @@ impl BoundName {
         }
         for part in lower.split('.') {
             match Label::parse(part) {
-                // Reserved labels are permitted in longer names, which can't be mistaken for the cluster's own.
+                // Reserved labels are permitted in longer names, which can't be mistaken for the
+                // cluster's own.
                 Ok(_) | Err(NameError::Reserved(_)) => {}
                 Err(error) => return Err(error),
             }

@@ -1,4 +1,5 @@
-//! Networks: aligned parts of the range. Containers in different networks reach each other only through services.
+//! Networks: aligned parts of the range. Containers in different networks reach each other only
+//! through services.
 
 use std::net::Ipv4Addr;
 
@@ -110,8 +111,8 @@ pub fn size_of(net: &Ipv4Net) -> u64 {
     (1u64 << (32 - net.prefix_len())).saturating_sub(2)
 }
 
-/// Whether a network needs a warning because few addresses are free: at most a fifth. After a warning it takes slightly
-/// more free ones to end it, so that it doesn't toggle.
+/// Whether a network needs a warning because few addresses are free: at most a fifth. After a
+/// warning it takes slightly more free ones to end it, so that it doesn't toggle.
 pub fn is_low(size: u64, free: u64, warned: bool) -> bool {
     let fifth = (size / 5).max(1);
     let mark = if warned {
@@ -148,13 +149,13 @@ impl Default for NetworkSettings {
     }
 }
 
-/// Fields that the record of a network has no room for (kind 13). Only networks whose settings were ever changed have this
-/// companion record.
+/// Fields that the record of a network has no room for (kind 13). Only networks whose settings were
+/// ever changed have this companion record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkExtras {
     pub name: NetworkName,
-    /// Creation of the network. A later one of the same name has its own companion record. `None` for `default`, which has
-    /// no record of its own.
+    /// Creation of the network. A later one of the same name has its own companion record. `None`
+    /// for `default`, which has no record of its own.
     pub of: Option<Birth>,
     pub settings: NetworkSettings,
 }
@@ -195,14 +196,14 @@ impl Network {
     }
 }
 
-/// A network as a node sees it. Containers in one network reach each other directly, and those in other networks only
-/// through services.
+/// A network as a node sees it. Containers in one network reach each other directly, and those in
+/// other networks only through services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkView {
     pub name: NetworkName,
     pub net: Ipv4Net,
-    /// Blocks of networks with the same name that were created during a split and lost the name. Their endpoints belong to
-    /// this network, but new ones get no address there.
+    /// Blocks of networks with the same name that were created during a split and lost the name.
+    /// Their endpoints belong to this network, but new ones get no address there.
     pub also: Vec<Ipv4Net>,
     /// Number of endpoints that it can have.
     pub size: u64,
@@ -212,13 +213,14 @@ pub struct NetworkView {
     pub free_here: u64,
     /// Less than a tenth of the addresses is free.
     pub low: bool,
-    /// No traffic enters or leaves the network, except to the name server, between a container and hosts, and what rules
-    /// allow.
+    /// No traffic enters or leaves the network, except to the name server, between a container and
+    /// hosts, and what rules allow.
     #[serde(default)]
     pub internal: bool,
     #[serde(default)]
     pub policy: PolicyMode,
-    /// Its containers get each other's multicast and broadcast packets. Earlier versions don't have this setting.
+    /// Its containers get each other's multicast and broadcast packets. Earlier versions don't have
+    /// this setting.
     #[serde(default = "enabled")]
     pub multicast: bool,
 }

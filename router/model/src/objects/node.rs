@@ -78,11 +78,11 @@ pub fn reached_at(addresses: &[SocketAddr], tcp_port: Option<NonZeroU16>) -> Vec
 pub enum Liveness {
     /// Alive, according to gossip.
     Alive,
-    /// Alive according to gossip, but *this* host has not heard it for more than a second, or it has just returned and not
-    /// confirmed its routes yet. Its backends get no new connections.
+    /// Alive according to gossip, but *this* host has not heard it for more than a second, or it
+    /// has just returned and not confirmed its routes yet. Its backends get no new connections.
     Silent,
-    /// Not heard since this host's start, which proves nothing in the first seconds. Its records still count, but new
-    /// connections prefer other nodes. Programs see `silent`.
+    /// Not heard since this host's start, which proves nothing in the first seconds. Its records
+    /// still count, but new connections prefer other nodes. Programs see `silent`.
     #[serde(rename(serialize = "silent"))]
     Unheard,
     /// Down, according to gossip. Its records are hidden until it is back.
@@ -110,7 +110,8 @@ pub struct Member {
     pub prefixes: Vec<Ipv4Net>,
     /// Underlay addresses of the host, for published ports.
     pub host_addrs: Vec<IpAddr>,
-    /// Size of the largest inner packet to the node in bytes, IP header included. `None` for this host, or without a path.
+    /// Size of the largest inner packet to the node in bytes, IP header included. `None` for this
+    /// host, or without a path.
     pub mtu: Option<u16>,
 }
 

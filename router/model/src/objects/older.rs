@@ -1,8 +1,9 @@
-//! Simulates an older version that knows fewer kinds of records. In the simulator such nodes must agree with current ones.
+//! Simulates an older version that knows fewer kinds of records. In the simulator such nodes must
+//! agree with current ones.
 //!
-//! Unknown kinds are treated as in the first release, by rules that are repeated here and don't depend on the current ones:
-//! such a record counts in its writer's digest, no checkpoint voids it, and a writer may have at most 64 KiB of them. They
-//! are neither decoded nor written.
+//! Unknown kinds are treated as in the first release, by rules that are repeated here and don't
+//! depend on the current ones: such a record counts in its writer's digest, no checkpoint voids it,
+//! and a writer may have at most 64 KiB of them. They are neither decoded nor written.
 //!
 //! Without the feature `deviations`, which no shipped build has, every node knows all kinds.
 

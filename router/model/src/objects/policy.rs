@@ -1,7 +1,8 @@
-//! Policy rules. A rule allows traffic that separate networks, internal ones or an enforced policy would refuse.
+//! Policy rules. A rule allows traffic that separate networks, internal ones or an enforced policy
+//! would refuse.
 //!
-//! A rule is identified by its text, so the same rule written on both sides of a split exists once. It selects containers
-//! by name or label, not by address, because addresses change.
+//! A rule is identified by its text, so the same rule written on both sides of a split exists once.
+//! It selects containers by name or label, not by address, because addresses change.
 
 mod domain;
 mod selector;
@@ -17,7 +18,8 @@ use super::Kind;
 use crate::digest::sha256;
 use crate::{Label, NetworkName, NodeName};
 
-/// Label of a container with the clients that it admits, such as `web:5432, tier=job`. The port is the container's own.
+/// Label of a container with the clients that it admits, such as `web:5432, tier=job`. The port is
+/// the container's own.
 pub const ALLOW_FROM_LABEL: &str = "weft.allow-from";
 
 /// Allows connections from some containers to others.
@@ -28,7 +30,8 @@ pub struct Rule {
     pub to: Servers,
 }
 
-/// What happens to traffic of a network's containers that no rule allows. The later one is stricter.
+/// What happens to traffic of a network's containers that no rule allows. The later one is
+/// stricter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PolicyMode {
@@ -58,7 +61,8 @@ pub enum PolicyChange {
     Mode(ModeSpec),
 }
 
-/// Request to make all of these changes, or none. The answer has a [`RuleRow`] for each rule that is added.
+/// Request to make all of these changes, or none. The answer has a [`RuleRow`] for each rule that
+/// is added.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyChanges {
@@ -96,7 +100,8 @@ pub struct DeclarationRow {
     pub node: NodeName,
     /// Value of the label.
     pub clients: String,
-    /// Its host may not change the policy, so clients in internal and enforced networks still need a rule.
+    /// Its host may not change the policy, so clients in internal and enforced networks still need
+    /// a rule.
     pub limited: bool,
 }
 

@@ -1,7 +1,8 @@
 //! Services: one virtual address for several endpoints, and host ports that are forwarded to it.
 //!
-//! Everything that users configure is a field of [`ServiceSpec`], which the rest of the code passes on as a whole. New fields
-//! are stored in [`ServiceExtras`], because the record of a service can't be extended.
+//! Everything that users configure is a field of [`ServiceSpec`], which the rest of the code passes
+//! on as a whole. New fields are stored in [`ServiceExtras`], because the record of a service can't
+//! be extended.
 
 mod check;
 mod choice;
@@ -52,25 +53,28 @@ pub struct ServiceSpec {
     pub selector: BTreeMap<String, String>,
     #[serde(default)]
     pub method: Method,
-    /// Description for users. Like the optional fields below, an update without it leaves it unchanged, so older clients remove
-    /// nothing. An empty text removes it.
+    /// Description for users. Like the optional fields below, an update without it leaves it
+    /// unchanged, so older clients remove nothing. An empty text removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
-    /// Health check of the backends. An update without it leaves it unchanged; [`Check::None`] removes it.
+    /// Health check of the backends. An update without it leaves it unchanged; [`Check::None`]
+    /// removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthCheck>,
-    /// How the backend of a new connection is chosen. An update without it leaves it unchanged; the default value removes it.
+    /// How the backend of a new connection is chosen. An update without it leaves it unchanged; the
+    /// default value removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub choice: Option<Choice>,
-    /// Whether backends get a PROXY protocol header (version 2) at the start of each TCP connection. An update without it
-    /// leaves it unchanged.
+    /// Whether backends get a PROXY protocol header (version 2) at the start of each TCP
+    /// connection. An update without it leaves it unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<bool>,
-    /// What happens to new connections while no backend is ready. An update without it leaves it unchanged.
+    /// What happens to new connections while no backend is ready. An update without it leaves it
+    /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_unready: Option<WhenUnready>,
-    /// The only outside clients that may use its published ports. An update without it leaves it unchanged; an empty list
-    /// admits all.
+    /// The only outside clients that may use its published ports. An update without it leaves it
+    /// unchanged; an empty list admits all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub publish_from: Option<Vec<IpNet>>,
 }
@@ -114,7 +118,8 @@ impl ServiceSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Method {
-    /// By consistent hashing (Eisenbud et al., NSDI 2016) of the client's address and port. All nodes compute the same result.
+    /// By consistent hashing (Eisenbud et al., NSDI 2016) of the client's address and port. All
+    /// nodes compute the same result.
     #[default]
     Maglev,
 }
@@ -209,7 +214,8 @@ pub struct BackendRow {
     pub weight: u16,
     /// `starting`, `ready`, `failing` or `draining`.
     pub state: Condition,
-    /// Whether its host is down. `state` is `failing` then, because that is the closest one that clients know.
+    /// Whether its host is down. `state` is `failing` then, because that is the closest one that
+    /// clients know.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,
     /// Time in this state in seconds, if known.
@@ -230,12 +236,13 @@ pub struct PublishConflict {
     pub node: NodeId,
     pub proto: Proto,
     pub port: u16,
-    /// Program that listens on the port, such as `nginx (pid 812)`. For other reasons see [`other_obstacle`].
+    /// Program that listens on the port, such as `nginx (pid 812)`. For other reasons see
+    /// [`other_obstacle`].
     pub owner: String,
 }
 
-/// Why a host can't serve a published port, if no other program uses it. Hosts write `no program, but` and the reason in
-/// place of the program.
+/// Why a host can't serve a published port, if no other program uses it. Hosts write
+/// `no program, but` and the reason in place of the program.
 pub fn other_obstacle(owner: &str) -> Option<&str> {
     owner.strip_prefix("no program, but ")
 }

@@ -1,4 +1,5 @@
-//! Owners of the address range: grants pass parts on, and voters decide about a removed node's part (weft-core: `voters`).
+//! Owners of the address range: grants pass parts on, and voters decide about a removed node's part
+//! (weft-core: `voters`).
 
 use std::net::Ipv4Addr;
 
@@ -6,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// Gives a part of the range to a node. The writer is the owner, or for a removed owner the node that takes the part over
-/// (weft-core: `ipam::Ring`).
+/// Gives a part of the range to a node. The writer is the owner, or for a removed owner the node
+/// that takes the part over (weft-core: `ipam::Ring`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Grant {
     pub start: u32,
@@ -48,7 +49,8 @@ pub struct Voters {
     pub base: u32,
     /// Includes the writer. The first ones inherit first.
     pub voters: Vec<NodeId>,
-    /// First and last addresses of intervals that the writer grants to nobody while this set is in force.
+    /// First and last addresses of intervals that the writer grants to nobody while this set is in
+    /// force.
     pub locked: Vec<(u32, u32)>,
 }
 
@@ -65,21 +67,25 @@ impl Voters {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
     pub subject: NodeId,
-    /// Highest version of the subject's voters that the writer honours. It will not vote under a lower one.
+    /// Highest version of the subject's voters that the writer honours. It will not vote under a
+    /// lower one.
     pub seen: u32,
-    /// Version under which the writer has noted the subject's removal. It never changes again, except to [`Self::BY_FORCE`].
+    /// Version under which the writer has noted the subject's removal. It never changes again,
+    /// except to [`Self::BY_FORCE`].
     pub gone: Option<u32>,
-    /// Last record of the subject that counted when the writer noted the removal. The writer had all records up to it, and
-    /// has claimed what it got from the subject later. 0 before.
+    /// Last record of the subject that counted when the writer noted the removal. The writer had
+    /// all records up to it, and has claimed what it got from the subject later. 0 before.
     pub upto: u64,
 }
 
 impl Vote {
-    /// Whether the writer has noted a removal after which the subject's records up to this one count.
+    /// Whether the writer has noted a removal after which the subject's records up to this one
+    /// count.
     pub fn notes(&self, last_sequence: u64) -> bool {
         self.gone.is_some() && self.upto == last_sequence
     }
 
-    /// Replaces the version if a user has declared the subject destroyed. It is no longer a voter then.
+    /// Replaces the version if a user has declared the subject destroyed. It is no longer a voter
+    /// then.
     pub const BY_FORCE: u32 = u32::MAX;
 }

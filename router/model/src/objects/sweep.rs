@@ -1,7 +1,8 @@
-//! Sweeps: records by which a writer deletes its tombstones and replaced records of the kinds that no checkpoint voids.
+//! Sweeps: records by which a writer deletes its tombstones and replaced records of the kinds that
+//! no checkpoint voids.
 //!
-//! A sweep lists the sequences that are still valid. So it also voids a record that returns from an old backup after its
-//! tombstone was deleted, and valid records need not be written again.
+//! A sweep lists the sequences that are still valid. So it also voids a record that returns from an
+//! old backup after its tombstone was deleted, and valid records need not be written again.
 
 use std::ops::Range;
 

@@ -26,8 +26,8 @@ pub enum Reserved {
 /// Default port of nodes (`weft up --port`).
 const USUAL_PORT: u16 = 6783;
 
-/// Whether no service may publish this port of the hosts. It applies to TCP and UDP alike, so that users need not remember
-/// which.
+/// Whether no service may publish this port of the hosts. It applies to TCP and UDP alike, so that
+/// users need not remember which.
 pub fn reserved(port: u16) -> Option<Reserved> {
     match port {
         22 => Some(Reserved::Ssh),
@@ -43,8 +43,8 @@ pub fn reserved_of(span: Span) -> Option<(u16, Reserved)> {
     inside.find_map(|port| Some((port, reserved(port)?)))
 }
 
-/// All published ports with their services. If several services publish the same one, the first one by name gets it, on
-/// every node alike. Ports of single containers come last.
+/// All published ports with their services. If several services publish the same one, the first one
+/// by name gets it, on every node alike. Ports of single containers come last.
 pub fn published(view: &View) -> Places<'_> {
     assign(view.publishing())
 }
@@ -93,8 +93,8 @@ fn meets(place: &Published, span: Span) -> bool {
     place.span().meets(&span).is_some()
 }
 
-/// Looks up a port among published ones. Those for a specific address come before those for any, and single ports before
-/// ranges.
+/// Looks up a port among published ones. Those for a specific address come before those for any,
+/// and single ports before ranges.
 pub fn at_place<T>(
     places: &BTreeMap<Published, T>,
     to: IpAddr,

@@ -1,4 +1,5 @@
-//! DNS names of hosts whose addresses change, and their encoding in an endpoint's label and in invitations.
+//! DNS names of hosts whose addresses change, and their encoding in an endpoint's label and in
+//! invitations.
 
 use std::fmt;
 use std::str::FromStr;

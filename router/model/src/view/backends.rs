@@ -1,4 +1,5 @@
-//! Selects the endpoints of a service that get new connections. All nodes with the same records select the same ones.
+//! Selects the endpoints of a service that get new connections. All nodes with the same records
+//! select the same ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,17 +29,19 @@ fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
 }
 
 impl View {
-    /// Backends of `service` that get new connections through its virtual IP and published ports, ordered by address as on
-    /// every node. Those are the ready ones; if there are none, healthy ones that are being drained; and else the failing
-    /// ones, unless the service refuses that. Backends on silent hosts count only if no other host has any. Containers of
-    /// internal networks are none.
+    /// Backends of `service` that get new connections through its virtual IP and published ports,
+    /// ordered by address as on every node. Those are the ready ones; if there are none, healthy
+    /// ones that are being drained; and else the failing ones, unless the service refuses that.
+    /// Backends on silent hosts count only if no other host has any. Containers of internal
+    /// networks are none.
     pub fn backends(&self, service: &Service) -> Vec<&Endpoint> {
         self.usable(service, |endpoint| {
             self.internal_network(endpoint.ip).is_none()
         })
     }
 
-    /// The same for containers of internal networks, if the client sees them. It connects to them directly.
+    /// The same for containers of internal networks, if the client sees them. It connects to them
+    /// directly.
     pub fn internal_backends(
         &self,
         service: &Service,
@@ -89,8 +92,8 @@ impl View {
         }
     }
 
-    /// Result of the service's health check, also for a draining backend. A backend is ready if there is no check, or if
-    /// its host doesn't support checks.
+    /// Result of the service's health check, also for a draining backend. A backend is ready if
+    /// there is no check, or if its host doesn't support checks.
     fn checked(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
         if let Some(state) = unreachable(endpoint) {
             return state;
@@ -123,8 +126,9 @@ impl View {
         })
     }
 
-    /// Returns the worst condition of each endpoint that is not ready, by draining, its own check and those of its services. A
-    /// service that refuses connections without a ready backend does not count: its check selects a leader among healthy ones.
+    /// Returns the worst condition of each endpoint that is not ready, by draining, its own check
+    /// and those of its services. A service that refuses connections without a ready backend does
+    /// not count: its check selects a leader among healthy ones.
     pub fn unready(&self) -> BTreeMap<EndpointId, Condition> {
         let own = self.endpoints.iter().map(|e| match self.is_draining(e) {
             true => (e.id, Condition::Draining),

@@ -9,7 +9,8 @@ use super::View;
 use crate::PeerNumber;
 use crate::objects::{Endpoint, TargetState};
 
-/// Metadata services that are not link-local: of Alibaba Cloud, Azure, Oracle Cloud, AWS, Google Cloud and Akamai.
+/// Metadata services that are not link-local: of Alibaba Cloud, Azure, Oracle Cloud, AWS, Google
+/// Cloud and Akamai.
 const METADATA: [IpAddr; 6] = [
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
     IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
@@ -46,7 +47,8 @@ impl View {
             .chain(away.filter(is_valid))
     }
 
-    /// Maps each address of an outside target that can't serve to the same target on a better gateway.
+    /// Maps each address of an outside target that can't serve to the same target on a better
+    /// gateway.
     pub fn failovers(&self) -> BTreeMap<Ipv4Addr, &Endpoint> {
         let rank = |e: &Endpoint| {
             (
@@ -96,7 +98,8 @@ impl View {
             .find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    /// Maps the cluster addresses of this host's outside targets to their real ones. There is no translation between IP versions.
+    /// Maps the cluster addresses of this host's outside targets to their real ones. There is no
+    /// translation between IP versions.
     pub fn translations(&self) -> BTreeMap<IpAddr, IpAddr> {
         let all = self
             .own_externals()

@@ -1,5 +1,6 @@
-//! An index of the endpoints that services, policy rules and multicast groups select, and of services with published ports. With ten thousand services,
-//! scanning all of them each time would take longer than everything else.
+//! An index of the endpoints that services, policy rules and multicast groups select, and of
+//! services with published ports. With ten thousand services, scanning all of them each time would
+//! take longer than everything else.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,8 +11,8 @@ use super::View;
 use crate::Label;
 use crate::objects::{Endpoint, EndpointKind, Groups, Selector, Service, is_for_all};
 
-/// The index of a view, built when it is first needed. Only the core's views keep it, because nobody changes them. A copy
-/// may be changed, so it scans everything.
+/// The index of a view, built when it is first needed. Only the core's views keep it, because
+/// nobody changes them. A copy may be changed, so it scans everything.
 #[derive(Default)]
 pub struct Selection(Option<Found>);
 

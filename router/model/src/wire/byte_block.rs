@@ -1,4 +1,5 @@
-//! Encodes bytes as one block. The result equals serde's default, a sequence of small numbers, which takes one call per byte.
+//! Encodes bytes as one block. The result equals serde's default, a sequence of small numbers,
+//! which takes one call per byte.
 
 use std::fmt;
 

@@ -1,16 +1,19 @@
 //! A decoder that allocates nothing for a length before the data is there.
 //!
-//! bincode limits the length that a string may claim, and tells serde how many elements a sequence claims to have. serde
-//! then reserves up to a mebibyte for them before it reads the first one. [`Frugal`] is between the two:
+//! bincode limits the length that a string may claim, and tells serde how many elements a sequence
+//! claims to have. serde then reserves up to a mebibyte for them before it reads the first one.
+//! [`Frugal`] is between the two:
 //!
-//! - It hides the `size_hint` of sequences and maps at every depth, so collections grow only with decoded elements.
-//! - Strings and byte buffers are borrowed from the input and then copied, so they are no longer than the input.
-//! - All sequences and maps together have at most as many elements as the input has bytes, because each element takes at
-//!   least one byte. A larger claim is refused at once. This also ends loops over elements that take no bytes. Such
-//!   sequences can't be decoded, but weft has none.
+//! - It hides the `size_hint` of sequences and maps at every depth, so collections grow only with
+//!   decoded elements.
+//! - Strings and byte buffers are borrowed from the input and then copied, so they are no longer
+//!   than the input.
+//! - All sequences and maps together have at most as many elements as the input has bytes, because
+//!   each element takes at least one byte. A larger claim is refused at once. This also ends loops
+//!   over elements that take no bytes. Such sequences can't be decoded, but weft has none.
 //!
-//! What remains is the growth of serde and of the collections: the size of a value, and the old buffer beside the new one
-//! when a vector doubles.
+//! What remains is the growth of serde and of the collections: the size of a value, and the old
+//! buffer beside the new one when a vector doubles.
 
 use std::cell::Cell;
 use std::fmt;
@@ -35,8 +38,8 @@ pub(super) fn decode<T: DeserializeOwned>(
 
 /// Wraps any of serde's types, together with the number of elements that may still follow.
 ///
-/// Only for bincode's decoder: its methods for compound types call only the visits for compound types, so the other visits
-/// need no wrapper.
+/// Only for bincode's decoder: its methods for compound types call only the visits for compound
+/// types, so the other visits need no wrapper.
 struct Frugal<'c, P> {
     party: P,
     elements: &'c Cell<usize>,

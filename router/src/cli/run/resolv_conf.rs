@@ -1,7 +1,8 @@
 //! The command's `resolv.conf`, mounted over the host's in the command's mount namespace.
 //!
-//! If another program replaces the host's file, as DHCP clients do, the kernel removes all mounts over it, in every
-//! namespace. So `weft run` watches the command's mounts and repeats missing ones.
+//! If another program replaces the host's file, as DHCP clients do, the kernel removes all mounts
+//! over it, in every namespace. So `weft run` watches the command's mounts and repeats missing
+//! ones.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -19,7 +20,8 @@ use weft_model::objects::Attached;
 /// Resolvers that libc prefers to `resolv.conf`. They resolve names for the host's namespace.
 const HOST_RESOLVERS: &[&str] = &["/run/systemd/resolve", "/run/nscd"];
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// First and longest interval of attempts, in milliseconds, while a file or directory of the host does not exist.
+/// First and longest interval of attempts, in milliseconds, while a file or directory of the host
+/// does not exist.
 const RETRY: u16 = 200;
 const LONGEST_RETRY: u16 = 30_000;
 
@@ -37,12 +39,14 @@ pub(super) fn write(path: &Path, attached: &Attached) -> anyhow::Result<()> {
         .context("can't write the command's resolv.conf")
 }
 
-/// Mounts the file over the host's, and hides the host's resolvers, in the calling process's mount namespace.
+/// Mounts the file over the host's, and hides the host's resolvers, in the calling process's mount
+/// namespace.
 pub(super) fn mount_over_host(resolv_conf: &Path) -> anyhow::Result<()> {
     mount_missing(resolv_conf, |_| true)
 }
 
-/// Repeats the mounts whenever one is removed, as long as this process lives. `path`: where to write the file.
+/// Repeats the mounts whenever one is removed, as long as this process lives. `path`: where to
+/// write the file.
 pub(super) fn reconcile(command: u32, path: PathBuf, attached: Attached) {
     let keeper = thread::Builder::new().name("resolv-conf".to_owned());
     let result = keeper.spawn(move || {
@@ -59,10 +63,12 @@ fn keep_mounted(command: u32, path: &Path, attached: &Attached) -> anyhow::Resul
         // The command has ended.
         return Ok(());
     };
-    // A thread can enter a mount namespace only if it shares its root directory with no other thread.
+    // A thread can enter a mount namespace only if it shares its root directory with no other
+    // thread.
     unshare(CloneFlags::CLONE_FS)?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
-    // The kernel reports changes of the mounts as an exceptional condition of this file (proc_pid_mountinfo(5)).
+    // The kernel reports changes of the mounts as an exceptional condition of this file
+    // (proc_pid_mountinfo(5)).
     let mounts = File::open("/proc/thread-self/mountinfo")?;
     let changes = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     changes.add(&mounts, EpollEvent::new(EpollFlags::EPOLLPRI, 0))?;
@@ -98,7 +104,8 @@ fn is_of_resolver(place: &Path) -> bool {
     HOST_RESOLVERS.iter().any(|dir| Path::new(dir) == place)
 }
 
-/// Counts the mounts in the calling thread's namespace at the places where [`mount_missing`] mounts something.
+/// Counts the mounts in the calling thread's namespace at the places where [`mount_missing`] mounts
+/// something.
 fn present_mounts() -> anyhow::Result<Mounts> {
     let text = fs::read_to_string("/proc/thread-self/mountinfo")?;
     let points: Vec<&str> = text
@@ -115,7 +122,8 @@ fn present_mounts() -> anyhow::Result<Mounts> {
         .collect())
 }
 
-/// Mounts the file over the host's, and empty directories over those of the host's resolvers, where `is_missing` is true.
+/// Mounts the file over the host's, and empty directories over those of the host's resolvers, where
+/// `is_missing` is true.
 fn mount_missing(resolv_conf: &Path, is_missing: impl Fn(&Path) -> bool) -> anyhow::Result<()> {
     let text =
         fs::read(resolv_conf).with_context(|| format!("can't read {}", resolv_conf.display()))?;

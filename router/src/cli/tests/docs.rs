@@ -1,4 +1,5 @@
-//! Checks the links of the documentation, and compares docs/reference.md with the commands and the control API.
+//! Checks the links of the documentation, and compares docs/reference.md with the commands and the
+//! control API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -148,7 +149,8 @@ fn relative_links_and_anchors_resolve() {
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
-/// A flag is in the second cell of its command's row, or in the first column below a heading that names the command.
+/// A flag is in the second cell of its command's row, or in the first column below a heading that
+/// names the command.
 #[test]
 fn reference_lists_exactly_the_commands_and_their_flags() {
     let rows = reference_rows();

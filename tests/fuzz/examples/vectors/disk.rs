@@ -1,5 +1,5 @@
-//! Stored state of a host after two hosts founded and joined a cluster, created objects of every kind and removed some
-//! of them.
+//! Stored state of a host after two hosts founded and joined a cluster, created objects of every
+//! kind and removed some of them.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -177,7 +177,8 @@ fn succeed(host: &mut Host, command: Command) {
     assert!(matches!(reply, Some((7, Ok(_)))), "{reply:?}");
 }
 
-/// The host adds rules, changes the settings of networks, and starts a container with the labels for these features.
+/// The host adds rules, changes the settings of networks, and starts a container with the labels
+/// for these features.
 fn set_policy(host: &mut Host) {
     for (_, rule) in crate::records::rules() {
         succeed(host, Command::ChangePolicy(vec![PolicyChange::Allow(rule)]));
@@ -211,7 +212,8 @@ fn set_policy(host: &mut Host) {
     host.input(Input::Command(8, Command::SetGroups { id, groups }));
 }
 
-/// The daemon's row of the host's container as JSON. The daemon's own test reads and writes it again.
+/// The daemon's row of the host's container as JSON. The daemon's own test reads and writes it
+/// again.
 fn attachment(host: &mut Host) -> (EndpointId, Vec<u8>) {
     #[derive(serde::Serialize)]
     struct Namespace {

@@ -1,4 +1,5 @@
-//! JSON that daemons and plugins exchange or store for the next daemon: one of every kind, with every field.
+//! JSON that daemons and plugins exchange or store for the next daemon: one of every kind, with
+//! every field.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};

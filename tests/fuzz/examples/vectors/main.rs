@@ -1,11 +1,12 @@
-//! Writes golden bytes of today's formats for `tests/vectors`. Run it once per release, from the release's source:
+//! Writes golden bytes of today's formats for `tests/vectors`. Run it once per release, from the
+//! release's source:
 //!
 //! ```sh
 //! cargo run -p weft-fuzz --example vectors -- tests/vectors/VERSION
 //! ```
 //!
-//! JSON of types that only the daemon has is copied from the previous version and changed by hand where it grew. The
-//! daemon's tests check that the release writes it like that.
+//! JSON of types that only the daemon has is copied from the previous version and changed by hand
+//! where it grew. The daemon's tests check that the release writes it like that.
 
 mod disk;
 mod json;

@@ -219,8 +219,8 @@ fn numbered<'a>(
     all.map(entry).collect()
 }
 
-/// Messages about carriers are written by hand, since they can't be created from outside the crate. [`super::again`]
-/// checks that the code writes them identically.
+/// Messages about carriers are written by hand, since they can't be created from outside the crate.
+/// [`super::again`] checks that the code writes them identically.
 fn carriers() -> Vec<Entry> {
     let six = [0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
     let open = [0, 192, 0, 2, 1, 192, 0, 2, 2, 1, 5, 1, 0];
@@ -235,7 +235,8 @@ fn carriers() -> Vec<Entry> {
     ]
 }
 
-/// Frames of sync and membership that two idle hosts don't send, and headers: written by hand in the code, too.
+/// Frames of sync and membership that two idle hosts don't send, and headers: written by hand in
+/// the code, too.
 fn by_hand() -> Vec<Entry> {
     let (one, two) = (identity(1).id().0, identity(2).id().0);
     let number = |n: u64| n.to_be_bytes();

@@ -1,6 +1,7 @@
-//! Entry point for libFuzzer: `WEFT_FUZZ` names the target. With `WEFT_FUZZ_UNPACK` it only writes the target's inputs
-//! to the subdirectories `seeds` and `retained` of that directory; with `WEFT_FUZZ_KEEP` it only adds that directory's
-//! inputs to the kept ones. `tests/fuzz/run` builds and runs it.
+//! Entry point for libFuzzer: `WEFT_FUZZ` names the target. With `WEFT_FUZZ_UNPACK` it only writes
+//! the target's inputs to the subdirectories `seeds` and `retained` of that directory; with
+//! `WEFT_FUZZ_KEEP` it only adds that directory's inputs to the kept ones. `tests/fuzz/run` builds
+//! and runs it.
 
 #![no_main]
 

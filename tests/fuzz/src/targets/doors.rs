@@ -28,8 +28,9 @@ fn last(host: &Host, kind: DatagramType) -> Option<Vec<u8>> {
         .cloned()
 }
 
-/// Datagrams to a member from a sender with the cluster's secret. A piece is a whole datagram, a first handshake
-/// message with these contents, or the answer to the host's own handshake with these contents.
+/// Datagrams to a member from a sender with the cluster's secret. A piece is a whole datagram, a
+/// first handshake message with these contents, or the answer to the host's own handshake with
+/// these contents.
 pub(super) fn handshake(data: &[u8]) -> Seen {
     let mut host = Host::resumed();
     host.pass(Duration::from_millis(10));
@@ -152,8 +153,9 @@ pub(super) fn signed(body: &[u8]) -> Vec<u8> {
     signed
 }
 
-/// A member that lets a host join: the first piece is the body of the invitation (empty for a valid one), the second
-/// the payload of the joining host, and the others are frames in its session, if it got one.
+/// A member that lets a host join: the first piece is the body of the invitation (empty for a valid
+/// one), the second the payload of the joining host, and the others are frames in its session, if
+/// it got one.
 pub(super) fn join(data: &[u8]) -> Seen {
     let mut host = Host::resumed();
     // A host without a peer that answers starts to write after half a minute.
@@ -256,8 +258,8 @@ pub(super) fn join_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// A joining host: the first piece is the encrypted payload of the member's answer, the others are frames in the
-/// session. With mark 1 a piece is a welcome in a single part.
+/// A joining host: the first piece is the encrypted payload of the member's answer, the others are
+/// frames in the session. With mark 1 a piece is a welcome in a single part.
 pub(super) fn joiner(data: &[u8]) -> Seen {
     let token = Token::parse(&SCENE.token.text()).expect("an invitation");
     let start = Start::Join {

@@ -220,8 +220,8 @@ fn membership_bodies() -> Vec<Vec<u8>> {
     })
 }
 
-/// Sync messages, one after the other, for a node with host 1's stores. Records in them are signed again if the mark
-/// says so.
+/// Sync messages, one after the other, for a node with host 1's stores. Records in them are signed
+/// again if the mark says so.
 pub(super) fn sync(data: &[u8]) -> Seen {
     let mut random = Random::from_seed([2; 32]);
     let (mut roster, mut catalog) = stores();
@@ -290,8 +290,8 @@ pub(super) fn sync_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Membership messages for host 1. The first byte selects the sender, the delay, and whether the sender's generation
-/// is the one proven by its handshake.
+/// Membership messages for host 1. The first byte selects the sender, the delay, and whether the
+/// sender's generation is the one proven by its handshake.
 pub(super) fn membership(data: &[u8]) -> Seen {
     let mut machine = Membership::new(
         identity(1).id(),
@@ -349,7 +349,8 @@ pub(super) fn membership_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Messages to a member in a session with another: each piece is a message, a raw frame, or a delay.
+/// Messages to a member in a session with another: each piece is a message, a raw frame, or a
+/// delay.
 pub(super) fn frames(data: &[u8]) -> Seen {
     let mut host = Host::resumed();
     let Some(peer) = Peer::calls(&mut host) else {

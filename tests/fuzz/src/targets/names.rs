@@ -60,7 +60,8 @@ fn view() -> View {
     }
 }
 
-/// Mark 0: a datagram. 1: a TCP message. 2: a query followed by a resolver's answer, whose id is corrected.
+/// Mark 0: a datagram. 1: a TCP message. 2: a query followed by a resolver's answer, whose id is
+/// corrected.
 pub(super) fn dns(data: &[u8]) -> Seen {
     let Some((mark, rest)) = data.split_first() else {
         return Seen::Refused;

@@ -12,8 +12,8 @@ use crate::pieces::{cut, join, marked};
 /// Bytes before the packet in a TAP frame: the headers of virtio and Ethernet.
 const HEAD: usize = 10 + 14;
 
-/// Mark 0: a packet. 1: a bundle. 2: a frame from the local TAP. 3: a packet without its checksum. 4: half a packet. 7: a part of a
-/// multicast packet.
+/// Mark 0: a packet. 1: a bundle. 2: a frame from the local TAP. 3: a packet without its checksum.
+/// 4: half a packet. 7: a part of a multicast packet.
 pub(super) fn packets(data: &[u8]) -> Seen {
     let mut path = Path::new(Cipher::ChaCha20Poly1305, 1400);
     let mut count = 0;

@@ -38,7 +38,8 @@ pub(super) fn stores() -> (Roster, Catalog) {
     STORES.with(Clone::clone)
 }
 
-/// Makes a record of host 2 from these bytes: writer, lengths and signature are corrected, the rest is unchanged.
+/// Makes a record of host 2 from these bytes: writer, lengths and signature are corrected, the rest
+/// is unchanged.
 pub(super) fn reseal(bytes: &[u8]) -> Vec<u8> {
     let end = bytes.len().min(MAX_RECORD).saturating_sub(SIGNATURE);
     let mut bytes = bytes[..end].to_vec();
@@ -77,8 +78,8 @@ pub(super) fn record(data: &[u8]) -> Seen {
         }
     }
     read_all(&mut catalog, &roster);
-    // As any node does every few seconds, and a restored one at once. Nothing is acknowledged by all, so nothing is
-    // deleted.
+    // As any node does every few seconds, and a restored one at once. Nothing is acknowledged by
+    // all, so nothing is deleted.
     stored.apply(&catalog.collect(NOON, 0));
     let mut restored = Catalog::new(identity(1).id(), SCENE.cluster, plan, Generation(9));
     restored.restore(&stored, NOON);
@@ -134,9 +135,9 @@ pub(super) fn record_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Records of the roster. A piece has the issuer (host 1 to 4), the fields that stay unchanged (1 = index, 2 =
-/// previous record, 4 = signature), kind and body. From 0x80 on it is a whole record, a chain as sent in handshakes,
-/// or a row to delete from the disk.
+/// Records of the roster. A piece has the issuer (host 1 to 4), the fields that stay unchanged (1 =
+/// index, 2 = previous record, 4 = signature), kind and body. From 0x80 on it is a whole record, a
+/// chain as sent in handshakes, or a row to delete from the disk.
 pub(super) fn roster(data: &[u8]) -> Seen {
     let (mut roster, mut stored) = founded();
     let mut taken = false;

@@ -63,7 +63,8 @@ pub(super) fn token_seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// An API request: the first byte selects the type, the rest is JSON. Parsed requests are passed to a node.
+/// An API request: the first byte selects the type, the rest is JSON. Parsed requests are passed to
+/// a node.
 pub(super) fn api(data: &[u8]) -> Seen {
     let Some((which, body)) = data.split_first() else {
         return Seen::Refused;

@@ -1,4 +1,5 @@
-//! The plain alternative to weft: wireguard-go, one DNAT rule, and a name server with fixed answers.
+//! The plain alternative to weft: wireguard-go, one DNAT rule, and a name server with fixed
+//! answers.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};

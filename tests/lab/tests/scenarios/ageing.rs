@@ -1,4 +1,5 @@
-//! What time and people leave behind: removed objects, dead hosts, and removals that wait. The simulator has more cases.
+//! What time and people leave behind: removed objects, dead hosts, and removals that wait. The
+//! simulator has more cases.
 
 use weft_lab::{Host, Lab};
 

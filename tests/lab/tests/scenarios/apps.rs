@@ -1,7 +1,9 @@
-//! Servers from Debian's packages, unmodified, that find each other by name: they work on while containers and hosts fail.
+//! Servers from Debian's packages, unmodified, that find each other by name: they work on while
+//! containers and hosts fail.
 //!
-//! Three hosts run one container each of every server that the application consists of. On a fourth host a client repeats one
-//! request, and the longest time without a successful one is measured for each fault.
+//! Three hosts run one container each of every server that the application consists of. On a fourth
+//! host a client repeats one request, and the longest time without a successful one is measured for
+//! each fault.
 
 mod discovery;
 mod etcd;
@@ -26,7 +28,8 @@ const SPLIT: Duration = Duration::from_secs(20);
 /// Servers with one container on each host: `NAME-1` to `NAME-3`, which share the name `NAME`.
 struct Server {
     name: &'static str,
-    /// Shell commands that end in the server with `$n` as its number. Its files belong into the current directory.
+    /// Shell commands that end in the server with `$n` as its number. Its files belong into the
+    /// current directory.
     command: &'static str,
 }
 
@@ -57,7 +60,8 @@ struct Site {
     hosts: [Host; 3],
     app: &'static App,
     name: &'static str,
-    /// Shell commands that succeed once the servers have recovered from a fault, if no health check shows this.
+    /// Shell commands that succeed once the servers have recovered from a fault, if no health check
+    /// shows this.
     recovered: Option<&'static str>,
     lab: Lab,
 }
@@ -106,7 +110,8 @@ impl Site {
         self.lab.wait("the client gets answers", 60, answered);
     }
 
-    /// Waits until all servers behind a service pass its health check: one that still catches up can't replace another.
+    /// Waits until all servers behind a service pass its health check: one that still catches up
+    /// can't replace another.
     fn wait_for_backends(&self) {
         self.lab.wait("all backends are ready", 60, || {
             let services = self.hosts[0].weft(&["service", "ls", "--json"]).json();
@@ -119,7 +124,8 @@ impl Site {
         });
     }
 
-    /// The longest time without an answer, from the beginning of the fault until the client is served again.
+    /// The longest time without an answer, from the beginning of the fault until the client is
+    /// served again.
     fn gap(&mut self, fault: impl FnOnce(&mut Self)) -> u64 {
         self.wait_for_backends();
         if let Some(check) = self.recovered {

@@ -1,5 +1,5 @@
-//! Containers with many connections: short ones never reach the limit of open connections, and beyond it only new ones
-//! are refused.
+//! Containers with many connections: short ones never reach the limit of open connections, and
+//! beyond it only new ones are refused.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ fn short_connections_and_lookups_never_reach_the_limit() {
     h2.join(&h1);
     lab.wait_members(&[h1.clone(), h2.clone()]);
     let (_web, client) = (h2.serve("web", &[]), h1.serve("client", &[]));
-    // With the default port range there are ports for 470 connections a second to one address: the kernel blocks each
-    // for a minute.
+    // With the default port range there are ports for 470 connections a second to one address: the
+    // kernel blocks each for a minute.
     let ports = "net.ipv4.ip_local_port_range=1024 65535";
     client.run(&["sysctl", "-w", ports]).ok();
     h1.weft(&["service", "create", "web", "--port", "80"]).ok();

@@ -1,5 +1,5 @@
-//! Choice of the carrier: plain VXLAN between hosts that both trust the network between them, encrypted UDP everywhere
-//! else.
+//! Choice of the carrier: plain VXLAN between hosts that both trust the network between them,
+//! encrypted UDP everywhere else.
 
 mod errors;
 mod fast;
@@ -286,8 +286,8 @@ fn a_taken_vxlan_port_keeps_traffic_encrypted_and_is_reported() {
     });
 }
 
-/// VXLAN packets bypass the daemon. It must still notice a peer that fails during such traffic, and nothing else can:
-/// gossip considers the peer alive, because a third host reaches it.
+/// VXLAN packets bypass the daemon. It must still notice a peer that fails during such traffic, and
+/// nothing else can: gossip considers the peer alive, because a third host reaches it.
 #[test]
 fn a_silent_vxlan_peer_is_detected_before_gossip_declares_it_dead() {
     let lab = Lab::new("vxsilent");

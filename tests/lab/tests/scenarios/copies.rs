@@ -1,5 +1,5 @@
-//! Copies of a host's disk: refused on another machine, and detected by the other hosts if the machines can't be told
-//! apart.
+//! Copies of a host's disk: refused on another machine, and detected by the other hosts if the
+//! machines can't be told apart.
 
 use std::fs;
 

@@ -67,7 +67,8 @@ fn backends_vanish_with_a_node_and_return_with_it() {
     });
 }
 
-/// Only one host has lost another. The third still reaches it, so gossip never declares it dead, but does not relay.
+/// Only one host has lost another. The third still reaches it, so gossip never declares it dead,
+/// but does not relay.
 #[test]
 fn new_connections_avoid_a_silent_host_before_gossip_declares_it_dead() {
     let lab = Lab::new("soft");
@@ -103,7 +104,8 @@ fn both_halves_of_a_split_keep_working_and_merge() {
     lab.wait("two and one", 30, || {
         h1.alive() == 2 && h2.alive() == 2 && h3.alive() == 1
     });
-    // On each side a container is attached, with an address from its own part of the range, and a service is created.
+    // On each side a container is attached, with an address from its own part of the range, and a
+    // service is created.
     let left = h1.serve("left", &[]);
     let right = h3.serve("right", &[]);
     assert_ne!(left.ip(), right.ip());

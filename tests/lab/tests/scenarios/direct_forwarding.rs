@@ -1,5 +1,5 @@
-//! Published ports with a backend on the same host are forwarded directly to it, past the network stack of weft's
-//! namespace, whatever else changes.
+//! Published ports with a backend on the same host are forwarded directly to it, past the network
+//! stack of weft's namespace, whatever else changes.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ fn tracked(host: &Host) -> [bool; 2] {
     [host.netns().run(&list), host.weft(&inside)].map(|out| out.stdout.contains("ESTABLISHED"))
 }
 
-/// Removes the programs from all devices of weft's namespace. They are attached again with the next change.
+/// Removes the programs from all devices of weft's namespace. They are attached again with the next
+/// change.
 fn take_programs_away(host: &Host) {
     let tool = Host::binary("lab-tool");
     let links = host.weft(&["exec", "--", "ip", "-json", "link"]).json();

@@ -1,5 +1,5 @@
-//! Full disks, and files that a power failure left empty or truncated: running daemons continue, and starting ones
-//! come up.
+//! Full disks, and files that a power failure left empty or truncated: running daemons continue,
+//! and starting ones come up.
 
 use std::fs;
 
@@ -120,7 +120,8 @@ fn a_start_survives_full_disks_and_truncated_files() {
     );
     output.ok();
 
-    // A node's identity can't be guessed: the daemon does not start, and `weft reset` is the way out.
+    // A node's identity can't be guessed: the daemon does not start, and `weft reset` is the way
+    // out.
     fs::write(host.state_dir().join("identity.key"), b"").unwrap();
     let refused = host.up_with(&[], &[]).fails_with(1);
     assert!(refused.contains("identity.key"), "{refused}");

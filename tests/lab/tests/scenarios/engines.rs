@@ -1,4 +1,5 @@
-//! Container engines of several Debian releases. `tests/run` selects the release with `WEFT_ENGINES`.
+//! Container engines of several Debian releases. `tests/run` selects the release with
+//! `WEFT_ENGINES`.
 
 mod beside;
 mod boots;

@@ -50,8 +50,8 @@ fn events_are_ordered_and_kept() {
     h2.isolate();
     lab.wait("a host is gone", 30, || seen("node-down"));
     h2.reconnect();
-    // A "heard again" alone is not enough: on a busy machine a host may be suspected and heard again at other times,
-    // too.
+    // A "heard again" alone is not enough: on a busy machine a host may be suspected and heard
+    // again at other times, too.
     lab.wait("and back, and tells what it saw", 30, || {
         let of_all = events(&h1, &["--cluster"]);
         seen("node-up") && of_all.iter().any(|event| event["node"] == "h2")

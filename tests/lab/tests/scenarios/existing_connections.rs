@@ -1,5 +1,5 @@
-//! Connections from and through the host that existed before weft continue while it runs and after it, also with
-//! addresses in the cluster's range.
+//! Connections from and through the host that existed before weft continue while it runs and after
+//! it, also with addresses in the cluster's range.
 
 use std::time::Duration;
 

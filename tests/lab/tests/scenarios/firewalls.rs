@@ -6,7 +6,8 @@ use std::time::Duration;
 use serde_json::Value;
 use weft_lab::{Container, Firewall, Host, Lab, Snapshot, Spawned, wait_for_answers};
 
-/// Hosts `h1`, with the firewall, and `h2`, and a machine outside the cluster that serves port 80, too.
+/// Hosts `h1`, with the firewall, and `h2`, and a machine outside the cluster that serves port 80,
+/// too.
 pub(crate) struct Scene {
     pub(crate) lab: Lab,
     pub(crate) h1: Host,
@@ -32,8 +33,9 @@ impl Scene {
         }
     }
 
-    /// New connections: from outside to the published port of `h1`, where the server must see the client's address,
-    /// and from a container there to the outside, where the server must see the host's.
+    /// New connections: from outside to the published port of `h1`, where the server must see the
+    /// client's address, and from a container there to the outside, where the server must see the
+    /// host's.
     pub(crate) fn all_ways_are_open(&self, container: &Container) {
         let addrs = |host: &Host| [host.v4().to_string(), format!("[{}]", host.v6())];
         let (here, there) = (addrs(&self.h1), addrs(&self.outside));
@@ -62,8 +64,8 @@ impl Scene {
         connection
     }
 
-    /// Runs the commands that status recommends for problems weft can't solve itself, until there are none. Returns
-    /// the warnings they were for.
+    /// Runs the commands that status recommends for problems weft can't solve itself, until there
+    /// are none. Returns the warnings they were for.
     fn opened_as_told(&self, firewall: &Firewall) -> Vec<String> {
         let mut reported: Vec<Value> = Vec::new();
         self.lab.wait("all is well once that is done", 30, || {
@@ -122,7 +124,8 @@ fn firewalld_that_comes_later_leaves_all_ways_open_also_after_its_reload() {
         let changes = h1.status()["host_changes"].to_string();
         changes.contains("inet firewalld")
     };
-    // From 2.1 on, firewalld lets no other program change its rules. The recommended command for that is sufficient.
+    // From 2.1 on, firewalld lets no other program change its rules. The recommended command for
+    // that is sufficient.
     if reported == ["port-dropped"] {
         assert!(is_opened());
         let trusted = "firewall-cmd --permanent --zone=trusted --add-interface=weft0";

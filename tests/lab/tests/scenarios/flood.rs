@@ -1,5 +1,5 @@
-//! Ten thousand handshakes a second from outside the cluster: running traffic continues, and members still get in.
-//! `tests/bench/run --flood` measures the effect on a stream.
+//! Ten thousand handshakes a second from outside the cluster: running traffic continues, and
+//! members still get in. `tests/bench/run --flood` measures the effect on a stream.
 
 use std::time::Duration;
 
@@ -79,8 +79,8 @@ fn outside_handshakes_do_not_interrupt_a_stream() {
     assert_eq!((h1.alive(), h2.alive()), (2, 2));
 }
 
-/// The flood continues while the host restarts and another one joins through it. It also uses the member's own
-/// address, which must not consume that member's rate limit.
+/// The flood continues while the host restarts and another one joins through it. It also uses the
+/// member's own address, which must not consume that member's rate limit.
 #[test]
 fn restarting_and_joining_hosts_get_in_during_a_flood() {
     let s = scene("hsrestart");

@@ -66,7 +66,8 @@ fn names(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Asserts that exactly these backends answer. Waits first, because the kernel's rules follow a moment after the state.
+/// Asserts that exactly these backends answer. Waits first, because the kernel's rules follow a
+/// moment after the state.
 fn only_these_answer(lab: &Lab, client: &Container, vip: &str, backends: &[&str]) {
     lab.wait(&format!("answers from {backends:?}"), 5, || {
         who_answers(client, vip) == names(backends)

@@ -36,7 +36,8 @@ pub(crate) fn warns(lab: &Lab, host: &Host, text: &str) {
     });
 }
 
-/// Returns the names of the servers that answer 30 connections. A failure counts as the name `failed`.
+/// Returns the names of the servers that answer 30 connections. A failure counts as the name
+/// `failed`.
 pub(crate) fn servers_at(client: &Host, to: &str) -> String {
     let script =
         "for _ in $(seq 30); do curl -sf -m 3 http://$0/ || { echo failed; break; }; echo; done";

@@ -1,5 +1,5 @@
-//! Many containers and services: the cost of one more does not grow with their number, also in an unprivileged
-//! container.
+//! Many containers and services: the cost of one more does not grow with their number, also in an
+//! unprivileged container.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -10,7 +10,8 @@ pub(crate) fn mtu(host: &Host) -> u64 {
     host.only_peer()["mtu"].as_u64().unwrap_or_default()
 }
 
-/// Two hosts that reach each other by IPv4 only, over links changed by `change`, with a container on each.
+/// Two hosts that reach each other by IPv4 only, over links changed by `change`, with a container
+/// on each.
 pub(crate) fn pair(lab: &Lab, change: impl Fn(&Host)) -> ([Host; 2], Container, Container) {
     let hosts = lab.two();
     for host in &hosts {
@@ -34,7 +35,8 @@ fn inner(outer: u64) -> u64 {
     outer - 20 - 8 - 33
 }
 
-/// Routes follow a moment after sessions, and a sender that was refused before remembers the old MTU.
+/// Routes follow a moment after sessions, and a sender that was refused before remembers the old
+/// MTU.
 fn longest_passes(lab: &Lab, [a, b]: [&Container; 2], length: u64) {
     lab.wait("one packet as long", 10, || {
         a.run(&["ip", "route", "flush", "cache"]).ok();
@@ -105,7 +107,8 @@ fn long_frames_are_not_used_where_they_only_seem_to_work() {
     });
 }
 
-/// Sends the largest packets that IPv6 allows without path MTU discovery from each side, and returns the lost ones.
+/// Sends the largest packets that IPv6 allows without path MTU discovery from each side, and
+/// returns the lost ones.
 fn lost_ipv6([a, b]: [&Container; 2], count: u32) -> Vec<u32> {
     [(a, b), (b, a)]
         .map(|(from, to)| {
@@ -114,7 +117,8 @@ fn lost_ipv6([a, b]: [&Container; 2], count: u32) -> Vec<u32> {
         .concat()
 }
 
-/// Waits for the first packet, because `weft peers` shows a new carrier or MTU a moment before the kernel's routes use it.
+/// Waits for the first packet, because `weft peers` shows a new carrier or MTU a moment before the
+/// kernel's routes use it.
 fn assert_no_ipv6_loss(lab: &Lab, ends: [&Container; 2]) {
     lab.wait("a packet of 1280 bytes", 5, || {
         lost_ipv6(ends, 1).is_empty()

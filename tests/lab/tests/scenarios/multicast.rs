@@ -26,7 +26,8 @@ fn send(from: &Container, group: &str, length: usize, text: &str) {
         .ok();
 }
 
-/// Sends datagrams until all members have got one with this text. Groups are known on other hosts after a moment.
+/// Sends datagrams until all members have got one with this text. Groups are known on other hosts
+/// after a moment.
 pub(crate) fn reaches(lab: &Lab, from: &Container, group: &str, text: &str, members: &[&Spawned]) {
     lab.wait(&format!("{text} to {group}"), 20, || {
         send(from, group, 100, text);

@@ -182,8 +182,8 @@ fn names_of_the_host_s_world_are_found_as_on_the_host() {
         "{response}"
     );
     assert!(!response.contains("asked fileserver.\n"), "{response}");
-    // DHCP clients replace the file while programs run. A lab host can do that only with a copy of /etc. Some files there are
-    // unreadable in a user namespace.
+    // DHCP clients replace the file while programs run. A lab host can do that only with a copy of
+    // /etc. Some files there are unreadable in a user namespace.
     let replace = r#"cp -a /etc "$0" 2>/dev/null; mount --bind "$0" /etc && "$1" run --name b -- sh -c '
         touch /etc/started; until [ -e /etc/replaced ]; do sleep 0.1; done
         for n in $(seq 50); do getent hosts a && exit; sleep 0.1; done; exit 1' &
@@ -351,7 +351,8 @@ fn servers_of_one_family_alone_are_reached_by_name() {
     ] {
         lab.wait(url, 20, || page(url, flags).starts_with(name));
     }
-    // A client that tries only the first address, and one that uses UDP, reach the IPv4-only server.
+    // A client that tries only the first address, and one that uses UDP, reach the IPv4-only
+    // server.
     let first = client.run(&["getent", "ahosts", "old"]).ok();
     let first = first.split_whitespace().next().unwrap_or("none");
     for proto in ["tcp", "udp"] {

@@ -1,4 +1,5 @@
-//! Several networks: created on one host, used on all, and separated except for services; full ones and removed ones.
+//! Several networks: created on one host, used on all, and separated except for services; full ones
+//! and removed ones.
 
 use serde_json::{Value, json};
 use weft_lab::{Container, Host, Lab};

@@ -1,5 +1,5 @@
-//! Kernels and network cards with broken offloads: everything works without offloads, and packet loss caused by one is
-//! detected.
+//! Kernels and network cards with broken offloads: everything works without offloads, and packet
+//! loss caused by one is detected.
 
 use std::net::IpAddr;
 
@@ -41,7 +41,8 @@ fn every_offload_can_be_done_without() {
     let rungs = ["gso", "gro", "tso", "uso", "csum", "gso,gro,csum"];
     let lab = Lab::new("rungs");
     let subnet = lab.subnet("a");
-    // IPv4 only: a path over IPv6 has a smaller MTU, so a change of path would drop a datagram or two.
+    // IPv4 only: a path over IPv6 has a smaller MTU, so a change of path would drop a datagram or
+    // two.
     let host = |name: &str| {
         let host = lab.host(name, &subnet);
         host.use_ipv4_alone();

@@ -1,5 +1,5 @@
-//! Installation by Debian package and container image, built from the programs under test, and weft on machines with
-//! container engines but without systemd.
+//! Installation by Debian package and container image, built from the programs under test, and weft
+//! on machines with container engines but without systemd.
 
 mod engines;
 mod signed;
@@ -40,8 +40,8 @@ pub(crate) fn made(what: &str, programs: &Path, place: &str, how: &[&str]) -> St
     run_command(&argv, &env, &[], Duration::from_secs(200)).ok()
 }
 
-/// Two builds are equal, although the second one uses another umask, directory, time zone and language. Returns the
-/// path of the first.
+/// Two builds are equal, although the second one uses another umask, directory, time zone and
+/// language. Returns the path of the first.
 fn made_twice(what: &str, programs: &Path, how: &[&str]) -> String {
     let elsewhere =
         "umask 077; export TZ=Pacific/Auckland LC_ALL=C TMPDIR=/var/tmp; exec \"$0\" \"$@\"";

@@ -167,8 +167,8 @@ fn no_relay_is_respected() {
 struct Before(Instant);
 
 impl Before {
-    /// Both hosts still have their earlier session: if a peer's move were missed, it would get a new session after the
-    /// old one has timed out.
+    /// Both hosts still have their earlier session: if a peer's move were missed, it would get a
+    /// new session after the old one has timed out.
     fn was_the_handshake_of(&self, hosts: [&Host; 2]) {
         for (host, peer) in [(hosts[0], hosts[1]), (hosts[1], hosts[0])] {
             let since = self.0.elapsed().as_secs_f64();
@@ -210,7 +210,8 @@ fn sessions_follow_a_host_to_its_new_address() {
     before.was_the_handshake_of([&h1, &h2]);
 }
 
-/// As when changing from Wi-Fi to a cable: both addresses exist, but packets from the old one are lost.
+/// As when changing from Wi-Fi to a cable: both addresses exist, but packets from the old one are
+/// lost.
 #[test]
 fn sessions_follow_a_change_of_the_route_source() {
     let lab = Lab::new("turn");

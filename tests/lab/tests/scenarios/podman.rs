@@ -246,7 +246,8 @@ fn a_podman_container_restarts_with_its_address_at_once() {
         lab.wait("it is there again", 20, || fetches(&b, "10.32.0.99"));
     }
     podman.run(&["rm", "-f", "-t", "0", "web"]).ok();
-    // podman may remove the namespace without calling the plugin. weft notices that by itself, a moment later.
+    // podman may remove the namespace without calling the plugin. weft notices that by itself, a
+    // moment later.
     lab.wait("its address is free", 20, || is_free(&h1, "10.32.0.99"));
     let moved = h2.serve_with("web", &["--ip", "10.32.0.99"]);
     assert_eq!(moved.ip().to_string(), "10.32.0.99");

@@ -241,7 +241,8 @@ fn a_host_publishes_only_allowed_ports_and_addresses() {
     });
 }
 
-/// The server sees the address of the host that relays the connection, because it can't see an IPv6 address.
+/// The server sees the address of the host that relays the connection, because it can't see an IPv6
+/// address.
 #[test]
 fn ipv6_clients_reach_a_published_server_that_listens_on_ipv4_alone() {
     let lab = Lab::profiled("ipv4-only");
@@ -274,7 +275,8 @@ frontend tells
         let four = get(format!("http://{}:8080/", host.v4())).ok();
         assert_eq!(four, outside.v4().to_string());
     }
-    // Connections from the host itself are still refused, so that health checks see the server's real state.
+    // Connections from the host itself are still refused, so that health checks see the server's
+    // real state.
     let itself = format!("[{}]:80", old.ip6());
     assert!(!h2.tool(&["ask", "tcp", &itself]).is_ok());
 

@@ -1,5 +1,5 @@
-//! The daemon's process: it has only the capabilities that it needs, and other programs and disks never get its memory, which
-//! contains keys.
+//! The daemon's process: it has only the capabilities that it needs, and other programs and disks
+//! never get its memory, which contains keys.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -3,8 +3,8 @@
 use serde_json::Value;
 use weft_lab::{Container, Host, Lab, Out};
 
-/// Port 80 answers with both ends of the connection according to the header. Port 81 forwards to a server on port
-/// 8081.
+/// Port 80 answers with both ends of the connection according to the header. Port 81 forwards to a
+/// server on port 8081.
 const CONFIG: &str = r#"
 defaults
     timeout connect 5s
@@ -31,8 +31,8 @@ fn service(host: &Host) -> Value {
     host.weft(&["service", "inspect", "web", "--json"]).json()
 }
 
-/// Creates the service on one host, and waits until both hosts know that its only backend is ready. Returns its
-/// address.
+/// Creates the service on one host, and waits until both hosts know that its only backend is ready.
+/// Returns its address.
 fn create(lab: &Lab, hosts: [&Host; 2]) -> Value {
     let create = ["service", "create", "web", "--port", "80", "--port", "81"];
     let publish = ["--publish", "8080:80", "--proxy-protocol"];

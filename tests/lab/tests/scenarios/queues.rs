@@ -5,8 +5,8 @@ use weft_lab::{Container, Host, Lab};
 /// Rate of a slow uplink without queue management. Its queue could hold eleven seconds of traffic.
 const UPLINK: &str = "rate 50mbit burst 64kb limit 70mb";
 
-/// Usual limit of the bytes in the queue: what leaves within a tenth of a second. A stream would otherwise fill it
-/// with ten times as much.
+/// Usual limit of the bytes in the queue: what leaves within a tenth of a second. A stream would
+/// otherwise fill it with ten times as much.
 const ENOUGH: u64 = 600_000;
 
 /// Number of bytes in the uplink's queue.
@@ -24,8 +24,8 @@ fn congested(host: &Host) -> u64 {
     drops["congested"].as_u64().unwrap_or_default()
 }
 
-/// Sends one stream from `h1`, whose congestion control reacts to loss and marks but not to delay. Returns how many
-/// packets were dropped while the queue was short.
+/// Sends one stream from `h1`, whose congestion control reacts to loss and marks but not to delay.
+/// Returns how many packets were dropped while the queue was short.
 fn dropped_for_a_stream(name: &str, marks: bool) -> u64 {
     let lab = Lab::new(name);
     let [h1, h2] = lab.pair();

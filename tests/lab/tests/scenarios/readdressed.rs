@@ -1,4 +1,5 @@
-//! All hosts of a cluster get new addresses while they are off, like cloud machines that are stopped and started.
+//! All hosts of a cluster get new addresses while they are off, like cloud machines that are
+//! stopped and started.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};

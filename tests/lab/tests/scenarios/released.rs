@@ -1,5 +1,6 @@
-//! Compatibility with earlier releases, which `tests/released` builds: mixed clusters, commands and plugins of one
-//! version with the daemon of another, and hosts that are upgraded and downgraded under load.
+//! Compatibility with earlier releases, which `tests/released` builds: mixed clusters, commands and
+//! plugins of one version with the daemon of another, and hosts that are upgraded and downgraded
+//! under load.
 
 mod cleanup;
 mod outages;
@@ -12,7 +13,8 @@ use weft_lab::{Container, Host, Lab, Release, converse, hold, wait_for_answers};
 use crate::cni::Runtime;
 use crate::{multicast, why};
 
-/// Output of the first release's `weft WORDS --json` with any daemon. Fields added by later releases are left out.
+/// Output of the first release's `weft WORDS --json` with any daemon. Fields added by later
+/// releases are left out.
 fn reported(host: &Host, words: &[&str]) -> Value {
     let weft = Release::First.binary("weft");
     let mut output = host
@@ -48,8 +50,8 @@ fn fields(value: &Value, at: &str, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Commands of both releases work with the host's daemon, and today's output has every JSON field of the earlier
-/// release's.
+/// Commands of both releases work with the host's daemon, and today's output has every JSON field
+/// of the earlier release's.
 fn commands_of_both_work(lab: &Lab, host: &Host, past: Release) {
     let output = |release: Release, words: &[&str]| {
         let weft = release.binary("weft");
@@ -85,7 +87,8 @@ fn commands_of_both_work(lab: &Lab, host: &Host, past: Release) {
     }
 }
 
-/// Requests by other programs of the other release to a host's daemon: the CNI plugin and `weft run`.
+/// Requests by other programs of the other release to a host's daemon: the CNI plugin and
+/// `weft run`.
 fn attaches_by_the_other(lab: &Lab, host: &Host, to: &Container) {
     let runtime = Runtime::new(host, "1.0.0", "other");
     let result = runtime.call("ADD", json!({})).json();
@@ -105,7 +108,8 @@ fn attaches_by_the_other(lab: &Lab, host: &Host, to: &Container) {
     assert!(!reported(host, &["ps"]).to_string().contains("\"late\""));
 }
 
-/// A service that one host creates, the other edits and the first removes, with containers of both as backends.
+/// A service that one host creates, the other edits and the first removes, with containers of both
+/// as backends.
 fn serve_together(
     lab: &Lab,
     [maker, editor]: [&Host; 2],
@@ -596,7 +600,8 @@ fn is_upgraded(name: &str, from: Release) {
         }
     };
 
-    // By restart, after a crash, and by restart again: each time the store of the previous version is opened.
+    // By restart, after a crash, and by restart again: each time the store of the previous version
+    // is opened.
     let paths: [&dyn Fn(&Host); 3] = [
         &|host| drop(host.weft(&["restart"]).ok()),
         &|host| {

@@ -1,4 +1,5 @@
-//! Hosts that are removed permanently: with `weft node rm`, by force, on both sides of a split, and by `weft reset`.
+//! Hosts that are removed permanently: with `weft node rm`, by force, on both sides of a split, and
+//! by `weft reset`.
 
 use std::net::Ipv4Addr;
 

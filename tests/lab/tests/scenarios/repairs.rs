@@ -7,7 +7,8 @@ use weft_lab::{Host, Lab};
 use crate::disks::warning;
 use crate::why::ask_why;
 
-/// Waits for a warning, pastes its command with `name` for the placeholder, and waits until the warning has ended.
+/// Waits for a warning, pastes its command with `name` for the placeholder, and waits until the
+/// warning has ended.
 pub(crate) fn repair(lab: &Lab, host: &Host, code: &str, name: &str) {
     let mut found = None;
     lab.wait(code, 30, || {
@@ -22,7 +23,8 @@ pub(crate) fn repair(lab: &Lab, host: &Host, code: &str, name: &str) {
     });
 }
 
-/// Waits for a fault, pastes its command on the host that it names, and waits until the connection works.
+/// Waits for a fault, pastes its command on the host that it names, and waits until the connection
+/// works.
 fn repair_connection(lab: &Lab, [from, on]: [&Host; 2], to: &str, fault: &str) {
     let mut repair = String::new();
     lab.wait(fault, 30, || {

@@ -156,8 +156,9 @@ fn a_restored_host_releases_addresses_that_others_remember() {
     lost.weft_run().signal(nix::sys::signal::Signal::SIGKILL);
     h1.run(&["rm", "-rf", &state]).ok();
     h1.run(&["cp", "-a", &backup, &state]).ok();
-    // Starts are numbered by the current second, or one ahead of it. With the number of the start stored on disk, this
-    // one would look like a copy of the host, and records of both would overwrite each other.
+    // Starts are numbered by the current second, or one ahead of it. With the number of the start
+    // stored on disk, this one would look like a copy of the host, and records of both would
+    // overwrite each other.
     lab.wait("the clock is past the last start", 5, || {
         begun.elapsed() >= Duration::from_secs(2)
     });

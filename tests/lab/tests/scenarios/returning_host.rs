@@ -69,7 +69,8 @@ fn no_connection_fails_when_a_host_comes_back() {
         for surf in &mut surfs {
             surf.wait_for("asked ", Duration::from_secs(10));
         }
-        // In the first round, the host restores its routes long after the others know that it is back.
+        // In the first round, the host restores its routes long after the others know that it is
+        // back.
         let stalled = (round == 0).then(|| {
             lab.wait("it has no routes", 40, || !has_route(&h2, &client));
             h2.stall("weft-kernel")

@@ -1,4 +1,5 @@
-//! Clients that use one source port for the published ports of several hosts, one right after the other.
+//! Clients that use one source port for the published ports of several hosts, one right after the
+//! other.
 
 use std::time::Duration;
 
@@ -9,7 +10,8 @@ const QUESTIONS: &str = "3000";
 /// More would not be chance: about one datagram in 50,000 collides.
 const MAX_COLLISIONS: u64 = 3;
 
-/// Number of packets that the kernel dropped because two processors chose the same source port at the same moment.
+/// Number of packets that the kernel dropped because two processors chose the same source port at
+/// the same moment.
 fn port_collisions(host: &Host) -> u64 {
     let statistics = host.weft(&["exec", "--", "conntrack", "-S"]).ok();
     let words = statistics.split_whitespace();
@@ -17,7 +19,8 @@ fn port_collisions(host: &Host) -> u64 {
     counts.map(|count| count.parse::<u64>().unwrap()).sum()
 }
 
-/// The backends' hosts see one client port through three hosts, while they still remember its last connection.
+/// The backends' hosts see one client port through three hosts, while they still remember its last
+/// connection.
 #[test]
 fn a_client_port_reused_for_another_host_is_answered() {
     let count = std::env::var("WEFT_REUSES").unwrap_or_else(|_| QUESTIONS.to_owned());

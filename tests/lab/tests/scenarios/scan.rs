@@ -53,7 +53,8 @@ fn udp(ip: IpAddr) -> BTreeSet<u16> {
     let mut answered = BTreeSet::new();
     for some in ports.chunks(1000) {
         some.iter().copied().for_each(ask);
-        // The name server answers after the other ports were asked. Its answer may be lost in such a flood.
+        // The name server answers after the other ports were asked. Its answer may be lost in such
+        // a flood.
         ask(53);
         loop {
             match socket.recv_from(&mut [0; 1500]) {

@@ -42,7 +42,8 @@ impl Laptop {
     }
 }
 
-/// A laptop that reaches `h1` by ssh, `h2` through `h1` as a user with sudo, and `h3` at home behind a router.
+/// A laptop that reaches `h1` by ssh, `h2` through `h1` as a user with sudo, and `h3` at home
+/// behind a router.
 struct Office {
     laptop: Laptop,
     servers: [Server; 3],

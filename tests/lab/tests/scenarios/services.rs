@@ -10,8 +10,8 @@ use crate::disks::warning;
 
 const PROTOS: [&str; 2] = ["tcp", "udp"];
 
-/// Three hosts, with `x` on h1 and `y` on h2 behind the service `web` (TCP and UDP port 80, published as 8080), and a
-/// client outside.
+/// Three hosts, with `x` on h1 and `y` on h2 behind the service `web` (TCP and UDP port 80,
+/// published as 8080), and a client outside.
 struct Scene {
     lab: Lab,
     hosts: [Host; 3],
@@ -69,7 +69,8 @@ fn word(answer: &str, nth: usize) -> String {
     answer.split(' ').nth(nth).unwrap_or_default().to_owned()
 }
 
-/// Sends requests until both backends have answered. Every answer must contain the address of `client`.
+/// Sends requests until both backends have answered. Every answer must contain the address of
+/// `client`.
 fn both_answer(
     lab: &Lab,
     what: &str,
@@ -160,12 +161,14 @@ fn published_ports_answer_on_every_host_and_the_server_sees_the_client() {
 #[test]
 fn one_client_port_through_two_hosts_to_one_backend() {
     let mut s = scene("ingress");
-    // Only one backend, y on h2, which is reached through all three hosts: two indirect paths and a direct one.
+    // Only one backend, y on h2, which is reached through all three hosts: two indirect paths and a
+    // direct one.
     drop(s.boxes.remove(0));
     s.lab.wait("one backend left", 20, || {
         s.hosts.iter().all(|h| backends(h) == 1)
     });
-    // The backend's own host forwards clients to it directly. Either kind of path may be used first.
+    // The backend's own host forwards clients to it directly. Either kind of path may be used
+    // first.
     for (v, first) in [(4, 0), (4, 1), (6, 0), (6, 1)] {
         let (ip, port) = match v {
             4 => (s.outside.v4().to_string(), 40404 + first),
@@ -392,8 +395,8 @@ fn labels_select_backends() {
     }
 }
 
-/// Published ports are forwarded and bypass the host's INPUT rules: status warns of that and says how to restrict
-/// them.
+/// Published ports are forwarded and bypass the host's INPUT rules: status warns of that and says
+/// how to restrict them.
 #[test]
 fn rules_that_do_not_see_published_ports_are_told_of_with_one_that_does() {
     let s = scene("input");
@@ -461,7 +464,8 @@ fn a_published_udp_port_names_its_limit_of_clients() {
     let host = &s.hosts[0];
     host.up(&["--respect-firewall"]);
     let at = host.v4();
-    // Each client repeats its datagram until the port is full, because some get lost on a busy machine.
+    // Each client repeats its datagram until the port is full, because some get lost on a busy
+    // machine.
     let full = host.dir().join("full");
     let open = format!(
         "ulimit -n 4096; for n in {{1..1100}}; do exec {{fd}}<>/dev/udp/{at}/8080; all+=($fd); done; echo ready; \

@@ -1,4 +1,5 @@
-//! Packets that exceed the path MTU: the sender is informed or they are fragmented, and the data arrives.
+//! Packets that exceed the path MTU: the sender is informed or they are fragmented, and the data
+//! arrives.
 
 use std::net::IpAddr;
 
@@ -15,13 +16,15 @@ fn ping(from: &Container, to: IpAddr, flags: &[&str]) -> weft_lab::Out {
 #[test]
 fn packets_that_may_not_be_fragmented_get_an_error_with_the_mtu() {
     let lab = Lab::profiled("toobig");
-    // With both IP versions, the hosts may change to the faster one at any time, and the MTU changes with it.
+    // With both IP versions, the hosts may change to the faster one at any time, and the MTU
+    // changes with it.
     let ([h1, _h2], a, b) = pair(&lab, |_| {});
     lab.wait("the way's size is known", 20, || mtu(&h1) > 1400);
     let mtu = mtu(&h1);
     // Headers of ICMP and IP: 28 bytes for IPv4, 48 for IPv6.
     let (v4, v6) = (IpAddr::from(b.ip()), IpAddr::from(b.ip6()));
-    // The error comes from the container's gateway, or from its name server where a link-local address can't be used.
+    // The error comes from the container's gateway, or from its name server where a link-local
+    // address can't be used.
     for (to, head, who) in [(v4, 28, "From 169.254.1.1 "), (v6, 48, ":f0::a2f:1 ")] {
         let fits = (mtu - head).to_string();
         ping(&a, to, &["-M", "do", "-s", &fits]).ok();
@@ -43,7 +46,8 @@ fn packets_that_may_be_fragmented_arrive() {
     let (a, b) = (h1.serve("a", &[]), h2.serve("b", &[]));
     let text = "0123456789".repeat(600);
     for to in [IpAddr::from(b.ip()), IpAddr::from(b.ip6())] {
-        // Routers fragment IPv4; with IPv6 the sender does, after an error from a router (RFC 8200 §5).
+        // Routers fragment IPv4; with IPv6 the sender does, after an error from a router (RFC 8200
+        // §5).
         lab.wait("a large ping is answered", 10, || {
             ping(&a, to, &["-M", "dont", "-s", "4000"]).is_ok()
         });

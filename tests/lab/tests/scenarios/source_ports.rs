@@ -27,8 +27,8 @@ fn pour(from: &Container, to: &Container) {
     });
 }
 
-/// Counts incoming packets from `host` by source port of its tunnel, and limits each port. Clouds limit the rate; a
-/// total amount does not depend on the machine's speed.
+/// Counts incoming packets from `host` by source port of its tunnel, and limits each port. Clouds
+/// limit the rate; a total amount does not depend on the machine's speed.
 fn count_and_cap_ports(lab: &Lab, host: &Host) {
     lab.router().nft(&format!(
         "table netdev spread {{

@@ -1,4 +1,5 @@
-//! A starting host serves everything it already knows at once. Only new assignments wait for the other hosts.
+//! A starting host serves everything it already knows at once. Only new assignments wait for the
+//! other hosts.
 
 use std::os::unix::fs::symlink;
 use std::time::Duration;

@@ -1,14 +1,16 @@
 //! Runs the commands of docs/tutorial.md, and compares their output with the page.
 //!
-//! A `sh` block runs on the hosts that its first line names. If a `text` block follows, the commands are repeated until
-//! they print that text, because changes reach other hosts a moment later.
+//! A `sh` block runs on the hosts that its first line names. If a `text` block follows, the
+//! commands are repeated until they print that text, because changes reach other hosts a moment
+//! later.
 
 use std::time::Duration;
 
 use weft_lab::{Host, Lab, run_command};
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-/// Heading of the first section that runs. The one before installs programs, which all hosts of the lab share.
+/// Heading of the first section that runs. The one before installs programs, which all hosts of the
+/// lab share.
 const FIRST_SECTION: &str = "## 2. Create the cluster";
 
 struct Step<'a> {
@@ -37,7 +39,8 @@ fn steps(text: &str) -> Vec<Step<'_>> {
     steps
 }
 
-/// Installs the packages of the page's `apt-get` command that this machine lacks, without starting their services.
+/// Installs the packages of the page's `apt-get` command that this machine lacks, without starting
+/// their services.
 fn install_packages(text: &str) {
     let (_, rest) = text.split_once("apt-get install ").unwrap();
     let packages = rest.lines().next().unwrap().split(' ');
@@ -46,7 +49,8 @@ fn install_packages(text: &str) {
     run_command(&command, &[], &[], Duration::from_secs(900)).ok();
 }
 
-/// Compares two lines word by word. Numbers and addresses may differ, and `...` stands for the rest of a line.
+/// Compares two lines word by word. Numbers and addresses may differ, and `...` stands for the rest
+/// of a line.
 fn line_matches(expected: &str, actual: &str) -> bool {
     let is_number = |word: &str| word.starts_with(|c: char| c.is_ascii_digit());
     let mut actual = actual.split_whitespace();

@@ -1,4 +1,5 @@
-//! The shipped systemd unit restricts the daemon's capabilities, namespaces and system calls. Everything works in spite of that.
+//! The shipped systemd unit restricts the daemon's capabilities, namespaces and system calls.
+//! Everything works in spite of that.
 
 use weft_lab::{Host, Lab, Server};
 

@@ -1,4 +1,5 @@
-//! One daemon replaces another under continuous traffic: the effect on traffic, and that nothing breaks or leaks.
+//! One daemon replaces another under continuous traffic: the effect on traffic, and that nothing
+//! breaks or leaks.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -7,7 +8,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use weft_lab::{Container, Host, Lab, Out, Spawned, signal};
 
-/// Datagrams in both directions every 10 ms, and a TCP stream in both directions, between two containers.
+/// Datagrams in both directions every 10 ms, and a TCP stream in both directions, between two
+/// containers.
 struct Traffic {
     /// The receivers: `tally` and `follow`.
     tallies: [Spawned; 2],
@@ -87,7 +89,8 @@ fn since(now: [u64; 2], before: [u64; 2]) -> [u64; 2] {
     [now[0] - before[0], now[1] - before[1]]
 }
 
-/// Output of `ip monitor` in weft's namespace during the test: deleting a next hop also deletes its routes.
+/// Output of `ip monitor` in weft's namespace during the test: deleting a next hop also deletes its
+/// routes.
 struct Watch(Spawned);
 
 impl Watch {
@@ -137,7 +140,8 @@ fn is_there(pid: u32) -> bool {
     std::fs::read_dir(format!("/proc/{pid}/fd")).is_ok_and(|mut fds| fds.next().is_some())
 }
 
-/// Open descriptors of a daemon by kind, without numbers of sockets and inodes, which differ between processes.
+/// Open descriptors of a daemon by kind, without numbers of sockets and inodes, which differ
+/// between processes.
 fn descriptors(host: &Host) -> Vec<String> {
     let links = std::fs::read_dir(format!("/proc/{}/fd", host.daemon_pid())).unwrap();
     let links = links.flatten().flat_map(|fd| std::fs::read_link(fd.path()));
@@ -151,8 +155,8 @@ fn descriptors(host: &Host) -> Vec<String> {
     kinds
 }
 
-/// Open descriptors of an idle daemon. Those it opens only for a moment (a client's connection, a look at the kernel's
-/// rules) are missing in one of ten samples.
+/// Open descriptors of an idle daemon. Those it opens only for a moment (a client's connection, a
+/// look at the kernel's rules) are missing in one of ten samples.
 fn descriptors_at_rest(lab: &Lab, host: &Host) -> Vec<String> {
     let (mut open, mut same) = (descriptors(host), 0);
     lab.wait("it opens and closes nothing", 10, || {
@@ -164,8 +168,8 @@ fn descriptors_at_rest(lab: &Lab, host: &Host) -> Vec<String> {
     open
 }
 
-/// Waits until a daemon has the same descriptors as an idle one had before. Reports the difference if that does not
-/// happen.
+/// Waits until a daemon has the same descriptors as an idle one had before. Reports the difference
+/// if that does not happen.
 fn has_open(lab: &Lab, host: &Host, before: &[String]) {
     let mut now = Vec::new();
     let same = lab.becomes_true(10, || {
@@ -228,7 +232,8 @@ fn a_restart_breaks_no_connection() {
 /// The failures, if any.
 type Ask<'a> = dyn Fn() -> Result<(), String> + Sync + 'a;
 
-/// Repeats `ask` while `restart` runs three times, and until it was called as often. Returns the failures.
+/// Repeats `ask` while `restart` runs three times, and until it was called as often. Returns the
+/// failures.
 fn meanwhile(restart: impl Fn(), ask: &Ask<'_>) -> String {
     let (requests, over) = (AtomicU32::new(0), AtomicBool::new(false));
     let wrong = std::thread::scope(|scope| {
@@ -304,8 +309,8 @@ fn a_failed_restart_keeps_the_old_daemon() {
     let traffic = Traffic::between(&lab, (&h1, &a), (&h2, &b));
 
     let open = descriptors_at_rest(&lab, &h1);
-    // The port in the configuration file is no longer free, which the new daemon notices once the old one has stopped
-    // reading.
+    // The port in the configuration file is no longer free, which the new daemon notices once the
+    // old one has stopped reading.
     let mut taken = h1.spawn_tool("taken", &["catch", "7777", "1"]);
     taken.wait_for("ready", Duration::from_secs(5));
     std::fs::write(&file, "port = 7777\n").unwrap();
@@ -382,7 +387,8 @@ fn reads_packets(pid: u32) -> bool {
     })
 }
 
-/// Starts a restart and suspends the new daemon as soon as it has a descriptor. Returns both processes.
+/// Starts a restart and suspends the new daemon as soon as it has a descriptor. Returns both
+/// processes.
 pub(crate) fn hang_a_successor(host: &Host) -> (u32, Spawned) {
     let restart = host.spawn("restart", &[&Host::binary("weft"), "restart"]);
     let until = Instant::now() + Duration::from_secs(20);
@@ -507,7 +513,8 @@ fn a_service_manager_keeps_the_descriptors_from_one_daemon_to_the_next() {
         let line = std::os::unix::net::UnixDatagram::unbound().unwrap();
         line.send_to(b"RESTART", &path).unwrap();
     };
-    // The first daemon has the descriptors that the manager inherited; later ones get theirs from the manager.
+    // The first daemon has the descriptors that the manager inherited; later ones get theirs from
+    // the manager.
     restart();
     lab.wait("it is up again", 30, || starts(&manager) > 1);
     let open = descriptors_at_rest(&lab, &h1);
@@ -570,7 +577,8 @@ fn peers_that_only_send_are_called_by_the_successor() {
         });
     };
     arrive("all arrive");
-    // Drops its own handshakes, which it would send after seconds of silence: such messages start with a 1.
+    // Drops its own handshakes, which it would send after seconds of silence: such messages start
+    // with a 1.
     h1.netns().nft(
         "table inet lab { chain calls { type filter hook input priority 0; udp dport 6783 @th,64,8 1 drop; }; }\n",
     );

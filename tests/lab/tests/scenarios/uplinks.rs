@@ -1,4 +1,5 @@
-//! Hosts with several addresses and uplinks: replies leave from the address that was asked, and a provider may fail.
+//! Hosts with several addresses and uplinks: replies leave from the address that was asked, and a
+//! provider may fail.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;

@@ -1,5 +1,5 @@
-//! `weft why`: each test breaks something. The output must name the fault and its location, and the recommended
-//! commands must repair it.
+//! `weft why`: each test breaks something. The output must name the fault and its location, and the
+//! recommended commands must repair it.
 
 use std::time::Duration;
 

@@ -355,7 +355,8 @@ fn containers_reach_only_dns_on_their_host() {
     a.run(&["dig", "+short", "a.weft.internal"]).ok();
 }
 
-/// On the path datagrams are merged, bundled and split again, and only the last kernel computes their checksums.
+/// On the path datagrams are merged, bundled and split again, and only the last kernel computes
+/// their checksums.
 #[test]
 fn datagrams_keep_their_boundaries_their_octets_and_their_order() {
     const COUNT: u32 = 5000;

@@ -1,4 +1,5 @@
-//! A full conntrack table. The kernel has one limit for all namespaces, so this test needs its own kernel.
+//! A full conntrack table. The kernel has one limit for all namespaces, so this test needs its own
+//! kernel.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
-//! VXLAN encrypted by the kernel (`--esp always`, or `auto` if that is faster): traffic on the wire, rejected packets,
-//! lost keys, and paths that block ESP.
+//! VXLAN encrypted by the kernel (`--esp always`, or `auto` if that is faster): traffic on the
+//! wire, rejected packets, lost keys, and paths that block ESP.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,8 @@ const VXLAN: u16 = 6784;
 const NAT_TRAVERSAL: u16 = 6785;
 const ESP: [&str; 2] = ["--esp", "always"];
 
-/// Two hosts, returned once both use ESP. IPv4 only, because with both versions either may be faster.
+/// Two hosts, returned once both use ESP. IPv4 only, because with both versions either may be
+/// faster.
 fn sealing(lab: &Lab) -> [Host; 2] {
     sealing_by(lab, Host::use_ipv4_alone)
 }
@@ -408,7 +409,8 @@ fn esp_uses_udp_behind_an_ipv6_nat() {
     assert!(pair[0].fetches(&pair[1], 3_000_000));
 }
 
-/// Results of the measurement, with `kernel` bytes per second instead of the kernel's result, if given.
+/// Results of the measurement, with `kernel` bytes per second instead of the kernel's result, if
+/// given.
 fn measured(host: &Host, kernel: Option<u64>) -> [u64; 2] {
     let path = host.state_dir().join("esp.json");
     let bytes = std::fs::read(&path).unwrap();

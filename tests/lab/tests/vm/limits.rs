@@ -1,4 +1,5 @@
-//! Bandwidth limits with the kernel modules of a distribution. The module `ifb` is used by no other scenario.
+//! Bandwidth limits with the kernel modules of a distribution. The module `ifb` is used by no other
+//! scenario.
 
 use std::fs;
 use std::path::PathBuf;

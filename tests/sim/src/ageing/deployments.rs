@@ -1,4 +1,5 @@
-//! Daily deployments. Each has names of its own, and is removed two days later, often on another host.
+//! Daily deployments. Each has names of its own, and is removed two days later, often on another
+//! host.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -123,7 +124,8 @@ impl Year {
             for network in NETWORKS {
                 let reply = match self.cluster.ask(host, attach(network)) {
                     Some(Ok(reply)) => Some(reply),
-                    // The few unlocked addresses of a small network may run out while its owner's voters are dead.
+                    // The few unlocked addresses of a small network may run out while its owner's
+                    // voters are dead.
                     _ if network != NETWORKS[0] => {
                         self.apply_advice();
                         self.succeed(host, attach(network))

@@ -1,4 +1,5 @@
-//! An operator who reads the warnings of `weft status` and pastes their commands, unless they name a host that will return.
+//! An operator who reads the warnings of `weft status` and pastes their commands, unless they name
+//! a host that will return.
 
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use super::Year;
 
 const COMMAND: &str = "weft node rm ";
 
-/// Returns the commands in a text, each with the name of the host on which to run it, if the text has one.
+/// Returns the commands in a text, each with the name of the host on which to run it, if the text
+/// has one.
 fn commands(text: &str) -> Vec<(Option<&str>, &str, bool)> {
     let found = text.match_indices(COMMAND).filter_map(|(at, _)| {
         let words = text[at + COMMAND.len()..].split([';', '.']).next()?;

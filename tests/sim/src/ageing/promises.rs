@@ -1,9 +1,11 @@
 //! What must hold once the faults have ended.
 //!
-//! Progress: a new host joins, a container starts on each host in each network, and each accepted command has taken effect.
-//! A wait must be reported, and its printed command must end it. The daily commands and joins must succeed anyway.
+//! Progress: a new host joins, a container starts on each host in each network, and each accepted
+//! command has taken effect. A wait must be reported, and its printed command must end it. The
+//! daily commands and joins must succeed anyway.
 //!
-//! Bounded state: once the dead hosts are removed, the records depend on what exists, plus a limited rest per former host.
+//! Bounded state: once the dead hosts are removed, the records depend on what exists, plus a
+//! limited rest per former host.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +19,8 @@ use crate::faults::Action;
 
 /// Time limit for accepted commands to take effect, and for waits to end after their commands.
 const EFFECT_WITHIN: Duration = Duration::from_secs(60);
-/// Records of objects that all members together may have per existing deployment: a service has two.
+/// Records of objects that all members together may have per existing deployment: a service has
+/// two.
 const PER_DEPLOYMENT: usize = 4 * SIZE;
 /// Further records of later kinds per member: its secret, sweep and uses of invitations.
 const PER_MEMBER: usize = 12;

@@ -1,5 +1,5 @@
-//! Users of a cluster: they invite hosts, create containers, services and names, retry failed commands, and remember
-//! the answers.
+//! Users of a cluster: they invite hosts, create containers, services and names, retry failed
+//! commands, and remember the answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -143,8 +143,9 @@ impl Cluster {
         }
     }
 
-    /// The daemon releases containers that it announced but never reported to a user: after a start, and when other
-    /// hosts remember more of its records than it does. So does this function.
+    /// The daemon releases containers that it announced but never reported to a user: after a
+    /// start, and when other hosts remember more of its records than it does. So does this
+    /// function.
     pub(super) fn clear_leftovers(&mut self) {
         for host in 0..self.world.hosts.len() {
             let boots = self.world.hosts[host].boots();
@@ -319,7 +320,8 @@ impl Cluster {
         }
     }
 
-    /// A disk from before can't connect with the old secret, and late hosts could not use a limited invitation any more.
+    /// A disk from before can't connect with the old secret, and late hosts could not use a limited
+    /// invitation any more.
     fn may_rekey(&self) -> bool {
         let is_copied =
             |(_, action): &(Now, Action)| matches!(action, Action::Backup(_) | Action::Clone(..));
@@ -333,8 +335,8 @@ impl Cluster {
             return;
         }
         let mut running: Vec<usize> = self.world.running().map(|(host, _)| host).collect();
-        // If half of the first hosts are dead and not removed, their voters can't agree to grant space to later hosts.
-        // This is reported to users.
+        // If half of the first hosts are dead and not removed, their voters can't agree to grant
+        // space to later hosts. This is reported to users.
         let late = &self.plan.late;
         let dead = self.plan.dead.iter().filter(|host| !late.contains(host));
         if dead.count() * 2 >= self.hosts - late.len() {

@@ -1,4 +1,5 @@
-//! Administrators who notice that a member forked its roster chain: they remove the member, and all hosts agree again.
+//! Administrators who notice that a member forked its roster chain: they remove the member, and all
+//! hosts agree again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +17,8 @@ const BEGUN_ANEW: Duration = Duration::from_secs(5);
 const SEEN_ALONE: Duration = Duration::from_secs(20);
 
 impl Cluster {
-    /// Members that forked their chains, according to any host. While they are members the cluster may be divided.
+    /// Members that forked their chains, according to any host. While they are members the cluster
+    /// may be divided.
     pub(super) fn forgers(&self) -> BTreeSet<NodeId> {
         let rosters = self
             .world
@@ -44,10 +46,11 @@ impl Cluster {
             .collect()
     }
 
-    /// A host that others no longer consider a member is told so, with three exceptions: its chain of admissions is
-    /// too long to be believed; it rejects the removal of the forking host, because the remover was admitted by the
-    /// other branch; or neither side knows the other, as with a host from a backup and the hosts it admitted.
-    /// Administrators notice that it is isolated.
+    /// A host that others no longer consider a member is told so, with three exceptions: its chain
+    /// of admissions is too long to be believed; it rejects the removal of the forking host,
+    /// because the remover was admitted by the other branch; or neither side knows the other, as
+    /// with a host from a backup and the hosts it admitted. Administrators notice that it is
+    /// isolated.
     fn see_who_is_alone(&mut self) {
         let now = self.world.now;
         for host in 0..self.hosts {
@@ -73,7 +76,8 @@ impl Cluster {
         hears_nothing && self.ledger.evicted.contains(&host) && has_others()
     }
 
-    /// A host admitted by one branch may have removed the forking member without the other side knowing.
+    /// A host admitted by one branch may have removed the forking member without the other side
+    /// knowing.
     fn remove_on_each_side(&mut self) {
         if !self.removals.is_empty() {
             return;
@@ -91,8 +95,8 @@ impl Cluster {
         }
     }
 
-    /// Earlier identities of hosts that lost their disks, if a member still lists them: a forking member may have
-    /// received their removal and not passed it on.
+    /// Earlier identities of hosts that lost their disks, if a member still lists them: a forking
+    /// member may have received their removal and not passed it on.
     fn lost_members(&self) -> Vec<NodeId> {
         let able = self.able();
         let rosters = able.iter().filter_map(|host| {
@@ -127,7 +131,8 @@ impl Cluster {
         }
     }
 
-    /// Administrators remove all members that forked their chains. Their hosts return with new identities.
+    /// Administrators remove all members that forked their chains. Their hosts return with new
+    /// identities.
     pub(super) fn remove_forgers(&mut self) {
         let forgers = self.forgers();
         if forgers.is_empty() || !self.is_anybody_left(&forgers) {

@@ -1,5 +1,5 @@
-//! Administrators who remove nodes permanently: dead ones, ones whose host returned with an empty disk and a new
-//! identity, and unwanted ones.
+//! Administrators who remove nodes permanently: dead ones, ones whose host returned with an empty
+//! disk and a new identity, and unwanted ones.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -86,8 +86,9 @@ impl Cluster {
         }
     }
 
-    /// A host admitted by a removed member that did not know of its removal is no member, and its records are void:
-    /// space that it was granted, or granted itself, belongs to the grantor again.
+    /// A host admitted by a removed member that did not know of its removal is no member, and its
+    /// records are void: space that it was granted, or granted itself, belongs to the grantor
+    /// again.
     pub(super) fn look_who_let_in(&mut self, host: usize) {
         self.leave_out_if_void(host, false);
     }
@@ -139,8 +140,8 @@ impl Cluster {
                 let roster = other.node().roster();
                 let revoked =
                     roster.and_then(|roster| Some((roster, roster.revoked().get(&issuer)?)));
-                // It may have been admitted by the other branch of a forked chain. A host that has not heard of the
-                // fork reports nothing.
+                // It may have been admitted by the other branch of a forked chain. A host that has
+                // not heard of the fork reports nothing.
                 revoked.is_some_and(|(roster, revoked)| {
                     let mut stored = roster.records_from(&issuer, index);
                     let is_other = roster.status(&at) == Status::Unknown;
@@ -206,8 +207,8 @@ impl Cluster {
         }
     }
 
-    /// Space that a host took over is blocked again if that host is removed by a member that had not heard of it, or
-    /// if it ran twice and its other copy is believed. Administrators see that.
+    /// Space that a host took over is blocked again if that host is removed by a member that had
+    /// not heard of it, or if it ran twice and its other copy is believed. Administrators see that.
     fn see_what_blocks(&mut self) {
         if !self.calm {
             return;

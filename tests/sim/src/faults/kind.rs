@@ -42,7 +42,8 @@ pub enum Kind {
     Late,
     /// A node of a hypothetical later version, with unknown kinds of records, frames and requests.
     Newer,
-    /// A member that lies: other hosts' addresses and space, timestamps of next year, wrong checksums.
+    /// A member that lies: other hosts' addresses and space, timestamps of next year, wrong
+    /// checksums.
     Liar,
     /// A member that signs two roster records with one number.
     Fork,

@@ -45,7 +45,8 @@ pub struct Change {
 }
 
 impl Cluster {
-    /// Returns once all hosts have joined, know the same, and were idle for a while. `None` if that never happens.
+    /// Returns once all hosts have joined, know the same, and were idle for a while. `None` if that
+    /// never happens.
     pub fn settled(seed: u64, hosts: usize) -> Option<Self> {
         Self::mixed(seed, hosts, Box::new(|_, _| None))
     }
@@ -91,7 +92,8 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// Starts a host with an empty disk and a new invitation. Returns how long it takes until it accepts commands.
+    /// Starts a host with an empty disk and a new invitation. Returns how long it takes until it
+    /// accepts commands.
     pub fn join(&mut self, host: usize, inviter: usize, limit: Duration) -> Option<Duration> {
         let token = self.invite(inviter)?;
         self.join_with(host, token, limit)
@@ -117,7 +119,8 @@ impl Cluster {
             .sum()
     }
 
-    /// Counts the first running host's records by kind: those of members, or those of removed nodes.
+    /// Counts the first running host's records by kind: those of members, or those of removed
+    /// nodes.
     pub fn records(&self, of_members: bool) -> BTreeMap<Kind, usize> {
         let mut counts = BTreeMap::new();
         let node = self.world.running().next().map(|(_, shell)| shell.node());

@@ -103,7 +103,8 @@ fn draw(world: &mut World<Gossiper>, below: u64) -> u64 {
     world.random().range(below)
 }
 
-/// Seconds from a crash until the last live node knew, and how often a live node was declared dead in that time.
+/// Seconds from a crash until the last live node knew, and how often a live node was declared dead
+/// in that time.
 pub fn deaths(hosts: usize, seeds: Range<u64>, one_way: Duration) -> (Times, usize) {
     let (mut times, mut wrong) = (Vec::new(), 0);
     for seed in seeds {
@@ -177,7 +178,8 @@ fn set_split(world: &mut World<Gossiper>, sides: &[bool], action: fn(usize, usiz
     }
 }
 
-/// Number of live nodes that were declared dead within this many hours, only because of loss and delay.
+/// Number of live nodes that were declared dead within this many hours, only because of loss and
+/// delay.
 pub fn false_downs(hosts: usize, seed: u64, loss: u64, one_way: Duration, hours: f64) -> usize {
     let mut world = settled(seed, hosts, one_way);
     world.net.weather = Weather {
@@ -195,7 +197,8 @@ pub fn rest(hosts: usize, time: Duration) -> [f64; 2] {
     let (bytes, datagrams) = (world.bytes, world.datagrams);
     world.run_for(time);
     let (bytes, datagrams) = (world.bytes - bytes, world.datagrams - datagrams);
-    // Each stands for a datagram in a session, which does not contain the eight bytes of the generation.
+    // Each stands for a datagram in a session, which does not contain the eight bytes of the
+    // generation.
     [65, 85]
         .map(|around| (bytes + datagrams * (around - 8)) as f64 / time.as_secs_f64() / hosts as f64)
 }

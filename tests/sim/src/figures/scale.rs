@@ -1,4 +1,5 @@
-//! Large clusters of whole nodes: their sessions, traffic, and how fast all nodes learn of changes and failures.
+//! Large clusters of whole nodes: their sessions, traffic, and how fast all nodes learn of changes
+//! and failures.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -61,7 +62,8 @@ impl Cluster {
         self.until(GIVE_UP, Self::is_whole)
     }
 
-    /// Publishes a port, which all members must agree to. Returns the time until the command succeeds.
+    /// Publishes a port, which all members must agree to. Returns the time until the command
+    /// succeeds.
     pub fn publish(&mut self, host: usize, port: u16) -> Option<Duration> {
         let ports = vec![ServicePort::new(Proto::Tcp, 80).published(None, port)];
         let spec = ServiceSpec::new(label(&format!("port-{port}")), ports);
@@ -70,7 +72,8 @@ impl Cluster {
         Some(self.world.now.since(start))
     }
 
-    /// Separates these hosts from the others for half a minute. Returns the time from then until all nodes see each other.
+    /// Separates these hosts from the others for half a minute. Returns the time from then until
+    /// all nodes see each other.
     pub fn split(&mut self, hosts: Range<usize>) -> Option<Duration> {
         let others = (0..self.world.hosts.len()).filter(|host| !hosts.contains(host));
         let pairs = others.flat_map(|a| hosts.clone().flat_map(move |b| [(a, b), (b, a)]));

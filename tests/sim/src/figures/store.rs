@@ -9,7 +9,8 @@ use super::table::{Table, Times};
 
 /// Number of nodes for the speed measurement.
 const NODES: usize = 50;
-/// Number of nodes for the size measurement: each stores everything, independent of the cluster's size.
+/// Number of nodes for the size measurement: each stores everything, independent of the cluster's
+/// size.
 const FEW: usize = 10;
 /// Time limit of a change.
 const GIVE_UP: Duration = Duration::from_secs(30);

@@ -21,7 +21,8 @@ use crate::world::{World, true_wall};
 const CLOCK_TOLERATED: i64 = 30_000_000;
 
 impl Ledger {
-    /// Returns the differences between running nodes and the promises, at a time when all should agree.
+    /// Returns the differences between running nodes and the promises, at a time when all should
+    /// agree.
     pub fn broken(
         &self,
         world: &mut World<Shell>,
@@ -177,8 +178,8 @@ impl Ledger {
                 lines.push(format!("{host} does not show {name} at {vip}"));
             }
         }
-        // If at least as many services as there are virtual IPs were created at once, some share one until others are
-        // removed.
+        // If at least as many services as there are virtual IPs were created at once, some share
+        // one until others are removed.
         let all = view.plan.vips().hosts();
         let usable = all.filter(|ip| *ip != view.plan.dns4());
         if view.services.len() >= usable.take(view.services.len() + 1).count() {
@@ -362,8 +363,8 @@ fn check_ring(host: usize, shell: &Shell, view: &View, lines: &mut Vec<String>) 
     }
 }
 
-/// A grant to a member that no longer exists is taken back by its grantor, once that has returned or is removed. Does
-/// all of this interval wait for that?
+/// A grant to a member that no longer exists is taken back by its grantor, once that has returned
+/// or is removed. Does all of this interval wait for that?
 fn wait_for_givers(shell: &Shell, view: &View, (mut at, last): (u32, u32)) -> bool {
     let node = shell.node();
     let (Some(ring), Some(catalog), Some(roster)) = (node.ring(), node.catalog(), node.roster())

@@ -1,5 +1,5 @@
-//! The space of a removed node goes to a host that a majority of its voters accepts. This module verifies each
-//! takeover by counting again, in the simplest way and only from the records.
+//! The space of a removed node goes to a host that a majority of its voters accepts. This module
+//! verifies each takeover by counting again, in the simplest way and only from the records.
 
 use std::collections::BTreeSet;
 
@@ -74,7 +74,8 @@ pub(super) fn inherits_by_right(
         let Some(owner) = owner_before(known, &grant) else {
             continue;
         };
-        // Space that a live node owns by another member's grant, which was written after this record.
+        // Space that a live node owns by another member's grant, which was written after this
+        // record.
         let was_removed = roster.revoked().contains_key(&owner);
         if was_removed && !may_inherit(&me, &owner, catalog, roster) {
             let (first, last) = grant.addresses();
@@ -167,15 +168,16 @@ fn may_inherit(me: &NodeId, owner: &NodeId, catalog: &Catalog, roster: &Roster) 
     let agree = |set: &Voters| {
         is_majority(set, |voter| match voter {
             voter if voter == owner => left,
-            // A voter withdraws its vote once nothing is left to take over, which may be the case by now.
+            // A voter withdraws its vote once nothing is left to take over, which may be the case
+            // by now.
             voter if voter == me => true,
             voter => vote(voter).is_some_and(|vote| vote.gone == Some(set.version)),
         })
     };
     let mut destroyed: BTreeSet<NodeId> = catalog.destroyed();
     destroyed.retain(|id| id != owner && roster.revoked().contains_key(id));
-    // A host that was suspended receives several changes at once: it may learn that a voter was removed after taking
-    // over the rest.
+    // A host that was suspended receives several changes at once: it may learn that a voter was
+    // removed after taking over the rest.
     let sets = [&destroyed, &BTreeSet::new()].map(|gone| set_that_holds(owner, catalog, gone));
     by_force || sets.iter().flatten().any(agree)
 }

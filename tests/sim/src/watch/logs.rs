@@ -17,7 +17,8 @@ pub(super) type Newest = BTreeMap<NodeId, Place>;
 /// A start of a host: its key, the state of its disk, its count, and its generation.
 pub(super) type Start = ((Key, u64), u64, Generation);
 
-/// Two starts must never have the same generation: records of the later one would count as records of the earlier one.
+/// Two starts must never have the same generation: records of the later one would count as records
+/// of the earlier one.
 pub(super) fn counts_on(
     host: usize,
     before: Option<Start>,

@@ -19,8 +19,8 @@ pub(super) fn keeps_endpoints(known: Known<'_>, ledger: &mut Ledger, lines: &mut
             continue;
         };
         let owner = known.ring.owner(ip);
-        // A member may take over a removed node's space and lie about the votes. The current owner is known only at
-        // the end.
+        // A member may take over a removed node's space and lie about the votes. The current owner
+        // is known only at the end.
         let stolen = owner.is_some_and(|owner| ledger.liars.contains(&owner));
         let excused = ledger.excuses(ip) || stolen || ledger.lying.contains(&host);
         match catalog.endpoint(&me, &endpoint_key(&id)) {
@@ -29,8 +29,8 @@ pub(super) fn keeps_endpoints(known: Known<'_>, ledger: &mut Ledger, lines: &mut
             _ if ledger.is_tainted(ip) => {}
             _ => lines.push(format!("{host} lost {id} at {ip}, which it acknowledged")),
         }
-        // Grants made by a node just before its removal may be void. The host that has the space takes it over, which
-        // requires a write.
+        // Grants made by a node just before its removal may be void. The host that has the space
+        // takes it over, which requires a write.
         let void = owner.is_some_and(|owner| known.roster.revoked().contains_key(&owner));
         if owner != Some(me) && !void && !excused {
             let grants = history(catalog, ip.into());

@@ -72,7 +72,8 @@ impl<B> Default for Effects<B> {
 pub struct Boot<'a, B> {
     /// Number of the host.
     pub host: usize,
-    /// Owner of its key, which may be another host that it is a copy of, and how often that host lost its disk.
+    /// Owner of its key, which may be another host that it is a copy of, and how often that host
+    /// lost its disk.
     pub key: Key,
     /// Number of earlier starts.
     pub boots: u64,

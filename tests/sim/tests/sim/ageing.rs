@@ -301,8 +301,8 @@ fn cancelling_a_removal_ends_its_command() {
     assert_eq!(text, "host-3 is not removed: its removal was cancelled");
 }
 
-/// Requests removals of host 3 that must wait, and lets another host complete them. Host 5 is down, so only `--force` frees
-/// all addresses.
+/// Requests removals of host 3 that must wait, and lets another host complete them. Host 5 is down,
+/// so only `--force` frees all addresses.
 fn assert_force_is_kept(mut cluster: Cluster, requests: &[bool]) {
     done(&mut cluster, 1, rm(2, false));
     cluster.world.act(Action::Crash(5));
@@ -356,7 +356,8 @@ fn two_survivors_remove_a_destroyed_majority() {
     assert_eq!((view.members.len(), view.blocked.len()), (2, 0));
 }
 
-/// Seven hosts, of which the first two survive. Each of these removes one without `--force`, before or after the others die.
+/// Seven hosts, of which the first two survive. Each of these removes one without `--force`, before
+/// or after the others die.
 fn survivors_with_earlier_removals(dead_by_then: std::ops::Range<usize>) -> Cluster {
     let mut cluster = Cluster::settled(8, 7).unwrap();
     dead_by_then

@@ -1,4 +1,5 @@
-//! Hosts with wrong clocks show all objects, the last edit wins, and users are told which clock is wrong.
+//! Hosts with wrong clocks show all objects, the last edit wins, and users are told which clock is
+//! wrong.
 
 use std::time::Duration;
 

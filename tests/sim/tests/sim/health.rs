@@ -1,4 +1,5 @@
-//! Once all hosts have confirmed a drain, none of them chooses the drained backend. The drain waits exactly for that.
+//! Once all hosts have confirmed a drain, none of them chooses the drained backend. The drain waits
+//! exactly for that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

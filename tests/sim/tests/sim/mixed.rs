@@ -1,5 +1,5 @@
-//! Hosts of the first release beside today's: they agree on everything, including objects that only some of them
-//! understand.
+//! Hosts of the first release beside today's: they agree on everything, including objects that only
+//! some of them understand.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -117,8 +117,8 @@ fn descriptions_survive_edits_by_older_hosts() {
     agree(&mut cluster);
     assert_eq!(shown(&mut cluster, "shop"), vec![Some((7000, None)); 4]);
 
-    // So many objects are created and removed on the host that described it, that it compacts its log with a
-    // checkpoint.
+    // So many objects are created and removed on the host that described it, that it compacts its
+    // log with a checkpoint.
     for _ in 0..600 {
         let Reply::Attached(endpoint) = done(&mut cluster, 1, attach()) else {
             panic!("no endpoint");

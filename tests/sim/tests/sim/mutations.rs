@@ -1,5 +1,5 @@
-//! Checks the simulator: each deliberate bug must be found by some seed. `cargo test mutations:: -- --nocapture`
-//! prints these seeds.
+//! Checks the simulator: each deliberate bug must be found by some seed.
+//! `cargo test mutations:: -- --nocapture` prints these seeds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,11 +8,12 @@ use weft_core::mutation::Mutation;
 use weft_sim::clusters::{self, Options};
 use weft_sim::faults::Kind;
 
-/// Maximum number of seeds to find a mutation. Most are found within ten; the seed may change with every change of the
-/// core.
+/// Maximum number of seeds to find a mutation. Most are found within ten; the seed may change with
+/// every change of the core.
 const SEEDS: u64 = 400;
 
-/// Faults under which the mutation shows soonest (important ones several times), and the number of hosts.
+/// Faults under which the mutation shows soonest (important ones several times), and the number of
+/// hosts.
 fn world(mutation: Mutation) -> (Vec<Kind>, usize) {
     use Kind::{
         Clock, Crash, Evict, Force, Fork, Late, Liar, OneWay, Partition, Pause, Restore, Weather,

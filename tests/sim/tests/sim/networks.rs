@@ -539,8 +539,8 @@ fn attaching_to_a_network_removed_elsewhere_is_reported() {
     );
 }
 
-/// Users create, fill and remove networks on both sides of splits and across crashes. Networks must never overlap, no
-/// address may be assigned twice, and in the end all hosts agree.
+/// Users create, fill and remove networks on both sides of splits and across crashes. Networks must
+/// never overlap, no address may be assigned twice, and in the end all hosts agree.
 #[test]
 fn networks_never_overlap() {
     for seed in 0..30 {
@@ -640,7 +640,8 @@ fn check_addresses(seed: u64, view: &View) {
     }
 }
 
-/// Checks that networks don't overlap. Returns endpoints whose network was removed without their host hearing of it.
+/// Checks that networks don't overlap. Returns endpoints whose network was removed without their
+/// host hearing of it.
 fn check_blocks(seed: u64, view: &View) -> Vec<Endpoint> {
     let blocks: Vec<(Label, Ipv4Net)> = view
         .networks

@@ -1,5 +1,5 @@
-//! A host returns after an outage. Others send it connections as soon as their view shows it alive, so it must be able to
-//! answer them by then.
+//! A host returns after an outage. Others send it connections as soon as their view shows it alive,
+//! so it must be able to answer them by then.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Nodes that are removed permanently: normally, with `--force`, on both sides of a split, and by leaving.
+//! Nodes that are removed permanently: normally, with `--force`, on both sides of a split, and by
+//! leaving.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -286,8 +287,8 @@ fn both_sides_of_a_split_take_one_node_by_force_and_the_loser_moves() {
     }
 }
 
-/// The removing host has not heard of the grant, and the recipient is off until then: it hears of the removal before
-/// it may write.
+/// The removing host has not heard of the grant, and the recipient is off until then: it hears of
+/// the removal before it may write.
 #[test]
 fn the_last_grants_of_a_dead_node_remain_valid() {
     for seed in 0..5 {

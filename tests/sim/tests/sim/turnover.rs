@@ -106,7 +106,8 @@ fn replace_many(workers: usize, hosts: usize, force: bool) {
     cluster.world.run_for(MINUTE);
     assert_agrees(&mut cluster);
     assert_eq!(members(&cluster), SERVERS + workers + hosts / 10);
-    // Workers are forgotten faster than they are dropped as voters. The command that `weft status` prints must end that wait.
+    // Workers are forgotten faster than they are dropped as voters. The command that `weft status`
+    // prints must end that wait.
     for wait in view(&mut cluster, 0).waits {
         for host in wait.hosts_to_remove() {
             let node = host.to_string();
@@ -130,7 +131,8 @@ fn hosts_are_replaced_without_force() {
     replace_many(1, 200, false);
 }
 
-/// Replaces 40 workers, of which the first has created objects. Host 2 runs the first release in this start.
+/// Replaces 40 workers, of which the first has created objects. Host 2 runs the first release in
+/// this start.
 fn aged(older_start: u64) -> Cluster {
     let versions = move |host, boots| (host == 2 && boots == older_start).then_some(FIRST_RELEASE);
     let mut cluster = Cluster::mixed(1, SERVERS + 2, Box::new(versions)).unwrap();

@@ -1,4 +1,5 @@
-//! Builds frames for the TAP from merged packets: virtio header, Ethernet header, and new IP and transport headers.
+//! Builds frames for the TAP from merged packets: virtio header, Ethernet header, and new IP and
+//! transport headers.
 
 use std::io::IoSlice;
 

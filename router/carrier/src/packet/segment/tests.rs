@@ -155,7 +155,8 @@ fn an_empty_super_packet_is_one_packet() {
     assert_eq!(cut_tcp(&mut whole, 100).len(), 1);
 }
 
-/// Builds an IPv6 packet with an extension header before UDP, as sent by a socket with `IPV6_DSTOPTS`.
+/// Builds an IPv6 packet with an extension header before UDP, as sent by a socket with
+/// `IPV6_DSTOPTS`.
 fn behind_options(payload: &[u8]) -> Vec<u8> {
     let (src, dst) = ends(true);
     let mut rest = vec![UDP, 0, 1, 4, 0, 0, 0, 0];

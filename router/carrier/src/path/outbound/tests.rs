@@ -262,7 +262,8 @@ fn a_bundle_is_never_longer_than_the_largest_packet() {
     let runs = rig.wire.runs.borrow();
     let longest = runs.iter().flat_map(|(_, run)| run).map(Vec::len).max();
     assert!(longest.unwrap() <= usize::from(MTU) + OVERHEAD);
-    // Eleven packets of 122 bytes fit a datagram. Nine such datagrams are one run, and the last packet ends it.
+    // Eleven packets of 122 bytes fit a datagram. Nine such datagrams are one run, and the last
+    // packet ends it.
     assert_eq!(runs.len(), 1);
     assert_eq!(runs[0].1.len(), 10);
 }

@@ -32,7 +32,8 @@ fn addr(node: u8) -> UnderlayAddr {
     UnderlayAddr::Udp(([192, 0, 2, node], 6783).into())
 }
 
-/// Returns both ends of a session. Each uses the other's number as session index, and ten times its own.
+/// Returns both ends of a session. Each uses the other's number as session index, and ten times its
+/// own.
 fn session(one: u8, other: u8) -> [Arc<Transport>; 2] {
     let keys = |send, receive| TransportKeys {
         esp: None,
@@ -127,7 +128,8 @@ impl Row {
         sent
     }
 
-    /// Returns the runs that `host` relays, and the frames for its TAP, for runs from the host `from`.
+    /// Returns the runs that `host` relays, and the frames for its TAP, for runs from the host
+    /// `from`.
     fn receive(&self, host: usize, from: u8, runs: &Recorder) -> (Recorder, Vec<Vec<u8>>) {
         let (sent, mut frames) = (Recorder::default(), Vec::new());
         let mut inbound = Inbound::new(TapOffloads::ALL);

@@ -81,8 +81,8 @@ impl Rig {
         self
     }
 
-    /// Continues until the trial is over. `answered` returns whether a position in a send is answered. Sends are
-    /// counted from 0; each round has a single datagram and a run.
+    /// Continues until the trial is over. `answered` returns whether a position in a send is
+    /// answered. Sends are counted from 0; each round has a single datagram and a run.
     fn run(&mut self, answered: impl Fn(usize, usize) -> bool) -> OffloadState {
         let mut seen = self.sends();
         self.go_on();
@@ -229,7 +229,8 @@ fn a_source_port_is_used_after_a_request_from_it_was_answered() {
 #[test]
 fn a_source_port_blocked_by_a_firewall_is_not_used() {
     let mut rig = rig().with_further_ports(3);
-    // Only the first round has a run, since it arrives. Datagrams from the second additional port are lost.
+    // Only the first round has a run, since it arrives. Datagrams from the second additional port
+    // are lost.
     rig.run(|send, _| match send {
         0..5 => send != 3,
         _ => (send - 5) % 4 != 2,

@@ -19,8 +19,8 @@ use crate::packet::run::Run;
 use crate::socket::backlog::Backlog;
 use crate::system::sys;
 
-/// Maximum bytes that wait while the kernel accepts no more: several of the largest runs. Before the queue is full,
-/// marks and losses should have slowed the senders down ([`Backlog`]).
+/// Maximum bytes that wait while the kernel accepts no more: several of the largest runs. Before
+/// the queue is full, marks and losses should have slowed the senders down ([`Backlog`]).
 const MAX_WAITING: usize = 512 << 10;
 
 /// The side that established a connection.
@@ -129,8 +129,8 @@ impl Connection {
         (&self.stream).read(into)
     }
 
-    /// Closes the connection and discards its queue. An unauthenticated connection is reset, so that the kernel keeps
-    /// no state for it.
+    /// Closes the connection and discards its queue. An unauthenticated connection is reset, so
+    /// that the kernel keeps no state for it.
     pub(crate) fn close(&self, registry: &Registry) {
         if self.lifetime.is_stranger() {
             drop(SockRef::from(&self.stream).set_linger(Some(Duration::ZERO)))

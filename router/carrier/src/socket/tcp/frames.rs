@@ -4,11 +4,13 @@ use weft_model::wire::{MAX_STREAMED, STREAM_HEAD};
 
 use crate::packet::run::Run;
 
-/// The length is impossible: the stream carries something else, or the reader has lost its position.
+/// The length is impossible: the stream carries something else, or the reader has lost its
+/// position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InvalidLength;
 
-/// Returns the length of the first datagram in `bytes`, without its header. `None` if it is incomplete.
+/// Returns the length of the first datagram in `bytes`, without its header. `None` if it is
+/// incomplete.
 pub(crate) fn first(bytes: &[u8]) -> Result<Option<usize>, InvalidLength> {
     let Some(head) = bytes.first_chunk::<STREAM_HEAD>() else {
         return Ok(None);

@@ -5,15 +5,17 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
 use super::connection::Origin;
 
-/// Maximum number of connections. Each needs a descriptor, and the rest of the daemon needs some, too.
+/// Maximum number of connections. Each needs a descriptor, and the rest of the daemon needs some,
+/// too.
 pub(crate) const MAX_CONNECTIONS: usize = 640;
 /// Maximum number of strangers: connections without any authentic datagram yet.
 const MAX_STRANGERS: usize = 128;
-/// Maximum number of strangers from one IPv4 address or IPv6 /64. Several hosts behind one NAT may reconnect at the
-/// same time.
+/// Maximum number of strangers from one IPv4 address or IPv6 /64. Several hosts behind one NAT may
+/// reconnect at the same time.
 const MAX_OF_SOURCE: usize = 16;
 
-/// Time for the first datagram of a new connection. It normally follows the TCP handshake immediately.
+/// Time for the first datagram of a new connection. It normally follows the TCP handshake
+/// immediately.
 const TIMEOUT_MS: u64 = 4_000;
 /// Time to wait after the core has sent something.
 const ANSWERED_MS: u64 = 15_000;
@@ -87,7 +89,8 @@ impl Lifetime {
     }
 }
 
-/// Returns the stranger to close for a new connection from `from`, if necessary. `strangers` are sorted by age.
+/// Returns the stranger to close for a new connection from `from`, if necessary. `strangers` are
+/// sorted by age.
 pub(crate) fn displaced(strangers: &[(usize, IpAddr)], from: IpAddr) -> Option<usize> {
     let source = source(from);
     let mut of_source = strangers

@@ -1,4 +1,5 @@
-//! TCP sockets with suitable options for datagrams: non-blocking, without delay, and with a short timeout.
+//! TCP sockets with suitable options for datagrams: non-blocking, without delay, and with a short
+//! timeout.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,12 +14,14 @@ use crate::system::sys::{self, NamespaceOf};
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: i32 = 128;
-/// A connection breaks after this time without an acknowledgement (RFC 5482). weft should have found another path by
-/// then.
+/// A connection breaks after this time without an acknowledgement (RFC 5482). weft should have
+/// found another path by then.
 const USER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of keepalives. NATs and firewalls forget idle connections; 25 seconds are short enough for all of them.
+/// Interval of keepalives. NATs and firewalls forget idle connections; 25 seconds are short enough
+/// for all of them.
 const KEEPALIVE: Duration = Duration::from_secs(25);
-/// Maximum unsent bytes in the kernel. The rest waits in weft's queue, where it can be counted and dropped.
+/// Maximum unsent bytes in the kernel. The rest waits in weft's queue, where it can be counted and
+/// dropped.
 const NOT_SENT: i32 = 128 << 10;
 
 /// Starts connecting.
@@ -52,8 +55,8 @@ pub(super) fn tune(stream: &mio::net::TcpStream) -> io::Result<()> {
     )
 }
 
-/// Returns listeners on these addresses: matching ones from `given`, or new ones. Without IPv6 on the host, there is
-/// only one.
+/// Returns listeners on these addresses: matching ones from `given`, or new ones. Without IPv6 on
+/// the host, there is only one.
 pub(super) fn listen(
     port: u16,
     addresses: [IpAddr; 2],

@@ -134,7 +134,8 @@ impl EspPair {
         }
     }
 
-    /// Whether packets arrive: unencrypted ones do, others only if the other kernel has the key with which this one encrypts.
+    /// Whether packets arrive: unencrypted ones do, others only if the other kernel has the key
+    /// with which this one encrypts.
     fn arrives(&self, from: usize) -> bool {
         let view = self.ends[from].carriers.view();
         let mut peers = view.into_iter().flat_map(|view| view.peers);
@@ -201,7 +202,8 @@ impl EspPair {
         }
     }
 
-    /// Creates the new sessions that were requested. It takes two, because one host may notice a change later than the other.
+    /// Creates the new sessions that were requested. It takes two, because one host may notice a
+    /// change later than the other.
     fn settle(&mut self) {
         for _ in 0..2 {
             self.new_session();

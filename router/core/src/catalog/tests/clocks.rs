@@ -134,7 +134,8 @@ fn a_false_claim_to_know_future_records_replaces_nothing() {
     }
 }
 
-/// Both hosts write while the second one's clock is a year ahead and they are separated. Then the clock is corrected.
+/// Both hosts write while the second one's clock is a year ahead and they are separated. Then the
+/// clock is corrected.
 #[test]
 fn records_of_a_wrong_clock_get_the_time_of_their_writing() {
     for (second_of_one, shown) in [(10, 66), (90, 1)] {

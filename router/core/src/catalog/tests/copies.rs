@@ -84,7 +84,8 @@ fn two_copies_with_the_same_generation_lose_no_records() {
     assert_eq!(peer.endpoints(&BTreeSet::new()).len(), 2);
 }
 
-/// A node that lost its disk has records of two starts with one key. The later start's record has the higher sequence.
+/// A node that lost its disk has records of two starts with one key. The later start's record has
+/// the higher sequence.
 #[test]
 fn the_log_length_shown_by_a_superseded_record_survives_a_restart() {
     let roster = roster(2);

@@ -16,7 +16,8 @@ fn applied(catalog: &Catalog) -> &[u8] {
     winner.map_or(&[], Record::value)
 }
 
-/// The digest as computed by a version that knows none of these kinds: it covers a log without services, names and networks.
+/// The digest as computed by a version that knows none of these kinds: it covers a log without
+/// services, names and networks.
 fn sum_of_old(catalog: &Catalog, n: u8) -> u64 {
     let records = catalog.records_after(&identity(n).id(), 0).into_iter();
     let records = records.filter(|record| !(4..=6).contains(&record.kind().0));

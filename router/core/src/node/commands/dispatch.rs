@@ -1,5 +1,5 @@
-//! Carries out commands of users and programs. A command either succeeds as a whole or changes nothing. Its answer comes once
-//! the change is durable.
+//! Carries out commands of users and programs. A command either succeeds as a whole or changes
+//! nothing. Its answer comes once the change is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -69,8 +69,8 @@ impl Cluster {
             let text = "this node is still fetching its own records from other members; try again in a moment";
             return fail(id, ErrorKind::Unavailable, text.to_owned(), out);
         }
-        // These commands work without a write: a released endpoint is gone already, a token is stored when it is used, and
-        // a node that leaves deletes its state.
+        // These commands work without a write: a released endpoint is gone already, a token is
+        // stored when it is used, and a node that leaves deletes its state.
         let writes = !matches!(
             command,
             Command::Release(_)
@@ -283,7 +283,8 @@ impl Cluster {
         }
     }
 
-    /// Replaces names and labels of an endpoint, but not what this host reports about it. Without a change nothing is written.
+    /// Replaces names and labels of an endpoint, but not what this host reports about it. Without a
+    /// change nothing is written.
     fn describe(
         &mut self,
         now: Now,
@@ -325,7 +326,8 @@ impl Cluster {
         self.remove_freeing(now, (Kind::ENDPOINT, &key), ip, then, out)
     }
 
-    /// Removes an object and frees its address. Both are in one batch, so that no crash can come between them.
+    /// Removes an object and frees its address. Both are in one batch, so that no crash can come
+    /// between them.
     fn remove_freeing(
         &mut self,
         now: Now,
@@ -345,7 +347,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Services that the new one may conflict with: the one of the same name, and if it publishes ports, all others.
+    /// Services that the new one may conflict with: the one of the same name, and if it publishes
+    /// ports, all others.
     fn possible_conflicts(&mut self, spec: &ServiceSpec) -> Vec<Arc<Service>> {
         if spec.published_spans().is_empty() {
             let of_its_name = self.catalog.service(&spec.name);
@@ -447,7 +450,8 @@ impl Cluster {
         service: Service,
         out: &mut Vec<Output>,
     ) {
-        // Ports of a range that are taken on a host stay with their owner. The host reports them later.
+        // Ports of a range that are taken on a host stay with their owner. The host reports them
+        // later.
         let places = service.spec.published().map(|(place, _)| place);
         let single = places.filter(|place| !place.is_range());
         let places: Vec<_> = single.map(Into::into).collect();
@@ -625,8 +629,8 @@ impl Cluster {
         }
     }
 
-    /// Members in the order in which a joining node tries them: this node first, then other live ones. A member with a DNS name
-    /// is followed by an entry with that name.
+    /// Members in the order in which a joining node tries them: this node first, then other live
+    /// ones. A member with a DNS name is followed by an entry with that name.
     fn token_members(&self, limit: Option<TokenMember>) -> Vec<TokenMember> {
         let nodes = self.catalog.nodes();
         let alive = self.peers.alive();

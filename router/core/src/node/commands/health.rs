@@ -1,5 +1,5 @@
-//! Health and draining of this host's endpoints, from health checks and commands. Both are stored in one label, which other
-//! changes of an endpoint's labels leave alone.
+//! Health and draining of this host's endpoints, from health checks and commands. Both are stored
+//! in one label, which other changes of an endpoint's labels leave alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,5 @@
-//! Networks. A network is made of a block of addresses that this node owns or gets from its owners. It can be removed once it
-//! has no endpoints. An alarm is raised before a network is full.
+//! Networks. A network is made of a block of addresses that this node owns or gets from its owners.
+//! It can be removed once it has no endpoints. An alarm is raised before a network is full.
 
 use std::collections::BTreeSet;
 
@@ -292,8 +292,9 @@ impl Cluster {
                 && self.requested_overlap(&block.net).is_none()
                 && self.others(block).is_subset(&alive)
         });
-        // Prefer blocks outside of routed networks. This is only a preference, because a wide route also covers unused
-        // addresses. Then prefer blocks with few owners, and those without locked parts: unlocking needs a majority of the voters.
+        // Prefer blocks outside of routed networks. This is only a preference, because a wide route
+        // also covers unused addresses. Then prefer blocks with few owners, and those without
+        // locked parts: unlocking needs a majority of the voters.
         available.min_by_key(|block| {
             let is_routed = !users(&block.net, &request.in_use).is_empty();
             let others = self.others(block).len();
@@ -455,7 +456,8 @@ impl Cluster {
         texts.join(", ")
     }
 
-    /// Fails an attachment for which a network has no free address. `cause` says why other hosts granted none.
+    /// Fails an attachment for which a network has no free address. `cause` says why other hosts
+    /// granted none.
     pub(in crate::node) fn fail_exhausted(
         &self,
         command: u64,
@@ -502,7 +504,8 @@ impl Cluster {
         })
     }
 
-    /// Raises an alarm for each network that is nearly full, and for each own endpoint whose network is gone.
+    /// Raises an alarm for each network that is nearly full, and for each own endpoint whose
+    /// network is gone.
     pub(in crate::node) fn check_space(&mut self, out: &mut Vec<Output>) {
         let networks = self.networks();
         let mut low = BTreeSet::new();
@@ -522,8 +525,8 @@ impl Cluster {
         self.report_endpoints_without_network(&networks, out);
     }
 
-    /// Raises alarms for own endpoints that lie in no network any more. Checks all endpoints if networks changed,
-    /// otherwise only changed endpoints.
+    /// Raises alarms for own endpoints that lie in no network any more. Checks all endpoints if
+    /// networks changed, otherwise only changed endpoints.
     fn report_endpoints_without_network(
         &mut self,
         networks: &[NetworkView],

@@ -1,9 +1,11 @@
-//! Keeps virtual IPs unique. Two services can get the same virtual IP in three ways: the removal of a service was void,
-//! because its writer had been removed and its last records don't count; both sides of a split took addresses by force; or
-//! two copies of a node ran. The owner of the address gives one of the services a new one, because only the owner decides
-//! about that part of the range.
+//! Keeps virtual IPs unique. Two services can get the same virtual IP in three ways: the removal of
+//! a service was void, because its writer had been removed and its last records don't count; both
+//! sides of a split took addresses by force; or two copies of a node ran. The owner of the address
+//! gives one of the services a new one, because only the owner decides about that part of the
+//! range.
 //!
-//! Services with an impossible virtual IP, such as that of the name servers, are hidden: only a misbehaving member writes them.
+//! Services with an impossible virtual IP, such as that of the name servers, are hidden: only a
+//! misbehaving member writes them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -40,7 +42,8 @@ impl Cluster {
             return;
         }
         for (kind, key) in self.catalog.orphaned_extras() {
-            // Ignore errors: the record has no effect without its object, even if a new one has the same name.
+            // Ignore errors: the record has no effect without its object, even if a new one has the
+            // same name.
             let _ = self.remove(now, kind, &key, Vec::new(), out);
         }
     }
@@ -83,7 +86,8 @@ impl Cluster {
         }
     }
 
-    /// Requests a virtual IP for a service that shares one. If that fails, the next periodic check tries again.
+    /// Requests a virtual IP for a service that shares one. If that fails, the next periodic check
+    /// tries again.
     pub(in crate::node) fn request_separate_vips(&mut self, now: Now, tried: BTreeSet<NodeId>) {
         self.request_vips(now, tried, |tried| Purpose::SeparateServices { tried });
     }

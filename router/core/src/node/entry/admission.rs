@@ -1,4 +1,5 @@
-//! Admits joining nodes: counts the use of their token, stores their admission, and then sends the welcome.
+//! Admits joining nodes: counts the use of their token, stores their admission, and then sends the
+//! welcome.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use weft_model::{NodeId, Now};
 
 /// Most members whose addresses a welcome contains.
 const SEEDS: usize = 64;
-/// Largest roster, in bytes, that a welcome has room for. The rest is for seeds, and for nodes that join in the meantime.
+/// Largest roster, in bytes, that a welcome has room for. The rest is for seeds, and for nodes that
+/// join in the meantime.
 pub(in crate::node) const MAX_ROSTER: usize = MAX_WELCOME - (1 << 20);
 /// The same for a joining host with weft 0.3.0 or older.
 const RELEASED_MAX_ROSTER: usize = 960 << 10;
@@ -67,7 +69,8 @@ impl Cluster {
             JoinEvent::Send { to, datagram } => out.push(Output::Send { to, datagram }),
             JoinEvent::Request(request) => self.on_join_request(now, &request, out),
             JoinEvent::Confirmed(request) => self.admit(now, request, out),
-            // The core decrypts joining nodes' datagrams itself, but the carrier must know their session indices.
+            // The core decrypts joining nodes' datagrams itself, but the carrier must know their
+            // session indices.
             JoinEvent::Accepting { .. } | JoinEvent::Retired { .. } => out.push(Output::Tunnels),
             JoinEvent::Done { .. } => {}
         }
@@ -147,7 +150,8 @@ impl Cluster {
         }
     }
 
-    /// Counts a use of one of this node's own tokens. The batch must be durable before the joining node is accepted.
+    /// Counts a use of one of this node's own tokens. The batch must be durable before the joining
+    /// node is accepted.
     pub(in crate::node) fn count_use(
         &mut self,
         now: Now,

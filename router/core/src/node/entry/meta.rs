@@ -1,5 +1,5 @@
-//! The state that makes a node a member: cluster id, secret, address range and roster. It is kept on disk, and sent to joining
-//! nodes.
+//! The state that makes a node a member: cluster id, secret, address range and roster. It is kept
+//! on disk, and sent to joining nodes.
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -189,7 +189,8 @@ impl Meta {
     }
 }
 
-/// Cluster that a stored state belongs to, if any. Unreadable state is an error, and never treated as "no cluster".
+/// Cluster that a stored state belongs to, if any. Unreadable state is an error, and never treated
+/// as "no cluster".
 pub fn cluster_of(stored: &Stored) -> Result<Option<ClusterId>, MetaError> {
     Ok(row_of(stored)?.map(|row| row.cluster))
 }
@@ -215,8 +216,8 @@ fn row_of(stored: &Stored) -> Result<Option<Row>, MetaError> {
     }
 }
 
-/// Returns `max(stored + 1, unix seconds)`: it grows even if the clock went back, and doesn't start at 1 on a new disk.
-/// `None` if no larger number exists, which only a damaged row can cause.
+/// Returns `max(stored + 1, unix seconds)`: it grows even if the clock went back, and doesn't start
+/// at 1 on a new disk. `None` if no larger number exists, which only a damaged row can cause.
 pub(in crate::node) fn next_generation(stored: &Stored, wall: WallMicros) -> Option<Generation> {
     let last = stored
         .get(Table::Cluster, &[GENERATION])

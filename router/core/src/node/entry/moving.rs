@@ -1,5 +1,5 @@
-//! Moves a host from a cluster that it had to itself to another one. Its containers and its tokens stay valid. Other objects of
-//! the old cluster would be lost, so a host that has any is refused.
+//! Moves a host from a cluster that it had to itself to another one. Its containers and its tokens
+//! stay valid. Other objects of the old cluster would be lost, so a host that has any is refused.
 
 use super::meta::Meta;
 use crate::catalog::Catalog;
@@ -69,8 +69,8 @@ impl Moving {
     }
 }
 
-/// Why a host can't leave its cluster to join another one; `None` if it can. The text continues a sentence that begins with
-/// "the cluster".
+/// Why a host can't leave its cluster to join another one; `None` if it can. The text continues a
+/// sentence that begins with "the cluster".
 pub fn holds(stored: &Stored, me: &NodeId) -> Option<String> {
     Moving::of(stored, me).err()
 }
@@ -103,7 +103,8 @@ impl Cluster {
     /// Gives containers from a former cluster an address in this one.
     pub(in crate::node) fn attach_brought_along(&mut self, now: Now, out: &mut Vec<Output>) {
         for endpoint in self.life.take_brought_along() {
-            // Without an address the container is skipped here. The shell knows of it, and reports it.
+            // Without an address the container is skipped here. The shell knows of it, and reports
+            // it.
             if let Some(ip) = self.another_address(&endpoint.network) {
                 let endpoint = Endpoint { ip, ..endpoint };
                 let _ = self.put(now, &Object::Endpoint(endpoint), Vec::new(), out);

@@ -1,6 +1,7 @@
-//! Uses of this node's join tokens. Only the issuer counts them, and stores each use before the node is admitted. A node that
-//! uses a token twice counts once, so it may try again after a lost answer. The counts are also
-//! replicated ([`TokenUses`]), so that a backup does not make a token valid again.
+//! Uses of this node's join tokens. Only the issuer counts them, and stores each use before the
+//! node is admitted. A node that uses a token twice counts once, so it may try again after a lost
+//! answer. The counts are also replicated ([`TokenUses`]), so that a backup does not make a token
+//! valid again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,8 @@ use weft_model::wire;
 /// Most tokens that are remembered. The ones that expired first are dropped.
 const MAX: usize = 4096;
 
-/// Number of records with counts, and of tokens per record. Together they take at most 8 KiB of the log.
+/// Number of records with counts, and of tokens per record. Together they take at most 8 KiB of the
+/// log.
 const GROUPS: u8 = 8;
 const PER_GROUP: usize = 45;
 
@@ -28,7 +30,8 @@ pub(super) fn recorded(uses: &TokenUses, token: &[u8; 16]) -> u32 {
     found.map_or(0, |used| used.count)
 }
 
-/// Returns the record with a token's new count. Expired tokens are dropped, and if it is full, the one that expires first.
+/// Returns the record with a token's new count. Expired tokens are dropped, and if it is full, the
+/// one that expires first.
 pub(super) fn with_use(
     mut uses: TokenUses,
     token: &[u8; 16],
@@ -151,7 +154,8 @@ mod tests {
         assert!(matches!(tokens.count([7; 16], 100, 1, b), Count::UsedUp));
     }
 
-    /// Several members pass the requests on, each more than once, and the issuer restarts meanwhile.
+    /// Several members pass the requests on, each more than once, and the issuer restarts
+    /// meanwhile.
     #[test]
     fn of_fifty_nodes_at_once_a_token_admits_as_many_as_it_permits() {
         for uses in [1, 7, 49, 50] {

@@ -1,4 +1,5 @@
-//! Addresses of this node and its peers: from their records, as seen by peers, and those that worked before.
+//! Addresses of this node and its peers: from their records, as seen by peers, and those that
+//! worked before.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -28,8 +29,9 @@ impl Reflexive {
         !self.seen.is_empty()
     }
 
-    /// Addresses to publish: those that at least two peers see, or the only one that is known. A NAT that maps each
-    /// destination to another port lets no other peer in at the address that one peer sees.
+    /// Addresses to publish: those that at least two peers see, or the only one that is known. A
+    /// NAT that maps each destination to another port lets no other peer in at the address that one
+    /// peer sees.
     fn agreed(&self) -> Vec<SocketAddr> {
         let mut counts: BTreeMap<SocketAddr, usize> = BTreeMap::new();
         for addr in self.seen.values() {
@@ -94,8 +96,9 @@ impl Cluster {
         self.peers.reflexive.seen.remove(peer);
     }
 
-    /// Handles a path along which the peer answers. An address that is missing in the peer's record is remembered for the next
-    /// start: if the record is wrong, it may be the only address that works.
+    /// Handles a path along which the peer answers. An address that is missing in the peer's record
+    /// is remembered for the next start: if the record is wrong, it may be the only address that
+    /// works.
     pub(in crate::node) fn on_path(
         &mut self,
         now: Now,

@@ -1,5 +1,5 @@
-//! Connects [`crate::carriers`] to the rest of a member: passes on sessions, paths and members, and handles the carriers'
-//! events.
+//! Connects [`crate::carriers`] to the rest of a member: passes on sessions, paths and members, and
+//! handles the carriers' events.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -64,7 +64,8 @@ impl Cluster {
     pub(in crate::node) fn on_carrier_message(&mut self, now: Now, peer: NodeId, message: &[u8]) {
         let carriers = &mut self.peers.carriers;
         carriers.on_message(now, peer, message, &mut self.events.carriers);
-        // The kernel's carriers need the same addresses in both directions. If both hosts followed, they could swap forever.
+        // The kernel's carriers need the same addresses in both directions. If both hosts followed,
+        // they could swap forever.
         if peer < self.me.id() {
             self.sessions.follow(&peer, carriers.offered_address(&peer));
         }
@@ -93,8 +94,9 @@ impl Cluster {
     }
 }
 
-/// Assigns VXLAN MAC addresses: this host comes first, then its peers in the order in which it learned of them. An attacker
-/// could search for a key with another node's MAC address. The later node gets no VXLAN.
+/// Assigns VXLAN MAC addresses: this host comes first, then its peers in the order in which it
+/// learned of them. An attacker could search for a key with another node's MAC address. The later
+/// node gets no VXLAN.
 fn mac_owners(
     me: NodeId,
     mut peers: Vec<(PeerNumber, NodeId)>,

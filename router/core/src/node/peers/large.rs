@@ -1,5 +1,6 @@
-//! Sessions on demand. In a large cluster a node keeps sessions with its [neighbours](crate::membership), and with members
-//! that it has traffic or requests for. The others end when they are idle.
+//! Sessions on demand. In a large cluster a node keeps sessions with its
+//! [neighbours](crate::membership), and with members that it has traffic or requests for. The
+//! others end when they are idle.
 
 use crate::node::cluster::Cluster;
 use crate::thresholds::Thresholds;
@@ -12,8 +13,8 @@ const INTRODUCERS: usize = 2;
 const SETTLED_AT_ONCE: usize = 32;
 
 impl Cluster {
-    /// Decides whether this node talks only to its neighbours. Behind a NAT it talks to all members, because they can't begin a
-    /// session with it.
+    /// Decides whether this node talks only to its neighbours. Behind a NAT it talks to all
+    /// members, because they can't begin a session with it.
     pub(in crate::node) fn choose_sparse(&mut self, now: Now) {
         let is_sparse = self.roster().is_large() && !self.peers.reflexive.is_behind_nat();
         if is_sparse == self.peers.membership.is_sparse() {
@@ -33,7 +34,8 @@ impl Cluster {
         }
     }
 
-    /// Forgets a peer whose session has ended, or establishes it again if this node needs all sessions.
+    /// Forgets a peer whose session has ended, or establishes it again if this node needs all
+    /// sessions.
     pub(in crate::node) fn on_session_ended(&mut self, now: Now, peer: NodeId) {
         if self.peers.membership.is_sparse() {
             self.stop_sync(now, &peer);
@@ -42,7 +44,8 @@ impl Cluster {
         }
     }
 
-    /// Passes the start in which a member wrote its node record to membership, which otherwise needs a handshake as proof.
+    /// Passes the start in which a member wrote its node record to membership, which otherwise
+    /// needs a handshake as proof.
     pub(in crate::node) fn prove_start(&mut self, now: Now, id: NodeId) {
         let (membership, events) = (&mut self.peers.membership, &mut self.events.membership);
         if let Some(generation) = self.catalog.start_of(&id)
@@ -52,8 +55,8 @@ impl Cluster {
         }
     }
 
-    /// Asks neighbours of a live member that doesn't answer directly to relay the handshake. Other relays may have no session
-    /// with it.
+    /// Asks neighbours of a live member that doesn't answer directly to relay the handshake. Other
+    /// relays may have no session with it.
     pub(in crate::node) fn find_introducers(&mut self, now: Now, peer: NodeId) {
         let membership = &self.peers.membership;
         let is_alive = membership.liveness(&peer) == Liveness::Alive;
@@ -69,7 +72,8 @@ impl Cluster {
             .introduce(now, &peer, candidates, trust, events);
     }
 
-    /// Compares digests with some distant members while tombstones wait until all members are known to have them.
+    /// Compares digests with some distant members while tombstones wait until all members are known
+    /// to have them.
     pub(in crate::node) fn settle_distant_members(&mut self, now: Now) {
         if !self.peers.membership.is_sparse() {
             return;

@@ -1,5 +1,6 @@
-//! Searches for members that don't answer at their known addresses: at addresses from DNS or an invitation, and by broadcast or
-//! multicast on this host's links. An address counts only once a handshake succeeded there.
+//! Searches for members that don't answer at their known addresses: at addresses from DNS or an
+//! invitation, and by broadcast or multicast on this host's links. An address counts only once a
+//! handshake succeeded there.
 
 use std::net::SocketAddr;
 
@@ -61,8 +62,8 @@ impl Cluster {
         self.initiate_at(now, &peer, &at);
     }
 
-    /// Searches for unreachable members at these broadcast or multicast addresses. The more members see each other, the
-    /// less often each of them searches.
+    /// Searches for unreachable members at these broadcast or multicast addresses. The more members
+    /// see each other, the less often each of them searches.
     pub(in crate::node) fn search(&mut self, now: Now, links: &[SocketAddr]) {
         let members = self.roster().members().map(|member| member.id);
         let mut lost: Vec<NodeId> = members.filter(|id| self.is_lost(id)).collect();
@@ -96,9 +97,9 @@ impl Cluster {
         info.underlay.iter().rfind(own).map(SocketAddr::port)
     }
 
-    /// Searches for members at the addresses in an invitation, and remembers them for the next start. For an invitation to
-    /// another cluster, answers whether this host may leave its own cluster. The reason against it continues a sentence
-    /// that begins with "the cluster".
+    /// Searches for members at the addresses in an invitation, and remembers them for the next
+    /// start. For an invitation to another cluster, answers whether this host may leave its own
+    /// cluster. The reason against it continues a sentence that begins with "the cluster".
     pub(in crate::node) fn find_by(
         &mut self,
         now: Now,

@@ -1,5 +1,5 @@
-//! Numbers that this host gives to its peers. The marks of established connections contain them, so they never change, and
-//! those of removed peers are reused only when no other is left.
+//! Numbers that this host gives to its peers. The marks of established connections contain them, so
+//! they never change, and those of removed peers are reused only when no other is left.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ impl Numbers {
         Self(rows.collect())
     }
 
-    /// Returns the number of `peer`. A new number comes with the batch that stores it. `None` if all 4,094 numbers are in use.
+    /// Returns the number of `peer`. A new number comes with the batch that stores it. `None` if
+    /// all 4,094 numbers are in use.
     pub(in crate::node) fn assign(
         &mut self,
         peer: NodeId,

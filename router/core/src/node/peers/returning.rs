@@ -1,6 +1,6 @@
-//! Members that are alive again after an outage. Gossip can report that before a session with the member exists, and before
-//! the member has routes for its replies. So it counts as silent, and its containers get no new connections, until it has
-//! confirmed both.
+//! Members that are alive again after an outage. Gossip can report that before a session with the
+//! member exists, and before the member has routes for its replies. So it counts as silent, and its
+//! containers get no new connections, until it has confirmed both.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +11,8 @@ use weft_model::objects::{Abilities, EndpointKind, Liveness};
 use weft_model::{NodeId, Now};
 
 impl Cluster {
-    /// Handles a member that was down or unknown until now. Not in a large cluster: there, all members would establish a
-    /// session with it at once.
+    /// Handles a member that was down or unknown until now. Not in a large cluster: there, all
+    /// members would establish a session with it at once.
     pub(in crate::node) fn on_returned(&mut self, now: Now, peer: NodeId) {
         self.peers.outages.on_returned(now);
 
@@ -26,7 +26,8 @@ impl Cluster {
         }
     }
 
-    /// Asks a returning member to answer once its kernel has routes to this host. Called again after each timeout.
+    /// Asks a returning member to answer once its kernel has routes to this host. Called again
+    /// after each timeout.
     pub(in crate::node) fn request_routes(&mut self, now: Now, peer: NodeId) {
         let abilities = self.abilities().get(&peer).copied().unwrap_or_default();
         let is_needed = self.peers.returning.contains(&peer)
@@ -39,8 +40,8 @@ impl Cluster {
         }
     }
 
-    /// Lets a member get connections again. A refusal also ends the wait, because it may be about any other part of that
-    /// host's state, and may last.
+    /// Lets a member get connections again. A refusal also ends the wait, because it may be about
+    /// any other part of that host's state, and may last.
     pub(in crate::node) fn end_return(&mut self, peer: &NodeId) {
         self.changes.mark_view_if(self.peers.returning.remove(peer));
     }

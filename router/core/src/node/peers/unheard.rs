@@ -1,5 +1,6 @@
-//! Members that the current start has not heard yet. For the first seconds they don't count as down. Otherwise a host that
-//! restarts would drop all other members' names and services until each had answered.
+//! Members that the current start has not heard yet. For the first seconds they don't count as
+//! down. Otherwise a host that restarts would drop all other members' names and services until each
+//! had answered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Removes ephemeral members that vanished. They were invited with `weft token --ephemeral`, as hosts that are created and
-//! destroyed automatically.
+//! Removes ephemeral members that vanished. They were invited with `weft token --ephemeral`, as
+//! hosts that are created and destroyed automatically.
 
 use std::time::Duration;
 

@@ -1,9 +1,11 @@
-//! Removals that wait. A member's next revocation counts only once a majority has approved its previous one, so until then
-//! it records the request ([`PendingRemoval`]) and signs nothing. That can be cancelled, and the revocation that follows knows all
-//! hosts that the node has admitted meanwhile.
+//! Removals that wait. A member's next revocation counts only once a majority has approved its
+//! previous one, so until then it records the request ([`PendingRemoval`]) and signs nothing. That
+//! can be cancelled, and the revocation that follows knows all hosts that the node has admitted
+//! meanwhile.
 //!
-//! Other members act only on their own observation that a node is down: they approve its removal, or remove it themselves if
-//! the requesting member can't. So a stolen key still removes only one running node.
+//! Other members act only on their own observation that a node is down: they approve its removal,
+//! or remove it themselves if the requesting member can't. So a stolen key still removes only one
+//! running node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -48,7 +50,8 @@ impl Cluster {
             self.revoke(now, &subject, out)
                 .map_err(|error| CommandError::new(ErrorKind::Conflict, error.to_string()))?;
         }
-        // A revocation has no field for `--force`, so the request is recorded while a forced one waits.
+        // A revocation has no field for `--force`, so the request is recorded while a forced one
+        // waits.
         let waits_forced =
             removal.is_forced && !removal.is_for_other && self.roster().is_member(&subject);
         if self.roster().has_revoked(&me, &subject) && !waits_forced {
@@ -57,8 +60,9 @@ impl Cluster {
         self.put(now, &Object::PendingRemoval(removal), Vec::new(), out)
     }
 
-    /// Whether a revocation would take effect at once. The answer takes long, so a refusal is kept until the verdict or the
-    /// approvals change. It holds for all subjects, because each would wait for the same previous revocation.
+    /// Whether a revocation would take effect at once. The answer takes long, so a refusal is kept
+    /// until the verdict or the approvals change. It holds for all subjects, because each would
+    /// wait for the same previous revocation.
     fn may_revoke_now(&mut self, subject: &NodeId) -> bool {
         let state = Some((
             self.roster().approvals_for(&self.me.id()),
@@ -71,15 +75,17 @@ impl Cluster {
         self.removals.waits_at != state
     }
 
-    /// Number of voters besides the subject that are up, which this node's votes state. A vote can't be repeated, so one that
-    /// counted dead hosts might never get its majority, and its issuer could never remove another node.
+    /// Number of voters besides the subject that are up, which this node's votes state. A vote
+    /// can't be repeated, so one that counted dead hosts might never get its majority, and its
+    /// issuer could never remove another node.
     pub(super) fn live_voters(&self, subject: &NodeId) -> u32 {
         let is_up = |id: &NodeId| id != subject && !self.is_down(id);
         self.roster().voters().filter(is_up).count() as u32
     }
 
-    /// Whether a majority of the voters besides the subject is up. Hosts that have been down for long, or with `--force` all that
-    /// are down, don't count: forgotten hosts would outnumber the live ones some day.
+    /// Whether a majority of the voters besides the subject is up. Hosts that have been down for
+    /// long, or with `--force` all that are down, don't count: forgotten hosts would outnumber the
+    /// live ones some day.
     pub(super) fn sees_majority(&self, subject: &NodeId, is_forced: bool) -> bool {
         let counts = |id: &NodeId| match is_forced {
             _ if mutation::is_on(Mutation::CountTheDead) => true,
@@ -146,7 +152,8 @@ impl Cluster {
             .collect()
     }
 
-    /// Whether this node knows that it is about to be removed. Hosts that it admitted now might be removed with it.
+    /// Whether this node knows that it is about to be removed. Hosts that it admitted now might be
+    /// removed with it.
     pub(in crate::node) fn is_being_removed(&self) -> bool {
         let mut signed = self.roster().pending().iter();
         signed.any(|pending| pending.subject == self.me.id())
@@ -210,8 +217,9 @@ impl Cluster {
         let _ = self.remove(now, Kind::PENDING_REMOVAL, &subject.0, Vec::new(), out);
     }
 
-    /// Approves the requester's previous removal, if this node saw that node down. Members that a majority doesn't need
-    /// approve one after the other, because each approval stays in the roster.
+    /// Approves the requester's previous removal, if this node saw that node down. Members that a
+    /// majority doesn't need approve one after the other, because each approval stays in the
+    /// roster.
     fn approve_previous(
         &mut self,
         now: Now,

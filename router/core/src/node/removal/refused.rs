@@ -27,17 +27,17 @@ impl Cluster {
                 };
                 match self.roster().removal_in(&record) {
                     Some(removal) => self.on_removed(now, removal, &record, out),
-                    // The issuer forked its chain: it wrote two records under the number that admitted this node. Adding the
-                    // record to the roster reports the fork.
+                    // The issuer forked its chain: it wrote two records under the number that
+                    // admitted this node. Adding the record to the roster reports the fork.
                     None => self.apply_roster_record(now, peer, &record),
                 }
             }
         }
     }
 
-    /// A peer has had a session with a later start of this node. If no peer knows the current start, or it has not written
-    /// anything, the disk is an old copy and the clock is behind: the node continues as a later start. Otherwise another
-    /// process has this node's key.
+    /// A peer has had a session with a later start of this node. If no peer knows the current
+    /// start, or it has not written anything, the disk is an old copy and the clock is behind: the
+    /// node continues as a later start. Otherwise another process has this node's key.
     fn on_outdated(&mut self, now: Now, seen: Generation, out: &mut Vec<Output>) {
         if seen < self.life.generation() || !self.life.is_believed(seen) {
             return;
@@ -53,9 +53,9 @@ impl Cluster {
         self.reserve_later(now, seen, !is_clone, out);
     }
 
-    /// Checks before the first write whether this node's own log, which the peers kept, has records of later starts. A peer
-    /// that has just started itself may have accepted this start as the latest. Returns true if the node must become a later
-    /// start first.
+    /// Checks before the first write whether this node's own log, which the peers kept, has records
+    /// of later starts. A peer that has just started itself may have accepted this start as the
+    /// latest. Returns true if the node must become a later start first.
     pub(in crate::node) fn overtakes_own_log(&mut self, now: Now, out: &mut Vec<Output>) -> bool {
         let last = self.catalog.outdated_by();
         let Some(last) = last.filter(|last| self.life.is_believed(*last)) else {
@@ -67,8 +67,8 @@ impl Cluster {
         true
     }
 
-    /// Writes down a generation later than `seen`, so that the next start exceeds it. With `becomes` the current start takes
-    /// it on as soon as it is durable.
+    /// Writes down a generation later than `seen`, so that the next start exceeds it. With
+    /// `becomes` the current start takes it on as soon as it is durable.
     fn reserve_later(&mut self, now: Now, seen: Generation, becomes: bool, out: &mut Vec<Output>) {
         let later = Generation(seen.0.saturating_add(1));
         let then = if becomes {
@@ -103,11 +103,13 @@ impl Cluster {
         self.changes.mark_view();
     }
 
-    /// This node was removed while it was off, or the member that admitted it had been removed before.
+    /// This node was removed while it was off, or the member that admitted it had been removed
+    /// before.
     fn on_removed(&mut self, now: Now, removal: Removal, record: &[u8], out: &mut Vec<Output>) {
         self.apply_roster_record(now, removal.by, record);
-        // The removal may be that of another node: its issuer wrote it in place of the record that admitted this node. Earlier
-        // records may be missing here, and nobody sends them to a removed node.
+        // The removal may be that of another node: its issuer wrote it in place of the record that
+        // admitted this node. Earlier records may be missing here, and nobody sends them to a
+        // removed node.
         if self.is_member() && self.roster().would_exclude(&removal, &self.me.id()) {
             self.warn_once(self.removal_warning(removal.subject, removal.by), out);
         }

@@ -1,4 +1,5 @@
-//! Caches the nodes that members have declared destroyed. An old cluster has thousands, and each vote needs them.
+//! Caches the nodes that members have declared destroyed. An old cluster has thousands, and each
+//! vote needs them.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

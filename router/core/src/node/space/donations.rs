@@ -1,4 +1,5 @@
-//! Grants addresses to members that request some. Locked addresses are granted once the voters have unlocked them.
+//! Grants addresses to members that request some. Locked addresses are granted once the voters have
+//! unlocked them.
 
 use ipnet::Ipv4Net;
 
@@ -157,8 +158,8 @@ impl Cluster {
         .map(one)
     }
 
-    /// Whether this node should free released addresses for a member. Not for one with a similar share, which has released ones
-    /// of its own: they would pass addresses back and forth.
+    /// Whether this node should free released addresses for a member. Not for one with a similar
+    /// share, which has released ones of its own: they would pass addresses back and forth.
     fn should_reuse_for(&self, member: &NodeId, net: &Ipv4Net) -> bool {
         let free = self.space.allocator.free_by_owner(net);
         let of = |id: &NodeId| free.get(id).copied().unwrap_or(0);

@@ -1,5 +1,6 @@
-//! Notes removals, and takes over the parts of removed nodes. These steps run after each vote, so they skip the removals that
-//! are finished or wait for a member that is down. An old cluster has hundreds of these.
+//! Notes removals, and takes over the parts of removed nodes. These steps run after each vote, so
+//! they skip the removals that are finished or wait for a member that is down. An old cluster has
+//! hundreds of these.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
@@ -59,8 +60,8 @@ impl Cluster {
         }
     }
 
-    /// Takes over all parts of a removed node by force. The ring is computed again, because the removal may have made earlier
-    /// takeovers valid.
+    /// Takes over all parts of a removed node by force. The ring is computed again, because the
+    /// removal may have made earlier takeovers valid.
     pub(in crate::node) fn take_by_force(
         &mut self,
         now: Now,
@@ -69,7 +70,8 @@ impl Cluster {
     ) {
         let ring = ring_of(&self.meta, &self.catalog);
         for (start, last) in ring.parts(subject) {
-            // Otherwise short-lived hosts would pass more and more pieces on to each other, with a permanent grant each time.
+            // Otherwise short-lived hosts would pass more and more pieces on to each other, with a
+            // permanent grant each time.
             let donor = self
                 .last_live_donor(start)
                 .filter(|_| self.roster().is_old());
@@ -112,8 +114,8 @@ impl Cluster {
             && self.roster().knows_admissions_of(&removal.subject)
     }
 
-    /// Records removals, and deletes the notes that no member needs any more. This node must have claimed everything that the
-    /// removed nodes granted to it.
+    /// Records removals, and deletes the notes that no member needs any more. This node must have
+    /// claimed everything that the removed nodes granted to it.
     fn note_removals(
         &mut self,
         now: Now,
@@ -171,7 +173,8 @@ impl Cluster {
         }
     }
 
-    /// Takes over the parts that this node inherits. Returns the removals whose parts may pass on without the `silent` members.
+    /// Takes over the parts that this node inherits. Returns the removals whose parts may pass on
+    /// without the `silent` members.
     fn take_over(
         &mut self,
         now: Now,

@@ -1,5 +1,6 @@
-//! Ends the rest of released addresses early if no other address is free. All live members must have applied the release, so
-//! that none of them still sends the former container's traffic there, or grants the new one its rights.
+//! Ends the rest of released addresses early if no other address is free. All live members must
+//! have applied the release, so that none of them still sends the former container's traffic there,
+//! or grants the new one its rights.
 
 use ipnet::Ipv4Net;
 

@@ -1,5 +1,5 @@
-//! Decides when the addresses of a removed node may be used again, and which member inherits them. These are the rules of
-//! [`crate::voters`], applied to what this node knows.
+//! Decides when the addresses of a removed node may be used again, and which member inherits them.
+//! These are the rules of [`crate::voters`], applied to what this node knows.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -53,8 +53,8 @@ impl<'a> Succession<'a> {
         self.electorate(owner).map(current).unwrap_or_default()
     }
 
-    /// Nodes whose sets and votes may still decide about addresses: members, owners, their voters, and the voters of those,
-    /// which confirm that an heir is removed.
+    /// Nodes whose sets and votes may still decide about addresses: members, owners, their voters,
+    /// and the voters of those, which confirm that an heir is removed.
     pub(in crate::node) fn deciding(&self) -> BTreeSet<NodeId> {
         let mut nodes = self.ring.owners();
         nodes.extend(self.roster.members().map(|member| member.id));
@@ -104,7 +104,8 @@ impl<'a> Succession<'a> {
             return false;
         };
         let removed = self.roster.revoked();
-        // The first voter inherits, unless it was removed itself and its own voters have confirmed that.
+        // The first voter inherits, unless it was removed itself and its own voters have confirmed
+        // that.
         let first = electorate
             .heirs(set)
             .find(|heir| !(removed.contains_key(heir) && self.is_decided(heir)));
@@ -121,9 +122,9 @@ impl<'a> Succession<'a> {
         by_majority || self.without_note_of(subject).next().is_none()
     }
 
-    /// The parts of a removed node that may be used now. The locked intervals are free once a majority of the voters has
-    /// noted the removal. The removed node may have granted the rest to any member, so the rest is free once every member
-    /// has noted the removal.
+    /// The parts of a removed node that may be used now. The locked intervals are free once a
+    /// majority of the voters has noted the removal. The removed node may have granted the rest to
+    /// any member, so the rest is free once every member has noted the removal.
     pub(super) fn free_parts(&self, subject: &NodeId) -> Option<Vec<Interval>> {
         let electorate = self.electorate(subject)?;
         let votes = self.votes_on(*subject);
@@ -136,9 +137,9 @@ impl<'a> Succession<'a> {
         }
     }
 
-    /// Members that have not confirmed yet that they have all valid records of a removed node. If the node was removed twice,
-    /// the removal that knew more of its records counts: a member that knows only the other one may not know yet which
-    /// records it must keep.
+    /// Members that have not confirmed yet that they have all valid records of a removed node. If
+    /// the node was removed twice, the removal that knew more of its records counts: a member that
+    /// knows only the other one may not know yet which records it must keep.
     pub(in crate::node) fn without_note_of(
         &self,
         subject: &NodeId,
@@ -154,8 +155,9 @@ impl<'a> Succession<'a> {
         })
     }
 
-    /// Whether a member's note would decide nothing now: the member is no voter of `subject`, and the note of a `silent` member
-    /// is missing as well. Otherwise one forgotten host would make each new host write a note for every later removal.
+    /// Whether a member's note would decide nothing now: the member is no voter of `subject`, and
+    /// the note of a `silent` member is missing as well. Otherwise one forgotten host would make
+    /// each new host write a note for every later removal.
     pub(super) fn can_note_later(
         &self,
         member: &NodeId,

@@ -1,4 +1,5 @@
-//! Requests addresses from other members when this node has none left for a container, a service, or at its first start.
+//! Requests addresses from other members when this node has none left for a container, a service,
+//! or at its first start.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,7 +24,8 @@ const SHARERS: usize = 3;
 const MIN_SHARED: u64 = 8;
 
 impl Cluster {
-    /// Requests a first part of the range, which did not come with the welcome, from the member with the most free addresses.
+    /// Requests a first part of the range, which did not come with the welcome, from the member
+    /// with the most free addresses.
     pub(in crate::node) fn request_first_space(&mut self, now: Now) {
         let is_first = |purpose: &Purpose| matches!(purpose, Purpose::FirstSpace);
         if self.requests.wait_for(is_first) {
@@ -53,8 +55,8 @@ impl Cluster {
         );
     }
 
-    /// Requests a part of each network that too few live hosts have a part of. Otherwise its creator would have to be up for the
-    /// first container on each other host.
+    /// Requests a part of each network that too few live hosts have a part of. Otherwise its
+    /// creator would have to be up for the first container on each other host.
     pub(in crate::node) fn request_shares(&mut self, now: Now) {
         if !self.may_write() || !older::is_current() {
             return;
@@ -104,8 +106,8 @@ impl Cluster {
         self.space.retry_at = now.plus(RETRY_PAUSE);
     }
 
-    /// Returns the live member outside of `but` that has the most free addresses of `net`, as far as this node knows. In a
-    /// large cluster it may have only half as many.
+    /// Returns the live member outside of `but` that has the most free addresses of `net`, as far
+    /// as this node knows. In a large cluster it may have only half as many.
     pub(in crate::node) fn member_with_most_free(
         &self,
         net: Ipv4Net,
@@ -233,8 +235,8 @@ impl Cluster {
         );
     }
 
-    /// Requests virtual IPs from the member outside of `tried` with the most free ones. Returns false if there is none, or
-    /// too many requests wait already.
+    /// Requests virtual IPs from the member outside of `tried` with the most free ones. Returns
+    /// false if there is none, or too many requests wait already.
     pub(in crate::node) fn request_vips(
         &mut self,
         now: Now,

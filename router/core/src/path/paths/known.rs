@@ -22,7 +22,8 @@ pub(super) enum Origin {
     Record,
     /// An encrypted datagram came from the address.
     Heard,
-    /// The address is one of the others, but with another source address than the kernel would choose.
+    /// The address is one of the others, but with another source address than the kernel would
+    /// choose.
     OtherSource,
     /// A relay.
     Relay,
@@ -33,8 +34,8 @@ pub(super) struct Known {
     pub(super) path: Path,
     pub(super) origin: Origin,
     pub(super) rtt: Rtt,
-    /// Shortest round trips of the current and the previous group. Longer ones say more about the load of the hosts than
-    /// about the path.
+    /// Shortest round trips of the current and the previous group. Longer ones say more about the
+    /// load of the hosts than about the path.
     pub(super) shortest: [Option<Duration>; 2],
     /// Shortest round trip ever.
     pub(super) minimum: Duration,

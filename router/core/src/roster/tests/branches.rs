@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// Two halves of a cluster of `n` nodes in which node 2 forked its chain: on one branch it admitted node 10 and the
-/// following ones, on the other one node 20 and the following ones.
+/// Two halves of a cluster of `n` nodes in which node 2 forked its chain: on one branch it admitted
+/// node 10 and the following ones, on the other one node 20 and the following ones.
 fn forked(n: u8, ones: u8, others: u8) -> (Roster, Roster) {
     let mut one = cluster(n);
     let mut other = copy(&one);
@@ -16,7 +16,8 @@ fn forked(n: u8, ones: u8, others: u8) -> (Roster, Roster) {
     (one, other)
 }
 
-/// Exchanges all records in both directions until nothing is new, and stores what each side wants to write.
+/// Exchanges all records in both directions until nothing is new, and stores what each side wants
+/// to write.
 fn talk(one: &mut Roster, other: &mut Roster) {
     for _ in 0..8 {
         tell(&one.clone(), other);
@@ -75,8 +76,8 @@ fn agree_all(sides: &[Roster], remover: usize, retained: &[NodeId]) {
     }
 }
 
-/// A cluster of four in which node 2 forked its chain, and then one branch again. The branches admit 10 and 11; 10, 30 and
-/// the following ones; 20 and the following ones.
+/// A cluster of four in which node 2 forked its chain, and then one branch again. The branches
+/// admit 10 and 11; 10, 30 and the following ones; 20 and the following ones.
 fn forked_twice(twigs: u8, others: u8) -> [Roster; 3] {
     let (mut one, other) = forked(4, 1, others);
     let mut twig = copy(&one);

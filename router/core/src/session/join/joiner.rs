@@ -99,7 +99,8 @@ enum Phase {
     Over,
 }
 
-/// Joins a cluster through one of the members in the token: tries one address after the other until one answers.
+/// Joins a cluster through one of the members in the token: tries one address after the other until
+/// one answers.
 pub struct Joiner {
     identity: Identity,
     token: Token,
@@ -326,8 +327,8 @@ impl Joiner {
         Some(())
     }
 
-    /// Checks the cluster's range against the addresses in use. Members of the first release don't send the range; there
-    /// the node joins and gets a warning.
+    /// Checks the cluster's range against the addresses in use. Members of the first release don't
+    /// send the range; there the node joins and gets a warning.
     fn range_conflict(&self, extra: &[u8]) -> Option<JoinRefusal> {
         let range = extra::range(extra)?;
         let plan = AddressPlan::new(range, &self.token.body().cluster).ok()?;
@@ -449,8 +450,8 @@ impl Joiner {
     }
 }
 
-/// Order of addresses: every member's best one, then every member's second best, and so on. TCP comes last: a stateful firewall
-/// that permits UDP should see no TCP connections.
+/// Order of addresses: every member's best one, then every member's second best, and so on. TCP
+/// comes last: a stateful firewall that permits UDP should see no TCP connections.
 fn targets(members: &[TokenMember]) -> Vec<Target> {
     let by = |of: fn(&TokenMember) -> Vec<UnderlayAddr>| {
         let rounds = 0..crate::token::MAX_ADDRESSES;

@@ -45,7 +45,8 @@ pub struct JoinHandle(u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
     pub handle: JoinHandle,
-    /// Its id. A signature shows that the key is its own, unless that was replayed. [`JoinEvent::Confirmed`] proves it.
+    /// Its id. A signature shows that the key is its own, unless that was replayed.
+    /// [`JoinEvent::Confirmed`] proves it.
     pub id: NodeId,
     /// Its X25519 key, which is not a low-order one.
     pub noise_key: [u8; 32],
@@ -53,7 +54,8 @@ pub struct JoinRequest {
     pub name: NodeName,
     pub generation: Generation,
     pub abilities: Abilities,
-    /// Its token: signed by `token.issuer`, and not expired. Whether the issuer is a member is not checked.
+    /// Its token: signed by `token.issuer`, and not expired. Whether the issuer is a member is not
+    /// checked.
     pub token: TokenBody,
 }
 
@@ -64,13 +66,15 @@ pub enum JoinEvent {
         to: UnderlayAddr,
         datagram: Vec<u8>,
     },
-    /// A node wants to join. Decide with [`JoinResponder::answer`], now or later. Sent once per node.
+    /// A node wants to join. Decide with [`JoinResponder::answer`], now or later. Sent once per
+    /// node.
     Request(JoinRequest),
     /// Datagrams for this transport may arrive.
     Accepting {
         transport: Arc<Transport>,
     },
-    /// The node has proven its identity: admit it, make that durable, then call [`JoinResponder::welcome`]. Sent once per node.
+    /// The node has proven its identity: admit it, make that durable, then call
+    /// [`JoinResponder::welcome`]. Sent once per node.
     Confirmed(JoinRequest),
     /// The node has the complete welcome.
     Done {
@@ -116,7 +120,8 @@ struct Applicant {
 pub struct JoinResponder {
     identity: Identity,
     cluster: ClusterId,
-    /// Former clusters that had only this node. Their tokens are still valid, and admit hosts to the current cluster.
+    /// Former clusters that had only this node. Their tokens are still valid, and admit hosts to
+    /// the current cluster.
     former: Vec<Former>,
     range: Ipv4Net,
     capabilities: Capabilities,
@@ -151,7 +156,8 @@ impl JoinResponder {
         }
     }
 
-    /// Replaces the random generator after the virtual machine was resumed. Sessions of earlier generations end.
+    /// Replaces the random generator after the virtual machine was resumed. Sessions of earlier
+    /// generations end.
     pub fn renew(&mut self, random: Random, vm: VmGeneration) {
         self.random = random;
         self.vm = vm;
@@ -163,7 +169,8 @@ impl JoinResponder {
         self
     }
 
-    /// Handles a join-init, or a data datagram with the index of a joining node. `wall` is in seconds since 1970.
+    /// Handles a join-init, or a data datagram with the index of a joining node. `wall` is in
+    /// seconds since 1970.
     pub fn handle(
         &mut self,
         now: Now,
@@ -197,8 +204,8 @@ impl JoinResponder {
         }
     }
 
-    /// Sends the decision to a joining node. Repeated initiations get the same answer. A refusal is not kept: the next
-    /// initiation leads to a new [`JoinEvent::Request`].
+    /// Sends the decision to a joining node. Repeated initiations get the same answer. A refusal is
+    /// not kept: the next initiation leads to a new [`JoinEvent::Request`].
     pub fn answer(&mut self, handle: JoinHandle, verdict: Verdict, out: &mut Vec<JoinEvent>) {
         let verdict = match verdict {
             Verdict::Refused(reason) => Verdict::Refused(shorten(reason)),
@@ -212,7 +219,8 @@ impl JoinResponder {
         }
     }
 
-    /// Sends the welcome to a confirmed node. `None` if the welcome is too long, or the node is gone.
+    /// Sends the welcome to a confirmed node. `None` if the welcome is too long, or the node is
+    /// gone.
     pub fn welcome(
         &mut self,
         handle: JoinHandle,
@@ -326,7 +334,8 @@ impl JoinResponder {
         Ok(())
     }
 
-    /// The cluster that a token was made for, and the token's secret. It is the current cluster unless a former one matches.
+    /// The cluster that a token was made for, and the token's secret. It is the current cluster
+    /// unless a former one matches.
     fn invited_to(
         &self,
         secrets: &Secrets,

@@ -1,4 +1,5 @@
-//! Selects the path of a link: sends echo requests along known paths and through relays, and measures the path MTU.
+//! Selects the path of a link: sends echo requests along known paths and through relays, and
+//! measures the path MTU.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -61,8 +62,8 @@ impl Link {
         self.seal(FrameKind::Probe, &request, Some(path), registry, out);
     }
 
-    /// Handles a datagram that came along another path: sends echo requests along that path and the current one. The path
-    /// changes only if the new one replies.
+    /// Handles a datagram that came along another path: sends echo requests along that path and the
+    /// current one. The path changes only if the new one replies.
     pub(in crate::session) fn challenge(
         &mut self,
         now: Now,
@@ -106,7 +107,8 @@ impl Link {
         self.probe(now, registry, out);
     }
 
-    /// Offers relays, nearest first. If there are too many, the nearest are tried, and one random other each time.
+    /// Offers relays, nearest first. If there are too many, the nearest are tried, and one random
+    /// other each time.
     pub(in crate::session) fn offer_relays(
         &mut self,
         now: Now,
@@ -217,7 +219,8 @@ impl Link {
         }
     }
 
-    /// Sets the largest IP packet that the kernel sends along `path` unfragmented. Applies only to the current path.
+    /// Sets the largest IP packet that the kernel sends along `path` unfragmented. Applies only to
+    /// the current path.
     pub(in crate::session) fn set_ceiling(
         &mut self,
         path: Path,
@@ -286,7 +289,8 @@ impl Link {
         }
     }
 
-    /// Handles an echo request. A peer that sends one every half second receives nothing, so the path is checked.
+    /// Handles an echo request. A peer that sends one every half second receives nothing, so the
+    /// path is checked.
     fn on_request(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
         let before = self.last_request.replace(now);
         let is_hurried = before.is_some_and(|at| now.since(at) < KEEPALIVE_BUSY * 2);

@@ -81,8 +81,9 @@ impl Link {
         }
     }
 
-    /// Whether the session served only control messages, and is not worth keeping. If the peer doesn't answer, the search for
-    /// another path costs more than a later handshake, and would add to the load of hosts that are only slow.
+    /// Whether the session served only control messages, and is not worth keeping. If the peer
+    /// doesn't answer, the search for another path costs more than a later handshake, and would add
+    /// to the load of hosts that are only slow.
     pub(in crate::session) fn is_spare(&self, now: Now) -> bool {
         let unused = now.since(self.last_used);
         let is_due = |live: &Live| match self.is_unresponsive() {
@@ -264,8 +265,8 @@ impl Link {
         self.last_packet.is_some_and(|at| now.since(at) < BUSY_FOR)
     }
 
-    /// Whether packets are sent but nothing has come back since the last check: the peer may have died. Without a known
-    /// round-trip time a late reply can't be told from a missing one.
+    /// Whether packets are sent but nothing has come back since the last check: the peer may have
+    /// died. Without a known round-trip time a late reply can't be told from a missing one.
     pub(in crate::session) fn is_in_doubt(&self, now: Now) -> bool {
         self.current.is_some()
             && !self.reported_silent
@@ -274,8 +275,8 @@ impl Link {
             && self.paths.rtt().smoothed().is_some()
     }
 
-    /// Whether one of both sides is reached at an address that is not in its record. Only regular traffic keeps that
-    /// mapping alive.
+    /// Whether one of both sides is reached at an address that is not in its record. Only regular
+    /// traffic keeps that mapping alive.
     fn is_behind_nat(&self) -> bool {
         self.behind_nat || self.paths.is_off_record()
     }
@@ -301,7 +302,8 @@ impl Link {
         } else {
             lasts + REKEY_GRACE
         };
-        // The initiator sees only its own counter, so the responder steps in when its own is used up.
+        // The initiator sees only its own counter, so the responder steps in when its own is used
+        // up.
         let is_old = now.since(live.since) >= due || live.transport.needs_rekey();
 
         if is_old {

@@ -162,7 +162,8 @@ fn frames_decrypted_by_the_carrier_are_handled_alike() {
     let mut net = Net::new(2, 25);
     net.say(0, 1, "x");
     net.run(secs(1));
-    // A packet that the carrier decrypted shows only in the counters. It keeps the session from idling.
+    // A packet that the carrier decrypted shows only in the counters. It keeps the session from
+    // idling.
     let transport = net.nodes[1].info().unwrap().transport;
     let (to, _) = net.keys(0);
     let mut datagram = Vec::new();

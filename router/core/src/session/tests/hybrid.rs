@@ -1,4 +1,5 @@
-//! The ML-KEM exchange in handshakes: key shares that are lost, late, replaced or unknown to the peer.
+//! The ML-KEM exchange in handshakes: key shares that are lost, late, replaced or unknown to the
+//! peer.
 
 use super::*;
 use crate::roster::MAX_CHAIN;

@@ -78,7 +78,8 @@ fn an_idle_session_needs_little_traffic_and_closes_after_ten_minutes() {
     assert!(net.nodes.iter().all(|n| n.sessions.deadline().is_none()));
 }
 
-/// Two nodes with a session, of which this one keeps sessions only on demand. The first is the initiator.
+/// Two nodes with a session, of which this one keeps sessions only on demand. The first is the
+/// initiator.
 fn on_demand(seed: u8, number: usize) -> Net {
     let mut net = Net::pair(seed);
     net.nodes[number].sessions.set_on_demand(true);
@@ -155,7 +156,8 @@ fn a_spoofed_source_never_changes_the_path() {
     for _ in 0..50 {
         net.log.clear();
         net.say(0, 1, "x");
-        // An attacker intercepts it and sends it on from its own address, before the original arrives.
+        // An attacker intercepts it and sends it on from its own address, before the original
+        // arrives.
         let (_, _, datagram) = net.log[0].clone();
         net.deliver(addr(88), addr(1), datagram);
         net.run(millis(500));

@@ -38,7 +38,8 @@ fn an_unreachable_peer_is_reached_through_a_relay_until_the_direct_path_works() 
 
 #[test]
 fn a_member_without_the_right_to_relay_is_no_relay() {
-    // Each of the three nodes enforces this if it knows of the missing right: initiator, responder, and the member itself.
+    // Each of the three nodes enforces this if it knows of the missing right: initiator, responder,
+    // and the member itself.
     for knows in 0..3 {
         let mut net = bent(74 + knows as u8);
         let aside = net.nodes[2].id;

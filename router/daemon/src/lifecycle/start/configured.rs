@@ -46,7 +46,8 @@ use crate::lifecycle::state::HOST_STATE;
 use crate::lifecycle::stop::{self, Stop, Underway};
 use crate::{Daemon, Setup, api};
 
-/// How long to wait for greetings from peers before existing routes are replaced. The node greets every 200 ms.
+/// How long to wait for greetings from peers before existing routes are replaced. The node greets
+/// every 200 ms.
 const GREETINGS: Duration = Duration::from_secs(1);
 
 pub(super) struct Configured {
@@ -104,8 +105,8 @@ impl Joined {
         let mut given_names = inheritance.name_server();
         let mut name_server = None;
         if !facts.fresh {
-            // The name server's addresses and the containers' routes to it still exist, so it can serve before the rest is
-            // ready.
+            // The name server's addresses and the containers' routes to it still exist, so it can
+            // serve before the rest is ready.
             let given = std::mem::take(&mut given_names);
             name_server = name_server::start(&network.weft_netns, &core, &names, given).ok();
             wait_until_greeted(&core).await;
@@ -128,7 +129,8 @@ impl Joined {
         )?;
         underway.kernel = Some((kernel.clone(), kernel_thread));
         let _ = names.kernel.set(kernel.clone());
-        // Published ports must be known before the first rules replace the old ones, or clients' addresses would be lost.
+        // Published ports must be known before the first rules replace the old ones, or clients'
+        // addresses would be lost.
         let mut placeholders = Placeholders::with(inheritance.placeholders, inheritance.relays)
             .respecting_firewall(config.options.respect_firewall)
             .allowing(config.allow_publish.clone());
@@ -306,7 +308,8 @@ async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, facts: &Facts,
     }
 }
 
-/// Waits for the peers. Until they are heard, the kernel's existing routes know better how to reach them, and their path MTU.
+/// Waits for the peers. Until they are heard, the kernel's existing routes know better how to reach
+/// them, and their path MTU.
 async fn wait_until_greeted(core: &Core) {
     let greeted = |member: &Member| member.liveness != Liveness::Unheard;
     let mut views = core.watch();
@@ -336,7 +339,8 @@ async fn host_address(core: &Core, view: &View, is_ephemeral: bool) -> Result<Ip
     }
 }
 
-/// Loads the host's original settings, which `weft down` restores. A damaged file is added to `lost_files` and recreated.
+/// Loads the host's original settings, which `weft down` restores. A damaged file is added to
+/// `lost_files` and recreated.
 fn host_record(state_dir: &Path, lost_files: &mut Vec<DaemonWarning>) -> HostRecord {
     let path = state_dir.join(HOST_STATE);
     let (state, lost) = stop::load_host_state(state_dir);

@@ -33,7 +33,8 @@ pub(crate) struct Connected {
     /// Subnets in which plain VXLAN may be used.
     pub(super) trusted_subnets: Vec<IpNet>,
     pub(super) esp: Esp,
-    /// No earlier daemon's TAP was taken over, so the kernel has deleted the next hops and routes to other hosts.
+    /// No earlier daemon's TAP was taken over, so the kernel has deleted the next hops and routes
+    /// to other hosts.
     pub(super) routes_are_gone: bool,
 }
 
@@ -48,7 +49,8 @@ pub(crate) struct Network {
     pub(super) has_vxlan: bool,
     /// Why plain VXLAN is not used although trusted subnets are configured.
     pub(super) vxlan_warning: Option<DaemonWarning>,
-    /// Another daemon hands over to this one, and owns the control socket's file until the end of the start.
+    /// Another daemon hands over to this one, and owns the control socket's file until the end of
+    /// the start.
     pub(super) replaces: bool,
 }
 
@@ -106,7 +108,8 @@ impl Prepared {
     }
 }
 
-/// Returns the configured subnets, or none and the reason if this host can't filter VXLAN packets from elsewhere.
+/// Returns the configured subnets, or none and the reason if this host can't filter VXLAN packets
+/// from elsewhere.
 fn trusted_subnets(config: &UpConfig) -> (Vec<IpNet>, Option<DaemonWarning>) {
     let subnets = config.options.trusted_subnets.clone();
     if subnets.is_empty() {
@@ -141,7 +144,8 @@ fn start_carrier(
     given: Descriptors,
 ) -> Result<Carrier> {
     let begun = Instant::now();
-    // Used for the first attempt only: descriptors that don't fit must be closed before new ones can be opened.
+    // Used for the first attempt only: descriptors that don't fit must be closed before new ones
+    // can be opened.
     let mut given = given;
     loop {
         let carrier = CarrierConfig {

@@ -35,7 +35,8 @@ use crate::lifecycle::stop::Underway;
 
 /// Timeout for joining. The node itself gives up earlier and says why.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
-/// A new host fetches the records of all former members. It gets another second for so many bytes of the roster.
+/// A new host fetches the records of all former members. It gets another second for so many bytes
+/// of the roster.
 const ROSTER_BYTES_PER_SECOND: u64 = 32 << 10;
 
 pub(super) struct Joined {
@@ -51,7 +52,8 @@ pub(super) struct Joined {
     pub(super) restoring: Option<RestoringRoutes>,
 }
 
-/// Task that restores the routes to other hosts as these are heard. The containers need them before the kernel thread starts.
+/// Task that restores the routes to other hosts as these are heard. The containers need them before
+/// the kernel thread starts.
 pub(super) struct RestoringRoutes {
     task: JoinHandle<()>,
     enough: oneshot::Sender<()>,
@@ -184,8 +186,8 @@ fn announce(ready: &Ready, origin: Origin) {
     });
 }
 
-/// Waits until there is something to serve. A returning member knows the cluster at once; a new one waits until it has
-/// addresses to assign.
+/// Waits until there is something to serve. A returning member knows the cluster at once; a new one
+/// waits until it has addresses to assign.
 async fn wait_until_member(
     core: &Core,
     host: &Host,
@@ -267,7 +269,8 @@ fn join_error(failure: &JoinFailure, host: &Host) -> anyhow::Error {
     }
 }
 
-/// Hint for hosts that are connected only by a VPN or a bridge, whose addresses weft does not announce by itself.
+/// Hint for hosts that are connected only by a VPN or a bridge, whose addresses weft does not
+/// announce by itself.
 fn shared_network(host: &Host) -> String {
     let inward = host.inward_addresses().unwrap_or_default();
     let here: Vec<String> = inward

@@ -1,4 +1,5 @@
-//! First phase: reads the state directory and decides how the node comes to its cluster. Nothing in the kernel is changed yet.
+//! First phase: reads the state directory and decides how the node comes to its cluster. Nothing in
+//! the kernel is changed yet.
 
 use std::path::Path;
 use std::sync::Arc;

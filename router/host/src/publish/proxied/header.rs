@@ -36,7 +36,8 @@ fn block(command: u8, kind: u8, addresses: &[u8]) -> Vec<u8> {
 mod tests {
     use super::*;
 
-    /// The first header is as HAProxy sends it (`send-proxy-v2`), the others follow the specification.
+    /// The first header is as HAProxy sends it (`send-proxy-v2`), the others follow the
+    /// specification.
     #[test]
     fn headers_follow_the_specification() {
         let header = |client: &str, to: &str| {

@@ -15,7 +15,8 @@ use crate::containers::Containers;
 use crate::system::in_netns::run_in_netns;
 use crate::system::listeners::{Acceptance, acceptance, listening};
 
-/// Interval for listing the sockets of containers with published ports. The kernel does not announce new ones.
+/// Interval for listing the sockets of containers with published ports. The kernel does not
+/// announce new ones.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// These ports by container.

@@ -57,8 +57,8 @@ impl ContainerAccess {
         run_in_netns(&self.worker, &self.netns, work).await
     }
 
-    /// Connects to the container's server and sends `first`. Tries IPv4 first, then IPv6, regardless of the client's IP
-    /// version: most servers listen on both, some on one.
+    /// Connects to the container's server and sends `first`. Tries IPv4 first, then IPv6,
+    /// regardless of the client's IP version: most servers listen on both, some on one.
     pub(super) async fn server(&self, port: u16, first: &[u8]) -> io::Result<TcpStream> {
         let by = async |ip: IpAddr| {
             let to = SocketAddr::new(ip, port);
@@ -192,7 +192,8 @@ async fn relay(client: TcpStream, access: &ContainerAccess, frontend: &Frontend)
                     .server(here.port(), &header::of_client(client_addr, to))
                     .await
             }
-            // From the host's own namespace, because a server may trust connections from its own address.
+            // From the host's own namespace, because a server may trust connections from its own
+            // address.
             None => TcpStream::connect((frontend.ip, here.port())).await,
         }
     };

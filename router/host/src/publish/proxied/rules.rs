@@ -1,5 +1,5 @@
-//! nft rules in a container that redirect connections from outside to weft's listener there. They match by port, and exempt the
-//! container's own connections.
+//! nft rules in a container that redirect connections from outside to weft's listener there. They
+//! match by port, and exempt the container's own connections.
 
 use std::fmt::Write as _;
 use std::os::fd::{AsFd, OwnedFd};
@@ -17,8 +17,8 @@ fn table(id: EndpointId) -> String {
 
 /// Text of the rules. `ports`: listeners for IPv4 and IPv6.
 ///
-/// Packets of connections that are older than the rules still reach their sockets. Without a listener, connections are
-/// rejected, because clients could otherwise send forged headers.
+/// Packets of connections that are older than the rules still reach their sockets. Without a
+/// listener, connections are rejected, because clients could otherwise send forged headers.
 fn text(id: EndpointId, frontend: &Frontend, ports: (u16, Option<u16>)) -> String {
     let table = table(id);
     let inside = frontend

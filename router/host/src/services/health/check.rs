@@ -1,4 +1,5 @@
-//! Performs a single health check: connects from the host's namespace to the container's address, as a client would.
+//! Performs a single health check: connects from the host's namespace to the container's address,
+//! as a client would.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
@@ -60,8 +61,9 @@ pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), S
     answer.unwrap_or_else(|_| Err(format!("no answer within {timeout_ms} ms")))
 }
 
-/// Finds the listener that a connection would reach, and whether its queue is full. The check does not connect to it: some
-/// servers count connections without a request as attacks, as MySQL does, and others log each.
+/// Finds the listener that a connection would reach, and whether its queue is full. The check does
+/// not connect to it: some servers count connections without a request as attacks, as MySQL does,
+/// and others log each.
 async fn listener(services: &Services, due: &DueCheck) -> Option<bool> {
     let (ip, port) = (due.ip, due.port?);
     let ends = [ip.into(), services.core.view()?.plan.v6(ip).into()];
@@ -189,7 +191,8 @@ async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<
 fn grpc_request(service: &str) -> Vec<u8> {
     let mut message = Vec::new();
     if !service.is_empty() {
-        // A check has fewer than 256 characters, so its length takes one or two bytes with seven bits each.
+        // A check has fewer than 256 characters, so its length takes one or two bytes with seven
+        // bits each.
         let length = service.len();
         message.push(0x0a);
         if length < 0x80 {

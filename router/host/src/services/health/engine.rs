@@ -1,5 +1,5 @@
-//! Health checks by container engines: the engine runs a command in the container (`--health-cmd`, or `HEALTHCHECK` of its
-//! image), as configured by the user who started it.
+//! Health checks by container engines: the engine runs a command in the container (`--health-cmd`,
+//! or `HEALTHCHECK` of its image), as configured by the user who started it.
 
 use std::process::Stdio;
 
@@ -11,7 +11,8 @@ use weft_model::objects::Engine;
 use crate::containers::Containers;
 use crate::engine::presence;
 
-/// Output such as `{"Health":{"Status":"unhealthy","Log":[…]}}`. Older versions of podman use another name.
+/// Output such as `{"Health":{"Status":"unhealthy","Log":[…]}}`. Older versions of podman use
+/// another name.
 #[derive(Debug, Default, Deserialize)]
 struct State {
     #[serde(rename = "Health", alias = "Healthcheck", default)]

@@ -1,4 +1,5 @@
-//! Schedules health checks and evaluates their results. No I/O: the caller performs the checks and provides the time.
+//! Schedules health checks and evaluates their results. No I/O: the caller performs the checks and
+//! provides the time.
 //!
 //! ```text
 //!             first success                 2 failures in a row
@@ -17,11 +18,13 @@ use weft_model::{EndpointId, ServiceName};
 
 pub(super) type Key = (EndpointId, ServiceName);
 
-/// First interval of checks for backends that are starting or have just failed. It is doubled after each check.
+/// First interval of checks for backends that are starting or have just failed. It is doubled after
+/// each check.
 const SOON: Duration = Duration::from_millis(100);
 /// Failures in a row after which a backend is failing. A single one may be a lost packet.
 const FAILURES: u32 = 2;
-/// Like [`FAILURES`] for a backend that is starting, which may take a while: six checks take three seconds.
+/// Like [`FAILURES`] for a backend that is starting, which may take a while: six checks take three
+/// seconds.
 const FAILURES_AT_START: u32 = 6;
 /// Limit for concurrent checks.
 const MAX_AT_ONCE: usize = 64;
@@ -90,9 +93,9 @@ impl Schedule {
         self.update_leaders(now, view);
     }
 
-    /// If a service refuses connections without a ready backend, its backends are mostly replicas with a leader. When one
-    /// becomes ready, the others are checked at once, because a former leader would get half of the connections until its next
-    /// check.
+    /// If a service refuses connections without a ready backend, its backends are mostly replicas
+    /// with a leader. When one becomes ready, the others are checked at once, because a former
+    /// leader would get half of the connections until its next check.
     fn update_leaders(&mut self, now: Instant, view: &View) {
         let refusing = view.services.iter().filter(|s| s.refuses_unready());
         let leaders = refusing.map(|service| {

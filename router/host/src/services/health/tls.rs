@@ -1,5 +1,5 @@
-//! TLS for health checks. Any certificate is accepted: the tunnel already authenticates the backend's host, and the certificate
-//! is for a name that clients use.
+//! TLS for health checks. Any certificate is accepted: the tunnel already authenticates the
+//! backend's host, and the certificate is for a name that clients use.
 
 use std::sync::{Arc, LazyLock};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use weft_kernel::Volume;
 
-/// Limit for the length of a message, in bytes. With its headers, it fits the least MTU of IPv6, 1,280 bytes.
+/// Limit for the length of a message, in bytes. With its headers, it fits the least MTU of IPv6,
+/// 1,280 bytes.
 pub(super) const MAX: usize = 1232;
 const VERSION: u16 = 10;
 const MESSAGE_HEADER: usize = 16;
@@ -171,7 +172,8 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Templates for reading the records. They are repeated, because over UDP they can get lost, and collectors restart.
+    /// Templates for reading the records. They are repeated, because over UDP they can get lost,
+    /// and collectors restart.
     pub(super) fn templates(&self, now: Duration) -> Vec<u8> {
         let mut message = Message::new(self, now);
         message.set(TEMPLATES, |out| {

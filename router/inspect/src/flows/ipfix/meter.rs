@@ -60,7 +60,8 @@ pub(super) struct Meter {
 }
 
 impl Meter {
-    /// Handles a connection that exists. Must be called once for each between two calls of [`Self::end_pass`].
+    /// Handles a connection that exists. Must be called once for each between two calls of
+    /// [`Self::end_pass`].
     pub(super) fn update(&mut self, now: Duration, counted: &CountedConnection) -> Option<Record> {
         let key = Key::of(counted);
         if !self.reported.contains_key(&key) && self.reported.len() >= MAX {
@@ -93,7 +94,8 @@ impl Meter {
         Some(record)
     }
 
-    /// Ends a pass, and forgets old connections. Not immediately, because their end may still be reported ([`Self::forget`]).
+    /// Ends a pass, and forgets old connections. Not immediately, because their end may still be
+    /// reported ([`Self::forget`]).
     pub(super) fn end_pass(&mut self) {
         let pass = self.pass;
         self.reported

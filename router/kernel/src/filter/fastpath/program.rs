@@ -1,5 +1,6 @@
-//! BPF programs of the fast path: one for container interfaces, one for each carrier. Each parses the headers, looks
-//! up the maps, and either redirects the packet to another device or passes it on unchanged.
+//! BPF programs of the fast path: one for container interfaces, one for each carrier. Each parses
+//! the headers, looks up the maps, and either redirects the packet to another device or passes it
+//! on unchanged.
 
 use std::net::Ipv4Addr;
 
@@ -22,7 +23,8 @@ use crate::filter::vxlan::CarrierTraffic;
 const MIN: i16 = 8;
 const UDP_HEADER: i16 = 8;
 const UDP: i32 = 17;
-/// Offsets of the header length (in words, upper half of the byte) and the checksum (RFC 9293 §3.1).
+/// Offsets of the header length (in words, upper half of the byte) and the checksum (RFC 9293
+/// §3.1).
 const WORDS: i16 = 12;
 const CHECKSUM: i16 = 16;
 /// Kind and length of the maximum segment size option, and its length in bytes (RFC 9293 §3.2).
@@ -224,8 +226,8 @@ pub(crate) fn backend(Backend { ip, proto, port }: Backend) -> Vec<u8> {
     [ip.octets(), [0, proto as u8, high, low]].concat()
 }
 
-/// Where a program looks up a value by a key of four bytes: a device index, an address, or the prefix that contains
-/// it.
+/// Where a program looks up a value by a key of four bytes: a device index, an address, or the
+/// prefix that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Known {
     /// A map, by its descriptor.
@@ -240,8 +242,8 @@ pub(crate) enum Known {
 }
 
 impl Known {
-    /// Up to this number, comparing with constants in the program is faster than a map lookup, which reads several
-    /// cache lines that are usually cold.
+    /// Up to this number, comparing with constants in the program is faster than a map lookup,
+    /// which reads several cache lines that are usually cold.
     pub(crate) const FEW: usize = 8;
 }
 
@@ -286,8 +288,8 @@ pub(crate) struct Setting {
     pub(crate) any_allowed: bool,
 }
 
-/// Program for the ingress of container interfaces. Looks up [`VethValue`] by device and [`RouteValue`] by the longest
-/// prefix.
+/// Program for the ingress of container interfaces. Looks up [`VethValue`] by device and
+/// [`RouteValue`] by the longest prefix.
 pub(crate) fn from_veths(setting: &Setting, veths: &Known, routes: &Known) -> Vec<Instruction> {
     program(setting, |program, version, pass| {
         program.load(Word, R0, (R6, Context::Device as i16));
@@ -316,7 +318,8 @@ pub(crate) fn from_veths(setting: &Setting, veths: &Known, routes: &Known) -> Ve
     })
 }
 
-/// Program for the ingress of a carrier. Looks up [`HomeValue`] by address and [`OwnerValue`] by the longest prefix.
+/// Program for the ingress of a carrier. Looks up [`HomeValue`] by address and [`OwnerValue`] by
+/// the longest prefix.
 pub(crate) fn from_peers(setting: &Setting, homes: &Known, owners: &Known) -> Vec<Instruction> {
     program(setting, |program, version, pass| {
         find_prefix(program, owners, stack::SOURCE, pass);
@@ -348,8 +351,9 @@ pub(crate) fn idle() -> Vec<Instruction> {
     program.finish()
 }
 
-/// Parses the packet and generates `rest` for both IP versions. From then on R6 is the context, R7 the packet, of
-/// which all headers are readable, and R9 the protocol. The keys of source and destination are on the stack.
+/// Parses the packet and generates `rest` for both IP versions. From then on R6 is the context, R7
+/// the packet, of which all headers are readable, and R9 the protocol. The keys of source and
+/// destination are on the stack.
 fn program(
     setting: &Setting,
     rest: impl Fn(&mut Assembler, &IpVersion, Label),
@@ -417,8 +421,9 @@ impl IpVersion {
         program.bind(known);
     }
 
-    /// Clamps the maximum segment size of a new connection to the path. If that is not the first option, the packet
-    /// takes the slow path. Afterwards R8 has changed, and only the headers up to the ports are readable.
+    /// Clamps the maximum segment size of a new connection to the path. If that is not the first
+    /// option, the packet takes the slow path. Afterwards R8 has changed, and only the headers up
+    /// to the ports are readable.
     fn clamp(&self, program: &mut Assembler, route: Reg, pass: Label) {
         let (at, done) = (ETHERNET + self.header, program.label());
         let size = at + TCP_HEADER + 2;
@@ -491,8 +496,8 @@ fn find_prefix(program: &mut Assembler, known: &Known, key: i16, absent: Label) 
     look_up(program, *map, stack::PREFIX, absent);
 }
 
-/// Passes on packets that are longer than the path allows (for GSO packets, whose segments are): the slow path informs
-/// the sender.
+/// Passes on packets that are longer than the path allows (for GSO packets, whose segments are):
+/// the slow path informs the sender.
 fn too_long(program: &mut Assembler, route: Reg, pass: Label) {
     let one = program.label();
     program.load(Word, R1, (R6, Context::Length as i16));
@@ -505,7 +510,8 @@ fn too_long(program: &mut Assembler, route: Reg, pass: Label) {
     program.jump_if_both(R1, Compare::Above, R2, pass);
 }
 
-/// Passes on packets that the policy of their network may refuse or record. `network` is the place of the network's number.
+/// Passes on packets that the policy of their network may refuse or record. `network` is the place
+/// of the network's number.
 fn obey_policy(program: &mut Assembler, setting: &Setting, network: (Reg, i16), pass: Label) {
     let Some(map) = setting.allowed else {
         return;
@@ -568,7 +574,8 @@ fn not_translated(program: &mut Assembler, setting: &Setting, pass: Label) {
     }
 }
 
-/// Counts the packet for the peer of an [`OwnerValue`], which is also the start of each [`RouteValue`].
+/// Counts the packet for the peer of an [`OwnerValue`], which is also the start of each
+/// [`RouteValue`].
 fn count(program: &mut Assembler, setting: &Setting, owner: Reg, route: i16) {
     let unknown = program.label();
     program.load(Word, R1, (owner, OwnerValue::COUNTER));

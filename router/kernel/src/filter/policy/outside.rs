@@ -1,4 +1,5 @@
-//! Rules for destinations outside of the cluster ([`weft_model::outside`]), and for the programs of other hosts.
+//! Rules for destinations outside of the cluster ([`weft_model::outside`]), and for the programs of
+//! other hosts.
 
 use std::net::IpAddr;
 
@@ -48,7 +49,8 @@ pub(super) fn add(table: &mut Table, view: &View, outside: &Outside) {
     table.chain("base_outside", rules);
 }
 
-/// Returns the rules that accept connections to the programs of hosts. The hosts decide which of their ports are open.
+/// Returns the rules that accept connections to the programs of hosts. The hosts decide which of
+/// their ports are open.
 pub(super) fn to_hosts(view: &View) -> Vec<String> {
     let mut rules = Vec::new();
     for rule in &view.rules {

@@ -1,5 +1,5 @@
-//! Rules for containers that connect to a published port of another host. That host sees only the address of the client's host,
-//! so the client's host applies the rules of all backends.
+//! Rules for containers that connect to a published port of another host. That host sees only the
+//! address of the client's host, so the client's host applies the rules of all backends.
 //!
 //! ```text
 //! address of a member --> its ports (base_ports_…) --> a check for each kind of backend (base_backend_…) --> accept
@@ -18,7 +18,8 @@ use weft_model::view::View;
 use super::{TO_SERVER, hashed_chain, jump_map, ports, sorted};
 use crate::filter::both;
 
-/// Adds the chains and maps. Returns the rules for `base_forward`. There are none if no rule concerns a published port.
+/// Adds the chains and maps. Returns the rules for `base_forward`. There are none if no rule
+/// concerns a published port.
 pub(super) fn add(table: &mut Table, view: &View, admissions: &Admissions) -> Vec<String> {
     let mut chains = Table::default();
     let mut chain_of = |places: Places<'_>| ports_chain(&mut chains, view, admissions, &places);
@@ -84,7 +85,8 @@ fn ports_chain(
     is_concerned.then(|| hashed_chain(chains, "base_ports", rules))
 }
 
-/// Returns the rules that let only the backend's clients return. `None` if it has neither a policy nor a rule.
+/// Returns the rules that let only the backend's clients return. `None` if it has neither a policy
+/// nor a rule.
 fn check(
     view: &View,
     admissions: &Admissions,

@@ -1,12 +1,13 @@
-//! Table of known connections, in an array of which a packet needs one cache line. An entry is a 64-bit number: most
-//! of the hash of the connection's ends, two flags, and the container's device. The rest of the hash selects a line,
-//! and the entry may be in any of its eight slots.
+//! Table of known connections, in an array of which a packet needs one cache line. An entry is a
+//! 64-bit number: most of the hash of the connection's ends, two flags, and the container's device.
+//! The rest of the hash selects a line, and the entry may be in any of its eight slots.
 //!
-//! The kernel's own LRU map (`BPF_MAP_TYPE_LRU_HASH`) reads more cache lines: with it, a connection from beginning to
-//! end took 1.5 µs more.
+//! The kernel's own LRU map (`BPF_MAP_TYPE_LRU_HASH`) reads more cache lines: with it, a connection
+//! from beginning to end took 1.5 µs more.
 //!
-//! Two connections are confused if they share a line and 42 bits of their hashes are equal: with all lines full, one
-//! in 500 billion. The hash has a secret, so an attacker can't search for collisions.
+//! Two connections are confused if they share a line and 42 bits of their hashes are equal: with
+//! all lines full, one in 500 billion. The hash has a secret, so an attacker can't search for
+//! collisions.
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
@@ -24,8 +25,8 @@ const PLACES: i16 = LINE as i16 / PLACE;
 
 /// Bits for the container's device.
 pub(super) const DEVICE: i32 = (1 << 20) - 1;
-/// Flag: the client sent more than the first packet. Connections without it are overwritten first, so that a flood of
-/// first packets does not evict connections in use.
+/// Flag: the client sent more than the first packet. Connections without it are overwritten first,
+/// so that a flood of first packets does not evict connections in use.
 const IN_USE: i32 = 1 << 20;
 /// Flag: the connection arrived by a carrier.
 pub(super) const IS_LONG: i32 = 1 << 21;
@@ -106,8 +107,8 @@ impl Memory {
         }
     }
 
-    /// Looks up the connection with the hash in R9. Leaves its device and flags in R8, and a pointer to the entry in
-    /// R0.
+    /// Looks up the connection with the hash in R9. Leaves its device and flags in R8, and a
+    /// pointer to the entry in R0.
     pub(super) fn recall(&self, program: &mut Assembler, unknown: Label, pass: Label) {
         let found = program.label();
         self.line(program, pass);
@@ -130,8 +131,8 @@ impl Memory {
         program.bind(is_in_use);
     }
 
-    /// Stores the connection with the hash in R9 and the device in R8. Passes the packet on if another CPU took the
-    /// slot.
+    /// Stores the connection with the hash in R9 and the device in R8. Passes the packet on if
+    /// another CPU took the slot.
     pub(super) fn note(&self, program: &mut Assembler, pass: Label) {
         let free = program.label();
         self.line(program, pass);
@@ -144,8 +145,8 @@ impl Memory {
             program.jump_if(R1, Compare::Equal, 0, free);
             program.add(R3, PLACE.into());
         }
-        // Clears the flags of a full line, so that connections must be used again to stay, and overwrites a random
-        // slot.
+        // Clears the flags of a full line, so that connections must be used again to stay, and
+        // overwrites a random slot.
         program.set(R1, !IN_USE);
         for place in 1..=PLACES {
             program.mask_shared((R3, -place * PLACE), R1);
@@ -162,7 +163,8 @@ impl Memory {
         program.jump_if_both(R0, Compare::Unequal, R1, pass);
     }
 
-    /// Leaves in R0 the line for the hash in R9, and in R4 the part of the hash that is stored in the entry.
+    /// Leaves in R0 the line for the hash in R9, and in R4 the part of the hash that is stored in
+    /// the entry.
     fn line(&self, program: &mut Assembler, pass: Label) {
         program.copy(R1, R9);
         program.mask(R1, self.lines as i32 - 1);

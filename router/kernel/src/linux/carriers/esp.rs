@@ -1,4 +1,5 @@
-//! ESP for VXLAN packets: checks the kernel's support, and reconciles policies and keys with the plan.
+//! ESP for VXLAN packets: checks the kernel's support, and reconciles policies and keys with the
+//! plan.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,7 +15,8 @@ use crate::linux::netlink::xfrm::Xfrm;
 use crate::linux::system::netns::alone;
 use crate::linux::tables::nft;
 
-/// Checks in a temporary namespace whether the kernel supports ESP as weft uses it. Loads kernel modules if necessary.
+/// Checks in a temporary namespace whether the kernel supports ESP as weft uses it. Loads kernel
+/// modules if necessary.
 pub fn esp_available() -> io::Result<()> {
     nft::vxlan_available()?;
     alone(|| {
@@ -46,15 +48,15 @@ pub fn esp_available() -> io::Result<()> {
 }
 
 impl Host {
-    /// Installs missing policies and then missing keys. Returns the resulting state. Call it before packets are routed
-    /// to these peers by VXLAN.
+    /// Installs missing policies and then missing keys. Returns the resulting state. Call it before
+    /// packets are routed to these peers by VXLAN.
     pub fn put_esp(&self, plan: &EspPlan, memory: &mut InstalledEspKeys) -> Result<EspState> {
         self.run(|| put(plan, memory))?
             .doing(|| "install ESP policies and keys".into())
     }
 
-    /// Removes policies and keys that are no longer wanted. Call it when no packets are routed to those peers by VXLAN
-    /// any more.
+    /// Removes policies and keys that are no longer wanted. Call it when no packets are routed to
+    /// those peers by VXLAN any more.
     pub fn remove_stray_esp(&self, plan: &EspPlan) -> Result<()> {
         self.run(|| remove_strays(plan))?
             .doing(|| "remove ESP policies and keys".into())

@@ -1,5 +1,5 @@
-//! A separate route to one address of a peer. Measurements use it to test the `udp` carrier while containers' packets
-//! stay on the carrier that both hosts agreed on.
+//! A separate route to one address of a peer. Measurements use it to test the `udp` carrier while
+//! containers' packets stay on the carrier that both hosts agreed on.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -20,8 +20,8 @@ use crate::linux::netlink::rtnl::{Rtnl, SET};
 use crate::linux::system::sysctl::ipv6_available;
 use crate::plan::peer_link_local4;
 
-/// Protocol number of this route. It differs from that of weft's other routes, because reconciliation deletes those
-/// that are not in the plan.
+/// Protocol number of this route. It differs from that of weft's other routes, because
+/// reconciliation deletes those that are not in the plan.
 const PROTOCOL: u8 = 0x78;
 
 /// The route, which exists until this value is dropped.
@@ -31,7 +31,8 @@ pub struct UdpRoute {
 }
 
 impl UdpRoute {
-    /// Routes packets for one address of a peer through the `udp` carrier. `mtu` is the route's MTU in bytes.
+    /// Routes packets for one address of a peer through the `udp` carrier. `mtu` is the route's MTU
+    /// in bytes.
     ///
     /// # Errors
     /// The kernel refuses the route.

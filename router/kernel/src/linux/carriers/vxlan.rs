@@ -1,8 +1,8 @@
-//! The devices of the `vxlan` carrier, `wx0` and `wx6`. They are in weft's namespace, with their UDP sockets in the
-//! host's.
+//! The devices of the `vxlan` carrier, `wx0` and `wx6`. They are in weft's namespace, with their
+//! UDP sockets in the host's.
 //!
-//! They are up only while the host's filter exists. Without it, any host that can send to UDP port 6784 could
-//! impersonate every peer.
+//! They are up only while the host's filter exists. Without it, any host that can send to UDP port
+//! 6784 could impersonate every peer.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -23,13 +23,13 @@ const WANTED: Vxlan = Vxlan {
 };
 
 impl WeftNetns {
-    /// Creates one of the devices, or replaces it if its settings are wrong, and sets it up. Returns its index. The
-    /// filters of both namespaces must exist before. Addresses, neighbours, forwarding entries and routes are added by
-    /// the plan.
+    /// Creates one of the devices, or replaces it if its settings are wrong, and sets it up.
+    /// Returns its index. The filters of both namespaces must exist before. Addresses, neighbours,
+    /// forwarding entries and routes are added by the plan.
     ///
     /// # Errors
-    /// [`KernelError::VxlanTaken`] if another device on this machine, perhaps in a leftover namespace, uses the network
-    /// identifier, or another program uses the port.
+    /// [`KernelError::VxlanTaken`] if another device on this machine, perhaps in a leftover
+    /// namespace, uses the network identifier, or another program uses the port.
     pub fn ensure_vxlan(&self, host: &Host, device: &str, mac: [u8; 6]) -> Result<u32> {
         let doing = || format!("make {device}");
         let mut link = self.vxlan(device)?;
@@ -57,8 +57,8 @@ impl WeftNetns {
         Ok(link.index)
     }
 
-    /// Sets the device down, if it exists, so that the host accepts no more VXLAN packets for it. This deletes the
-    /// device's next hops with their routes.
+    /// Sets the device down, if it exists, so that the host accepts no more VXLAN packets for it.
+    /// This deletes the device's next hops with their routes.
     pub fn close_vxlan(&self, device: &str) -> Result<()> {
         match self.vxlan(device)? {
             Some(link) if link.up => self.with(|ns| {
@@ -69,8 +69,8 @@ impl WeftNetns {
         }
     }
 
-    /// Sets the devices down if none of their filters exists, so that forged packets are not accepted until the filters
-    /// are restored.
+    /// Sets the devices down if none of their filters exists, so that forged packets are not
+    /// accepted until the filters are restored.
     pub fn close_unguarded_vxlan(&self, host: &Host) -> Result<()> {
         match nft::guards_vxlan(host) {
             _ if host.has_vxlan_filter() => Ok(()),
@@ -109,7 +109,8 @@ fn is_as_wanted(link: &Link, mac: [u8; 6]) -> bool {
     link.vxlan == Some(WANTED) && link.mac == mac
 }
 
-/// Turns the kernel's error for a network identifier or port in use into [`KernelError::VxlanTaken`].
+/// Turns the kernel's error for a network identifier or port in use into
+/// [`KernelError::VxlanTaken`].
 fn taken_or(outcome: io::Result<()>) -> Result<io::Result<()>> {
     match outcome {
         Err(error) if matches!(error.raw_os_error(), Some(libc::EEXIST | libc::EADDRINUSE)) => {

@@ -1,12 +1,13 @@
-//! Redirects DNS queries (port 53) of the programs in a namespace to weft's sockets there, whatever server they are
-//! sent to. So programs resolve the cluster's names in addition to those of their own servers, and no file needs to be
-//! edited.
+//! Redirects DNS queries (port 53) of the programs in a namespace to weft's sockets there, whatever
+//! server they are sent to. So programs resolve the cluster's names in addition to those of their
+//! own servers, and no file needs to be edited.
 //!
 //! The rules are in a table that the kernel deletes with the socket that created it
-//! ([`encode`](crate::linux::nftables::encode)). So when the daemon ends for any reason, queries go to their original
-//! servers at once. This needs Linux 5.12.
+//! ([`encode`](crate::linux::nftables::encode)). So when the daemon ends for any reason, queries go
+//! to their original servers at once. This needs Linux 5.12.
 //!
-//! weft's own queries carry a packet mark that exempts them, so they reach the server that the program had asked.
+//! weft's own queries carry a packet mark that exempts them, so they reach the server that the
+//! program had asked.
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -35,7 +36,8 @@ const BEFORE_CONNTRACK: i32 = -300;
 /// `NFT_CT_ZONE`.
 const CT_ZONE: u32 = 17;
 const ZONE: u16 = 6783;
-/// Comes before the chains of container engines, which redirect queries to their own servers at priority -100.
+/// Comes before the chains of container engines, which redirect queries to their own servers at
+/// priority -100.
 const BEFORE_ENGINES: i32 = -100 - 10;
 /// `NF_NAT_RANGE_PROTO_SPECIFIED`.
 const TO_PORT: u32 = 2;
@@ -48,7 +50,8 @@ pub struct RedirectTarget {
     pub at: SocketAddr,
 }
 
-/// The redirection rules of one namespace. They exist until this value is dropped or [removed](Self::remove).
+/// The redirection rules of one namespace. They exist until this value is dropped or
+/// [removed](Self::remove).
 #[derive(Debug)]
 pub struct DnsRedirect(Mutex<Option<RawSocket>>);
 
@@ -59,7 +62,8 @@ impl DnsRedirect {
     /// The kernel is older than Linux 5.12 or refuses the rules.
     pub fn install(sockets: &[RedirectTarget]) -> io::Result<Self> {
         let socket = open()?;
-        // Each table has a unique name, because the old and the new daemon may both have one during a handover.
+        // Each table has a unique name, because the old and the new daemon may both have one during
+        // a handover.
         let table = format!("weft_names_{}", socket.port()?);
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
@@ -94,8 +98,8 @@ impl DnsRedirect {
         socket.as_fd().try_clone_to_owned()
     }
 
-    /// Removes the rules, unless another process has a duplicate of their socket. This takes the kernel some
-    /// milliseconds.
+    /// Removes the rules, unless another process has a duplicate of their socket. This takes the
+    /// kernel some milliseconds.
     pub fn remove(&self) {
         let socket = self.lock().take();
         drop(socket);
@@ -117,9 +121,9 @@ impl DnsRedirect {
     }
 }
 
-/// Builds the rule that tracks weft's own queries in a separate conntrack zone. Without it, connection tracking would
-/// remember that a port's queries are not redirected, and apply that to the next program that uses the same port.
-/// Replies are still matched.
+/// Builds the rule that tracks weft's own queries in a separate conntrack zone. Without it,
+/// connection tracking would remember that a port's queries are not redirected, and apply that to
+/// the next program that uses the same port. Replies are still matched.
 fn kept_apart() -> Vec<u8> {
     let mut zone = numbers(&[(2, CT_ZONE), (4, REG)]);
     // Only for the original direction.
@@ -132,8 +136,8 @@ fn kept_apart() -> Vec<u8> {
     .concat()
 }
 
-/// Matches queries to link-local servers. They are not redirected, because the link they were meant for can't be
-/// determined afterwards.
+/// Matches queries to link-local servers. They are not redirected, because the link they were meant
+/// for can't be determined afterwards.
 fn is_link_local() -> Vec<u8> {
     let destination = payload(NETWORK_HEADER, 24, 2, REG);
     let is_it = is_equal(&[0xfe, 0x80]);

@@ -1,6 +1,6 @@
-//! Blocks Docker's name server in a container whose lookups a policy restricts. That server sends its own queries from the host,
-//! so names would leave through it: on its real port, or while no daemon redirects the container's queries. The rules therefore
-//! outlive the daemon.
+//! Blocks Docker's name server in a container whose lookups a policy restricts. That server sends
+//! its own queries from the host, so names would leave through it: on its real port, or while no
+//! daemon redirects the container's queries. The rules therefore outlive the daemon.
 
 use std::net::Ipv4Addr;
 use std::os::fd::BorrowedFd;
@@ -21,7 +21,8 @@ pub enum ResolverAccess {
     All,
     /// weft needs it for the names in the container's other networks.
     Weft,
-    /// A program with `CAP_NET_RAW` can set weft's mark, so even that is refused where weft does not need it.
+    /// A program with `CAP_NET_RAW` can set weft's mark, so even that is refused where weft does
+    /// not need it.
     Nobody,
 }
 

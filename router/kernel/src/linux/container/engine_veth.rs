@@ -1,6 +1,7 @@
-//! Container interfaces that a container engine moves into the container by itself, as Docker does with interfaces from
-//! network drivers. weft creates the veth pair with one end in the host's namespace. After the engine has moved that
-//! end, weft adds the settings that the engine does not know.
+//! Container interfaces that a container engine moves into the container by itself, as Docker does
+//! with interfaces from network drivers. weft creates the veth pair with one end in the host's
+//! namespace. After the engine has moved that end, weft adds the settings that the engine does not
+//! know.
 
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -29,8 +30,8 @@ fn waiting_name(id: &EndpointId) -> String {
 }
 
 impl WeftNetns {
-    /// Creates the veth pair and returns the name of the end in the host's namespace, which is down. The engine only
-    /// waits for this step; [`Self::set_up_engine_veth`] does the rest.
+    /// Creates the veth pair and returns the name of the end in the host's namespace, which is
+    /// down. The engine only waits for this step; [`Self::set_up_engine_veth`] does the rest.
     pub fn create_engine_veth(
         &self,
         host: &Host,
@@ -78,8 +79,9 @@ impl WeftNetns {
     }
 }
 
-/// Adds the settings that engines don't make: permanent neighbours, the route to virtual IPs, and routes for replies.
-/// Returns the interface's name in the container, or `None` if it does not exist yet or is down.
+/// Adds the settings that engines don't make: permanent neighbours, the route to virtual IPs, and
+/// routes for replies. Returns the interface's name in the container, or `None` if it does not
+/// exist yet or is down.
 pub fn complete_engine_veth(
     netns: &OwnedFd,
     addresses: &AddressPlan,

@@ -1,8 +1,8 @@
-//! Packet sockets for the multicast and broadcast frames of a container, and for those to the MAC addresses of other containers,
-//! on its interface in weft's network namespace.
+//! Packet sockets for the multicast and broadcast frames of a container, and for those to the MAC
+//! addresses of other containers, on its interface in weft's network namespace.
 //!
-//! The sockets are bound to one interface and IP version. So the packets of other interfaces and those on the fast path cost
-//! nothing, and a container that floods fills only its own queue.
+//! The sockets are bound to one interface and IP version. So the packets of other interfaces and
+//! those on the fast path cost nothing, and a container that floods fills only its own queue.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -28,13 +28,15 @@ const LOAD_BYTE: u16 = (libc::BPF_LD | libc::BPF_B | libc::BPF_ABS) as u16;
 const LOAD_HALF: u16 = (libc::BPF_LD | libc::BPF_H | libc::BPF_ABS) as u16;
 const JUMP_IF_EQUAL: u16 = (libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K) as u16;
 const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
-/// `SKF_AD_OFF + SKF_AD_PKTTYPE` (linux/filter.h): the type of packet, by its destination MAC address.
+/// `SKF_AD_OFF + SKF_AD_PKTTYPE` (linux/filter.h): the type of packet, by its destination MAC
+/// address.
 const PACKET_TYPE: u32 = (libc::SKF_AD_OFF + libc::SKF_AD_PKTTYPE) as u32;
 /// Offset of the source address in an IPv6 packet behind its Ethernet header.
 const SOURCE6: u32 = 14 + 8;
 /// First 16 bits of link-local addresses. Their next 48 bits are zero (RFC 4291 §2.5.6).
 const LINK_LOCAL: u32 = 0xfe80;
-/// `PACKET_HOST` (linux/if_packet.h): to the interface's own MAC address, the gateway's. Such packets are routed.
+/// `PACKET_HOST` (linux/if_packet.h): to the interface's own MAC address, the gateway's. Such
+/// packets are routed.
 const ROUTED: u32 = 0;
 
 /// Longest frame: one whose datagrams were merged, with a virtio header.
@@ -42,13 +44,14 @@ const LONGEST: usize = 10 + 14 + (1 << 16);
 /// Most frames that are read at once, so that other tasks get their turn.
 const BURST: usize = 64;
 
-/// Reads a container's frames of one IP version that are not for the gateway, and writes frames to the container. Each has a virtio
-/// header before it (packet(7), `PACKET_VNET_HDR`).
+/// Reads a container's frames of one IP version that are not for the gateway, and writes frames to
+/// the container. Each has a virtio header before it (packet(7), `PACKET_VNET_HDR`).
 #[derive(Debug)]
 pub struct GroupSocket(AsyncFd<OwnedFd>);
 
 impl WeftNetns {
-    /// Opens the sockets of an attached container, for IPv4 and IPv6. Must be called within a tokio runtime.
+    /// Opens the sockets of an attached container, for IPv4 and IPv6. Must be called within a tokio
+    /// runtime.
     pub fn group_sockets(&self, id: &EndpointId) -> Result<[GroupSocket; 2]> {
         let veth = veth_name(id);
         let doing = || format!("open packet sockets on {veth}");
@@ -77,8 +80,8 @@ fn open(ether_type: u16, device: u32) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Accepts frames to other MAC addresses than the gateway's, and IPv6 packets with a link-local source address, which the kernel
-/// must not route.
+/// Accepts frames to other MAC addresses than the gateway's, and IPv6 packets with a link-local
+/// source address, which the kernel must not route.
 fn filter(ether_type: u16) -> Vec<SockFilter> {
     let instruction = SockFilter::new;
     let mut filter = vec![instruction(LOAD_BYTE, 0, 0, PACKET_TYPE)];

@@ -1,4 +1,5 @@
-//! Bandwidth limits of containers, in weft's network namespace, where the containers can't change them.
+//! Bandwidth limits of containers, in weft's network namespace, where the containers can't change
+//! them.
 //!
 //! ```text
 //! to the container:    wv3f.. sends through a queue (tbf)
@@ -36,8 +37,9 @@ fn delaying(veth: &str) -> String {
 }
 
 impl WeftNetns {
-    /// Brings the limits of containers to the wanted state. `wanted` has an entry for each container's interface, also
-    /// for those without a limit. Other interfaces keep theirs, because a plan may be older than the interface.
+    /// Brings the limits of containers to the wanted state. `wanted` has an entry for each
+    /// container's interface, also for those without a limit. Other interfaces keep theirs, because
+    /// a plan may be older than the interface.
     pub fn reconcile_limits(&self, wanted: &BTreeMap<String, Limits>) -> Result<LimitReport> {
         self.with(|ns| {
             let mut shaper = Shaper::new(ns)?;

@@ -1,4 +1,5 @@
-//! Routes inside containers. They depend on the container's networks and are updated whenever one is added or removed.
+//! Routes inside containers. They depend on the container's networks and are updated whenever one
+//! is added or removed.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -79,7 +80,8 @@ pub(crate) fn apply_routes(
         deprecated.doing(|| "deprecate the container's IPv6 addresses".into())?;
     }
     let plan = plan(ns, addresses, networks, by)?;
-    // If the engine's interface was defects, weft has restored the routes in the main table as well. They must stay.
+    // If the engine's interface was defects, weft has restored the routes in the main table as
+    // well. They must stay.
     ns.apply_allowed(&plan, |op| {
         by == RoutedBy::Weft || !matches!(op, Op::DelRoute(key) if key.table == MAIN_TABLE)
     })

@@ -1,8 +1,9 @@
 //! Makes containers notice at once that the other end of a TCP connection is gone.
 //!
-//! A program that waits for data, or whose TCP retransmits ever more rarely, notices this only when it sends its next
-//! segment and gets a reset. But TCP answers a segment outside its window with an acknowledgement (RFC 9293 §3.10.7.4).
-//! So weft sends such a segment, and the acknowledgement gets the reset.
+//! A program that waits for data, or whose TCP retransmits ever more rarely, notices this only when
+//! it sends its next segment and gets a reset. But TCP answers a segment outside its window with an
+//! acknowledgement (RFC 9293 §3.10.7.4). So weft sends such a segment, and the acknowledgement gets
+//! the reset.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,11 +32,13 @@ impl WeftNetns {
     /// A connection that both ends still have is not affected.
     ///
     /// # Errors
-    /// The kernel refuses to send. The containers then notice the broken connections when they next send data.
+    /// The kernel refuses to send. The containers then notice the broken connections when they next
+    /// send data.
     pub fn probe_stale_tcp(&self, veths: &[LocalVeth], flows: &[Tracked]) -> Result<()> {
         let mut by_container: BTreeMap<Ipv4Addr, Vec<(SocketAddr, SocketAddr)>> = BTreeMap::new();
         let tcp = flows.iter().filter(|flow| flow.proto == Proto::Tcp);
-        // Both ends, because either may wait for the other. Each sees the other one at this address.
+        // Both ends, because either may wait for the other. Each sees the other one at this
+        // address.
         let ends = tcp.flat_map(|flow| {
             [
                 (flow.to, flow.client),

@@ -58,11 +58,11 @@ pub struct VethState {
 }
 
 impl WeftNetns {
-    /// Attaches a container: creates the veth pair, with addresses, routes and permanent neighbours at both ends. If a
-    /// step fails, everything is removed again.
+    /// Attaches a container: creates the veth pair, with addresses, routes and permanent neighbours
+    /// at both ends. If a step fails, everything is removed again.
     ///
-    /// The packet filter drops everything from the new interface until it has been applied with the interface in
-    /// [`weft_model::host::LocalFacts::veths`].
+    /// The packet filter drops everything from the new interface until it has been applied with the
+    /// interface in [`weft_model::host::LocalFacts::veths`].
     pub fn attach(&self, spec: &VethSpec<'_>) -> Result<AttachedVeth> {
         check_ifname(spec.ifname)?;
         let veth = veth_name(&spec.id);
@@ -118,8 +118,8 @@ impl WeftNetns {
         })
     }
 
-    /// Applies limits and sysctls, and then sets the interface up. So it never sends a router solicitation or gets an automatic
-    /// address.
+    /// Applies limits and sysctls, and then sets the interface up. So it never sends a router
+    /// solicitation or gets an automatic address.
     fn set_up_near_end(&self, spec: &VethSpec<'_>, veth: &str, ipv6: bool) -> Result<()> {
         self.with(|ns| {
             limits::limit(ns, veth, spec.limits)?;
@@ -161,21 +161,22 @@ impl WeftNetns {
         })
     }
 
-    /// Deletes the tracked connections of removed addresses, so that clients that reuse their ports are balanced again.
-    /// Returns the number of connections.
+    /// Deletes the tracked connections of removed addresses, so that clients that reuse their ports
+    /// are balanced again. Returns the number of connections.
     pub fn forget_connections(&self, gone: &[IpAddr]) -> Result<usize> {
         self.run(|| crate::linux::netlink::conntrack::forget(gone))?
             .doing(|| "delete tracked connections of removed containers".into())
     }
 
-    /// Deletes the tracked TCP and UDP flows for which `is_stale` returns true, so that their next packet is balanced
-    /// again. Returns them.
+    /// Deletes the tracked TCP and UDP flows for which `is_stale` returns true, so that their next
+    /// packet is balanced again. Returns them.
     pub fn forget_flows(&self, is_stale: impl Fn(&Tracked) -> bool + Send) -> Result<Vec<Tracked>> {
         self.run(|| crate::linux::netlink::conntrack::forget_flows(is_stale))?
             .doing(|| "delete tracked flows to former backends".into())
     }
 
-    /// Counts the open connections in weft's namespace by their clients' addresses, unless it tracks fewer than `min`.
+    /// Counts the open connections in weft's namespace by their clients' addresses, unless it
+    /// tracks fewer than `min`.
     pub fn open_by_client(&self, min: usize) -> Result<BTreeMap<IpAddr, usize>> {
         self.run(|| crate::linux::netlink::conntrack::open_by_client(min))?
             .doing(|| "count the connections in weft's network namespace".into())
@@ -274,8 +275,8 @@ pub(crate) fn set_veth_sysctls(veth: &str, ipv6: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Enables IPv6 on the container's interface, because runtimes may disable it for all interfaces. Router advertisements
-/// are ignored.
+/// Enables IPv6 on the container's interface, because runtimes may disable it for all interfaces.
+/// Router advertisements are ignored.
 fn set_ipv6_sysctls(ifname: &str) -> io::Result<()> {
     for (switch, value) in [
         ("disable_ipv6", "0"),

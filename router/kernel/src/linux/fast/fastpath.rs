@@ -1,9 +1,10 @@
 //! Attaches the fast path (`filter/fastpath.rs`) to the devices of weft's network namespace.
 //!
-//! The programs stay attached while containers, peers and services change: only elements of their maps do. An outdated
-//! element is removed before anything else changes in the namespace, and its successor is added once everything else
-//! is in place. Attaching or detaching a program takes the kernel 10 ms, so this happens once per device. A program
-//! that must be off for a while, or that an earlier process left, is replaced by one that does nothing.
+//! The programs stay attached while containers, peers and services change: only elements of their
+//! maps do. An outdated element is removed before anything else changes in the namespace, and its
+//! successor is added once everything else is in place. Attaching or detaching a program takes the
+//! kernel 10 ms, so this happens once per device. A program that must be off for a while, or that
+//! an earlier process left, is replaced by one that does nothing.
 
 mod contents;
 mod programs;
@@ -107,8 +108,8 @@ impl WeftNetns {
         })
     }
 
-    /// Saves the state for the next daemon. Must be called before any connection is exempted from tracking, on the
-    /// fast path or beside it.
+    /// Saves the state for the next daemon. Must be called before any connection is exempted from
+    /// tracking, on the fast path or beside it.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -133,8 +134,8 @@ fn backend(key: &[u8]) -> Option<Backend> {
 }
 
 impl FastTable {
-    /// Removes all elements that differ from `wanted`, so that the affected packets take the slow path. Call it before
-    /// anything else changes in the namespace.
+    /// Removes all elements that differ from `wanted`, so that the affected packets take the slow
+    /// path. Call it before anything else changes in the namespace.
     ///
     /// # Errors
     /// The kernel refuses it: programs may still redirect packets to the wrong place.
@@ -211,12 +212,12 @@ impl FastTable {
         Ok(())
     }
 
-    /// Brings programs and devices to the wanted state. `devices` are all existing ones with their indices. Call it
-    /// once everything else in the namespace is in place.
+    /// Brings programs and devices to the wanted state. `devices` are all existing ones with their
+    /// indices. Call it once everything else in the namespace is in place.
     ///
     /// # Errors
-    /// The kernel refuses it, for example because it has neither TCX nor `cls_bpf`. It is retried after the next
-    /// change.
+    /// The kernel refuses it, for example because it has neither TCX nor `cls_bpf`. It is retried
+    /// after the next change.
     pub fn lay(
         &mut self,
         weft_netns: &WeftNetns,

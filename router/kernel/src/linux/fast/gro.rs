@@ -1,9 +1,10 @@
 //! GRO for UDP datagrams that containers send one by one.
 //!
-//! TCP leaves a container in GSO packets, but UDP mostly as single datagrams. Each would pass the namespace's rules
-//! and the TAP alone, on the sender's CPU. So busy interfaces get a kernel thread, which merges queued datagrams of
-//! one flow before routing: with datagrams of 64 and of 1,400 bytes, more than twice as many arrive
-//! (`docs/internals/performance.md`). A thread of the daemon, inside the namespace, decides which interfaces are busy.
+//! TCP leaves a container in GSO packets, but UDP mostly as single datagrams. Each would pass the
+//! namespace's rules and the TAP alone, on the sender's CPU. So busy interfaces get a kernel
+//! thread, which merges queued datagrams of one flow before routing: with datagrams of 64 and of
+//! 1,400 bytes, more than twice as many arrive (`docs/internals/performance.md`). A thread of the
+//! daemon, inside the namespace, decides which interfaces are busy.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -94,8 +95,8 @@ struct Switches {
 }
 
 impl Switches {
-    /// The switch for a thread per device exists only in sysfs, which shows the network namespace it was mounted in.
-    /// So it is mounted where only the calling thread can see it.
+    /// The switch for a thread per device exists only in sysfs, which shows the network namespace
+    /// it was mounted in. So it is mounted where only the calling thread can see it.
     fn open() -> io::Result<Self> {
         unshare(CloneFlags::CLONE_NEWNS)?;
         let none: Option<&str> = None;
@@ -156,8 +157,9 @@ impl Switches {
     }
 }
 
-/// Removes the names of namespaces from the calling thread's copy of the mounts. Where unmounts of others don't
-/// propagate to it, as with some of Docker's, the copy would keep the namespace of each container that has ended.
+/// Removes the names of namespaces from the calling thread's copy of the mounts. Where unmounts of
+/// others don't propagate to it, as with some of Docker's, the copy would keep the namespace of
+/// each container that has ended.
 fn forget_names() -> io::Result<()> {
     let mounts = fs::read_to_string("/proc/thread-self/mountinfo")?;
     for line in mounts.lines().filter(|line| line.contains(" - nsfs ")) {

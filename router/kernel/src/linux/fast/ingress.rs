@@ -1,6 +1,6 @@
-//! Attaches one fast-path program to the ingress of each device: by TCX where the kernel has it (Linux 6.6), which
-//! avoids a queue discipline and its filters, otherwise as a `cls_bpf` filter. A program for published ports may
-//! follow it ([`crate::linux::fast::published`]).
+//! Attaches one fast-path program to the ingress of each device: by TCX where the kernel has it
+//! (Linux 6.6), which avoids a queue discipline and its filters, otherwise as a `cls_bpf` filter. A
+//! program for published ports may follow it ([`crate::linux::fast::published`]).
 
 use std::io;
 
@@ -8,7 +8,8 @@ use crate::linux::fast::published;
 use crate::linux::netlink::rtnl::Rtnl;
 use crate::linux::system::bpf::{self, Classifier, Turn};
 
-/// Attaches a program to a device's ingress, replacing `there` if given. `name` is shown by `bpftool`.
+/// Attaches a program to a device's ingress, replacing `there` if given. `name` is shown by
+/// `bpftool`.
 pub(crate) fn set(
     rtnl: &Rtnl,
     device: u32,

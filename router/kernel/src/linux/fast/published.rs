@@ -1,7 +1,7 @@
-//! Attaches the fast path of published ports (`filter/published.rs`) to the devices of weft's network namespace.
-//! Unlike the other fast path it is not switched off during changes: connection tracking would see connections from
-//! the middle, and remember them for days. Its targets are in a map that follows the containers. Another map keeps the
-//! connections over a restart of the daemon.
+//! Attaches the fast path of published ports (`filter/published.rs`) to the devices of weft's
+//! network namespace. Unlike the other fast path it is not switched off during changes: connection
+//! tracking would see connections from the middle, and remember them for days. Its targets are in a
+//! map that follows the containers. Another map keeps the connections over a restart of the daemon.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -79,8 +79,8 @@ struct Program {
 }
 
 impl PublishedPath {
-    /// Updates the programs. `devices` are all existing ones with their indices. Returns whether the host's rules may
-    /// forward directly to containers.
+    /// Updates the programs. `devices` are all existing ones with their indices. Returns whether
+    /// the host's rules may forward directly to containers.
     ///
     /// # Errors
     /// The kernel refuses something: all connections may take the slow path.
@@ -194,7 +194,8 @@ impl Installed {
         Ok(())
     }
 
-    /// Removes connections to containers that have got a limit since. They continue on the slow path.
+    /// Removes connections to containers that have got a limit since. They continue on the slow
+    /// path.
     fn forget_limited(
         &mut self,
         devices: &BTreeMap<String, u32>,

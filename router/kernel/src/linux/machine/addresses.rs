@@ -18,8 +18,9 @@ use crate::linux::netlink::uplinks::uplinks;
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 impl Host {
-    /// Returns the host's addresses that other hosts can reach, IPv4 first. Excluded are loopback, link-local and
-    /// temporary addresses, and those on interfaces of weft, container bridges, tunnels and other overlays.
+    /// Returns the host's addresses that other hosts can reach, IPv4 first. Excluded are loopback,
+    /// link-local and temporary addresses, and those on interfaces of weft, container bridges,
+    /// tunnels and other overlays.
     pub fn addresses(&self) -> Result<Vec<IpAddr>> {
         let found = self.usable_addresses()?.into_iter();
         let outward = found.filter(|found| found.is_outward);
@@ -29,16 +30,17 @@ impl Host {
         Ok(ips)
     }
 
-    /// Returns the addresses on bridges and tunnels, with device names. Only an administrator knows whether other hosts
-    /// can reach them.
+    /// Returns the addresses on bridges and tunnels, with device names. Only an administrator knows
+    /// whether other hosts can reach them.
     pub fn inward_addresses(&self) -> Result<Vec<(String, IpAddr)>> {
         let found = self.usable_addresses()?.into_iter();
         let inward = found.filter(|found| !found.is_outward);
         Ok(inward.map(|found| (found.device, found.ip)).collect())
     }
 
-    /// Returns one address per link that reaches all hosts on it, with port 0: the broadcast address, or the all-nodes
-    /// multicast address if the link has no IPv4. Routers forward neither of them.
+    /// Returns one address per link that reaches all hosts on it, with port 0: the broadcast
+    /// address, or the all-nodes multicast address if the link has no IPv4. Routers forward neither
+    /// of them.
     pub fn links(&self) -> Result<Vec<SocketAddr>> {
         let found = self.usable_addresses()?.into_iter();
         let outward: Vec<Usable> = found.filter(|found| found.is_outward).collect();
@@ -114,8 +116,8 @@ fn is_others(link: &Link) -> bool {
     link.name != HOST_VETH && !link.loopback && link.up && !link.enslaved
 }
 
-/// Whether devices of this kind usually lead to containers, or have underlay addresses that are listed by themselves.
-/// Devices with the host's default route are not treated this way.
+/// Whether devices of this kind usually lead to containers, or have underlay addresses that are
+/// listed by themselves. Devices with the host's default route are not treated this way.
 fn is_inward(link: &Link) -> bool {
     matches!(
         link.kind,

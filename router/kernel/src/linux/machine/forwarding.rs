@@ -5,15 +5,17 @@
 //! | IPv4 | the input device's `forwarding` (`ip_route_input_slow`) | `weft0`, and the devices that receive replies to containers and clients of published ports | `ip_forward` is on |
 //! | IPv6 | `all/forwarding` only (`ip6_forward`) | `all`; the devices' own settings are restored at once | `default/forwarding` is on again, as it is after a change of `all`; or new forwarding chains have appeared |
 //!
-//! A device whose own IPv6 setting is off behaves as a host: it accepts router advertisements, even if it or the router
-//! appears later.
+//! A device whose own IPv6 setting is off behaves as a host: it accepts router advertisements, even
+//! if it or the router appears later.
 //!
-//! Packets that are not for the cluster are dropped if they arrive on a device that forwards only because of weft
-//! ([`Guard`]). If others want the host to forward, nothing is dropped, and forwarding stays on when weft stops.
+//! Packets that are not for the cluster are dropped if they arrive on a device that forwards only
+//! because of weft ([`Guard`]). If others want the host to forward, nothing is dropped, and
+//! forwarding stays on when weft stops.
 //!
-//! Other programs may find IPv6 forwarding enabled and leave it as it is. So weft also looks for *new forwarding
-//! chains*: a new chain in a table with a hook for forwarding or source NAT (Docker, libvirt, firewalld, ufw and
-//! `ip6tables -t nat` all create one), or a new table of iptables-legacy.
+//! Other programs may find IPv6 forwarding enabled and leave it as it is. So weft also looks for
+//! *new forwarding chains*: a new chain in a table with a hook for forwarding or source NAT
+//! (Docker, libvirt, firewalld, ufw and `ip6tables -t nat` all create one), or a new table of
+//! iptables-legacy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,8 +35,8 @@ const FORWARD4: &str = "net/ipv4/ip_forward";
 const FORWARD6: &str = "net/ipv6/conf/all/forwarding";
 const DEFAULT6: &str = "net/ipv6/conf/default/forwarding";
 
-/// Previous settings of the host. They must survive the daemon, so that `weft down` or the next start can restore them.
-/// The caller stores them in the state directory.
+/// Previous settings of the host. They must survive the daemon, so that `weft down` or the next
+/// start can restore them. The caller stores them in the state directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostState {
     /// ID of the boot in which the settings were changed. They don't survive a reboot.
@@ -50,8 +52,8 @@ struct EnabledForwarding {
     before: BTreeMap<String, String>,
     /// Chains of other programs for forwarding or source NAT that existed before.
     forwarders: BTreeSet<String>,
-    /// Whether only the necessary settings are on. False in the state of weft's first release, which enabled all of
-    /// them, and after a crash in the middle of the change.
+    /// Whether only the necessary settings are on. False in the state of weft's first release,
+    /// which enabled all of them, and after a crash in the middle of the change.
     #[serde(
         default,
         rename = "sparing",
@@ -193,7 +195,8 @@ impl From<io::Error> for SwitchError {
     }
 }
 
-/// Enables forwarding for the cluster, after saving the previous settings. Returns whether anything was changed.
+/// Enables forwarding for the cluster, after saving the previous settings. Returns whether anything
+/// was changed.
 pub(crate) fn switch_on(
     rtnl: &Rtnl,
     family: Family,
@@ -243,7 +246,8 @@ fn open_devices(
             ..EnabledForwarding::default()
         },
     };
-    // A device that was removed may return under the same name with another owner, who wants it to forward.
+    // A device that was removed may return under the same name with another owner, who wants it to
+    // forward.
     switched
         .before
         .retain(|name, _| matches!(sysctl::read(name), Ok(Some(_))));
@@ -265,8 +269,8 @@ fn open_devices(
     Ok(changed)
 }
 
-/// Returns the devices that may receive replies from outside: those with a route or an address. (Multipath routes name
-/// no device.)
+/// Returns the devices that may receive replies from outside: those with a route or an address.
+/// (Multipath routes name no device.)
 fn answering(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
     let routes = rtnl.routes(Family::V4)?.into_iter();
     let routes = routes.filter(|route| route.kind == RouteType::Unicast);
@@ -280,8 +284,8 @@ fn answering(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
     Ok(found.map(|link| link.name).collect())
 }
 
-/// Enables IPv6 forwarding. A device that becomes a router forgets its default route from router advertisements, unless
-/// `accept_ra` is 2. So `accept_ra` is set to 2 during the change.
+/// Enables IPv6 forwarding. A device that becomes a router forgets its default route from router
+/// advertisements, unless `accept_ra` is 2. So `accept_ra` is set to 2 during the change.
 fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<bool, SwitchError> {
     let mut devices = sysctl::devices("ipv6")?;
     devices.retain(|device| device != HOST_VETH);

@@ -1,4 +1,5 @@
-//! The host's own namespace: `weft0`, the routes to the cluster, forwarding, and the restoration of the previous state.
+//! The host's own namespace: `weft0`, the routes to the cluster, forwarding, and the restoration of
+//! the previous state.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -38,7 +39,8 @@ use crate::state::{Family, Kernel, MAIN_TABLE};
 use crate::warning::KernelWarning;
 use weft_model::in_use::InUse;
 
-/// Maximum time to wait for deleted devices to disappear. The kernel deletes 300 of them in a tenth of a second.
+/// Maximum time to wait for deleted devices to disappear. The kernel deletes 300 of them in a tenth
+/// of a second.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The host's network namespace: that of the thread that created this value.
@@ -93,8 +95,9 @@ impl Host {
         inside(self.namespace.as_fd(), work).doing(|| "enter the host's namespace".into())
     }
 
-    /// Like [`WeftNetns::forget_flows`](crate::linux::namespace::weft_netns::WeftNetns::forget_flows), for flows to or
-    /// through the host.
+    /// Like
+    /// [`WeftNetns::forget_flows`](crate::linux::namespace::weft_netns::WeftNetns::forget_flows),
+    /// for flows to or through the host.
     pub fn forget_flows(&self, is_stale: impl Fn(&Tracked) -> bool + Send) -> Result<Vec<Tracked>> {
         self.run(|| crate::linux::netlink::conntrack::forget_flows(is_stale))?
             .doing(|| "delete the host's tracked flows to previous backends".into())
@@ -107,7 +110,8 @@ impl Host {
         self.run(|| work(&Namespace::open().doing(|| "open netlink in the host".into())?))?
     }
 
-    /// Whether a daemon relays connections to published ports, so that the firewall's INPUT rules apply to them.
+    /// Whether a daemon relays connections to published ports, so that the firewall's INPUT rules
+    /// apply to them.
     pub fn relays_published(&self) -> Result<bool> {
         let rules = self.with(|ns| {
             let rules = ns.rtnl.rules(Family::V4);
@@ -116,11 +120,13 @@ impl Host {
         Ok(rules.iter().any(|rule| rule.priority == RELAY_TABLE))
     }
 
-    /// Adds a second filter for the `vxlan` carrier, in a table that other programs can't delete while this process
-    /// lives, or updates it. It openings packets of the peers in `vxlan`. Returns whether the table is new.
+    /// Adds a second filter for the `vxlan` carrier, in a table that other programs can't delete
+    /// while this process lives, or updates it. It openings packets of the peers in `vxlan`.
+    /// Returns whether the table is new.
     ///
     /// # Errors
-    /// The kernel is older than Linux 5.12. No such table exists afterwards, not even that of a previous daemon.
+    /// The kernel is older than Linux 5.12. No such table exists afterwards, not even that of a
+    /// previous daemon.
     pub fn install_vxlan_filter(&self, vxlan: &VxlanView) -> Result<bool> {
         let senders = Senders::of(vxlan);
         let mut vxlan_filters = self.lock_vxlan_filters();
@@ -145,7 +151,8 @@ impl Host {
         vxlan_filters.own.is_some() || vxlan_filters.previous.is_some()
     }
 
-    /// Duplicates the socket that owns the second filter. The filter exists while any duplicate is open.
+    /// Duplicates the socket that owns the second filter. The filter exists while any duplicate is
+    /// open.
     ///
     /// # Errors
     /// The process has too many open descriptors.
@@ -169,14 +176,14 @@ impl Host {
         self.vxlan_filters.lock()
     }
 
-    /// Returns the host's IPv4 addresses with their networks, except those of `weft0`. For a point-to-point link, the
-    /// peer's address is included.
+    /// Returns the host's IPv4 addresses with their networks, except those of `weft0`. For a
+    /// point-to-point link, the peer's address is included.
     pub fn own_networks(&self) -> Result<Vec<IpNet>> {
         self.with(|ns| own_networks(&ns.rtnl).doing(|| "read the host's addresses".into()))
     }
 
-    /// Returns whether the host's filter must restrict forwarding. Apply the filter *before* [`Self::reconcile`]
-    /// enables forwarding, so that the host never forwards unrelated traffic.
+    /// Returns whether the host's filter must restrict forwarding. Apply the filter *before*
+    /// [`Self::reconcile`] enables forwarding, so that the host never forwards unrelated traffic.
     pub fn guard(&self, plan: &HostPlan, state: &HostState) -> Result<Guard> {
         self.with(|ns| {
             let guard = forwarding::guard(&ns.rtnl, plan.forward, plan.ipv6, state)
@@ -194,8 +201,9 @@ impl Host {
         self.run(|| openings::blocked_ports(ports))?
     }
 
-    /// Brings the host to the plan. `ports` are weft's own ports, which must be reachable. `save` stores the state
-    /// durably; it is called before each change that can only be undone with that state.
+    /// Brings the host to the plan. `ports` are weft's own ports, which must be reachable. `save`
+    /// stores the state durably; it is called before each change that can only be undone with that
+    /// state.
     pub fn reconcile(
         &self,
         plan: &HostPlan,
@@ -258,8 +266,9 @@ impl Host {
         })
     }
 
-    /// Creates or removes the table that keeps NAT active. Must be called in the host's namespace. Without the table,
-    /// as on kernels before Linux 5.12, flushing the host's rules resets connections.
+    /// Creates or removes the table that keeps NAT active. Must be called in the host's namespace.
+    /// Without the table, as on kernels before Linux 5.12, flushing the host's rules resets
+    /// connections.
     fn update_nat_keepalive(&self, wanted: bool) {
         let mut nat_keepalive = self.nat_keepalive.lock();
         if !wanted {
@@ -269,11 +278,12 @@ impl Host {
         }
     }
 
-    /// Removes everything that weft has created on the host, and weft's namespace: first the devices and, once they are
-    /// gone, the namespace's name. Continues after failures and returns all of them. May be repeated.
+    /// Removes everything that weft has created on the host, and weft's namespace: first the
+    /// devices and, once they are gone, the namespace's name. Continues after failures and returns
+    /// all of them. May be repeated.
     ///
-    /// The caller must have stopped the carrier and dropped its [`WeftNetns`]. Open descriptors keep the namespace
-    /// alive without a name.
+    /// The caller must have stopped the carrier and dropped its [`WeftNetns`]. Open descriptors
+    /// keep the namespace alive without a name.
     pub fn teardown(&self, name: &str, state: &mut HostState) -> Vec<KernelError> {
         let mut failures = Vec::new();
         let mut note = |result: Result<()>| failures.extend(result.err());
@@ -312,7 +322,8 @@ impl Host {
         })
     }
 
-    /// Removes routes, ip rules and the nft table, unless `weft0` still exists and so belongs to another instance.
+    /// Removes routes, ip rules and the nft table, unless `weft0` still exists and so belongs to
+    /// another instance.
     fn remove_leftovers(&self, name: &str) -> Result<()> {
         let weft0 = self.with(|ns| {
             ns.rtnl
@@ -352,8 +363,8 @@ fn own_networks(rtnl: &Rtnl) -> io::Result<Vec<IpNet>> {
     Ok(Vec::from_iter(nets.collect::<BTreeSet<IpNet>>()))
 }
 
-/// FirewallOpenings replies of published ports whose source is one of the host's own addresses. They have one while other
-/// programs' ip rules route them (`filter/host.rs`).
+/// FirewallOpenings replies of published ports whose source is one of the host's own addresses.
+/// They have one while other programs' ip rules route them (`filter/host.rs`).
 fn accept_replies(by_rules: bool) -> io::Result<()> {
     let switch = |name: &str, value| {
         let path = format!("net/ipv4/conf/{HOST_VETH}/{name}");
@@ -366,8 +377,8 @@ fn accept_replies(by_rules: bool) -> io::Result<()> {
     switch("accept_local", if by_rules { "1" } else { "0" })
 }
 
-/// Returns routes and ip rules of other programs that packets for the cluster could follow. `routes` are all of
-/// [`other_routes`].
+/// Returns routes and ip rules of other programs that packets for the cluster could follow.
+/// `routes` are all of [`other_routes`].
 fn other_routing(ns: &Namespace, ipv6: bool, routes: &[KernelRoute]) -> io::Result<OtherRouting> {
     // The kernel creates a route for each IPv6 address of `weft0`.
     let weft0 = ns.rtnl.link(HOST_VETH)?.map(|link| link.index);
@@ -391,7 +402,8 @@ fn other_rules(ns: &Namespace, ipv6: bool) -> io::Result<BTreeSet<Family>> {
     Ok(found)
 }
 
-/// Returns the routes in the main table that weft did not add. Hosts may have very many, so read them only once.
+/// Returns the routes in the main table that weft did not add. Hosts may have very many, so read
+/// them only once.
 fn other_routes(ns: &Namespace, ipv6: bool) -> io::Result<Vec<KernelRoute>> {
     let mut found = Vec::new();
     for family in families(ipv6) {

@@ -12,8 +12,9 @@ use crate::linux::netlink::rtnl::{Rtnl, VethEnd};
 use crate::linux::system::sysctl;
 
 impl WeftNetns {
-    /// Creates the veth pair between the host (`weft0`) and this namespace (`wh0`), unless it exists. Returns whether
-    /// it was created. Addresses, neighbours and routes are added by the plans.
+    /// Creates the veth pair between the host (`weft0`) and this namespace (`wh0`), unless it
+    /// exists. Returns whether it was created. Addresses, neighbours and routes are added by the
+    /// plans.
     pub fn ensure_host_veth(&self, host: &Host) -> Result<bool> {
         let doing = || format!("make {HOST_VETH}");
         let far = self.with(|ns| ns.rtnl.link(HOST_VETH_FAR).doing(doing))?;
@@ -56,8 +57,8 @@ impl WeftNetns {
     }
 }
 
-/// Sets up one end of the host's veth pair. The host may disable IPv6 by default, but this interface needs it. There is
-/// no router on it.
+/// Sets up one end of the host's veth pair. The host may disable IPv6 by default, but this
+/// interface needs it. There is no router on it.
 fn set_up_host_veth(rtnl: &Rtnl, name: &str) -> io::Result<()> {
     for (switch, value) in [
         ("disable_ipv6", "0"),

@@ -21,7 +21,8 @@ const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resol
 const OPEN: [&str; 2] = ["01", "08"];
 
 impl Host {
-    /// Returns all IPv4 addresses that are in use on this host or are reached through it, except weft's.
+    /// Returns all IPv4 addresses that are in use on this host or are reached through it, except
+    /// weft's.
     pub fn in_use(&self) -> Result<Vec<InUse>> {
         self.run(|| -> io::Result<_> {
             let rtnl = Rtnl::open()?;
@@ -102,7 +103,8 @@ fn neighbours(rtnl: &Rtnl) -> io::Result<Vec<InUse>> {
         .collect())
 }
 
-/// Returns the host's own addresses, without weft's: connections to containers of an earlier cluster don't count.
+/// Returns the host's own addresses, without weft's: connections to containers of an earlier
+/// cluster don't count.
 fn own_addresses(rtnl: &Rtnl) -> io::Result<BTreeSet<Ipv4Addr>> {
     let weft0 = weft0_index(&rtnl.links()?);
     let all = rtnl.addresses()?.into_iter();
@@ -135,8 +137,8 @@ fn connections() -> Vec<(Ipv4Addr, Ipv4Addr)> {
     lines.filter_map(connection).collect()
 }
 
-/// Parses a row of `/proc/net/{tcp,udp}[6]` (`proc_net_tcp.txt`). Columns 1 to 3 are local address, remote address and
-/// state.
+/// Parses a row of `/proc/net/{tcp,udp}[6]` (`proc_net_tcp.txt`). Columns 1 to 3 are local address,
+/// remote address and state.
 fn connection(row: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let mut columns = row.split_whitespace().skip(1);
     let (local, remote) = (columns.next()?, columns.next()?);
@@ -145,8 +147,8 @@ fn connection(row: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
     is_open.then_some(ends)
 }
 
-/// Parses `0500000A:0016`: the address in native-endian words, and the port. Dual-stack sockets have IPv4-mapped IPv6
-/// addresses.
+/// Parses `0500000A:0016`: the address in native-endian words, and the port. Dual-stack sockets
+/// have IPv4-mapped IPv6 addresses.
 fn socket_ip(text: &str) -> Option<Ipv4Addr> {
     let (ip, _port) = text.split_once(':')?;
     let word = |at: usize| {

@@ -1,5 +1,5 @@
-//! Two private namespaces with a veth pair between them, which stand for two hosts. weft tests there what this machine
-//! supports and how fast it is. Everything disappears with the descriptors.
+//! Two private namespaces with a veth pair between them, which stand for two hosts. weft tests
+//! there what this machine supports and how fast it is. Everything disappears with the descriptors.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -50,8 +50,8 @@ impl Testbed {
         lay().doing(|| "connect two test namespaces".into())
     }
 
-    /// Creates a VXLAN device at both ends, encrypted by ESP as between two hosts, with dummy keys. Each end gets the
-    /// address of its network and reaches the whole network through the device.
+    /// Creates a VXLAN device at both ends, encrypted by ESP as between two hosts, with dummy keys.
+    /// Each end gets the address of its network and reaches the whole network through the device.
     ///
     /// # Errors
     /// The kernel refused a step.
@@ -115,8 +115,8 @@ impl End {
         self.namespace.as_fd()
     }
 
-    /// Configures a device in this namespace: its address, whose whole network is reached through it, and its only
-    /// neighbour.
+    /// Configures a device in this namespace: its address, whose whole network is reached through
+    /// it, and its only neighbour.
     ///
     /// # Errors
     /// The kernel refused a step.

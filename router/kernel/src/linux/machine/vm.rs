@@ -1,12 +1,13 @@
-//! Detects that this virtual machine was resumed from a snapshot. Another copy with the same memory may be running.
+//! Detects that this virtual machine was resumed from a snapshot. Another copy with the same memory
+//! may be running.
 //!
 //! | signal | requirements |
 //! |---|---|
 //! | a counter that the hypervisor writes to a shared page | Linux 6.13 or later, a VMClock device |
 //! | a kernel log message about the reseeded random number generator | Linux 5.18 or later, a VM generation ID device (VMGENID) |
 //!
-//! The counter changes before the machine resumes. The message follows a moment later. Clocks are no help: they
-//! continue from the time of the snapshot until they are set.
+//! The counter changes before the machine resumes. The message follows a moment later. Clocks are
+//! no help: they continue from the time of the snapshot until they are set.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
@@ -30,7 +31,8 @@ const DRIVERS: [&str; 2] = [
 /// Logged by `add_vmfork_randomness()` in the kernel's drivers/char/random.c.
 const LINE: &str = "crng reseeded due to virtual machine fork";
 
-/// linux/vmclock-abi.h, as indices of little-endian 64-bit words. The first word has magic and size.
+/// linux/vmclock-abi.h, as indices of little-endian 64-bit words. The first word has magic and
+/// size.
 const MAGIC: u32 = 0x4b4c_4356;
 const DISRUPTION_MARKER: usize = 2;
 const FLAGS: usize = 3;
@@ -41,7 +43,8 @@ const HAS_VM_GENERATION_COUNTER: u64 = 1 << 8;
 #[repr(align(128))]
 struct CachePadded(AtomicU64);
 
-/// Returns a number that changes whenever this machine is resumed from a snapshot, if the hypervisor reports it.
+/// Returns a number that changes whenever this machine is resumed from a snapshot, if the
+/// hypervisor reports it.
 pub fn vm_resume_count() -> &'static AtomicU64 {
     static FOUND: OnceLock<&AtomicU64> = OnceLock::new();
     FOUND.get_or_init(find)
@@ -82,7 +85,8 @@ fn counter(page: &'static Page) -> Option<&'static AtomicU64> {
     (magic == MAGIC).then(|| &page[at])
 }
 
-/// Whether a driver has a device: its directory contains symbolic links to its devices and to its module.
+/// Whether a driver has a device: its directory contains symbolic links to its devices and to its
+/// module.
 fn has_device(driver: &Path) -> bool {
     let entries = fs::read_dir(driver).into_iter().flatten().flatten();
     let mut links = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()));
@@ -99,8 +103,8 @@ fn count(mut log: impl Read, counter: &AtomicU64) {
                 counter.fetch_add(1, Ordering::Release);
             }
             Ok(_) => {}
-            // Messages were overwritten before they were read. They don't count, because any flood of messages has this
-            // effect.
+            // Messages were overwritten before they were read. They don't count, because any flood
+            // of messages has this effect.
             Err(error) if error.kind() == ErrorKind::BrokenPipe => {}
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) => return warn!(%error, "can't continue reading {LOG}"),
@@ -108,8 +112,8 @@ fn count(mut log: impl Read, counter: &AtomicU64) {
     }
 }
 
-/// Reseeds the kernel's random number generator from the processor. Otherwise all copies of a snapshot would draw the
-/// same numbers for a moment.
+/// Reseeds the kernel's random number generator from the processor. Otherwise all copies of a
+/// snapshot would draw the same numbers for a moment.
 pub fn reseed_random() -> io::Result<()> {
     sys::reseed_random(File::open("/dev/urandom")?.as_fd())
 }

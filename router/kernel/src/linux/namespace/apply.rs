@@ -26,7 +26,8 @@ pub struct Report {
     pub changes: usize,
     /// The changes other than sysctls.
     pub steps: Vec<Op>,
-    /// Devices of the plan that don't exist or have no carrier. Everything that depends on them was left out.
+    /// Devices of the plan that don't exist or have no carrier. Everything that depends on them was
+    /// left out.
     pub absent: BTreeSet<String>,
     /// Interface indices of all devices, by name.
     pub devices: BTreeMap<String, u32>,
@@ -35,8 +36,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the number of changes that undid those of other programs: all that the change of the plan does not
-    /// explain. `before` must have been applied completely.
+    /// Returns the number of changes that undid those of other programs: all that the change of the
+    /// plan does not explain. `before` must have been applied completely.
     pub fn repairs(&self, before: &Kernel, wanted: &Kernel) -> usize {
         let planned: BTreeSet<Op> = diff(wanted, before).into_iter().collect();
         self.changes - self.steps.iter().filter(|op| planned.contains(op)).count()
@@ -67,8 +68,9 @@ impl Namespace {
         })
     }
 
-    /// Brings the namespace to the wanted state. A container may end at any moment, and its devices disappear with it.
-    /// So if a step failed while devices came or went, the whole reconciliation is repeated.
+    /// Brings the namespace to the wanted state. A container may end at any moment, and its devices
+    /// disappear with it. So if a step failed while devices came or went, the whole reconciliation
+    /// is repeated.
     pub(crate) fn reconcile(&self, wanted: &Kernel, kind: NetnsKind) -> Result<Report> {
         let list = || self.rtnl.links().doing(|| "list the devices".into());
         let mut links = list()?;
@@ -108,7 +110,8 @@ impl Namespace {
         Ok(report)
     }
 
-    /// Brings a container to the plan, using only the steps that `may` accepts. Devices may still lack carrier.
+    /// Brings a container to the plan, using only the steps that `may` accepts. Devices may still
+    /// lack carrier.
     pub(crate) fn apply_allowed(&self, wanted: &Kernel, may: impl Fn(&Op) -> bool) -> Result<()> {
         let links = self.rtnl.links().doing(|| "list the devices".into())?;
         let mut report = Report::default();
@@ -251,8 +254,9 @@ impl Namespace {
     }
 }
 
-/// Whether a neighbour or address on this device may be removed if the plan does not have it. Never on a container's
-/// interface: a plan may be older than the interface, and the kernel removes everything on it together with it.
+/// Whether a neighbour or address on this device may be removed if the plan does not have it. Never
+/// on a container's interface: a plan may be older than the interface, and the kernel removes
+/// everything on it together with it.
 fn is_ours(device: &str, kind: NetnsKind) -> bool {
     match kind {
         NetnsKind::Weft => !is_container_veth(device),

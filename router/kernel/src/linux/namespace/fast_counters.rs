@@ -1,4 +1,5 @@
-//! Counters of the fast path. They belong to the namespace, because they outlive each set of programs.
+//! Counters of the fast path. They belong to the namespace, because they outlive each set of
+//! programs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -44,7 +45,8 @@ impl FastCounters {
         self.translated_to.lock()
     }
 
-    /// Returns the index of a peer's counter. Peers beyond the last index share one that is not read.
+    /// Returns the index of a peer's counter. Peers beyond the last index share one that is not
+    /// read.
     pub(crate) fn place_of(&self, peer: [u8; 6]) -> u32 {
         let mut places = self.places();
         let next = places.len() as u32;

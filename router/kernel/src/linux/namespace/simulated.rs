@@ -1,4 +1,5 @@
-//! Removal of simulated hosts: named network namespaces with the processes in them, made by `weft demo` and by tests.
+//! Removal of simulated hosts: named network namespaces with the processes in them, made by
+//! `weft demo` and by tests.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,8 +30,8 @@ pub fn remove_netns(name: &str) -> io::Result<()> {
     forget(name)
 }
 
-/// Whether a name belongs to a process that has ended. Such names consist of `prefix`, the process id, and an optional
-/// suffix after a dash.
+/// Whether a name belongs to a process that has ended. Such names consist of `prefix`, the process
+/// id, and an optional suffix after a dash.
 pub fn is_orphan(name: &str, prefix: &str) -> bool {
     let owner = name
         .strip_prefix(prefix)

@@ -43,8 +43,8 @@ pub(crate) fn path_of(name: &str) -> PathBuf {
 }
 
 impl WeftNetns {
-    /// Opens `/run/netns/<name>`, or creates it as `ip netns add` does. Must be called from a thread in the host's
-    /// namespace.
+    /// Opens `/run/netns/<name>`, or creates it as `ip netns add` does. Must be called from a
+    /// thread in the host's namespace.
     pub fn open_or_create(name: &str) -> Result<(Self, Origin)> {
         if !is_netns_name(name) {
             return Err(KernelError::NetnsName(name.to_owned()));
@@ -114,7 +114,8 @@ impl WeftNetns {
         })?
     }
 
-    /// Sets the sysctls. This comes before any device is created, because devices inherit `default`.
+    /// Sets the sysctls. This comes before any device is created, because devices inherit
+    /// `default`.
     fn prepare(&self) -> Result<()> {
         self.with(|ns| {
             let mut report = Report::default();
@@ -127,8 +128,8 @@ impl WeftNetns {
         })
     }
 
-    /// Brings the namespace to the plan. Whatever depends on missing devices is left out until a later call: the TAP
-    /// before the carrier runs, or the interface of a container that has ended.
+    /// Brings the namespace to the plan. Whatever depends on missing devices is left out until a
+    /// later call: the TAP before the carrier runs, or the interface of a container that has ended.
     pub fn reconcile(&self, plan: &NetnsPlan) -> Result<Report> {
         self.with(|ns| {
             let mut switches = Report::default();
@@ -145,9 +146,9 @@ fn is_namespace(path: &Path) -> bool {
     statfs(path).is_ok_and(|s| s.filesystem_type() == NSFS_MAGIC)
 }
 
-/// Makes `/run/netns` a shared mount, as ip-netns(8) does, so that older mount namespaces see the namespaces mounted in
-/// it. The returned lock prevents two processes from mounting the directory over itself at the same time, which would
-/// hide each other's namespaces.
+/// Makes `/run/netns` a shared mount, as ip-netns(8) does, so that older mount namespaces see the
+/// namespaces mounted in it. The returned lock prevents two processes from mounting the directory
+/// over itself at the same time, which would hide each other's namespaces.
 fn prepare_directory() -> Result<Flock<fs::File>> {
     let doing = || format!("prepare {NETNS_DIR}");
     DirBuilder::new()
@@ -176,8 +177,8 @@ fn prepare_directory() -> Result<Flock<fs::File>> {
 }
 
 fn create(path: &Path) -> io::Result<()> {
-    // A crash between creating the file and mounting on it leaves a plain file, which only a program with the capability
-    // DAC_OVERRIDE could open.
+    // A crash between creating the file and mounting on it leaves a plain file, which only a
+    // program with the capability DAC_OVERRIDE could open.
     remove(path)?;
     OpenOptions::new()
         .create_new(true)
@@ -198,7 +199,8 @@ fn create(path: &Path) -> io::Result<()> {
     Ok(mounted?)
 }
 
-/// Unmounts and deletes the name of weft's namespace. The namespace itself lives on while a descriptor refers to it.
+/// Unmounts and deletes the name of weft's namespace. The namespace itself lives on while a
+/// descriptor refers to it.
 pub(crate) fn forget(name: &str) -> io::Result<()> {
     let path = path_of(name);
     while is_namespace(&path) {

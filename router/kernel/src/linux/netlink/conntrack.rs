@@ -1,5 +1,5 @@
-//! Connection tracking: deletes connections of removed addresses and former backends, and finds the original
-//! destination of translated connections.
+//! Connection tracking: deletes connections of removed addresses and former backends, and finds the
+//! original destination of translated connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,7 +19,8 @@ pub(crate) const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
 pub(crate) const CTA_TUPLE_ORIG: u16 = 1;
 pub(crate) const CTA_TUPLE_REPLY: u16 = 2;
-/// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`, each nested in the one before.
+/// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP` and `CTA_PROTOINFO_TCP_STATE`, each nested in the one
+/// before.
 const TCP_STATE: [u16; 3] = [4, 1, 1];
 /// `TCP_CONNTRACK_TIME_WAIT` and `TCP_CONNTRACK_CLOSE`, which nft's `ct count` does not count.
 const TCP_CLOSED: [&[u8]; 2] = [&[7], &[8]];
@@ -45,8 +46,8 @@ pub(crate) fn kind(message: u16) -> u16 {
     NFNL_SUBSYS_CTNETLINK << 8 | message
 }
 
-/// Deletes the connections in the calling thread's namespace that have one of these addresses at either end. Returns
-/// their number.
+/// Deletes the connections in the calling thread's namespace that have one of these addresses at
+/// either end. Returns their number.
 pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
     if gone.is_empty() {
         return Ok(0);
@@ -58,7 +59,8 @@ pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
     })
 }
 
-/// Deletes the TCP and UDP flows in the calling thread's namespace for which `is_stale` returns true. Returns them.
+/// Deletes the TCP and UDP flows in the calling thread's namespace for which `is_stale` returns
+/// true. Returns them.
 pub(crate) fn forget_flows(is_stale: impl Fn(&Tracked) -> bool) -> io::Result<Vec<Tracked>> {
     let mut stale = Vec::new();
     forget_if(|entry| {
@@ -88,8 +90,8 @@ pub(crate) fn flows(proto: Proto) -> io::Result<Vec<Tracked>> {
     Ok(found)
 }
 
-/// Counts the open connections of the calling thread's namespace by their clients' addresses. Returns nothing if it
-/// tracks fewer than `min`.
+/// Counts the open connections of the calling thread's namespace by their clients' addresses.
+/// Returns nothing if it tracks fewer than `min`.
 pub(crate) fn open_by_client(min: usize) -> io::Result<BTreeMap<IpAddr, usize>> {
     let mut counts = BTreeMap::new();
     if count().is_some_and(|count| count < min) {
@@ -125,8 +127,9 @@ fn of_protocol(family: u8, proto: Proto) -> Vec<u8> {
     request
 }
 
-/// Returns the number of tracked connections in the calling thread's namespace. This is cheap, whereas listing them takes
-/// milliseconds, because the kernel searches a table shared by all namespaces.
+/// Returns the number of tracked connections in the calling thread's namespace. This is cheap,
+/// whereas listing them takes milliseconds, because the kernel searches a table shared by all
+/// namespaces.
 fn count() -> Option<usize> {
     let count = sysctl::read("net/netfilter/nf_conntrack_count");
     count.ok()??.parse().ok()
@@ -152,8 +155,8 @@ fn forget_if(mut is_to_go: impl FnMut(&[u8]) -> bool) -> io::Result<usize> {
     Ok(forgotten)
 }
 
-/// Builds the request to delete a connection if `is_to_go` returns true for its entry. The attributes that
-/// identify it are copied from the kernel's message.
+/// Builds the request to delete a connection if `is_to_go` returns true for its entry. The
+/// attributes that identify it are copied from the kernel's message.
 fn deletion(body: &[u8], is_to_go: &mut impl FnMut(&[u8]) -> bool) -> Option<Vec<u8>> {
     let (family, attributes) = (*body.first()?, body.get(HEADER..)?);
     let original = attribute(attributes, CTA_TUPLE_ORIG)?;
@@ -211,8 +214,8 @@ pub(crate) fn addresses(tuple: &[u8]) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Returns the original destination of a connection from `client` that the kernel redirected to `here`. The look-up
-/// uses the socket's namespace.
+/// Returns the original destination of a connection from `client` that the kernel redirected to
+/// `here`. The look-up uses the socket's namespace.
 pub(crate) fn translated_from(
     socket: &RawSocket,
     proto: Proto,

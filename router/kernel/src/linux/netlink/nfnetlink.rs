@@ -1,5 +1,5 @@
-//! Reads nf_tables by netlink instead of running nft, which would list whole maps. Reading chains and rules takes
-//! microseconds.
+//! Reads nf_tables by netlink instead of running nft, which would list whole maps. Reading chains
+//! and rules takes microseconds.
 
 use std::io;
 
@@ -32,7 +32,8 @@ const NFTA_SET_ELEM_LIST_SET: u16 = 2;
 const NFTA_SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const NFTA_SET_ELEM_KEY: u16 = 1;
 const NFTA_SET_ELEM_EXPR: u16 = 7;
-/// The attributes that define an element, unlike counters: `NFTA_SET_ELEM_KEY`, `_DATA`, `_FLAGS`, `_KEY_END`.
+/// The attributes that define an element, unlike counters: `NFTA_SET_ELEM_KEY`, `_DATA`, `_FLAGS`,
+/// `_KEY_END`.
 const NFTA_SET_ELEM_LASTING: [u16; 4] = [1, 2, 3, 10];
 const NFTA_DATA_VALUE: u16 = 1;
 const NFTA_EXPR_DATA: u16 = 2;
@@ -160,7 +161,8 @@ pub(crate) fn kind(message: u16) -> u16 {
     NFNL_SUBSYS_NFTABLES << 8 | message
 }
 
-/// Returns the generation number, which changes whenever rules or sets in the calling thread's namespace change.
+/// Returns the generation number, which changes whenever rules or sets in the calling thread's
+/// namespace change.
 pub(crate) fn generation() -> io::Result<u32> {
     let answers = open()?.request(kind(NFT_MSG_GETGEN), ACK, &[0; HEADER])?;
     let number = |message: &Message| be32(attribute(message.body.get(HEADER..)?, NFTA_GEN_ID)?);
@@ -215,8 +217,8 @@ pub(crate) fn list_rules(
     }
 }
 
-/// Returns the sorted handles of the rules in one chain or the whole table, or none if it does not exist. The kernel
-/// never reuses a handle, so every removed or replaced rule shows.
+/// Returns the sorted handles of the rules in one chain or the whole table, or none if it does not
+/// exist. The kernel never reuses a handle, so every removed or replaced rule shows.
 pub(crate) fn handles(
     family: TableFamily,
     table: &str,

@@ -1,6 +1,7 @@
-//! Pauses weft's own notifications about nftables during large changes. While any namespace has a subscriber, the
-//! kernel sends a notification for each map element that is added or removed, which takes twice as long as the change
-//! itself. Changes by other programs in that time are found by the next periodic check.
+//! Pauses weft's own notifications about nftables during large changes. While any namespace has a
+//! subscriber, the kernel sends a notification for each map element that is added or removed, which
+//! takes twice as long as the change itself. Changes by other programs in that time are found by
+//! the next periodic check.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
@@ -21,7 +22,8 @@ pub(crate) struct Subscribers {
 }
 
 impl Subscribers {
-    /// Changes the subscribed groups. Binding a netlink socket again with its own port ID changes nothing else.
+    /// Changes the subscribed groups. Binding a netlink socket again with its own port ID changes
+    /// nothing else.
     fn set_groups(&self, groups: u32) -> io::Result<()> {
         for socket in &self.sockets {
             let own: NetlinkAddr = getsockname(socket.as_raw_fd())?;

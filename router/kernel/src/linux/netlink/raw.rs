@@ -1,6 +1,6 @@
-//! A plain netlink socket for protocols that the crate rtnetlink does not support: next-hop objects, nf_tables,
-//! connection tracking and notifications. Requests are built by hand. The parser of the kernel's messages does not
-//! trust their lengths.
+//! A plain netlink socket for protocols that the crate rtnetlink does not support: next-hop
+//! objects, nf_tables, connection tracking and notifications. Requests are built by hand. The
+//! parser of the kernel's messages does not trust their lengths.
 
 use std::cell::Cell;
 use std::io;
@@ -89,7 +89,8 @@ impl RawSocket {
     /// Binds an open socket. Used for protocols without a constant in nix.
     pub(crate) fn bind_socket(fd: OwnedFd, groups: u32) -> io::Result<Self> {
         bind(fd.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
-        // A missing answer means that weft's request was malformed. An error is better than a blocked thread.
+        // A missing answer means that weft's request was malformed. An error is better than a
+        // blocked thread.
         setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::seconds(5))?;
         let sequence = Cell::new(0);
         Ok(Self { fd, sequence })
@@ -112,7 +113,8 @@ impl RawSocket {
         Ok(answers)
     }
 
-    /// Like [`Self::request`], but passes each answer to `take` without copying it. For tens of thousands of answers.
+    /// Like [`Self::request`], but passes each answer to `take` without copying it. For tens of
+    /// thousands of answers.
     pub(crate) fn each(
         &self,
         kind: u16,
@@ -126,8 +128,8 @@ impl RawSocket {
         self.answers(sequence, take)
     }
 
-    /// Sends all requests at once. Returns the first error. The request with [`ACK`] must be the last one that is
-    /// answered; its answer confirms the whole transaction.
+    /// Sends all requests at once. Returns the first error. The request with [`ACK`] must be the
+    /// last one that is answered; its answer confirms the whole transaction.
     pub(crate) fn transact(&self, requests: &[Request]) -> io::Result<()> {
         let mut bytes = Vec::new();
         let mut waits_for = None;
@@ -155,8 +157,8 @@ impl RawSocket {
         Ok(())
     }
 
-    /// Enlarges the send buffer. Returns the number of bytes that can be sent at once. It may be less than `wanted` in
-    /// an unprivileged container, where `net.core.wmem_max` is the limit.
+    /// Enlarges the send buffer. Returns the number of bytes that can be sent at once. It may be
+    /// less than `wanted` in an unprivileged container, where `net.core.wmem_max` is the limit.
     pub(crate) fn enlarge_send_buffer(&self, wanted: usize) -> io::Result<usize> {
         if wanted <= MIN_SEND_BUFFER {
             return Ok(MIN_SEND_BUFFER);

@@ -1,8 +1,8 @@
 //! Links, addresses, routes, rules and neighbours by rtnetlink, with blocking calls.
 //!
-//! Only this module uses the crate rtnetlink, whose interface changes every few months. A [`Rtnl`] belongs to the
-//! namespace of the thread that opened it. It has its own small tokio runtime, so it must not be used on another
-//! runtime's thread.
+//! Only this module uses the crate rtnetlink, whose interface changes every few months. A [`Rtnl`]
+//! belongs to the namespace of the thread that opened it. It has its own small tokio runtime, so it
+//! must not be used on another runtime's thread.
 
 mod classifier;
 mod route;
@@ -41,7 +41,8 @@ use crate::linux::system::sys;
 use crate::state::{Family, Route, RouteKey, Rule};
 
 const ADD: u16 = NLM_F_CREATE | NLM_F_EXCL;
-/// Queueing discipline of a new device. It drops all packets until the kernel's link worker replaces it.
+/// Queueing discipline of a new device. It drops all packets until the kernel's link worker
+/// replaces it.
 const NOOP_QDISC: &str = "noop";
 /// Under load, the kernel's link worker runs only once a second.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,8 +58,8 @@ pub(crate) struct Link {
     pub(crate) up: bool,
     /// Whether the device is up and has carrier.
     pub(crate) carrier: bool,
-    /// Whether the device really sends packets. This comes a moment after `carrier`; until then they are dropped
-    /// silently.
+    /// Whether the device really sends packets. This comes a moment after `carrier`; until then
+    /// they are dropped silently.
     pub(crate) running: bool,
     pub(crate) loopback: bool,
     pub(crate) kind: Option<InfoKind>,
@@ -138,7 +139,8 @@ impl Rtnl {
         self.send(message, NLM_F_ACK | flags).map(drop)
     }
 
-    /// Like [`Self::change`], but succeeds on the error `errno`, which means that the state is already as wanted.
+    /// Like [`Self::change`], but succeeds on the error `errno`, which means that the state is
+    /// already as wanted.
     fn ensure(&self, message: RouteNetlinkMessage, flags: u16, errno: i32) -> io::Result<()> {
         match self.change(message, flags) {
             Err(error) if error.raw_os_error() == Some(errno) => Ok(()),
@@ -166,8 +168,8 @@ impl Rtnl {
         })
     }
 
-    /// Returns one device. Since Linux 6.8, the kernel first processes pending carrier changes for this request, unlike
-    /// for [`Self::links`].
+    /// Returns one device. Since Linux 6.8, the kernel first processes pending carrier changes for
+    /// this request, unlike for [`Self::links`].
     pub(crate) fn link(&self, name: &str) -> io::Result<Option<Link>> {
         let mut message = LinkMessage::default();
         message
@@ -183,8 +185,8 @@ impl Rtnl {
         }))
     }
 
-    /// Creates a veth pair. Names, MACs and MTU are set from the start, because udev would overwrite a MAC that is set
-    /// later.
+    /// Creates a veth pair. Names, MACs and MTU are set from the start, because udev would
+    /// overwrite a MAC that is set later.
     pub(crate) fn add_veth(
         &self,
         near: &VethEnd<'_>,
@@ -200,7 +202,8 @@ impl Rtnl {
         self.change(RouteNetlinkMessage::NewLink(message), ADD)
     }
 
-    /// Creates a device that returns packets which are redirected to it, after its queue (`ifb`). Succeeds if it exists.
+    /// Creates a device that returns packets which are redirected to it, after its queue (`ifb`).
+    /// Succeeds if it exists.
     pub(crate) fn add_ifb(&self, name: &str) -> io::Result<()> {
         let mut message = LinkMessage::default();
         message.attributes = vec![
@@ -226,8 +229,8 @@ impl Rtnl {
         self.change(RouteNetlinkMessage::SetLink(message), 0)
     }
 
-    /// Waits until a device that was just set up at both ends sends packets. The kernel enables this on a separate
-    /// worker, a moment after it has answered.
+    /// Waits until a device that was just set up at both ends sends packets. The kernel enables
+    /// this on a separate worker, a moment after it has answered.
     pub(crate) fn wait_running(&self, name: &str) -> io::Result<()> {
         let deadline = Instant::now() + CARRIER_TIMEOUT;
         while !self.link(name)?.is_some_and(|l| l.running) {
@@ -258,8 +261,8 @@ impl Rtnl {
         })
     }
 
-    /// Adds an address that can be used at once. IPv6 duplicate address detection is skipped, because each address has
-    /// only one owner.
+    /// Adds an address that can be used at once. IPv6 duplicate address detection is skipped,
+    /// because each address has only one owner.
     pub(crate) fn add_address(&self, device: u32, net: IpNet) -> io::Result<()> {
         let mut message = address_message(device, net);
         if matches!(net, IpNet::V6(_)) {

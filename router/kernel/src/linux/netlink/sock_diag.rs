@@ -1,4 +1,5 @@
-//! Statistics of a namespace's TCP connections (`tcp_info`) by sock_diag(7). The kernel collects them anyway.
+//! Statistics of a namespace's TCP connections (`tcp_info`) by sock_diag(7). The kernel collects
+//! them anyway.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,8 +13,8 @@ use nix::sys::socket::{SockProtocol, setsockopt, sockopt};
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute};
 use crate::linux::system::netns::inside;
 
-/// The older request type, which covers both IP versions at once. For `SOCK_DIAG_BY_FAMILY`, the kernel searches the
-/// connections of all namespaces once per IP version.
+/// The older request type, which covers both IP versions at once. For `SOCK_DIAG_BY_FAMILY`, the
+/// kernel searches the connections of all namespaces once per IP version.
 const TCPDIAG_GETSOCK: u16 = 18;
 const INET_DIAG_INFO: u16 = 2;
 /// Multicast groups `SKNLGRP_INET_TCP_DESTROY` and `SKNLGRP_INET6_TCP_DESTROY`.
@@ -40,7 +41,8 @@ pub struct TcpFlow {
     pub here: SocketAddr,
     /// Remote address, as seen from the local end.
     pub there: SocketAddr,
-    /// Whether the local end is the server. This is assumed if the namespace has a listener at its port.
+    /// Whether the local end is the server. This is assumed if the namespace has a listener at its
+    /// port.
     pub is_answering: bool,
     /// Bytes sent and acknowledged.
     pub sent: u64,
@@ -113,8 +115,8 @@ impl EndedFlows {
         })
     }
 
-    /// Returns the connections that have ended since the last call. Some are missing if there were more than the buffer
-    /// holds.
+    /// Returns the connections that have ended since the last call. Some are missing if there were
+    /// more than the buffer holds.
     ///
     /// # Errors
     /// The kernel's notifications can't be read.
@@ -174,8 +176,8 @@ pub fn tcp_listeners_here() -> io::Result<Vec<Listener>> {
 }
 
 fn listener(body: &[u8]) -> Option<Listener> {
-    // The socket ID is followed by a timer, the length of the accept queue and its limit (`sk_acceptq_is_full` in
-    // `net/sock.h`).
+    // The socket ID is followed by a timer, the length of the accept queue and its limit
+    // (`sk_acceptq_is_full` in `net/sock.h`).
     const WAITING: usize = 4 + SOCKET_ID + 4;
     let number = |at: usize| Some(u32::from_ne_bytes(body.get(at..at + 4)?.try_into().ok()?));
     let at = read(body)?.here;
@@ -183,8 +185,8 @@ fn listener(body: &[u8]) -> Option<Listener> {
     Some(Listener { at, is_full })
 }
 
-/// Whether the calling thread's namespace has open connections. This is cheap, whereas listing them takes milliseconds,
-/// because the kernel searches the connections of all namespaces.
+/// Whether the calling thread's namespace has open connections. This is cheap, whereas listing them
+/// takes milliseconds, because the kernel searches the connections of all namespaces.
 fn has_connections() -> io::Result<bool> {
     const CURRENTLY_ESTABLISHED: usize = 9;
     let known = fs::read_to_string("/proc/thread-self/net/snmp")?;
@@ -194,8 +196,8 @@ fn has_connections() -> io::Result<bool> {
     Ok(values.nth(CURRENTLY_ESTABLISHED) != Some("0"))
 }
 
-/// Counts the connections to these ports that a program still serves or will serve: it has not closed them, or the
-/// client has not acknowledged all data.
+/// Counts the connections to these ports that a program still serves or will serve: it has not
+/// closed them, or the client has not acknowledged all data.
 ///
 /// # Errors
 /// The namespace can't be entered, or the kernel's answer can't be read.
@@ -214,7 +216,8 @@ pub fn tcp_served(netns: BorrowedFd<'_>, ports: &BTreeSet<u16>) -> io::Result<us
     })?
 }
 
-/// Whether the namespace has connections that a program has closed while the remote end has not acknowledged all data.
+/// Whether the namespace has connections that a program has closed while the remote end has not
+/// acknowledged all data.
 ///
 /// # Errors
 /// The namespace can't be entered, or the kernel's answer can't be read.
@@ -223,7 +226,8 @@ pub fn tcp_is_finishing(netns: BorrowedFd<'_>) -> io::Result<bool> {
     Ok(!ends.is_empty())
 }
 
-/// Whether the namespace has connections that a program has not closed, or that are [finishing](tcp_is_finishing).
+/// Whether the namespace has connections that a program has not closed, or that are
+/// [finishing](tcp_is_finishing).
 ///
 /// # Errors
 /// The namespace can't be entered, or the kernel's answer can't be read.
@@ -242,7 +246,8 @@ fn local_ends(states: &[u8]) -> io::Result<Vec<SocketAddr>> {
     Ok(ends)
 }
 
-/// Builds a `struct inet_diag_req` for connections in these states. `attributes` are the additional attributes to return.
+/// Builds a `struct inet_diag_req` for connections in these states. `attributes` are the additional
+/// attributes to return.
 fn request(states: &[u8], attributes: &[u16]) -> Vec<u8> {
     let attributes = attributes
         .iter()

@@ -1,4 +1,5 @@
-//! Queues that limit the rate of a device (tc-tbf(8)). The crate netlink-packet-route has no types for them.
+//! Queues that limit the rate of a device (tc-tbf(8)). The crate netlink-packet-route has no types
+//! for them.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -11,8 +11,8 @@ use crate::linux::system::sysctl::ipv6_available;
 use crate::plan::uplinks::Uplink;
 use crate::state::Family;
 
-/// Returns the host's addresses on devices with a default route, for each IP version with several such devices. `routes` are
-/// those in the main table that weft did not add.
+/// Returns the host's addresses on devices with a default route, for each IP version with several
+/// such devices. `routes` are those in the main table that weft did not add.
 pub(crate) fn read(rtnl: &Rtnl, routes: &[KernelRoute]) -> io::Result<Vec<Uplink>> {
     let is_default = |r: &&KernelRoute| r.kind == RouteType::Unicast && r.to.prefix_len() == 0;
     let defaults: Vec<&KernelRoute> = routes.iter().filter(is_default).collect();

@@ -1,5 +1,6 @@
-//! The kernel's IPsec keys ("states") and policies by netlink. The message layouts are those of the crate
-//! netlink-packet-xfrm. Only the key itself is written by hand, so that it stays in memory that is wiped.
+//! The kernel's IPsec keys ("states") and policies by netlink. The message layouts are those of the
+//! crate netlink-packet-xfrm. Only the key itself is written by hand, so that it stays in memory
+//! that is wiped.
 
 use std::io;
 use std::net::IpAddr;
@@ -27,15 +28,17 @@ use crate::linux::netlink::raw::{ACK, DUMP, Message, RawSocket, attribute, push}
 
 const ESP: u8 = libc::IPPROTO_ESP as u8;
 const UDP: u8 = libc::IPPROTO_UDP as u8;
-/// AES-GCM for ESP (RFC 4106). The nonce consists of four bytes of salt, which follow the key, and eight bytes in each
-/// packet.
+/// AES-GCM for ESP (RFC 4106). The nonce consists of four bytes of salt, which follow the key, and
+/// eight bytes in each packet.
 const ALGORITHM: &[u8] = b"rfc4106(gcm(aes))";
-/// `struct xfrm_algo_aead`: length of the name field in bytes, and the longest supported integrity check value in bits.
+/// `struct xfrm_algo_aead`: length of the name field in bytes, and the longest supported integrity
+/// check value in bits.
 const NAME_ROOM: usize = 64;
 const TAG_BITS: u32 = 128;
 /// Size of the replay window in packets: the kernel's maximum.
 const REPLAY_WINDOW: u32 = 4096;
-/// Lifetime of a key, so that those of a dead daemon expire. Sessions are renewed after half of this at the latest.
+/// Lifetime of a key, so that those of a dead daemon expire. Sessions are renewed after half of
+/// this at the latest.
 const KEY_LIFE: Duration = Duration::from_secs(3600);
 
 /// A netlink socket for the IPsec tables of the calling thread's namespace.
@@ -51,8 +54,8 @@ impl Xfrm {
         self.write_key(XFRM_MSG_NEWSA, at, sa)
     }
 
-    /// Changes the UDP ports of a key with UDP encapsulation. Its packet counter continues: for an existing key, the
-    /// kernel only updates ports and limits, and it never creates one.
+    /// Changes the UDP ports of a key with UDP encapsulation. Its packet counter continues: for an
+    /// existing key, the kernel only updates ports and limits, and it never creates one.
     pub(crate) fn redirect_key(&self, at: &SaKey, sa: &Sa) -> io::Result<()> {
         self.write_key(XFRM_MSG_UPDSA, at, sa)
     }
@@ -78,7 +81,8 @@ impl Xfrm {
             bmp: vec![0; (REPLAY_WINDOW / 32) as usize],
             ..ReplayEsn::default()
         };
-        // The capacity must suffice: if the vector were reallocated, a copy of the key would remain in memory.
+        // The capacity must suffice: if the vector were reallocated, a copy of the key would remain
+        // in memory.
         let mut body = Zeroizing::new(Vec::with_capacity(2048));
         body.extend_from_slice(&emitted(&info));
         push(&mut body, XFRMA_ALG_AEAD, &algorithm(sa.key.expose()));
@@ -126,7 +130,8 @@ impl Xfrm {
     /// Reads weft's keys and policies.
     pub(crate) fn observe(&self) -> io::Result<Observed> {
         let mut observed = Observed::default();
-        // This request has only attributes (`xfrm_dump_sa`). The kernel logs a warning about anything else.
+        // This request has only attributes (`xfrm_dump_sa`). The kernel logs a warning about
+        // anything else.
         for mut message in self.0.request(XFRM_MSG_GETSA, DUMP, &[])? {
             observed.keys.extend(read_key(&message.body));
             // The answer contains the secret keys.
@@ -140,7 +145,8 @@ impl Xfrm {
     }
 }
 
-/// Subscribes to notifications about encapsulated packets from a new UDP port; see [`read_mapping`].
+/// Subscribes to notifications about encapsulated packets from a new UDP port; see
+/// [`read_mapping`].
 pub(crate) fn mappings() -> io::Result<RawSocket> {
     socket(1 << (XFRMNLGRP_MAPPING - 1))
 }
@@ -187,8 +193,8 @@ fn ip(family: u16, address: &Address) -> Option<IpAddr> {
     }
 }
 
-/// Selects VXLAN packets between two addresses. In transport mode, nothing else binds a key to its addresses
-/// (CVE-2018-16758).
+/// Selects VXLAN packets between two addresses. In transport mode, nothing else binds a key to its
+/// addresses (CVE-2018-16758).
 fn selector(from: IpAddr, to: IpAddr) -> Selector {
     let mut selector = Selector {
         dport: VXLAN_PORT,
@@ -245,7 +251,8 @@ fn algorithm(key: &[u8]) -> Zeroizing<Vec<u8>> {
     bytes
 }
 
-/// Parses one of weft's keys. Temporary states that the kernel creates during a negotiation have SPI 0 and are ignored.
+/// Parses one of weft's keys. Temporary states that the kernel creates during a negotiation have
+/// SPI 0 and are ignored.
 fn read_key(body: &[u8]) -> Option<(SaKey, InstalledSa)> {
     let info = UserSaInfo::parse(body).ok()?;
     let is_ours = info.id.proto == ESP && info.id.spi != 0;
@@ -268,7 +275,8 @@ fn read_key(body: &[u8]) -> Option<(SaKey, InstalledSa)> {
     Some((key, installed))
 }
 
-/// Parses the notification that a peer's packets arrive from a new UDP port. Returns the peer and its new address.
+/// Parses the notification that a peer's packets arrive from a new UDP port. Returns the peer and
+/// its new address.
 pub(crate) fn read_mapping(message: &Message) -> Option<(PeerNumber, (IpAddr, u16))> {
     if message.kind != XFRM_MSG_MAPPING {
         return None;
@@ -279,8 +287,8 @@ pub(crate) fn read_mapping(message: &Message) -> Option<(PeerNumber, (IpAddr, u1
     Some((peer, (from, mapping.new_sport)))
 }
 
-/// Parses a policy. Returns `None` unless it is exactly what weft would create; any other policy in its place is
-/// replaced.
+/// Parses a policy. Returns `None` unless it is exactly what weft would create; any other policy in
+/// its place is replaced.
 fn read_policy(body: &[u8]) -> Option<Policy> {
     let info = UserPolicyInfo::parse(body).ok()?;
     let found = attribute(body.get(XFRM_USER_POLICY_INFO_LEN..)?, XFRMA_TMPL)?;

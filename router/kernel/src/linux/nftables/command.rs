@@ -1,5 +1,5 @@
-//! Runs nft(8). The rules are passed on standard input, without a shell or environment variables. A table is replaced
-//! in one transaction.
+//! Runs nft(8). The rules are passed on standard input, without a shell or environment variables. A
+//! table is replaced in one transaction.
 
 use std::fmt::Display;
 use std::io::{self, Write as _};
@@ -18,8 +18,9 @@ const BINARIES: [&str; 4] = [
     "/usr/local/sbin/nft",
 ];
 
-/// In weft's container image, runs the host's nft. Older versions crash while they read sets that 1.1.3 has created, also in other
-/// programs' tables (kubernetes/kubernetes#136786). The image's own comes first, so that weft does not cause this for others.
+/// In weft's container image, runs the host's nft. Older versions crash while they read sets that
+/// 1.1.3 has created, also in other programs' tables (kubernetes/kubernetes#136786). The image's
+/// own comes first, so that weft does not cause this for others.
 const HOST_BINARY: &str = "/usr/libexec/host/nft";
 static USES_HOST_BINARY: AtomicBool = AtomicBool::new(false);
 

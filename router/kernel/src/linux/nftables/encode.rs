@@ -1,5 +1,6 @@
-//! Builds netlink messages that create nftables objects. weft needs them for tables that the kernel deletes with the
-//! socket that created them: with nft(8), which opens its own socket, such a table would disappear at once.
+//! Builds netlink messages that create nftables objects. weft needs them for tables that the kernel
+//! deletes with the socket that created them: with nft(8), which opens its own socket, such a table
+//! would disappear at once.
 
 use crate::linux::netlink::nfnetlink::{Batch, kind};
 use crate::linux::netlink::raw::{CREATE, push, terminated};
@@ -14,7 +15,8 @@ const APPEND: u16 = 0x800;
 const NFT_TABLE_F_OWNER: u32 = 2;
 pub(crate) const PRE_ROUTING: u32 = 0;
 pub(crate) const LOCAL_OUT: u32 = 3;
-/// Runs before other chains of the type, which would not see packets that an earlier chain has translated.
+/// Runs before other chains of the type, which would not see packets that an earlier chain has
+/// translated.
 pub(crate) const AFTER_CONNTRACK: i32 = -200 + 10;
 pub(crate) const DROP: u32 = 0;
 pub(crate) const ACCEPT: u32 = 1;
@@ -116,8 +118,8 @@ pub(crate) fn numbers(of: &[(u16, u32)]) -> Vec<u8> {
         .collect()
 }
 
-/// Loads the connection's state. Any rule that does so enables connection tracking in the namespace, which chains of
-/// type `nat` need.
+/// Loads the connection's state. Any rule that does so enables connection tracking in the
+/// namespace, which chains of type `nat` need.
 pub(crate) fn tracked() -> Vec<u8> {
     expression("ct", &numbers(&[(1, REG), (2, CT_STATE)]))
 }
@@ -180,8 +182,8 @@ pub(crate) fn goto(chain: &str) -> Vec<u8> {
     nested(VERDICT, &data)
 }
 
-/// Looks up the key that begins in register `key` and stores the result from register `to` on. Register 0 takes a
-/// verdict. If the map has no such key, the packet continues with the next rule.
+/// Looks up the key that begins in register `key` and stores the result from register `to` on.
+/// Register 0 takes a verdict. If the map has no such key, the packet continues with the next rule.
 pub(crate) fn look_up((name, id): (&str, u32), key: u32, to: u32) -> Vec<u8> {
     let mut data = nested(1, &terminated(name));
     data.extend(numbers(&[(2, key), (3, to), (4, id)]));

@@ -1,5 +1,5 @@
-//! Reads the rules of iptables-legacy, which are separate from those of nftables. weft does not change them, but identifies
-//! the administrator what to allow.
+//! Reads the rules of iptables-legacy, which are separate from those of nftables. weft does not
+//! change them, but identifies the administrator what to allow.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -14,8 +14,8 @@ use crate::linux::nftables::host_port::HostPort;
 use crate::warning::KernelWarning;
 
 const DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sbin"];
-/// How long rules that were read remain valid. The kernel does not report changes, and reading the rules means running
-/// a program.
+/// How long rules that were read remain valid. The kernel does not report changes, and reading the
+/// rules means running a program.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
 /// The filter table of one IP version.
@@ -23,7 +23,8 @@ const MAX_AGE: Duration = Duration::from_secs(2);
 struct Table {
     is_v6: bool,
     program: &'static str,
-    /// `None` if the program to read them is missing on this host: a container may have created them.
+    /// `None` if the program to read them is missing on this host: a container may have created
+    /// them.
     saved: Option<Saved>,
 }
 
@@ -34,8 +35,8 @@ pub(crate) struct IptablesLegacy {
 }
 
 impl IptablesLegacy {
-    /// Returns a problem for each table that drops outgoing traffic of containers by these uplinks, or traffic to
-    /// published ports.
+    /// Returns a problem for each table that drops outgoing traffic of containers by these uplinks,
+    /// or traffic to published ports.
     pub(crate) fn forwards_dropped(&mut self, uplinks: &BTreeSet<String>) -> Vec<KernelWarning> {
         let dropping = self.tables().iter().filter_map(|table| {
             let ends = |saved: &Saved| {

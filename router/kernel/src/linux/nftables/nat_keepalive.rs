@@ -1,12 +1,12 @@
 //! Keeps NAT active while the host's nftables rules are flushed.
 //!
-//! Connections to published ports, and from containers to the outside, depend on the kernel's address translation. It
-//! continues as long as any chain of type `nat` exists. Flushing the host's ruleset deletes the last one. Until weft's
-//! table is restored, packets of a client would then reach the host itself, which does not know the connection and
-//! resets it.
+//! Connections to published ports, and from containers to the outside, depend on the kernel's
+//! address translation. It continues as long as any chain of type `nat` exists. Flushing the host's
+//! ruleset deletes the last one. Until weft's table is restored, packets of a client would then
+//! reach the host itself, which does not know the connection and resets it.
 //!
-//! So weft keeps an empty chain of that type in a table that other programs can't flush (`NFT_TABLE_F_OWNER`, since
-//! Linux 5.12). It only sees the first packet of each connection.
+//! So weft keeps an empty chain of that type in a table that other programs can't flush
+//! (`NFT_TABLE_F_OWNER`, since Linux 5.12). It only sees the first packet of each connection.
 
 use std::io;
 

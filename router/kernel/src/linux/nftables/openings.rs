@@ -1,6 +1,6 @@
-//! Lets traffic from and to `weft0` pass other firewalls on the host. Where a rule or policy would drop it, weft
-//! inserts a marked pair of accept rules directly before. The rules are added again when the firewall reloads. The mark
-//! is enough to find and remove them.
+//! Lets traffic from and to `weft0` pass other firewalls on the host. Where a rule or policy would
+//! drop it, weft inserts a marked pair of accept rules directly before. The rules are added again
+//! when the firewall reloads. The mark is enough to find and remove them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -48,8 +48,9 @@ struct Inputs {
 }
 
 impl FirewallOpenings {
-    /// Adds the accept rules, or removes them if they are no longer `wanted`. `ports` are weft's own ports, which other
-    /// hosts must reach; `open` are ports of the host's programs that containers may reach.
+    /// Adds the accept rules, or removes them if they are no longer `wanted`. `ports` are weft's
+    /// own ports, which other hosts must reach; `open` are ports of the host's programs that
+    /// containers may reach.
     pub(crate) fn reconcile(
         &mut self,
         rtnl: &Rtnl,

@@ -49,8 +49,8 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
     Ok(found)
 }
 
-/// Returns the sets that rules look up with a known packet property. Others, such as sets of addresses, may be long and
-/// are not read.
+/// Returns the sets that rules look up with a known packet property. Others, such as sets of
+/// addresses, may be long and are not read.
 fn sets_asked(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
     expressions
         .iter()
@@ -120,7 +120,8 @@ fn number(data: &[u8], kind: u16) -> Option<u32> {
     attribute(data, kind).and_then(be32)
 }
 
-/// Normalises register numbers: 1 to 4 are registers of 16 bytes, and numbers from 8 on are their 4-byte words.
+/// Normalises register numbers: 1 to 4 are registers of 16 bytes, and numbers from 8 on are their
+/// 4-byte words.
 fn register(data: &[u8], kind: u16) -> Option<u32> {
     let number = number(data, kind)?;
     Some(match number {
@@ -154,7 +155,8 @@ fn verdict(data: &[u8]) -> Option<Verdict> {
     }
 }
 
-/// Parses an expression that loads a packet property. Returns `None` if it modifies the packet instead.
+/// Parses an expression that loads a packet property. Returns `None` if it modifies the packet
+/// instead.
 fn load(name: &str, data: &[u8]) -> Option<Expression> {
     let (target, field) = match name {
         "meta" => (
@@ -231,8 +233,8 @@ fn look_up(data: &[u8]) -> Option<Expression> {
     })
 }
 
-/// Parses iptables' extensions (xtables). Those for ports are supported: `struct xt_tcp`, `xt_udp` and
-/// `xt_multiport_v1`.
+/// Parses iptables' extensions (xtables). Those for ports are supported: `struct xt_tcp`, `xt_udp`
+/// and `xt_multiport_v1`.
 fn xt_match(data: &[u8]) -> Option<Expression> {
     let info = attribute(data, 3).unwrap_or_default();
     let word = |at: usize| Some(u16::from_ne_bytes(info.get(at..at + 2)?.try_into().ok()?));

@@ -1,6 +1,7 @@
-//! Applies tables that are too large for one netlink message. Unprivileged containers are limited to the machine's
-//! default send buffer, usually 208 KiB, and nft then reports "Message too long". weft builds such a table in several
-//! transactions and blocks forwarding until the last one is done.
+//! Applies tables that are too large for one netlink message. Unprivileged containers are limited
+//! to the machine's default send buffer, usually 208 KiB, and nft then reports "Message too long".
+//! weft builds such a table in several transactions and blocks forwarding until the last one is
+//! done.
 
 use weft_model::layout::{HOST_VETH, NFT_TABLE, VXLAN_PORT};
 use weft_model::nftables::Table;
@@ -11,11 +12,12 @@ use crate::table;
 
 /// Table that drops packets while weft's table is incomplete.
 const CLOSED: &str = "inet weft_closed";
-/// Maximum bytes of text in one transaction. The kernel's representation takes about ten times as much.
+/// Maximum bytes of text in one transaction. The kernel's representation takes about ten times as
+/// much.
 const PART: usize = 10 << 10;
 
-/// Returns the commands that end the blocking. They are also needed after a crash or failure in the middle of the
-/// process.
+/// Returns the commands that end the blocking. They are also needed after a crash or failure in the
+/// middle of the process.
 pub(crate) fn reopening() -> String {
     removing(CLOSED)
 }
@@ -25,7 +27,8 @@ pub(crate) fn remove() -> Result<(), NftError> {
     feed(&(reopening() + &removing(&format!("inet {NFT_TABLE}"))))
 }
 
-/// Replaces `inet weft` in the calling thread's namespace. The chains `closed` block packets until it is complete.
+/// Replaces `inet weft` in the calling thread's namespace. The chains `closed` block packets until
+/// it is complete.
 pub(crate) fn put(closed: &str, wanted: &Table) -> Result<(), NftError> {
     let commands = table::commands(&Table::default(), wanted).unwrap_or_default();
     let old = removing(&format!("inet {NFT_TABLE}"));

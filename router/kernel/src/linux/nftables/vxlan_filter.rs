@@ -1,13 +1,14 @@
-//! A second copy of the `vxlan` carrier's filter, in a table that other programs can't flush, change or delete. The
-//! kernel binds it to the socket that created it (`NFT_TABLE_F_OWNER`, since Linux 5.12) and deletes it with that
-//! socket. So flushing the host's rules opens nothing while the daemon lives. When the daemon dies, the copy in `inet
-//! weft` still exists.
+//! A second copy of the `vxlan` carrier's filter, in a table that other programs can't flush,
+//! change or delete. The kernel binds it to the socket that created it (`NFT_TABLE_F_OWNER`, since
+//! Linux 5.12) and deletes it with that socket. So flushing the host's rules opens nothing while
+//! the daemon lives. When the daemon dies, the copy in `inet weft` still exists.
 //!
-//! While the first copy exists, this one costs nothing: the first copy exempts accepted packets from connection
-//! tracking, and chains of type `nat` only see the first packet of tracked connections. A dropped packet creates no
-//! connection, so the next packet is checked again.
+//! While the first copy exists, this one costs nothing: the first copy exempts accepted packets
+//! from connection tracking, and chains of type `nat` only see the first packet of tracked
+//! connections. A dropped packet creates no connection, so the next packet is checked again.
 //!
-//! The table is created with netlink messages, because nft(8) has its own socket and the table would disappear with it.
+//! The table is created with netlink messages, because nft(8) has its own socket and the table
+//! would disappear with it.
 //!
 //! | chain | type, hook, priority | rules |
 //! |---|---|---|
@@ -39,13 +40,14 @@ const META_SKUID: u32 = 10;
 const META_SECPATH: u32 = 25;
 /// The first register of four bytes.
 const REG32: u32 = 8;
-/// Bytes of a MAC in a key. It is padded with two zero bytes, because registers are filled in words.
+/// Bytes of a MAC in a key. It is padded with two zero bytes, because registers are filled in
+/// words.
 const MAC: usize = 8;
 /// Maximum number of elements per message: an attribute is limited to 64 KiB.
 const ELEMENTS: usize = 1024;
 
-/// IP version of the outer header: its netfilter number, the offset and length of the source address, and nft(8)'s type
-/// for such addresses.
+/// IP version of the outer header: its netfilter number, the offset and length of the source
+/// address, and nft(8)'s type for such addresses.
 #[derive(Clone, Copy)]
 struct Version {
     nfproto: u8,
@@ -76,7 +78,8 @@ impl Version {
     }
 }
 
-/// A set of peers with the same IP version and encryption. Rules of the same transaction refer to it by its ID.
+/// A set of peers with the same IP version and encryption. Rules of the same transaction refer to
+/// it by its ID.
 #[derive(Clone, Copy)]
 struct Set {
     name: &'static str,
@@ -142,7 +145,8 @@ impl VxlanFilter {
     /// Creates the table in the calling thread's namespace.
     pub(crate) fn create(senders: &Senders) -> io::Result<Self> {
         let socket = open()?;
-        // Each table has a unique name, because the old and the new daemon may both have one during a handover.
+        // Each table has a unique name, because the old and the new daemon may both have one during
+        // a handover.
         let table = format!("weft_vxlan_{}", socket.port()?);
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
@@ -225,8 +229,9 @@ const CHAINS: [Chain; 3] = [
     chain("through", "filter", FORWARD, BEFORE_FILTER),
 ];
 
-/// Returns each rule with its chain. The first rules of `in` don't match a fragment that ends before the inner header,
-/// so the last one drops it. The remaining fragments are useless without it.
+/// Returns each rule with its chain. The first rules of `in` don't match a fragment that ends
+/// before the inner header, so the last one drops it. The remaining fragments are useless without
+/// it.
 fn rules() -> Vec<(&'static str, Vec<u8>)> {
     let vxlan = || [is_meta(META_L4PROTO, &[17]), is_to_port()].concat();
     let drop = || [expression("counter", &[]), verdict(DROP)].concat();

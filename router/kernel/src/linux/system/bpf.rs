@@ -1,5 +1,5 @@
-//! BPF maps and programs, through bpf(2). They are freed with their last descriptor; a device keeps the program
-//! attached to it, and that program its maps.
+//! BPF maps and programs, through bpf(2). They are freed with their last descriptor; a device keeps
+//! the program attached to it, and that program its maps.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -216,8 +216,8 @@ impl Map {
         }
         let mut element = self.element(key);
         element.value = value.as_ptr() as u64;
-        // SAFETY: the kernel reads `self.key` bytes of the key and `self.value` bytes of the value. Both have that
-        // length, as checked above, and live until the call returns.
+        // SAFETY: the kernel reads `self.key` bytes of the key and `self.value` bytes of the value.
+        // Both have that length, as checked above, and live until the call returns.
         unsafe { bpf(MAP_UPDATE, &mut element) }.map(drop)
     }
 
@@ -227,8 +227,8 @@ impl Map {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         let mut element = self.element(key);
-        // SAFETY: the kernel reads `self.key` bytes of the key, which has that length and lives until the call
-        // returns.
+        // SAFETY: the kernel reads `self.key` bytes of the key, which has that length and lives
+        // until the call returns.
         match unsafe { bpf(MAP_DELETE, &mut element) } {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other.map(drop),
@@ -244,8 +244,9 @@ impl Map {
         let mut value = vec![0; self.value.next_multiple_of(8)];
         let mut element = self.element(key);
         element.value = value.as_mut_ptr() as u64;
-        // SAFETY: the kernel reads `self.key` bytes of the key and writes at most `self.value` bytes, rounded up to
-        // eight. Both buffers have that length and live until the call returns.
+        // SAFETY: the kernel reads `self.key` bytes of the key and writes at most `self.value`
+        // bytes, rounded up to eight. Both buffers have that length and live until the call
+        // returns.
         unsafe { bpf(MAP_LOOKUP, &mut element) }?;
         value.truncate(self.value);
         Ok(value)
@@ -271,8 +272,8 @@ impl Classifier {
             name: named(name),
             ..LoadProgram::default()
         };
-        // SAFETY: the kernel reads `count` instructions and a zero-terminated string; both live until the call
-        // returns.
+        // SAFETY: the kernel reads `count` instructions and a zero-terminated string; both live
+        // until the call returns.
         let loaded = unsafe { bpf(PROG_LOAD, &mut program) };
         let fd = loaded.and_then(descriptor).map_err(|error| {
             match complaint(&mut program).as_str() {
@@ -301,8 +302,8 @@ pub(crate) enum Turn {
 }
 
 impl Classifier {
-    /// Attaches the program to the ingress of a device in the calling thread's namespace. It stays attached when this
-    /// is dropped.
+    /// Attaches the program to the ingress of a device in the calling thread's namespace. It stays
+    /// attached when this is dropped.
     ///
     /// # Errors
     /// `EINVAL` before Linux 6.6.
@@ -318,9 +319,9 @@ impl Classifier {
         unsafe { bpf(PROG_ATTACH, &mut wanted) }.map(drop)
     }
 
-    /// Replaces the program with this id at the ingress of a device. This takes microseconds. [`Self::attach`] and
-    /// [`detach`] take 10 ms, during which no device on the machine can be changed: the kernel waits for all CPUs
-    /// (RCU).
+    /// Replaces the program with this id at the ingress of a device. This takes microseconds.
+    /// [`Self::attach`] and [`detach`] take 10 ms, during which no device on the machine can be
+    /// changed: the kernel waits for all CPUs (RCU).
     ///
     /// # Errors
     /// `ENOENT` if the other program is not attached, `EINVAL` before Linux 6.6.
@@ -339,12 +340,14 @@ impl Classifier {
     }
 }
 
-/// The kernel's error for processes without rights in the initial user namespace, and for kernels without BPF.
+/// The kernel's error for processes without rights in the initial user namespace, and for kernels
+/// without BPF.
 pub(crate) fn is_forbidden(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EPERM | libc::ENOSYS))
 }
 
-/// Returns the ids of all programs attached to a device's ingress by TCX, including those of other software.
+/// Returns the ids of all programs attached to a device's ingress by TCX, including those of other
+/// software.
 ///
 /// # Errors
 /// `EINVAL` before Linux 6.6.
@@ -357,8 +360,8 @@ pub(crate) fn attached(device: u32) -> io::Result<Vec<u32>> {
         count: length(ids.len())?,
         ..Query::default()
     };
-    // SAFETY: the kernel writes at most `count` numbers to `programs`, which has that length and lives until the call
-    // returns.
+    // SAFETY: the kernel writes at most `count` numbers to `programs`, which has that length and
+    // lives until the call returns.
     unsafe { bpf(PROG_QUERY, &mut query) }?;
     ids.truncate(query.count as usize);
     Ok(ids)
@@ -379,8 +382,8 @@ fn program_info(program: &OwnedFd, maps: &mut [u32]) -> io::Result<ProgramInfo> 
         maps: maps.as_mut_ptr() as u64,
         ..ProgramInfo::default()
     };
-    // SAFETY: it is the structure for programs. The kernel writes at most `map_count` numbers to `maps`, which lives
-    // until the call returns.
+    // SAFETY: it is the structure for programs. The kernel writes at most `map_count` numbers to
+    // `maps`, which lives until the call returns.
     unsafe { fill(program, &mut info) }?;
     Ok(info)
 }
@@ -388,7 +391,8 @@ fn program_info(program: &OwnedFd, maps: &mut [u32]) -> io::Result<ProgramInfo> 
 /// Reads the description of an object.
 ///
 /// # Safety
-/// `info` starts as the kernel's structure for this type of object, and its pointers are valid until the call returns.
+/// `info` starts as the kernel's structure for this type of object, and its pointers are valid
+/// until the call returns.
 unsafe fn fill<T>(object: &OwnedFd, info: &mut T) -> io::Result<()> {
     let mut wanted = Info {
         fd: object.as_raw_fd() as u32,
@@ -452,8 +456,8 @@ pub(crate) fn detach(device: u32, id: u32) -> io::Result<()> {
 
 #[cfg(test)]
 impl Classifier {
-    /// Runs the program on a packet, by default as if received on `lo` of an empty namespace. Returns the verdict and
-    /// the changed packet.
+    /// Runs the program on a packet, by default as if received on `lo` of an empty namespace.
+    /// Returns the verdict and the changed packet.
     pub(crate) fn try_on(&self, packet: &[u8]) -> (i32, Vec<u8>) {
         self.try_on_super(packet, 0)
     }
@@ -473,8 +477,8 @@ impl Classifier {
             context: context.as_ptr() as u64,
             ..TestRun::default()
         };
-        // SAFETY: the kernel reads `len` bytes of the packet and `context_len` bytes at `context`, and writes at most
-        // `len_out` bytes to `data_out`. All live until the call returns.
+        // SAFETY: the kernel reads `len` bytes of the packet and `context_len` bytes at `context`,
+        // and writes at most `len_out` bytes to `data_out`. All live until the call returns.
         unsafe { bpf(PROG_TEST_RUN, &mut test) }.expect("these tests need root");
         out.truncate(test.len_out as usize);
         (test.verdict as i32, out)
@@ -515,7 +519,8 @@ fn complaint(program: &mut LoadProgram) -> String {
     program.log_level = 1;
     program.log_len = LOG as u32;
     program.log = log.as_mut_ptr() as u64;
-    // SAFETY: as for the first call, and the kernel writes at most `log_len` bytes to the log, which has that length.
+    // SAFETY: as for the first call, and the kernel writes at most `log_len` bytes to the log,
+    // which has that length.
     let again = unsafe { bpf(PROG_LOAD, program) };
     if let Ok(fd) = again {
         drop(descriptor(fd));
@@ -529,7 +534,8 @@ fn complaint(program: &mut LoadProgram) -> String {
 }
 
 /// # Safety
-/// `attributes` has the layout that `command` requires, and its pointers are valid until the call returns.
+/// `attributes` has the layout that `command` requires, and its pointers are valid until the call
+/// returns.
 unsafe fn bpf<T>(command: libc::c_long, attributes: &mut T) -> io::Result<libc::c_long> {
     let mut call = || {
         let at = std::ptr::from_mut(attributes);

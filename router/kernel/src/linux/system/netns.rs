@@ -1,5 +1,5 @@
-//! Network namespaces as descriptors. They are opened once, checked through the descriptor, and entered by separate
-//! threads.
+//! Network namespaces as descriptors. They are opened once, checked through the descriptor, and
+//! entered by separate threads.
 
 use std::fs;
 use std::io;
@@ -44,8 +44,8 @@ pub fn inside<T: Send>(
     })
 }
 
-/// Runs `work` on a new thread and waits for the result. `work` may change the thread's namespace, because the thread
-/// ends with it.
+/// Runs `work` on a new thread and waits for the result. `work` may change the thread's namespace,
+/// because the thread ends with it.
 pub(crate) fn alone<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     std::thread::scope(|scope| match scope.spawn(work).join() {
         Ok(result) => result,
@@ -53,8 +53,9 @@ pub(crate) fn alone<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io:
     })
 }
 
-/// Opens the network namespace of a path or process for attaching. The checks use the opened descriptor: it must be a
-/// network namespace, and neither the host's (that of the calling thread or of process 1) nor one of weft's.
+/// Opens the network namespace of a path or process for attaching. The checks use the opened
+/// descriptor: it must be a network namespace, and neither the host's (that of the calling thread
+/// or of process 1) nor one of weft's.
 pub fn open_netns(target: &Target) -> Result<OwnedFd> {
     let (shown, opened) = match target {
         Target::Netns(path) => (path.clone(), open_path(path)),
@@ -136,7 +137,8 @@ fn open_pid(pid: u32) -> Result<OwnedFd, Refusal> {
         Errno::ENOENT | Errno::ESRCH => Refusal::NoProcess,
         other => refused(other),
     })?;
-    // If the process still runs, `fd` belongs to it. Otherwise its ID may have been reused in the meantime.
+    // If the process still runs, `fd` belongs to it. Otherwise its ID may have been reused in the
+    // meantime.
     let ended = sys::readable(&[process.as_fd()], Some(Duration::ZERO)).map_err(refused)?;
     if ended.first() != Some(&false) {
         return Err(Refusal::NoProcess);

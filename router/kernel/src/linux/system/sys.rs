@@ -1,5 +1,5 @@
-//! System calls for which nix has no safe function. Apart from bpf(2) (`bpf.rs`), this is the only unsafe
-//! code of the crate.
+//! System calls for which nix has no safe function. Apart from bpf(2) (`bpf.rs`), this is the only
+//! unsafe code of the crate.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -34,8 +34,9 @@ pub(crate) fn map_page(file: BorrowedFd<'_>) -> io::Result<&'static Page> {
     if page == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the mapping is page-aligned, as long as `Page`, and never removed. Every bit pattern is a valid integer,
-    // and atomics allow concurrent changes by others. Callers only load, which needs no write access.
+    // SAFETY: the mapping is page-aligned, as long as `Page`, and never removed. Every bit pattern
+    // is a valid integer, and atomics allow concurrent changes by others. Callers only load, which
+    // needs no write access.
     Ok(unsafe { &*page.cast::<Page>() })
 }
 
@@ -84,15 +85,16 @@ pub(crate) fn pidfd_open(pid: u32) -> io::Result<OwnedFd> {
 
 /// Registers a descriptor with the tokio runtime.
 pub(crate) fn awaitable(fd: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an owned descriptor stays open and unchanged until it is dropped, and `AsyncFd` owns it.
+    // SAFETY: an owned descriptor stays open and unchanged until it is dropped, and `AsyncFd` owns
+    // it.
     Ok(unsafe { AsyncFd::register_with_interest(fd, interest)? })
 }
 
 /// Returns the address for a packet socket to send from a device to a MAC.
 pub(crate) fn behind_device(ether_type: u16, device: u32, mac: [u8; 6]) -> io::Result<SockAddr> {
     let device = libc::c_int::try_from(device).map_err(|_| io::ErrorKind::InvalidInput)?;
-    // SAFETY: `SockAddr` zeroes a `sockaddr_storage`, which is large enough and aligned for every address type. The
-    // closure writes a complete `sockaddr_ll` and its length.
+    // SAFETY: `SockAddr` zeroes a `sockaddr_storage`, which is large enough and aligned for every
+    // address type. The closure writes a complete `sockaddr_ll` and its length.
     let ((), address) = unsafe {
         SockAddr::try_init(|storage, length| {
             let address = &mut *storage.cast::<libc::sockaddr_ll>();
@@ -108,8 +110,8 @@ pub(crate) fn behind_device(ether_type: u16, device: u32, mac: [u8; 6]) -> io::R
     Ok(address)
 }
 
-/// Adds a virtio header to the frames of a packet socket (packet(7), `PACKET_VNET_HDR`). It describes incomplete checksums and
-/// merged datagrams.
+/// Adds a virtio header to the frames of a packet socket (packet(7), `PACKET_VNET_HDR`). It
+/// describes incomplete checksums and merged datagrams.
 pub(crate) fn use_virtio_headers(socket: BorrowedFd<'_>) -> io::Result<()> {
     let on: libc::c_int = 1;
     // SAFETY: the descriptor is open during the call, and the pointer and length describe `on`.
@@ -129,12 +131,14 @@ pub(crate) fn use_virtio_headers(socket: BorrowedFd<'_>) -> io::Result<()> {
     }
 }
 
-/// Returns the number of frames that a packet socket has dropped since the last call (packet(7), `PACKET_STATISTICS`).
+/// Returns the number of frames that a packet socket has dropped since the last call (packet(7),
+/// `PACKET_STATISTICS`).
 pub(crate) fn take_dropped_frames(socket: BorrowedFd<'_>) -> io::Result<u32> {
     // `struct tpacket_stats`: received and dropped frames.
     let mut counts = [0_u32; 2];
     let mut length = size_of_val(&counts) as libc::socklen_t;
-    // SAFETY: the descriptor is open during the call. The kernel writes at most `length` bytes, the size of `counts`.
+    // SAFETY: the descriptor is open during the call. The kernel writes at most `length` bytes, the
+    // size of `counts`.
     let result = unsafe {
         libc::getsockopt(
             socket.as_raw_fd(),
@@ -151,8 +155,8 @@ pub(crate) fn take_dropped_frames(socket: BorrowedFd<'_>) -> io::Result<u32> {
     }
 }
 
-/// Waits until one of the descriptors is readable and returns which ones are. A process descriptor is readable when the
-/// process has ended.
+/// Waits until one of the descriptors is readable and returns which ones are. A process descriptor
+/// is readable when the process has ended.
 pub(crate) fn readable(fds: &[BorrowedFd<'_>], timeout: Option<Duration>) -> io::Result<Vec<bool>> {
     let mut polls: Vec<libc::pollfd> = fds
         .iter()
@@ -177,8 +181,8 @@ pub(crate) fn readable(fds: &[BorrowedFd<'_>], timeout: Option<Duration>) -> io:
     Ok(polls.iter().map(|p| p.revents != 0).collect())
 }
 
-/// Makes the kernel process ESP packets that arrive at this UDP socket (udp(7), RFC 3948). Only packets that begin with
-/// four zero bytes can still be read from it.
+/// Makes the kernel process ESP packets that arrive at this UDP socket (udp(7), RFC 3948). Only
+/// packets that begin with four zero bytes can still be read from it.
 pub(crate) fn encapsulate_esp(socket: BorrowedFd<'_>) -> io::Result<()> {
     let kind = UDP_ENCAP_ESPINUDP;
     // SAFETY: the descriptor is open during the call, and the pointer and length describe `kind`.

@@ -8,7 +8,8 @@ fn path(name: &str) -> PathBuf {
     PathBuf::from("/proc/sys").join(name)
 }
 
-/// Returns the value without the newline, or `None` if the kernel has no such setting (or no such device).
+/// Returns the value without the newline, or `None` if the kernel has no such setting (or no such
+/// device).
 pub(crate) fn read(name: &str) -> io::Result<Option<String>> {
     match fs::read_to_string(path(name)) {
         Ok(value) => Ok(Some(value.trim_end().to_owned())),
@@ -57,7 +58,8 @@ pub(crate) fn devices(family: &str) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether the kernel supports IPv6. With `ipv6.disable=1` on its command line, the settings are missing.
+/// Whether the kernel supports IPv6. With `ipv6.disable=1` on its command line, the settings are
+/// missing.
 pub fn ipv6_available() -> bool {
     path("net/ipv6/conf").exists()
 }

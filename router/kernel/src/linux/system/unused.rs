@@ -1,5 +1,6 @@
-//! Detects when a network namespace is no longer in use. A socket keeps its namespace alive, so a process that holds
-//! one on behalf of a container must notice the container's end by other means, and close the socket.
+//! Detects when a network namespace is no longer in use. A socket keeps its namespace alive, so a
+//! process that holds one on behalf of a container must notice the container's end by other means,
+//! and close the socket.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,14 +14,15 @@ use crate::linux::system::sys;
 
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// Returns once only the calling process keeps this namespace alive. Must be called in a tokio runtime.
+/// Returns once only the calling process keeps this namespace alive. Must be called in a tokio
+/// runtime.
 ///
 /// # Errors
 /// `/proc` can't be read or watched.
 pub async fn netns_unused(netns: Arc<OwnedFd>) -> io::Result<()> {
     loop {
-        // poll(2) reports an exceptional condition when the mounts change. The watch starts before the check, so no
-        // change is missed.
+        // poll(2) reports an exceptional condition when the mounts change. The watch starts before
+        // the check, so no change is missed.
         let mounts = sys::awaitable(File::open(MOUNTS)?.into(), Interest::PRIORITY)?;
         let netns = netns.clone();
         match tokio::task::spawn_blocking(move || keeper(netns.as_fd())).await?? {
@@ -57,8 +59,8 @@ fn keeper(netns: BorrowedFd<'_>) -> io::Result<Option<Keeper>> {
     Ok(mounts.lines().any(is_name).then_some(Keeper::Name))
 }
 
-/// Returns a process in the namespace other than the calling one: the first in the order of `/proc`, which is usually
-/// the oldest and outlives the others.
+/// Returns a process in the namespace other than the calling one: the first in the order of
+/// `/proc`, which is usually the oldest and outlives the others.
 pub(crate) fn process_in(netns: BorrowedFd<'_>) -> io::Result<Option<OwnedFd>> {
     let wanted = link_text(netns)?;
     let own = std::process::id();

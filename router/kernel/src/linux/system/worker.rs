@@ -1,5 +1,5 @@
-//! A thread for short tasks in other namespaces. It returns to its own namespace after each task. [`inside`] starts a
-//! new thread for each call, which is too slow for frequent tasks.
+//! A thread for short tasks in other namespaces. It returns to its own namespace after each task.
+//! [`inside`] starts a new thread for each call, which is too slow for frequent tasks.
 //!
 //! [`inside`]: crate::linux::system::netns::inside
 
@@ -31,10 +31,11 @@ impl NetnsWorker {
         Ok(Self(orders))
     }
 
-    /// Queues `work` to run inside a namespace. It receives an error if the namespace can't be entered. It must be
-    /// short, because later tasks wait for it.
+    /// Queues `work` to run inside a namespace. It receives an error if the namespace can't be
+    /// entered. It must be short, because later tasks wait for it.
     pub fn run_in(&self, netns: Arc<OwnedFd>, work: impl FnOnce(io::Result<()>) + Send + 'static) {
-        // If the thread has ended, the task is dropped, together with any channel that the caller waits on.
+        // If the thread has ended, the task is dropped, together with any channel that the caller
+        // waits on.
         let _ = self.0.send((netns, Box::new(work)));
     }
 }

@@ -99,7 +99,8 @@ pub struct ConnectionCounters {
 }
 
 impl WeftNetns {
-    /// Makes the kernel count the traffic of all new connections. Packets no longer bypass connection tracking.
+    /// Makes the kernel count the traffic of all new connections. Packets no longer bypass
+    /// connection tracking.
     ///
     /// # Errors
     /// The kernel refuses a setting or a rule.
@@ -158,9 +159,9 @@ fn switch(value: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns a chain that makes the kernel track all TCP connections. weft's filter exempts connections within a network
-/// from tracking (`notrack`), but this has no effect on packets that already have a conntrack zone. So this chain
-/// assigns the default zone before.
+/// Returns a chain that makes the kernel track all TCP connections. weft's filter exempts
+/// connections within a network from tracking (`notrack`), but this has no effect on packets that
+/// already have a conntrack zone. So this chain assigns the default zone before.
 fn tracking(plan: &AddressPlan) -> String {
     let (range, range6) = (plan.range, plan.range6());
     format!(
@@ -189,8 +190,8 @@ impl ConnectionCounters {
         Ok(())
     }
 
-    /// Passes the connections that have ended since the last call to `take`, without waiting. Returns false if some are
-    /// missing because the buffer was full.
+    /// Passes the connections that have ended since the last call to `take`, without waiting.
+    /// Returns false if some are missing because the buffer was full.
     ///
     /// # Errors
     /// The kernel's notifications can't be read.
@@ -220,8 +221,8 @@ fn now() -> Duration {
         .unwrap_or_default()
 }
 
-/// Timeouts of connection tracking. The kernel reports the remaining time of a connection; the difference is the time
-/// since its last packet.
+/// Timeouts of connection tracking. The kernel reports the remaining time of a connection; the
+/// difference is the time since its last packet.
 #[derive(Clone, Debug, Default)]
 struct Timeouts {
     tcp: [Duration; TCP_STATES.len()],

@@ -1,10 +1,11 @@
-//! Sizes of the maps in [`crate::linux::tables::services`]. A map without a size grows while it is filled and copies
-//! all its elements each time: adding 300,000 elements at once takes four times as long as with the right size.
+//! Sizes of the maps in [`crate::linux::tables::services`]. A map without a size grows while it is
+//! filled and copies all its elements each time: adding 300,000 elements at once takes four times
+//! as long as with the right size.
 
 /// Maps with up to this many elements have no size and grow on demand.
 const MAX_UNSIZED: usize = 25_000;
-/// Minimum size. A host that joins the cluster learns of services one after the other, so a map with many elements soon
-/// has more. This is enough for 10,000 services and takes 4 MB when empty.
+/// Minimum size. A host that joins the cluster learns of services one after the other, so a map
+/// with many elements soon has more. This is enough for 10,000 services and takes 4 MB when empty.
 const MIN_SIZE: usize = 350_000;
 
 /// Size of each map, in elements. `None` if it grows on demand.

@@ -56,7 +56,8 @@ pub fn apply(place: Where<'_>, wanted: &Table) -> Result<()> {
     Ok(())
 }
 
-/// Checks in a temporary namespace whether this host's nft supports the filter of the `vxlan` carrier.
+/// Checks in a temporary namespace whether this host's nft supports the filter of the `vxlan`
+/// carrier.
 ///
 /// # Errors
 /// nftables is older than 1.0.1.
@@ -73,10 +74,11 @@ pub fn vxlan_available() -> io::Result<()> {
     })
 }
 
-/// Whether the host's part of the `vxlan` carrier's filter is complete. While it is not, the carrier must be down.
+/// Whether the host's part of the `vxlan` carrier's filter is complete. While it is not, the
+/// carrier must be down.
 pub fn guards_vxlan(host: &Host) -> Result<bool> {
-    // While the table is being replaced, the list may lack rules that exist before and after. So a second attempt
-    // decides.
+    // While the table is being replaced, the list may lack rules that exist before and after. So a
+    // second attempt decides.
     host.run(|| Ok(vxlan_chains_stand()? || vxlan_chains_stand()?))?
         .map_err(|error: io::Error| error)
         .doing(|| "read the filter for VXLAN".into())
@@ -92,8 +94,9 @@ fn vxlan_chains_stand() -> io::Result<bool> {
     Ok(true)
 }
 
-/// Returns how many packets the `vxlan` carrier has received from each MAC, including those on the fast path. With
-/// [`count_vxlan`], the counters are permanent. Otherwise they restart when the table of weft's namespace is replaced.
+/// Returns how many packets the `vxlan` carrier has received from each MAC, including those on the
+/// fast path. With [`count_vxlan`], the counters are permanent. Otherwise they restart when the
+/// table of weft's namespace is replaced.
 pub fn vxlan_received(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], u64>> {
     let counted = netns.run(|| {
         let all = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::RECEIVED)?;
@@ -113,8 +116,8 @@ pub fn vxlan_received(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], u64>> {
     Ok(by_mac.collect())
 }
 
-/// Starts to count the traffic of the `vxlan` carrier by these MACs. Existing counters are kept. The devices must
-/// exist. This needs hooks for outgoing packets (Linux 5.16).
+/// Starts to count the traffic of the `vxlan` carrier by these MACs. Existing counters are kept.
+/// The devices must exist. This needs hooks for outgoing packets (Linux 5.16).
 pub fn count_vxlan(
     netns: &WeftNetns,
     devices: &BTreeSet<&'static str>,
@@ -156,7 +159,8 @@ pub fn vxlan_traffic(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], CarrierTraff
     Ok(traffic)
 }
 
-/// Returns the containers that recently exceeded the limit of connections, with the number of packets dropped since.
+/// Returns the containers that recently exceeded the limit of connections, with the number of
+/// packets dropped since.
 pub fn over_connection_limit(netns: &WeftNetns) -> Result<Vec<(IpAddr, u64)>> {
     let read = |set: &&str| nfnetlink::counted(TableFamily::Inet, NFT_TABLE, set);
     let counted = netns.run(|| CROWDED.iter().map(read).collect::<io::Result<Vec<_>>>())?;

@@ -26,8 +26,8 @@ pub struct UnmatchedFlow {
 }
 
 impl WeftNetns {
-    /// Returns these connections of this host's containers, with the number of their first packets. The numbers restart when
-    /// the table is replaced.
+    /// Returns these connections of this host's containers, with the number of their first packets.
+    /// The numbers restart when the table is replaced.
     pub fn unmatched(&self) -> Result<Vec<(UnmatchedFlow, u64)>> {
         let read = |set: &&str| nfnetlink::counted(TableFamily::Inet, NFT_TABLE, set);
         let counted = self.run(|| UNMATCHED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
@@ -59,7 +59,8 @@ impl WeftNetns {
         Ok(())
     }
 
-    /// Returns the cluster addresses and TCP ports of recent connections to this host's outside targets.
+    /// Returns the cluster addresses and TCP ports of recent connections to this host's outside
+    /// targets.
     pub fn requested_ports(&self) -> Result<Vec<SocketAddr>> {
         let read = |set: &&str| nfnetlink::keys(TableFamily::Inet, NFT_TABLE, set);
         let keys = self.run(|| REQUESTED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
@@ -74,7 +75,8 @@ impl WeftNetns {
         Ok(keys.into_iter().flatten().filter_map(parse).collect())
     }
 
-    /// Returns the addresses to which containers may connect by this name outside of the cluster. An earlier daemon left them.
+    /// Returns the addresses to which containers may connect by this name outside of the cluster.
+    /// An earlier daemon left them.
     pub fn addresses_of(&self, name: &Domain) -> Result<BTreeSet<IpAddr>> {
         let sets = [4, 6].map(|version| format!("{}{version}", name_set(name)));
         let read = |set: &String| nfnetlink::keys(TableFamily::Inet, NFT_TABLE, set);

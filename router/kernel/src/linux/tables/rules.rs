@@ -37,15 +37,16 @@ struct Fingerprint {
 }
 
 impl Rules {
-    /// Brings the table to the union of these parts in one transaction. If the table is intact, only differences are sent, so
-    /// that counters of unchanged rules continue. If another program has changed a rule or a set, or the state is
-    /// unknown, the whole table is replaced.
+    /// Brings the table to the union of these parts in one transaction. If the table is intact,
+    /// only differences are sent, so that counters of unchanged rules continue. If another program
+    /// has changed a rule or a set, or the state is unknown, the whole table is replaced.
     ///
     /// # Errors
     /// nft can't be run or refuses the table. The table is unchanged.
     pub fn reconcile(&mut self, place: Where<'_>, parts: &[&Table]) -> Result<()> {
         let generation = generation(place)?;
-        // The state is unknown until everything succeeds. After a failure, the next call replaces the whole table.
+        // The state is unknown until everything succeeds. After a failure, the next call replaces
+        // the whole table.
         let last = self.last.take();
         let is_intact = last
             .as_ref()
@@ -97,12 +98,13 @@ impl Applied {
         if self.fingerprint.handles.is_empty() {
             return false;
         }
-        // The table is only read if something has changed since. With a thousand services, reading takes tens of
-        // milliseconds.
+        // The table is only read if something has changed since. With a thousand services, reading
+        // takes tens of milliseconds.
         if generation == self.generation {
             return true;
         }
-        // During a change by others, the list may lack rules that exist before and after. So a second attempt decides.
+        // During a change by others, the list may lack rules that exist before and after. So a
+        // second attempt decides.
         let sets: Vec<&str> = self
             .fingerprint
             .sets
@@ -148,8 +150,8 @@ fn hash(mut elements: Vec<Vec<u8>>) -> u64 {
     hasher.finish()
 }
 
-/// Applies only the differences. Returns false if that is not possible, or if the kernel refuses it because a set has
-/// changed.
+/// Applies only the differences. Returns false if that is not possible, or if the kernel refuses it
+/// because a set has changed.
 fn change(place: Where<'_>, parts: Vec<Table>, wanted: &Table) -> Result<bool> {
     let mut old = Table::default();
     parts.into_iter().for_each(|part| old.add(part));

@@ -1,9 +1,10 @@
-//! Balances connections to services with a table in weft's namespace. Each new connection needs two map look-ups,
-//! whatever the number of services. A change only sends the differing elements, in one transaction.
+//! Balances connections to services with a table in weft's namespace. Each new connection needs two
+//! map look-ups, whatever the number of services. A change only sends the differing elements, in
+//! one transaction.
 //!
-//! nft(8) would need a chain and maps for each service. For 10,000 services that takes minutes to load, because the
-//! kernel scans all sets of a table whenever it adds one. nft(8) also can't share a map between IPv4 and IPv6, which
-//! halves the elements.
+//! nft(8) would need a chain and maps for each service. For 10,000 services that takes minutes to
+//! load, because the kernel scans all sets of a table whenever it adds one. nft(8) also can't share
+//! a map between IPv4 and IPv6, which halves the elements.
 //!
 //! | map | key | value |
 //! |---|---|---|
@@ -64,9 +65,9 @@ const BEHIND_LB_NAT: i32 = -100 + 10;
 
 /// Returns the number of a 4-byte register. The first four are used for comparisons.
 ///
-/// nft(8) refuses to list a whole ruleset if it can't determine the type of a register: that of a hash result, or all
-/// but the first that a map look-up fills. So slot numbers are shifted by one bit, and registers that a map fills are
-/// loaded with a constant before. nft can list both.
+/// nft(8) refuses to list a whole ruleset if it can't determine the type of a register: that of a
+/// hash result, or all but the first that a map look-up fills. So slot numbers are shifted by one
+/// bit, and registers that a map fills are loaded with a constant before. nft can list both.
 const fn word(number: u32) -> u32 {
     8 + number
 }
@@ -138,10 +139,12 @@ pub struct ServiceMap {
     pub plan: AddressPlan,
     /// Whether services also have IPv6 addresses.
     pub ipv6: bool,
-    /// Seed of the hash that chooses a slot from a client's address and port. All hosts use the same one.
+    /// Seed of the hash that chooses a slot from a client's address and port. All hosts use the
+    /// same one.
     pub seed: u32,
-    /// Mark bits that `inet weft` sets on the first packet of a connection that may be for a service. Packets without
-    /// them are not translated. So a table that an older version of weft finds and ignores has no effect.
+    /// Mark bits that `inet weft` sets on the first packet of a connection that may be for a
+    /// service. Packets without them are not translated. So a table that an older version of weft
+    /// finds and ignores has no effect.
     pub asks_vip: u32,
     /// The same for connections from containers to the host's own addresses.
     pub asks_host: u32,
@@ -179,13 +182,15 @@ impl ServiceMap {
 }
 
 impl ServiceTable {
-    /// Updates the table. Only the differences to the last known state are sent, or the whole table if another program
-    /// has changed it. This takes one transaction, or several if the process may not send that much at once.
+    /// Updates the table. Only the differences to the last known state are sent, or the whole table
+    /// if another program has changed it. This takes one transaction, or several if the process may
+    /// not send that much at once.
     ///
     /// # Errors
     /// The kernel refuses the change. The table is unchanged.
     pub fn reconcile(&mut self, place: Where<'_>, service_map: &Arc<ServiceMap>) -> Result<()> {
-        // The state is unknown until everything succeeds. After a failure, the next call replaces the whole table.
+        // The state is unknown until everything succeeds. After a failure, the next call replaces
+        // the whole table.
         let last = self.last.take();
         let was_applied = last.is_some();
         let subscription = match place {
@@ -217,14 +222,14 @@ impl ServiceTable {
 }
 
 impl Applied {
-    /// Whether the table is as last applied. The slots are not checked: with 10,000 services there are 300,000, and the
-    /// kernel takes seconds to list them.
+    /// Whether the table is as last applied. The slots are not checked: with 10,000 services there
+    /// are 300,000, and the kernel takes seconds to list them.
     fn is_intact(&self, generation: u32) -> io::Result<bool> {
         if generation == self.generation {
             return Ok(true);
         }
-        // During a change by others, the list may lack elements that exist before and after. So a second attempt
-        // decides.
+        // During a change by others, the list may lack elements that exist before and after. So a
+        // second attempt decides.
         Ok(self.matches_kernel()? || self.matches_kernel()?)
     }
 
@@ -246,7 +251,8 @@ fn handles() -> io::Result<Vec<u64>> {
     nfnetlink::handles(TableFamily::Inet, TABLE, None)
 }
 
-/// Updates the table in the calling thread's namespace, starting from `last` if that state is known to be intact.
+/// Updates the table in the calling thread's namespace, starting from `last` if that state is known
+/// to be intact.
 fn apply(
     mut last: Option<Applied>,
     generation: u32,
@@ -472,8 +478,9 @@ fn filled_by_maps(words: &[u32]) -> Vec<u8> {
         .collect()
 }
 
-/// Builds the rule that chooses a slot and translates the destination. `front` loads the service's key. The hash is
-/// nft's `jhash ip saddr . tcp sport mod N`, which hosts with older versions of weft also use.
+/// Builds the rule that chooses a slot and translates the destination. `front` loads the service's
+/// key. The hash is nft's `jhash ip saddr . tcp sport mod N`, which hosts with older versions of
+/// weft also use.
 fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]) -> Vec<u8> {
     let (family, source, length) = if is_v4 {
         (NFPROTO_IPV4, 12, 4)

@@ -1,5 +1,5 @@
-//! A client, a host, weft's namespace, three containers and two peers. Each is a network namespace that is deleted when
-//! dropped.
+//! A client, a host, weft's namespace, three containers and two peers. Each is a network namespace
+//! that is deleted when dropped.
 //!
 //! ```text
 //! c 192.0.2.9 --- h 192.0.2.1 --(weft0|wh0)-- d --(wv0..2|eth0)-- b0 b1 b2  10.32.0.10 .11 .12
@@ -61,8 +61,8 @@ impl Ns {
         ns
     }
 
-    /// Runs lines of `ip -batch`. Lines that begin with `-4` or `-6` are run separately, because `ip` only accepts
-    /// these options for a whole batch.
+    /// Runs lines of `ip -batch`. Lines that begin with `-4` or `-6` are run separately, because
+    /// `ip` only accepts these options for a whole batch.
     fn ip(&self, lines: &str) {
         let rest = |prefix: &str| -> String {
             let found = lines.lines().filter_map(|l| l.strip_prefix(prefix));
@@ -128,7 +128,8 @@ impl Ns {
             .expect("a connection")
     }
 
-    /// Replies with `name` and the client's address to all requests at `port`, over UDP and TCP, until the test ends.
+    /// Replies with `name` and the client's address to all requests at `port`, over UDP and TCP,
+    /// until the test ends.
     pub(crate) fn serve(&self, name: &'static str, port: u16) {
         let (tcp, udp) = self.run(move || {
             let any = SocketAddr::from(([0u16; 8], port));

@@ -235,8 +235,8 @@ impl Cluster {
         self.uplink(packet)
     }
 
-    /// Sends the packet on the network between the hosts. The host with the destination address may forward it to the
-    /// cluster.
+    /// Sends the packet on the network between the hosts. The host with the destination address may
+    /// forward it to the cluster.
     fn uplink(&self, packet: Packet) -> End {
         let has_it = |host: &Host| host.view.me().unwrap().host_addrs.contains(&packet.to);
         let Some(at) = self.hosts.iter().position(has_it) else {
@@ -285,7 +285,8 @@ fn first(from: IpAddr, to: IpAddr, traffic: Traffic) -> Packet {
     }
 }
 
-/// Returns the packet as it arrives in the next namespace, whose connection tracking does not know it.
+/// Returns the packet as it arrives in the next namespace, whose connection tracking does not know
+/// it.
 fn arriving(packet: Packet, device: &str, mac: [u8; 6]) -> Packet {
     Packet {
         source_mac: mac_text(mac),

@@ -1,5 +1,5 @@
-//! Evaluates a table of rules for the first packet of a connection, as nftables(8) specifies. It supports the
-//! expressions that weft writes, and panics at any other.
+//! Evaluates a table of rules for the first packet of a connection, as nftables(8) specifies. It
+//! supports the expressions that weft writes, and panics at any other.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -192,8 +192,9 @@ impl Table {
         })
     }
 
-    /// Evaluates `dnat ip to ADDRESS`, `dnat ip to ADDRESS:PORT`, `dnat ip to KEYS map @MAP : PORT`, and `dnat ip to
-    /// jhash KEYS mod N seed S map { SLOT : ADDRESS } : PORT`.
+    /// Evaluates `dnat ip to ADDRESS`, `dnat ip to ADDRESS:PORT`,
+    /// `dnat ip to KEYS map @MAP : PORT`, and
+    /// `dnat ip to jhash KEYS mod N seed S map { SLOT : ADDRESS } : PORT`.
     fn translate(&self, words: &mut Words<'_>, packet: &mut Packet) -> Next {
         let is_destination = words.next() == "dnat";
         if (words.next() == "ip") != packet.from.is_ipv4() {
@@ -377,8 +378,8 @@ impl<'a> Words<'a> {
         self.words[self.at..].join(" ")
     }
 
-    /// Whether the rest of the rule only sets marks, zones or the segment size, or matches a mark, which a first packet
-    /// never has.
+    /// Whether the rest of the rule only sets marks, zones or the segment size, or matches a mark,
+    /// which a first packet never has.
     fn is_remark(&self) -> bool {
         let rest = self.rest();
         let begins = [

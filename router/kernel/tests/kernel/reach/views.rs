@@ -25,8 +25,9 @@ pub(crate) const HOSTS: u8 = 4;
 pub(crate) const PORTS: [u16; 2] = [80, 53];
 pub(crate) const HOST_PORTS: [u16; 3] = [8000, 8001, 22];
 
-/// Generates the first host's view of a cluster with containers on these hosts. As after a network partition, networks
-/// may exist twice or overlap, and services may share a VIP or a published port. One host may be down.
+/// Generates the first host's view of a cluster with containers on these hosts. As after a network
+/// partition, networks may exist twice or overlap, and services may share a VIP or a published
+/// port. One host may be down.
 pub(crate) fn views(hosts: RangeInclusive<u8>) -> impl Strategy<Value = View> {
     let container = (hosts, 0..5_u8, 0..2_u8, 0..3_usize);
     let block = (1..5_u8, 0..16_u8, prop::sample::select(vec![16_u8, 17, 20]));
@@ -130,7 +131,8 @@ const SERVERS: [&str; 15] = [
     "network=default:80",
 ];
 
-/// Returns another host's view of the same cluster. Each host has its own numbers and paths for its peers.
+/// Returns another host's view of the same cluster. Each host has its own numbers and paths for its
+/// peers.
 pub(crate) fn seen_by(view: &View, host: u8) -> View {
     let mut view = view.clone();
     view.me = node(host);

@@ -11,8 +11,8 @@ use crate::objects::BoundName;
 const MAX_NAME: usize = 253;
 const MAX_LABEL: usize = 63;
 
-/// A name of at least two labels in lower case, such as `a_b.example.com`, or all names below one, such as `*.example.com`.
-/// Unlike in the cluster's names, an underscore differs from a hyphen.
+/// A name of at least two labels in lower case, such as `a_b.example.com`, or all names below one,
+/// such as `*.example.com`. Unlike in the cluster's names, an underscore differs from a hyphen.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Domain(String);

@@ -1,6 +1,7 @@
 //! The two ends of a rule, and their text.
 //!
-//! INVARIANT: a text that 0.3.0 accepts keeps its meaning. New forms use only texts that it refuses.
+//! INVARIANT: a text that 0.3.0 accepts keeps its meaning. New forms use only texts that it
+//! refuses.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,7 +24,8 @@ const HOST: &str = "@host/";
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Selector {
-    /// Containers of this name, and those of the service of this name. As a destination also an added or an outside name.
+    /// Containers of this name, and those of the service of this name. As a destination also an
+    /// added or an outside name.
     Name(BoundName),
     Label(String, String),
     Network(NetworkName),
@@ -31,17 +33,20 @@ pub enum Selector {
     Outside(IpNet),
     /// Containers that meet all of these conditions, such as `web,network=blue`.
     All(BTreeSet<Selector>),
-    /// A name that [`Self::Name`] can't hold: a wildcard, or one with an underscore. Only a destination.
+    /// A name that [`Self::Name`] can't hold: a wildcard, or one with an underscore. Only a
+    /// destination.
     Domain(Domain),
     /// Public addresses. Only a destination.
     Internet,
     /// The programs of a host. Only a destination.
     Host(NodeName),
-    /// Containers of networks that are neither internal nor enforced. weft adds this condition itself; it is never parsed.
+    /// Containers of networks that are neither internal nor enforced. weft adds this condition
+    /// itself; it is never parsed.
     Unrestricted,
 }
 
-/// Destinations and their ports, such as `db:5432`, `dns:53/udp`, `203.0.113.0/24:443`, or `db` for all traffic.
+/// Destinations and their ports, such as `db:5432`, `dns:53/udp`, `203.0.113.0/24:443`, or `db` for
+/// all traffic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Servers {
@@ -50,7 +55,8 @@ pub struct Servers {
     pub ports: Option<Span>,
 }
 
-/// Destinations with a list of ports, such as `@internet:80,443`. Each port becomes a rule of its own.
+/// Destinations with a list of ports, such as `@internet:80,443`. Each port becomes a rule of its
+/// own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServersByPort(pub Vec<Servers>);
 
@@ -123,7 +129,8 @@ impl Selector {
         }
     }
 
-    /// Whether no container can meet both conditions, or two names were probably meant as alternatives.
+    /// Whether no container can meet both conditions, or two names were probably meant as
+    /// alternatives.
     fn excludes(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Name(_), Self::Name(_)) | (Self::Network(_), Self::Network(_)) => true,
@@ -310,8 +317,8 @@ impl fmt::Display for Servers {
     }
 }
 
-/// Reads a container's [`ALLOW_FROM_LABEL`](super::ALLOW_FROM_LABEL): the clients, each with the container's ports that it may
-/// use. Here a comma separates clients.
+/// Reads a container's [`ALLOW_FROM_LABEL`](super::ALLOW_FROM_LABEL): the clients, each with the
+/// container's ports that it may use. Here a comma separates clients.
 pub fn read_allow_from(text: &str) -> Result<Vec<(Selector, Option<Span>)>, RuleError> {
     let parts = text.split(',').map(str::trim);
     let read = parts.filter(|part| !part.is_empty()).map(|part| {

@@ -11,7 +11,8 @@ use crate::Proto;
 
 /// Longest text of a check in bytes. It shares a record of 1,000 bytes with the description.
 const MAX_CHECK: usize = 200;
-/// Allowed time between two checks: shorter intervals cause load, longer ones report failures too late.
+/// Allowed time between two checks: shorter intervals cause load, longer ones report failures too
+/// late.
 const INTERVAL_MS: std::ops::RangeInclusive<u32> = 200..=3_600_000;
 const DEFAULT_INTERVAL_MS: u32 = 5_000;
 const DEFAULT_TIMEOUT_MS: u32 = 2_000;
@@ -24,7 +25,8 @@ pub enum Check {
     None,
     /// The backend accepts a TCP connection.
     Tcp,
-    /// The backend answers a request for this path with this status, or with any from 200 to 399 if there is none.
+    /// The backend answers a request for this path with this status, or with any from 200 to 399 if
+    /// there is none.
     Http {
         /// Use TLS, without verifying the certificate.
         tls: bool,
@@ -152,8 +154,8 @@ impl HealthCheck {
         }
     }
 
-    /// Port of the backends that is checked: the first port, or the lowest one if there are port ranges, because publishing
-    /// a part of a range splits it.
+    /// Port of the backends that is checked: the first port, or the lowest one if there are port
+    /// ranges, because publishing a part of a range splits it.
     pub fn asks_port(&self, ports: &[ServicePort]) -> Option<u16> {
         let tcp = || ports.iter().filter(|port| port.proto == Proto::Tcp);
         let has_row = tcp().any(|port| port.count > 1);

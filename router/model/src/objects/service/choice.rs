@@ -21,7 +21,8 @@ pub(super) const MAX_AFFINITY_SECS: u32 = 7 * 24 * 3600;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Choice {
-    /// Time in seconds for which a client returns to the backend that it used last; 0 for no affinity.
+    /// Time in seconds for which a client returns to the backend that it used last; 0 for no
+    /// affinity.
     #[serde(skip_serializing_if = "is_none")]
     pub affinity_secs: u32,
     /// Which backends are preferred.
@@ -56,8 +57,8 @@ pub enum Prefer {
 }
 
 impl Service {
-    /// Weight of a backend. A weight for another of its names takes precedence over one for the service's name, which all
-    /// backends that are selected by name have in common.
+    /// Weight of a backend. A weight for another of its names takes precedence over one for the
+    /// service's name, which all backends that are selected by name have in common.
     pub fn weight(&self, endpoint: &Endpoint) -> u16 {
         let weights = self.spec.choice.as_ref().map(|choice| &choice.weights);
         let (general, own): (Vec<_>, Vec<_>) =

@@ -1,9 +1,9 @@
-//! Host ports that single containers publish, as with `docker run -p`. They are stored in a label of the endpoint: so all
-//! versions keep them, and they are removed with the container.
+//! Host ports that single containers publish, as with `docker run -p`. They are stored in a label
+//! of the endpoint: so all versions keep them, and they are removed with the container.
 //!
-//! Containers that publish the same ports share them if they have a name in common and belong to the same compose project (or
-//! to none). Each such group becomes a service without a record. All these services have one virtual address, which no
-//! endpoint and no other service can have.
+//! Containers that publish the same ports share them if they have a name in common and belong to
+//! the same compose project (or to none). Each such group becomes a service without a record. All
+//! these services have one virtual address, which no endpoint and no other service can have.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,7 +17,8 @@ use crate::{Label, NodeId, Proto};
 
 /// Label with these ports, separated by commas.
 pub const PUBLISH_LABEL: &str = "weft.publish";
-/// Most ports that one container may publish, without ranges that keep their numbers. Each of those counts as one.
+/// Most ports that one container may publish, without ranges that keep their numbers. Each of those
+/// counts as one.
 const MAX: usize = 256;
 
 /// Consecutive host ports that are forwarded to as many ports of a container.
@@ -125,8 +126,8 @@ pub fn read_container_ports(label: &str) -> Result<Vec<ContainerPorts>, String> 
     Ok(ports)
 }
 
-/// Text of the label. Container engines list each port of a range, some of them the last one first, so consecutive ports are
-/// merged again.
+/// Text of the label. Container engines list each port of a range, some of them the last one first,
+/// so consecutive ports are merged again.
 pub fn write_container_ports(ports: &[ContainerPorts]) -> String {
     let mut rows: Vec<ContainerPorts> = Vec::new();
     for port in ports {
@@ -197,8 +198,9 @@ impl ContainerPorts {
     }
 }
 
-/// Returns the published ports of each container. A range is split where that of a container with the same name begins or ends,
-/// because engines don't distinguish a range from consecutive single ports.
+/// Returns the published ports of each container. A range is split where that of a container with
+/// the same name begins or ends, because engines don't distinguish a range from consecutive single
+/// ports.
 fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
     let mut whole = Vec::new();
     let mut ends: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
@@ -292,8 +294,9 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     groups.collect()
 }
 
-/// Services for these ports. If two groups want the same host port, the first one gets it. Containers of this host come first,
-/// because users expect a port on the host where they started the container.
+/// Services for these ports. If two groups want the same host port, the first one gets it.
+/// Containers of this host come first, because users expect a port on the host where they started
+/// the container.
 pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]) -> Vec<Service> {
     let mut taken = Taken::default();
     let service = |Group {
@@ -303,7 +306,8 @@ pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]
                        project,
                        ports,
                    }| {
-        // Each host has its own loopback addresses, so these ports are published only on the container's host.
+        // Each host has its own loopback addresses, so these ports are published only on the
+        // container's host.
         let is_loopback = |ports: &ContainerPorts| ports.addr.is_some_and(|ip| ip.is_loopback());
         let prefer = if ports.iter().all(is_loopback) {
             Prefer::Local
@@ -346,7 +350,8 @@ pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]
 struct Taken(BTreeMap<(Proto, u16), u16>);
 
 impl Taken {
-    /// Reserves `count` consecutive ports: those from `preferred` on if they are free, else the highest free ones.
+    /// Reserves `count` consecutive ports: those from `preferred` on if they are free, else the
+    /// highest free ones.
     fn take(&mut self, proto: Proto, preferred: u16, count: u16) -> Option<u16> {
         let more = count.saturating_sub(1);
         let is_preferred_free = self

@@ -1,6 +1,6 @@
-//! Services that are declared by labels of containers: `weft.service` names the service, `weft.ports` lists its ports and
-//! `weft.check` is its health check. All containers with the label, on any host, are its backends. The service exists as long
-//! as one of them does.
+//! Services that are declared by labels of containers: `weft.service` names the service,
+//! `weft.ports` lists its ports and `weft.check` is its health check. All containers with the
+//! label, on any host, are its backends. The service exists as long as one of them does.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::{Label, ServiceName};
 
 /// Label with the name of the service.
 pub const SERVICE_LABEL: &str = "weft.service";
-/// Label with its ports: `80`, `53/udp`, `8000-8010`, or `8080:80` to publish port 80 as 8080 on the hosts.
+/// Label with its ports: `80`, `53/udp`, `8000-8010`, or `8080:80` to publish port 80 as 8080 on
+/// the hosts.
 pub const PORTS_LABEL: &str = "weft.ports";
 
 /// Label with its [`Check`].
@@ -64,8 +65,8 @@ pub fn declared_check(endpoints: &[Endpoint], service: &ServiceName) -> Option<C
 }
 
 impl Endpoint {
-    /// Returns a stand-in for a service with the check of a container that declares no service. The check uses the first port of
-    /// `weft.ports`, or else the first published one.
+    /// Returns a stand-in for a service with the check of a container that declares no service. The
+    /// check uses the first port of `weft.ports`, or else the first published one.
     pub fn own_check(&self) -> Option<Service> {
         let check: Check = self.labels.get(CHECK_LABEL)?.parse().ok()?;
         let ports = [PORTS_LABEL, PUBLISH_LABEL]

@@ -93,7 +93,8 @@ impl ServicePort {
         Span::new(self.proto, self.port, self.count)
     }
 
-    /// Whether ports have the same numbers on all sides, so that one rule is enough for the whole range.
+    /// Whether ports have the same numbers on all sides, so that one rule is enough for the whole
+    /// range.
     pub(super) fn is_even(&self) -> bool {
         self.target == self.port && self.publish.iter().all(|at| at.port == self.port)
     }
@@ -127,8 +128,8 @@ impl ServicePort {
     }
 }
 
-/// Ports of a virtual address that one rule forwards to the backends: a single port, or a range with the same numbers on all
-/// sides.
+/// Ports of a virtual address that one rule forwards to the backends: a single port, or a range
+/// with the same numbers on all sides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardedPorts {
     pub proto: Proto,
@@ -140,7 +141,8 @@ pub struct ForwardedPorts {
     pub count: u16,
 }
 
-/// Ports where hosts listen for a service: a single port or a range. In the order of this type, single ports come first.
+/// Ports where hosts listen for a service: a single port or a range. In the order of this type,
+/// single ports come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Published {
     /// Number of ports.
@@ -264,8 +266,8 @@ pub(super) fn published(
     })
 }
 
-/// Publishes a container's ports that are part of these. A range is split if only a part of it is published. Returns false if
-/// `ports` doesn't contain all of them.
+/// Publishes a container's ports that are part of these. A range is split if only a part of it is
+/// published. Returns false if `ports` doesn't contain all of them.
 pub fn publish_at(ports: &mut Vec<ServicePort>, requested: ContainerPorts) -> bool {
     let wanted = Span::new(requested.proto, requested.target, requested.count);
     let mut found = 0;

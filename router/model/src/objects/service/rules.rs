@@ -166,8 +166,8 @@ impl ServiceSpec {
         Ok(())
     }
 
-    /// Checks that no container publishes a host port that is new to this service (`old` is its present state). Ports that
-    /// are forwarded to the same containers anyway are allowed.
+    /// Checks that no container publishes a host port that is new to this service (`old` is its
+    /// present state). Ports that are forwarded to the same containers anyway are allowed.
     pub fn check_containers<'a>(
         &self,
         old: Option<&ServiceSpec>,
@@ -208,8 +208,8 @@ impl ServiceSpec {
         spans
     }
 
-    /// Result of applying this update to `old`: optional fields that it doesn't contain stay as they are, and empty ones are
-    /// removed.
+    /// Result of applying this update to `old`: optional fields that it doesn't contain stay as
+    /// they are, and empty ones are removed.
     pub fn over(self, old: Option<&ServiceSpec>) -> Self {
         let description = || old?.description.clone();
         let description = self.description.or_else(description);

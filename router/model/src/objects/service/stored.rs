@@ -20,8 +20,8 @@ pub type Birth = (Stamp, [u8; 8]);
 
 /// The record of a service (kind 4).
 ///
-/// INVARIANT: its fields stay as they are. Versions that can't decode the record don't show the service, so users could create
-/// a second one with the same name.
+/// INVARIANT: its fields stay as they are. Versions that can't decode the record don't show the
+/// service, so users could create a second one with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRecord {
     pub name: ServiceName,
@@ -38,7 +38,8 @@ impl ServiceRecord {
     }
 }
 
-/// Protocol, service port, backend port, and the address and port of the hosts for each place where it is published.
+/// Protocol, service port, backend port, and the address and port of the hosts for each place where
+/// it is published.
 type PortRecord = (Proto, u16, u16, Vec<(Option<IpAddr>, u16)>);
 
 /// Like [`PortRecord`], with the number of ports after the backend port.
@@ -47,23 +48,26 @@ type RangeRecord = (Proto, u16, u16, u16, Vec<(Option<IpAddr>, u16)>);
 /// Most ports in the record of a service. The first release allows no more and has no ranges.
 const PORTS_OF_RECORD: usize = 16;
 
-/// Fields of a service that aren't in its record (kind 11). Versions that don't know this kind keep it and pass it on.
+/// Fields of a service that aren't in its record (kind 11). Versions that don't know this kind keep
+/// it and pass it on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceExtras {
     pub name: ServiceName,
-    /// Creation of the service that this belongs to. A new service with the same name doesn't inherit it, whoever removed
-    /// the old one.
+    /// Creation of the service that this belongs to. A new service with the same name doesn't
+    /// inherit it, whoever removed the old one.
     pub of: Birth,
     description: String,
     health: Option<StoredCheck>,
-    /// Ports that don't fit in the service's record. Versions that don't know them don't serve them.
+    /// Ports that don't fit in the service's record. Versions that don't know them don't serve
+    /// them.
     ports: Vec<RangeRecord>,
     choice: StoredChoice,
     /// Whether backends get a PROXY protocol header.
     proxy: bool,
     /// Whether new connections are refused while no backend is ready.
     refuses_unready: bool,
-    /// Address and prefix length of the outside clients that may use published ports. Empty for all.
+    /// Address and prefix length of the outside clients that may use published ports. Empty for
+    /// all.
     publish_from: Vec<(IpAddr, u8)>,
     /// Encoded fields of later versions, which an edit by this version keeps.
     rest: Vec<u8>,
@@ -162,8 +166,8 @@ impl ServiceExtras {
         (next != before).then_some(next)
     }
 
-    /// Writes a field if it or a later one differs from its default. A new field comes last, and extends the condition of each
-    /// field before it.
+    /// Writes a field if it or a later one differs from its default. A new field comes last, and
+    /// extends the condition of each field before it.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = wire::encode(&(self.of, &self.description));
         let has_sources = !self.publish_from.is_empty() || !self.rest.is_empty();
@@ -194,7 +198,8 @@ impl ServiceExtras {
         bytes
     }
 
-    /// Decodes the value for a service name. Bytes after the known fields come from a later version.
+    /// Decodes the value for a service name. Bytes after the known fields come from a later
+    /// version.
     pub fn decode(name: ServiceName, bytes: &[u8]) -> Option<Self> {
         let ((of, description), rest) = wire::decode_start(bytes).ok()?;
         let (health, rest) = next_field::<StoredCheck>(rest)?;
@@ -282,8 +287,8 @@ impl Service {
         }
     }
 
-    /// Builds the service from its records. Control characters are removed, because other members wrote them and terminals may
-    /// show them.
+    /// Builds the service from its records. Control characters are removed, because other members
+    /// wrote them and terminals may show them.
     pub fn read(record: &ServiceRecord, extras: Option<&ServiceExtras>) -> Self {
         let port = |(proto, port, target, places): &PortRecord| {
             read_range(&(*proto, *port, *target, 1, places.clone()))
@@ -394,7 +399,8 @@ mod tests {
         let rtp = ServicePort::new(Proto::Udp, 10_000).times(101);
         service.spec.ports.push(rtp.published(None, 10_000));
         let extras = ServiceExtras::next(None, BORN, &service).unwrap();
-        // No description and no check; then one range: UDP, service port, backend port, number of ports, one published port.
+        // No description and no check; then one range: UDP, service port, backend port, number of
+        // ports, one published port.
         let born = [7, 1, 1, 1, 1, 1, 1, 1, 1];
         let before = [0, 0, 0, 0, 0];
         let range = [

@@ -1,4 +1,5 @@
-//! Client that looks up its server's name for every connection, like programs without a resolver cache.
+//! Client that looks up its server's name for every connection, like programs without a resolver
+//! cache.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -14,8 +15,8 @@ const LOOKUPS: usize = 4;
 /// Longer than a retransmitted first packet takes.
 const WAIT: Duration = Duration::from_secs(4);
 
-/// Runs this many rounds, at `rate` per second or as fast as possible. A round is four lookups of `name`, each from a
-/// new socket, and a connection to its address. Prints how many failed.
+/// Runs this many rounds, at `rate` per second or as fast as possible. A round is four lookups of
+/// `name`, each from a new socket, and a connection to its address. Prints how many failed.
 pub(super) fn busy(name: &str, server: SocketAddr, rate: u32, rounds: u32) -> Result<()> {
     let pause = Duration::from_secs(1) * CLIENTS / rate;
     let (began, turns) = (Instant::now(), AtomicU32::new(0));
@@ -83,7 +84,8 @@ pub(super) fn look_up(name: &str, server: SocketAddr) -> Result<IpAddr> {
     let length = socket
         .recv(&mut answer)
         .map_err(|error| format!("{server}: {error}"))?;
-    // The address is at the end of the only record. Some servers add an EDNS record without being asked.
+    // The address is at the end of the only record. Some servers add an EDNS record without being
+    // asked.
     let address = answer[..length]
         .last_chunk::<4>()
         .filter(|_| answer[7] == 1);

@@ -1,4 +1,5 @@
-//! Test data for streams: each position has a known byte, so lost, repeated or moved data is noticed.
+//! Test data for streams: each position has a known byte, so lost, repeated or moved data is
+//! noticed.
 
 /// Largest slice that can be requested.
 pub(crate) const PIECE: usize = 1 << 16;

@@ -1,4 +1,5 @@
-//! A small resolver (RFC 1035 §4.1: one question, A records only), and a client that looks up names.
+//! A small resolver (RFC 1035 §4.1: one question, A records only), and a client that looks up
+//! names.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs, UdpSocket};
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::{Result, say};
 
-/// Just below the C library's longest timeout (`RES_OPTIONS=timeout:30`), so that a slow answer is not taken for a lost one.
+/// Just below the C library's longest timeout (`RES_OPTIONS=timeout:30`), so that a slow answer is
+/// not taken for a lost one.
 const RETRIED_AFTER: Duration = Duration::from_secs(29);
 /// Pause between two lookups.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -31,7 +33,8 @@ pub(super) fn find(names: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Looks up each name and connects to its port 80, in this many threads at once. Every thread takes all names.
+/// Looks up each name and connects to its port 80, in this many threads at once. Every thread takes
+/// all names.
 pub(super) fn visit(threads: usize, names: &[&str]) -> Result<()> {
     let connect = |name: &&&str| {
         let failure = TcpStream::connect((**name, 80)).err();

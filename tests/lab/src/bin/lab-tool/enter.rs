@@ -1,5 +1,5 @@
-//! Replaces itself with a command inside a host. All commands of the lab start through it, which takes one process
-//! instead of a shell and its tools.
+//! Replaces itself with a command inside a host. All commands of the lab start through it, which
+//! takes one process instead of a shell and its tools.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -13,8 +13,9 @@ use crate::Result;
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Enters the network namespace `netns`, with `resolv_conf` mounted over this machine's. Mounts stay shared, except
-/// the one with resolv.conf: names under `/run/netns` must be visible outside, resolv.conf must not.
+/// Enters the network namespace `netns`, with `resolv_conf` mounted over this machine's. Mounts
+/// stay shared, except the one with resolv.conf: names under `/run/netns` must be visible outside,
+/// resolv.conf must not.
 pub(crate) fn enter(netns: &str, resolv_conf: &str, argv: &[&str]) -> Result<()> {
     let (program, args) = argv.split_first().ok_or("no command")?;
     setns(File::open(netns)?, CloneFlags::CLONE_NEWNET)?;

@@ -1,4 +1,5 @@
-//! Members of a multicast group, and a sender to one. Broadcast works the same way, without joining.
+//! Members of a multicast group, and a sender to one. Broadcast works the same way, without
+//! joining.
 
 use std::io::{ErrorKind, Write, stdout};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -45,8 +46,8 @@ pub(super) fn count_group(group: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-/// Sends `count` datagrams of `length` bytes to a group with TTL 1, at `rate` per second (0: as fast as possible). The text
-/// `TEXT N` is padded with dots.
+/// Sends `count` datagrams of `length` bytes to a group with TTL 1, at `rate` per second (0: as
+/// fast as possible). The text `TEXT N` is padded with dots.
 pub(super) fn send_to_group(
     group: SocketAddr,
     (count, rate): (u32, u32),

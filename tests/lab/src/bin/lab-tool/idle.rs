@@ -8,7 +8,8 @@ use nix::unistd::gettid;
 
 use super::{Result, say};
 
-/// Creates this many network namespaces, which end with this process, and attaches each with `weft attach`.
+/// Creates this many network namespaces, which end with this process, and attaches each with
+/// `weft attach`.
 pub(super) fn attach(count: usize, weft: &str, flags: &[&str]) -> Result<()> {
     let (done, all) = mpsc::channel();
     for number in 1..=count {

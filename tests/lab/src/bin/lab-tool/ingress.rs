@@ -1,4 +1,5 @@
-//! Lists and detaches programs that are attached to a device by TCX (Linux 6.6). The `tc` of 2022 does not show them.
+//! Lists and detaches programs that are attached to a device by TCX (Linux 6.6). The `tc` of 2022
+//! does not show them.
 
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
@@ -41,7 +42,8 @@ fn programs(device: u32) -> Result<Vec<u32>> {
     let mut ids = vec![0_u32; MAX];
     let at = (ids.as_mut_ptr() as u64).to_ne_bytes();
     let half = |n: usize| u32::from_ne_bytes([at[n], at[n + 1], at[n + 2], at[n + 3]]);
-    // `query` of `union bpf_attr` (linux/bpf.h): device, attach type, flags, attach flags, buffer, count.
+    // `query` of `union bpf_attr` (linux/bpf.h): device, attach type, flags, attach flags, buffer,
+    // count.
     let mut query = [device, TCX_INGRESS, 0, 0, half(0), half(4), MAX as u32, 0];
     match bpf(PROG_QUERY, &mut query) {
         // Older kernels have no TCX.
@@ -53,8 +55,8 @@ fn programs(device: u32) -> Result<Vec<u32>> {
 }
 
 fn bpf(command: c_long, words: &mut [u32]) -> std::io::Result<c_long> {
-    // SAFETY: the kernel accesses only this array and the buffer it points to, within the given length. Both live
-    // until the call returns.
+    // SAFETY: the kernel accesses only this array and the buffer it points to, within the given
+    // length. Both live until the call returns.
     let answer = unsafe {
         libc::syscall(
             libc::SYS_bpf,

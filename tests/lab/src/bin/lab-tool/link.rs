@@ -1,4 +1,5 @@
-//! A long link between two devices, for kernels without netem. Senders can't see its queue, like that of a modem.
+//! A long link between two devices, for kernels without netem. Senders can't see its queue, like
+//! that of a modem.
 
 use std::io::Read;
 use std::os::fd::AsRawFd;

@@ -31,7 +31,8 @@ pub(super) fn gush(to: SocketAddr, millis: u64) -> Result<()> {
     Ok(())
 }
 
-/// Receives the streams of [`gush`], one after the other, and continuously prints the amount and the time.
+/// Receives the streams of [`gush`], one after the other, and continuously prints the amount and
+/// the time.
 pub(super) fn gulp(port: u16) -> Result<()> {
     let listener = dual_stack(Type::STREAM, port)?;
     listener.listen(8)?;
@@ -61,7 +62,8 @@ fn swallow(mut stream: TcpStream, bytes: &mut u64) -> Result<()> {
     }
 }
 
-/// Opens connections one after the other for `millis`, waits for each to end, and prints their number.
+/// Opens connections one after the other for `millis`, waits for each to end, and prints their
+/// number.
 pub(super) fn visit(to: SocketAddr, millis: u64) -> Result<()> {
     let end = Instant::now() + Duration::from_millis(millis);
     let mut visits = 0u64;
@@ -144,8 +146,8 @@ impl Kind {
         })
     }
 
-    /// The layouts are in `router/model/src/wire.rs`. Each datagram has its real length, with random bytes for keys
-    /// and encrypted parts.
+    /// The layouts are in `router/model/src/wire.rs`. Each datagram has its real length, with
+    /// random bytes for keys and encrypted parts.
     fn datagram(self, dice: &mut Dice) -> Vec<u8> {
         let (head, length) = match self {
             Self::Init => (Some(1), 330),
@@ -188,8 +190,8 @@ pub(super) struct Flood<'a> {
     pub(super) millis: u64,
 }
 
-/// Sends to `to`, alternating with another port of the same host if one is given, and prints each switch. Prints the
-/// number of datagrams at the end.
+/// Sends to `to`, alternating with another port of the same host if one is given, and prints each
+/// switch. Prints the number of datagrams at the end.
 pub(super) fn flood(to: SocketAddrV4, aside: Option<u16>, flood: &Flood<'_>) -> Result<()> {
     let Flood { rate, millis, .. } = *flood;
     let (kinds, from) = (Kind::parse(flood.kind)?, network(flood.from)?);
@@ -230,8 +232,8 @@ pub(super) fn flood(to: SocketAddrV4, aside: Option<u16>, flood: &Flood<'_>) -> 
     Ok(())
 }
 
-/// Headers of the payload. The kernel fills in the IP header's checksum and length; a UDP checksum is optional (RFC
-/// 768).
+/// Headers of the payload. The kernel fills in the IP header's checksum and length; a UDP checksum
+/// is optional (RFC 768).
 fn packet(to: SocketAddrV4, payload: &[u8]) -> Vec<u8> {
     let mut packet = vec![0; HEADERS];
     packet[0] = 0x45;

@@ -1,6 +1,6 @@
-//! Helper program inside the lab's hosts and containers: a server that reports its clients' addresses, clients with a
-//! chosen source port, senders of invalid datagrams, a small resolver. With one program the lab needs no interpreter
-//! and no particular netcat.
+//! Helper program inside the lab's hosts and containers: a server that reports its clients'
+//! addresses, clients with a chosen source port, senders of invalid datagrams, a small resolver.
+//! With one program the lab needs no interpreter and no particular netcat.
 
 mod busy;
 mod bytes;
@@ -364,8 +364,8 @@ fn udp_socket(to: SocketAddr, from: Option<SocketAddr>) -> Result<UdpSocket> {
     Ok(UdpSocket::from(socket))
 }
 
-/// Retries every half second, since the network may lose a datagram. The first may also exceed the path MTU: then the
-/// kernel has learned the MTU and fragments the next.
+/// Retries every half second, since the network may lose a datagram. The first may also exceed the
+/// path MTU: then the kernel has learned the MTU and fragments the next.
 fn ask_udp(to: SocketAddr, from: Option<SocketAddr>, text: &str, wait: Duration) -> Result<String> {
     let socket = udp_socket(to, from)?;
     socket.connect(to)?;
@@ -438,9 +438,9 @@ fn count(to: SocketAddr, n: u32, text: &str) -> Result<()> {
     Ok(())
 }
 
-/// Builds datagram `n`: its number and bytes that no other datagram has. Seven in a row have one length, from one that
-/// shares its packet with others to one that nearly fills it on either underlay. The kernel would fragment longer
-/// ones, and fragments overtake other packets.
+/// Builds datagram `n`: its number and bytes that no other datagram has. Seven in a row have one
+/// length, from one that shares its packet with others to one that nearly fills it on either
+/// underlay. The kernel would fragment longer ones, and fragments overtake other packets.
 fn ball(n: u32) -> Vec<u8> {
     let length = 4 + (n / 7).wrapping_mul(389) % 1360;
     let fill = (4..length).map(|at| (n.wrapping_mul(31) ^ at.wrapping_mul(7)) as u8);
@@ -461,7 +461,8 @@ fn throw(to: SocketAddr, n: u32) -> Result<()> {
 
 fn catch(port: u16, n: u32) -> Result<()> {
     let socket = UdpSocket::from(dual_stack(Type::DGRAM, port)?);
-    // Retries, so that a busy machine that does not run this program in time is not mistaken for packet loss.
+    // Retries, so that a busy machine that does not run this program in time is not mistaken for
+    // packet loss.
     setsockopt(&socket, sockopt::RcvBufForce, &(16 << 20))?;
     say("ready");
     let (mut whole, mut late) = (BTreeSet::new(), Vec::new());
@@ -564,7 +565,8 @@ fn garbage(to: SocketAddr, n: u32, seed: u64) -> Result<()> {
     for i in 0..n {
         let length = usize::try_from(dice.next() % 1400)?;
         let mut bytes = dice.bytes(length);
-        // Half of them start with a byte that weft's datagrams may start with, followed by random bytes.
+        // Half of them start with a byte that weft's datagrams may start with, followed by random
+        // bytes.
         if let Some(first) = bytes.first_mut().filter(|_| i % 2 == 0) {
             *first = i.to_be_bytes()[3];
         }
@@ -595,7 +597,8 @@ fn answers(socket: &UdpSocket, wait: Duration) -> Result<u32> {
 fn replay(file: &str, flags: &[&str]) -> Result<()> {
     let mut bytes = Vec::new();
     std::fs::File::open(file)?.read_to_end(&mut bytes)?;
-    // A raw socket of this type expects the IP header, too (raw(7); for IPv6, RFC 3542 §3 leaves it to the system).
+    // A raw socket of this type expects the IP header, too (raw(7); for IPv6, RFC 3542 §3 leaves it
+    // to the system).
     let [v4, v6] = [Domain::IPV4, Domain::IPV6]
         .map(|domain| Socket::new(domain, Type::RAW, Some(Protocol::from(255))));
     let (v4, v6) = (v4?, v6?);
@@ -607,8 +610,8 @@ fn replay(file: &str, flags: &[&str]) -> Result<()> {
         rest = next;
         let mut packet = packet.to_vec();
         if !flags.contains(&"--exact") {
-            // The recorded checksum is incomplete, since the device would have computed it. A packet without one is
-            // valid (RFC 768).
+            // The recorded checksum is incomplete, since the device would have computed it. A
+            // packet without one is valid (RFC 768).
             packet.get_mut(26..28).ok_or("a short packet")?.fill(0);
         }
         if flags.contains(&"--flip") {

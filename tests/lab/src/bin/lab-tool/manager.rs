@@ -1,5 +1,6 @@
-//! A service manager that implements sd_notify(3) with `FDSTORE=1` and sd_listen_fds(3), like systemd for a unit with
-//! `Type=notify`, `FileDescriptorStoreMax=` and `Restart=on-failure`. For hosts without systemd.
+//! A service manager that implements sd_notify(3) with `FDSTORE=1` and sd_listen_fds(3), like
+//! systemd for a unit with `Type=notify`, `FileDescriptorStoreMax=` and `Restart=on-failure`. For
+//! hosts without systemd.
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -18,8 +19,8 @@ use super::{Result, say};
 
 /// Interval at which the service is checked.
 const TICK: Duration = Duration::from_millis(5);
-/// `sd_listen_fds`: descriptors start at 3 and `LISTEN_PID` is the process itself. Uses bash, which supports
-/// descriptors above 9.
+/// `sd_listen_fds`: descriptors start at 3 and `LISTEN_PID` is the process itself. Uses bash, which
+/// supports descriptors above 9.
 const BECOME: &str = r#"
 n=3; for fd in $STORED; do eval "exec $n<&$fd $fd<&-"; n=$((n + 1)); done
 unset STORED; export LISTEN_PID=$$; exec "$@"
@@ -35,8 +36,8 @@ struct Manager {
     store: Vec<(String, OwnedFd)>,
 }
 
-/// Runs `command` as a service with the notification socket at `path`. A datagram `RESTART` there acts like `systemctl
-/// restart`.
+/// Runs `command` as a service with the notification socket at `path`. A datagram `RESTART` there
+/// acts like `systemctl restart`.
 pub(super) fn manage(path: &str, command: &[&str]) -> Result<()> {
     let socket = UnixDatagram::bind(path)?;
     socket.set_read_timeout(Some(TICK))?;

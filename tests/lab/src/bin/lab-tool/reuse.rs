@@ -1,5 +1,5 @@
-//! Clients that use one source port for several servers in quick succession, as behind round-robin DNS or a load
-//! balancer.
+//! Clients that use one source port for several servers in quick succession, as behind round-robin
+//! DNS or a load balancer.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{IpAddr, Shutdown, SocketAddr, TcpStream};
@@ -20,8 +20,8 @@ const ANSWER: Duration = Duration::from_secs(5);
 /// Ephemeral ports of Linux.
 const PORTS: Range<usize> = 32_768..61_000;
 
-/// Queries each server in turn from one port, then all of them from the next port, `count` times in all. Prints the
-/// number of answers, the longest wait, and the first queries without an answer.
+/// Queries each server in turn from one port, then all of them from the next port, `count` times in
+/// all. Prints the number of answers, the longest wait, and the first queries without an answer.
 pub(super) fn reuse(proto: &str, from: IpAddr, count: usize, servers: &[&str]) -> Result<()> {
     let servers = servers.iter().map(|server| server.parse());
     let servers = servers.collect::<std::result::Result<Vec<SocketAddr>, _>>()?;
@@ -94,7 +94,8 @@ fn ask_patiently(
     }
 }
 
-/// Covers all three endings: the server closes first, the client closes first, or the client resets.
+/// Covers all three endings: the server closes first, the client closes first, or the client
+/// resets.
 fn ask_tcp(from: SocketAddr, to: SocketAddr, ending: usize) -> Result<()> {
     let mut stream = connect(to, Some(from), WAIT)?;
     if ending.is_multiple_of(3) {

@@ -1,4 +1,5 @@
-//! Datagrams as QUIC sends them: the kernel splits a large buffer into datagrams (GSO) and merges received ones (GRO).
+//! Datagrams as QUIC sends them: the kernel splits a large buffer into datagrams (GSO) and merges
+//! received ones (GRO).
 
 use std::io::{ErrorKind, IoSliceMut};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -12,7 +13,8 @@ use super::{Result, dual_stack, say};
 
 /// Buffer size in bytes, less than the maximum IPv4 packet.
 const RUN: usize = 64_000;
-/// A one-byte datagram asks how many have arrived; the answer repeats the byte. No other datagram is as short.
+/// A one-byte datagram asks how many have arrived; the answer repeats the byte. No other datagram
+/// is as short.
 const QUESTION: usize = 1;
 /// The answer may be queued behind all datagrams in flight.
 const TIMEOUT: Duration = Duration::from_millis(300);
@@ -20,7 +22,8 @@ const QUESTIONS: u32 = 30;
 /// Receive buffer for the time the reader is not scheduled.
 const RECEIVE_BUFFER: usize = 4 << 20;
 
-/// Sends datagrams of `length` bytes at full speed for `millis`, and prints how many were sent and received.
+/// Sends datagrams of `length` bytes at full speed for `millis`, and prints how many were sent and
+/// received.
 pub(super) fn send(to: SocketAddr, length: u16, millis: u64) -> Result<()> {
     let any: SocketAddr = match to {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),

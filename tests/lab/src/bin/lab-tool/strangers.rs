@@ -9,8 +9,8 @@ use super::{Result, say};
 /// Pause between two bytes of a slow connection.
 const PACE: Duration = Duration::from_millis(200);
 
-/// Opens `count` connections that are idle, send junk, or send slowly. Prints `N connected`, and `N closed` once the
-/// server has closed them.
+/// Opens `count` connections that are idle, send junk, or send slowly. Prints `N connected`, and
+/// `N closed` once the server has closed them.
 pub(super) fn strangers(to: SocketAddr, count: usize, manner: &str) -> Result<()> {
     let mut open = Vec::new();
     for _ in 0..count {

@@ -25,7 +25,8 @@ struct Web {
     open: AtomicUsize,
 }
 
-/// Supports persistent connections. After SIGTERM it accepts none, and each open one ends with its next response.
+/// Supports persistent connections. After SIGTERM it accepts none, and each open one ends with its
+/// next response.
 pub(super) fn web(name: &str, port: u16, sick: &Path) -> Result<()> {
     let mut end = SigSet::empty();
     end.add(Signal::SIGTERM);
@@ -93,8 +94,9 @@ impl Web {
     }
 }
 
-/// Runs this many clients with a persistent connection, and as many with a new connection per request. Each sends a
-/// request at this interval in milliseconds, endlessly. Prints the number of requests and failures.
+/// Runs this many clients with a persistent connection, and as many with a new connection per
+/// request. Each sends a request at this interval in milliseconds, endlessly. Prints the number of
+/// requests and failures.
 pub(super) fn surf(to: SocketAddr, visitors: usize, millis: u64) -> Result<()> {
     let counts = Arc::new([AtomicU64::new(0), AtomicU64::new(0)]);
     for number in 0..2 * visitors {
@@ -130,7 +132,8 @@ fn visitor(to: SocketAddr, keeps: bool, millis: u64, [requested, failed]: &[Atom
     }
 }
 
-/// Sends one request and reads the whole response. Returns the connection if the server keeps it open.
+/// Sends one request and reads the whole response. Returns the connection if the server keeps it
+/// open.
 fn request(mut stream: BufReader<TcpStream>) -> Result<Option<BufReader<TcpStream>>> {
     stream
         .get_mut()

@@ -1,4 +1,5 @@
-//! Programs that find each other by multicast, with their default configuration: each forms one cluster of three hosts.
+//! Programs that find each other by multicast, with their default configuration: each forms one
+//! cluster of three hosts.
 
 use std::time::Instant;
 
@@ -7,9 +8,11 @@ use weft_lab::{Container, Host, Lab, Spawned};
 /// A program that runs in one container on each host.
 struct Program {
     name: &'static str,
-    /// Shell commands that end in the program, with `$n` as the container's number. Its files belong into the current directory.
+    /// Shell commands that end in the program, with `$n` as the container's number. Its files
+    /// belong into the current directory.
     command: &'static str,
-    /// Shell commands that print a line for each member that the program knows. By default, its own output is searched.
+    /// Shell commands that print a line for each member that the program knows. By default, its own
+    /// output is searched.
     members: Option<&'static str>,
     /// Whether this output of the program, or of `members`, means that it has found all three.
     is_whole: fn(&str) -> bool,

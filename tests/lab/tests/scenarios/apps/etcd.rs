@@ -1,4 +1,5 @@
-//! etcd: three members that know each other by name, and a client that watches a key over one long gRPC stream.
+//! etcd: three members that know each other by name, and a client that watches a key over one long
+//! gRPC stream.
 
 use super::{App, Gaps, Server, Site};
 

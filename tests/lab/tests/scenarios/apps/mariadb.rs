@@ -1,4 +1,5 @@
-//! MariaDB: three servers that replicate by Galera. Clients reach those that are in step through a service.
+//! MariaDB: three servers that replicate by Galera. Clients reach those that are in step through a
+//! service.
 
 use weft_lab::Lab;
 

@@ -41,8 +41,8 @@ EOF
     },
 };
 
-/// Each broker passes a message to a new queue of the first one. After a split, the isolated broker restarts, so the
-/// cluster doesn't survive a second fault before this works.
+/// Each broker passes a message to a new queue of the first one. After a split, the isolated broker
+/// restarts, so the cluster doesn't survive a second fault before this works.
 const ONE_CLUSTER: &str = "queue=check-$(date +%s%N)
     amqp-declare-queue --server rabbit-1 --queue $queue
     for n in 1 2 3; do

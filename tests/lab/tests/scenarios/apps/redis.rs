@@ -1,4 +1,5 @@
-//! Redis with Sentinel: a replica takes over when the master fails, and clients ask for the master's name.
+//! Redis with Sentinel: a replica takes over when the master fails, and clients ask for the
+//! master's name.
 
 use super::{App, Gaps, Server, Site};
 

@@ -67,7 +67,8 @@ fn clients_of_a_service_keep_trying_while_a_backend_is_missing() {
     let daemon = h2.daemon_pid();
     signal(daemon, Signal::SIGSTOP);
     server.run(&["ip", "link", "del", "eth0"]).ok();
-    // The kernel may ignore an error that arrives during `connect`, so the clients wait for the second attempt.
+    // The kernel may ignore an error that arrives during `connect`, so the clients wait for the
+    // second attempt.
     let errors = std::thread::scope(|scope| {
         let client = &client;
         let asking = vips.map(|vip| scope.spawn(move || error_of(client, &vip, "2")));

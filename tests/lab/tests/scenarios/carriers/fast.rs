@@ -168,8 +168,8 @@ fn translated_connections_avoid_the_fast_path_over_udp() {
     what_a_virtual_address_stands_for_goes_the_long_way("fastvipudp", UDP);
 }
 
-/// Even after the service has gone. Its packets have the addresses of one container, but belong to a connection to a
-/// virtual IP.
+/// Even after the service has gone. Its packets have the addresses of one container, but belong to
+/// a connection to a virtual IP.
 fn what_a_virtual_address_stands_for_goes_the_long_way(name: &str, carrier: Carrier) {
     let lab = Lab::new(name);
     let hosts = pair(&lab, carrier);
@@ -255,8 +255,8 @@ fn connections_survive_a_smaller_path_mtu_over_udp() {
     goes_on_where_its_path_shrinks(&lab, &pair(&lab, UDP), UDP);
 }
 
-/// Segments of existing connections are too long from then on. The slow path informs the sender, whose packets then
-/// return to the fast path on either carrier.
+/// Segments of existing connections are too long from then on. The slow path informs the sender,
+/// whose packets then return to the fast path on either carrier.
 fn goes_on_where_its_path_shrinks(lab: &Lab, hosts: &[Host; 2], carrier: Carrier) {
     let [h1, h2] = hosts;
     let (a, b) = (h1.serve("a", &[]), Container::drain(h2, "b", &[]));
@@ -309,7 +309,8 @@ fn the_fast_path_is_restored_after_a_restart() {
         translated().contains(&element)
     });
     h1.weft(&["service", "rm", "s"]).ok();
-    // Earlier versions used nftables rules in the table of the saved state: remnants of such a daemon are removed.
+    // Earlier versions used nftables rules in the table of the saved state: remnants of such a
+    // daemon are removed.
     let of_old = "add chain netdev weft_fast old { type filter hook ingress device wx0 priority 0; }; add rule netdev weft_fast old counter";
     h1.weft(&["exec", "--", "nft", of_old]).ok();
     h1.kill9();

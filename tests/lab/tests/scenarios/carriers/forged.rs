@@ -1,4 +1,5 @@
-//! Unsolicited VXLAN packets: from outside, from a neighbour, in fragments, and from users of the host itself.
+//! Unsolicited VXLAN packets: from outside, from a neighbour, in fragments, and from users of the
+//! host itself.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -18,7 +19,8 @@ const PORT: u16 = 80;
 /// A thousand forged packets of each kind are sent.
 const ROUNDS: usize = 1000 / TIMES;
 
-/// Two hosts on VXLAN with a container each, and a perfect forgery of a packet from the first container to `b`.
+/// Two hosts on VXLAN with a container each, and a perfect forgery of a packet from the first
+/// container to `b`.
 struct Scene {
     lab: Lab,
     hosts: [Host; 2],
@@ -44,7 +46,8 @@ fn scene_by(name: &str, trusting: fn(&Lab) -> [Host; 2], address: fn(&Host) -> I
     let (a, b) = (hosts[0].serve("a", &[]), hosts[1].serve("b", &[]));
     let neighbour = lab.host("h3", hosts[0].subnet());
     let outside = lab.host("outside", &lab.subnet("o"));
-    // Neighbours have each other's MAC addresses, so that forged packets are not lost for lack of a reply.
+    // Neighbours have each other's MAC addresses, so that forged packets are not lost for lack of a
+    // reply.
     for host in [&neighbour, &outside] {
         let ping = ["ping", "-c1", "-w3", &address(&hosts[1]).to_string()];
         host.run(&ping).ok();
@@ -78,7 +81,8 @@ impl Scene {
         assert_eq!(sent, (1000 * packets.len()).to_string());
     }
 
-    /// The neighbour sends a thousand forged packets a second from its own address, until this is dropped.
+    /// The neighbour sends a thousand forged packets a second from its own address, until this is
+    /// dropped.
     fn forges_all_the_time(&self, text: &str) -> Spawned {
         let own = Forged {
             from: (self.address)(&self.neighbour),
@@ -109,7 +113,8 @@ impl Scene {
         received.lines().filter(|line| line.contains(text)).count()
     }
 
-    /// Waits until all packets sent before have been processed: packets on one path do not overtake each other.
+    /// Waits until all packets sent before have been processed: packets on one path do not overtake
+    /// each other.
     fn settle(&self) {
         for host in [&self.neighbour, &self.outside, &self.hosts[0]] {
             let to = (self.address)(&self.hosts[1]).to_string();
@@ -132,8 +137,8 @@ fn forged_vxlan_gets_nothing_through_by_ipv6_either() {
 }
 
 fn gets_nothing_through(s: &Scene) {
-    // A packet with the peer's address and MAC gets in, which is the limit of a trusted network. It shows that the
-    // following packets are forged well enough, including the fragments.
+    // A packet with the peer's address and MAC gets in, which is the limit of a trusted network. It
+    // shows that the following packets are forged well enough, including the fragments.
     s.send_as_anybody("perfect", &[s.perfect("perfect").packet()]);
     s.send_as_anybody("pieces", &s.perfect("pieces").fragments(32));
     s.lab
@@ -225,7 +230,8 @@ fn users_can_t_speak_as_the_carrier(s: &Scene) {
     assert_eq!(s.received("user"), 0, "{}", s.b.server_log());
 }
 
-/// A virtual machine or another runtime's container behind a masquerading host would send from the host's own address.
+/// A virtual machine or another runtime's container behind a masquerading host would send from the
+/// host's own address.
 #[test]
 fn forwarded_packets_are_not_accepted_as_vxlan() {
     let lab = Lab::new("vxforward");
@@ -284,8 +290,8 @@ fn forwarded_packets_are_not_accepted_as_vxlan() {
     assert!(!b.server_log().contains("forwarded"), "{}", b.server_log());
 }
 
-/// Someone flushes the host's rules. weft restores them; until then a table that only weft can change blocks the
-/// packets that a neighbour forges at that moment.
+/// Someone flushes the host's rules. weft restores them; until then a table that only weft can
+/// change blocks the packets that a neighbour forges at that moment.
 #[test]
 fn flushing_the_host_s_rules_lets_no_vxlan_in() {
     let s = scene("vxflush");
@@ -334,7 +340,8 @@ fn flushing_the_host_s_rules_lets_no_vxlan_in() {
     assert_eq!(own(h2), None);
 }
 
-/// While one daemon replaces another, nothing restores the rules: the table is handed over to the successor, and back.
+/// While one daemon replaces another, nothing restores the rules: the table is handed over to the
+/// successor, and back.
 #[test]
 fn flushing_the_rules_during_a_restart_lets_no_vxlan_in() {
     let s = scene("vxrestart");

@@ -60,8 +60,8 @@ fn hosts_that_both_trust_their_ipv6_network_use_vxlan() {
     assert!(came > 32 << 20, "{came} bytes are counted");
 }
 
-/// One host has both IP versions, the others one each: the first has a device for each, and the other two communicate
-/// through it.
+/// One host has both IP versions, the others one each: the first has a device for each, and the
+/// other two communicate through it.
 #[test]
 fn peers_of_either_version_stand_side_by_side() {
     let lab = Lab::new("vxboth");
@@ -98,7 +98,8 @@ fn peers_of_either_version_stand_side_by_side() {
     assert!(carriers());
 }
 
-/// One address is added and another removed: packets switch the IP version, and no connection breaks.
+/// One address is added and another removed: packets switch the IP version, and no connection
+/// breaks.
 #[test]
 fn connections_survive_a_change_to_ipv6() {
     let lab = Lab::new("vxchange");

@@ -1,4 +1,5 @@
-//! Servers with systemd, Docker and weft's package are rebooted, and weft is restarted, stopped and removed.
+//! Servers with systemd, Docker and weft's package are rebooted, and weft is restarted, stopped and
+//! removed.
 
 use weft_lab::{Host, Lab, Server};
 

@@ -170,8 +170,8 @@ fn another_project_s_database_never_answers() {
     assert!(!output.contains("other-db"), "{output}");
 }
 
-/// Containers as compose would create them: each project has a service `web` on weft that looks up `db` at once, and
-/// every other project's `db` is on weft, too.
+/// Containers as compose would create them: each project has a service `web` on weft that looks up
+/// `db` at once, and every other project's `db` is on weft, too.
 #[test]
 #[ignore = "takes minutes on a busy machine: tests/run long"]
 fn a_hundred_projects_find_their_own_databases() {

@@ -43,8 +43,8 @@ impl Engines {
     }
 }
 
-/// Waits until a container gets an answer from the server `name` at `to`, which must see the container's own address
-/// in that network.
+/// Waits until a container gets an answer from the server `name` at `to`, which must see the
+/// container's own address in that network.
 pub(super) fn reaches(
     lab: &Lab,
     (engine, from, network): (&Engine, &str, &str),
@@ -56,7 +56,8 @@ pub(super) fn reaches(
         // The container may be starting and get another address.
         let own = [
             addresses(engine, from, network),
-            // A restarted container may have its old address in addition to the one that the engine shows.
+            // A restarted container may have its old address in addition to the one that the engine
+            // shows.
             engine
                 .exec(from, &["sh", "-c", "ip -o addr | tr '/\\n' '  '"])
                 .stdout,
@@ -88,7 +89,8 @@ pub(super) fn address(engine: &Engine, container: &str, network: &str) -> String
     first.unwrap_or_default().to_owned()
 }
 
-/// External clients reach the port on both hosts with both IP versions, and the server sees their addresses.
+/// External clients reach the port on both hosts with both IP versions, and the server sees their
+/// addresses.
 pub(super) fn is_published(scene: &Scene, port: u16, name: &str) {
     let outside = [
         scene.outside.v4().to_string(),
@@ -256,8 +258,8 @@ fn a_container_reaches_its_bridge_and_the_cluster() {
     reaches(lab, (on_h2, "db", "weft"), "web", "web");
 }
 
-/// State that containers may leave behind: the cluster's endpoints and used addresses, the engine's networks, and the
-/// interfaces of the host and of weft's namespace.
+/// State that containers may leave behind: the cluster's endpoints and used addresses, the engine's
+/// networks, and the interfaces of the host and of weft's namespace.
 fn stored(engine: &Engine) -> [String; 5] {
     let host = engine.host();
     let endpoints = host.weft(&["ps", "--json"]).json();

@@ -16,8 +16,8 @@ fn scene(name: &str) -> (Lab, [Host; 2], Engine) {
 fn with_driver(host: &Host) -> Engine {
     let podman = Engine::podman(host);
     host.weft(&["install"]).ok();
-    // Directory that the driver searches by default: the process that cleans up after a container has another
-    // environment.
+    // Directory that the driver searches by default: the process that cleans up after a container
+    // has another environment.
     let run_dir = host.run_dir();
     let link = ["ln", "-s", run_dir.to_str().unwrap(), "/run/weft"];
     host.run(&link).ok();

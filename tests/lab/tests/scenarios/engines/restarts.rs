@@ -1,4 +1,5 @@
-//! Engine and daemon start in any order and stop at any time; afterwards containers find each other again.
+//! Engine and daemon start in any order and stop at any time; afterwards containers find each other
+//! again.
 
 use weft_lab::{Engine, Lab, Spawned, wait_for_answers};
 

@@ -54,8 +54,8 @@ struct Site<'a> {
 }
 
 impl Site<'_> {
-    /// The page is on port 8080 of all these hosts. It finds its database by name wherever it runs, and shows the
-    /// database's answer.
+    /// The page is on port 8080 of all these hosts. It finds its database by name wherever it runs,
+    /// and shows the database's answer.
     fn is_up(&self, hosts: &[&Server], pages: &[&Server], database: &Server) {
         let seen = format!("web {} ", self.visitor.v4());
         for server in hosts {

@@ -1,4 +1,5 @@
-//! A container's first network provides its default route and published ports, whatever networks it joins later.
+//! A container's first network provides its default route and published ports, whatever networks it
+//! joins later.
 
 use weft_lab::{Engine, Host};
 
@@ -20,7 +21,8 @@ impl Engines {
         self.scene.outside.tool(&ask).stdout
     }
 
-    /// The engine's network is the default route, and the port is open only on the container's own host.
+    /// The engine's network is the default route, and the port is open only on the container's own
+    /// host.
     fn is_led_by_its_bridge(&self, container: &str, port: u16) {
         let what = format!("{container} answers at port {port}");
         self.scene.lab.wait(&what, 20, || {

@@ -1,4 +1,5 @@
-//! `weft attach --wireguard`, with wg-quick. It uses wireguard-go where the kernel has no WireGuard.
+//! `weft attach --wireguard`, with wg-quick. It uses wireguard-go where the kernel has no
+//! WireGuard.
 
 use std::os::unix::fs::PermissionsExt;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -236,7 +237,8 @@ fn scan(machine: &Host, terminal: &str) -> String {
         .ok()
 }
 
-/// After nine minutes, both ends have erased all keys of their session (WireGuard whitepaper, 6.3). Nothing changes later.
+/// After nine minutes, both ends have erased all keys of their session (WireGuard whitepaper, 6.3).
+/// Nothing changes later.
 #[test]
 #[ignore = "takes ten minutes"]
 fn a_phone_wakes_up_after_its_session_has_expired() {

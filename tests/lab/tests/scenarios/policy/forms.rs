@@ -1,4 +1,5 @@
-//! Rules with several conditions, for the internet and for hosts; declarations; and rules that can never match.
+//! Rules with several conditions, for the internet and for hosts; declarations; and rules that can
+//! never match.
 
 use weft_lab::{Host, Lab};
 

@@ -1,5 +1,5 @@
-//! Generated clusters and policies: real connections agree with `weft policy explain`, with `weft why`, and with the decision
-//! of `reach` that `why` shows as a step.
+//! Generated clusters and policies: real connections agree with `weft policy explain`, with
+//! `weft why`, and with the decision of `reach` that `why` shows as a step.
 
 use std::net::IpAddr;
 use std::sync::Mutex;
@@ -12,7 +12,8 @@ use crate::names_inside::Boxed;
 
 const NETWORKS: [&str; 4] = ["default", "blue", "green", "back"];
 const NAMES: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
-/// The first containers are backends of a service with their name, which is published at 8080 and the following ports.
+/// The first containers are backends of a service with their name, which is published at 8080 and
+/// the following ports.
 const SERVICES: usize = 3;
 const CASES_PER_POLICY: usize = 20;
 const MAX_TRIES: usize = 20;
@@ -212,7 +213,8 @@ impl Scene {
             .iter()
             .find_map(|field| row[field].as_str()?.parse().ok())
             .unwrap();
-        // A server with two interfaces, such as a host, may send its UDP answer from the other address.
+        // A server with two interfaces, such as a host, may send its UDP answer from the other
+        // address.
         let is_same = |other: &&Value| other["ip"].is_string() && other["names"] == row["names"];
         let has_two = rows.iter().filter(is_same).count() > 1;
         let address = match random.below(10) {
@@ -282,7 +284,8 @@ impl Scene {
         let cases = Mutex::new(Vec::from_iter(cases));
         let next = || cases.lock().unwrap().pop();
         let check = |(from, to): (&Member, String)| {
-            // A host applies a policy a moment after it has it, and a busy machine may lose a connection with a short timeout.
+            // A host applies a policy a moment after it has it, and a busy machine may lose a
+            // connection with a short timeout.
             let mut results = (0..MAX_TRIES).map(|_| self.compare(from, &to));
             let result = results
                 .find(Result::is_ok)

@@ -1,4 +1,5 @@
-//! A policy decides which names outside of the cluster containers of every kind can look up, and what their answers open.
+//! A policy decides which names outside of the cluster containers of every kind can look up, and
+//! what their answers open.
 
 use std::time::Duration;
 
@@ -200,7 +201,8 @@ fn an_underscore_in_a_name_is_no_hyphen() {
     assert!(reaches(&shop, "a_b.example.com") && !is_found("a-b.example.com"));
 }
 
-/// The addresses of the names are no longer open for new connections, so only the daemon's memory keeps the old ones alive.
+/// The addresses of the names are no longer open for new connections, so only the daemon's memory
+/// keeps the old ones alive.
 #[test]
 fn connections_to_allowed_names_outlive_enforcement_and_restarts() {
     let scene = Scene::new("lookups-restarts");

@@ -1,4 +1,5 @@
-//! weft as the pod network of unmodified kubelet, kube-proxy and CoreDNS, installed from `examples/kubernetes/weft.yaml`.
+//! weft as the pod network of unmodified kubelet, kube-proxy and CoreDNS, installed from
+//! `examples/kubernetes/weft.yaml`.
 
 mod cluster;
 
@@ -8,7 +9,8 @@ use weft_lab::{Host, Out};
 use super::{example, program};
 use cluster::Cluster;
 
-/// Names outside of Kubernetes go to weft, as they do if CoreDNS forwards them to the node's resolvers.
+/// Names outside of Kubernetes go to weft, as they do if CoreDNS forwards them to the node's
+/// resolvers.
 const COREFILE: &str = ".:53 {\n kubernetes cluster.local\n forward . 10.47.0.1\n}\n";
 const GLOBAL_SETTINGS: [&str; 5] = [
     "vm/overcommit_memory",

@@ -1,4 +1,5 @@
-//! A fake daemon: its control socket answers for a cluster of a hundred hosts and records the requests.
+//! A fake daemon: its control socket answers for a cluster of a hundred hosts and records the
+//! requests.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};

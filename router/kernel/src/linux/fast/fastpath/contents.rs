@@ -1,4 +1,5 @@
-//! Contents of the fast path's maps, as keys and values. A change of one container changes one element.
+//! Contents of the fast path's maps, as keys and values. A change of one container changes one
+//! element.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -67,11 +68,12 @@ impl Contents {
         Some(&self.translated).filter(|translated| !translated.is_empty())
     }
 
-    /// Returns the elements that hold both before and after a change to `next`. During the change, all other packets take the
-    /// slow path.
+    /// Returns the elements that hold both before and after a change to `next`. During the change,
+    /// all other packets take the slow path.
     ///
-    /// Programs let a packet pass if two elements name the same network, by numbers that each plan gives anew. Two elements that
-    /// are in both plans are in the same network in both or in neither.
+    /// Programs let a packet pass if two elements name the same network, by numbers that each plan
+    /// gives anew. Two elements that are in both plans are in the same network in both or in
+    /// neither.
     pub(super) fn common(&self, next: &Self) -> Self {
         let owners = self.owners.iter().map(|(carrier, owners)| {
             let next = next.owners.get(carrier);

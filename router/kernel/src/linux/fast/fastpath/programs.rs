@@ -1,4 +1,5 @@
-//! The loaded programs of the fast path and their tables, which are updated while the programs stay attached.
+//! The loaded programs of the fast path and their tables, which are updated while the programs stay
+//! attached.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -78,10 +79,12 @@ impl Programs {
         Ok(programs)
     }
 
-    /// Updates tables and programs. Programs that had to be reloaded are not attached to any device yet.
+    /// Updates tables and programs. Programs that had to be reloaded are not attached to any device
+    /// yet.
     ///
     /// # Errors
-    /// The kernel refuses an update. The state of the programs is unknown then, so the caller must remove them.
+    /// The kernel refuses an update. The state of the programs is unknown then, so the caller must
+    /// remove them.
     pub(super) fn update(&mut self, wanted: Contents) -> io::Result<()> {
         if self.contents == wanted {
             return Ok(());

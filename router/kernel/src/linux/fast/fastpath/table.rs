@@ -1,5 +1,5 @@
-//! Tables of the fast path's programs. Up to [`Known::FEW`] elements are compiled into the program, which is faster;
-//! more are stored in a map, which can change while the program runs.
+//! Tables of the fast path's programs. Up to [`Known::FEW`] elements are compiled into the program,
+//! which is faster; more are stored in a map, which can change while the program runs.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -23,7 +23,8 @@ pub(super) struct Shape {
     pub(super) value: usize,
 }
 
-/// A table, and the map that holds its values. The map must be open while a program that refers to it is loaded.
+/// A table, and the map that holds its values. The map must be open while a program that refers to
+/// it is loaded.
 #[derive(Debug)]
 pub(super) struct Table {
     shape: Shape,

@@ -1,5 +1,5 @@
-//! Tests of the programs in the kernel: which packets they redirect, how they change them, and that they pass all
-//! others on unchanged.
+//! Tests of the programs in the kernel: which packets they redirect, how they change them, and that
+//! they pass all others on unchanged.
 
 mod change;
 mod published;
@@ -110,8 +110,8 @@ fn installed(translated: &[Backend]) -> Installed {
     Installed { programs, counters }
 }
 
-/// Builder for packets. Test runs treat packets as addressed to another host unless their destination MAC is that of
-/// `lo`, all zeroes.
+/// Builder for packets. Test runs treat packets as addressed to another host unless their
+/// destination MAC is that of `lo`, all zeroes.
 #[derive(Clone, Copy)]
 struct Packet {
     from: [u8; 6],

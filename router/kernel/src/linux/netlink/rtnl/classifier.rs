@@ -1,4 +1,5 @@
-//! Filters at the ingress hook of devices (`clsact`): a BPF classifier, and the redirection to another device.
+//! Filters at the ingress hook of devices (`clsact`): a BPF classifier, and the redirection to
+//! another device.
 
 use std::io;
 
@@ -64,7 +65,8 @@ impl Rtnl {
         }))
     }
 
-    /// Sends everything that a device receives through another one, an `ifb`, which then returns it.
+    /// Sends everything that a device receives through another one, an `ifb`, which then returns
+    /// it.
     pub(crate) fn redirect(&self, device: u32, through: u32) -> io::Result<()> {
         let request = self.handle.traffic_filter(device as i32).add().ingress();
         let request = request.priority(REDIRECTION).protocol(ETH_P_ALL);

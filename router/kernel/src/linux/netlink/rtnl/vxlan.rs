@@ -27,7 +27,8 @@ pub(crate) struct Vxlan {
     pub(crate) learns: bool,
 }
 
-/// An entry of a VXLAN device's forwarding database: frames for `mac` are sent to the host with address `to`.
+/// An entry of a VXLAN device's forwarding database: frames for `mac` are sent to the host with
+/// address `to`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ForwardingEntry {
     pub(crate) device: u32,
@@ -36,10 +37,11 @@ pub(crate) struct ForwardingEntry {
 }
 
 impl Rtnl {
-    /// Creates a VXLAN device in `namespace`, with its UDP socket in the namespace of this netlink socket. Name and MAC
-    /// are set from the start. The device has no forwarding entries and learns none. `outer` is the IP version of the
-    /// outer packets, which are never fragmented. The kernel does not report this version, but it refuses a second
-    /// device of the same version and network.
+    /// Creates a VXLAN device in `namespace`, with its UDP socket in the namespace of this netlink
+    /// socket. Name and MAC are set from the start. The device has no forwarding entries and learns
+    /// none. `outer` is the IP version of the outer packets, which are never fragmented. The kernel
+    /// does not report this version, but it refuses a second device of the same version and
+    /// network.
     pub(crate) fn add_vxlan(
         &self,
         name: &str,

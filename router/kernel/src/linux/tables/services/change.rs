@@ -1,4 +1,5 @@
-//! Differences between two states of the table of services, split into transactions that the process may send.
+//! Differences between two states of the table of services, split into transactions that the
+//! process may send.
 
 use std::collections::BTreeMap;
 
@@ -50,8 +51,9 @@ impl Change {
         self.0.values().map(Elements::bytes).sum()
     }
 
-    /// Splits the change into transactions of at most `max` bytes. All elements of a service stay together, so that
-    /// its connections see either the old state or the new one. Returns at least one part.
+    /// Splits the change into transactions of at most `max` bytes. All elements of a service stay
+    /// together, so that its connections see either the old state or the new one. Returns at least
+    /// one part.
     pub(super) fn in_parts(self, max: usize) -> Vec<Elements> {
         let mut parts = vec![Elements::default()];
         let mut filled = 0;

@@ -126,7 +126,8 @@ impl Cluster {
         self.kubectl("apply -f /manifest").ok();
     }
 
-    /// Creates a pod that answers with its name at this port. `spec` and `container` have further fields.
+    /// Creates a pod that answers with its name at this port. `spec` and `container` have further
+    /// fields.
     pub(super) fn pod(&self, name: &str, port: u16, mut spec: Value, container: &Value) {
         let command = json!([
             "lab-tool",

@@ -1,5 +1,5 @@
-//! The programs of two hosts together redirect exactly the packets between containers of one network that [`reach`]
-//! allows, except those that a policy may refuse or record.
+//! The programs of two hosts together redirect exactly the packets between containers of one
+//! network that [`reach`] allows, except those that a policy may refuse or record.
 
 #[path = "../../../../../tests/kernel/reach/views.rs"]
 mod views;
