@@ -60,11 +60,16 @@ pub fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
 /// Tests whether a TCP port is open, and resets the connection before its handshake is complete. So
 /// the server does not see it: MySQL blocks a host after a hundred connections without a login.
 pub(crate) fn half_open(to: SocketAddr, timeout: Duration) -> io::Result<()> {
+    half_opening_socket(to)?.connect_timeout(&to.into(), timeout)
+}
+
+/// Returns a socket that the server does not see if it is closed right after connecting.
+pub(crate) fn half_opening_socket(to: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(to), Type::STREAM, None)?;
     // Linux then delays the handshake's last ACK (`tcp_rcv_synsent_state_process`).
     socket.set_tcp_quickack(false)?;
     socket.set_linger(Some(Duration::ZERO))?;
-    socket.connect_timeout(&to.into(), timeout)
+    Ok(socket)
 }
 
 /// Returns the source address of packets to `to`, without sending any.

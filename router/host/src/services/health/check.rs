@@ -13,7 +13,7 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderMap, TE, USER_AGENT};
 use hyper::{Request, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::{JoinSet, spawn_blocking};
 use weft_kernel::Listener;
 use weft_model::objects::{Check, HealthCheck};
@@ -22,6 +22,7 @@ use super::schedule::DueCheck;
 use super::{engine, tls};
 use crate::services::Services;
 use crate::system::listeners::{Acceptance, acceptance};
+use crate::system::probe::half_opening_socket;
 
 /// User agent, for the logs of the backends.
 const AGENT: &str = "weft-health";
@@ -89,7 +90,7 @@ async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, Sock
     }
     let by = async |ip: IpAddr| {
         let to = SocketAddr::new(ip, port);
-        let stream = TcpStream::connect(to).await;
+        let stream = open(to, &due.health.check).await;
         stream
             .map(|stream| (stream, to))
             .map_err(|error| format!("port {port}: {error}"))
@@ -100,6 +101,18 @@ async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, Sock
     };
     let view = services.core.view().ok_or("the daemon is stopping")?;
     by(view.plan.v6(due.ip).into()).await.map_err(|_| refused)
+}
+
+/// A TCP check does not complete the handshake: a server may be behind a redirect, or may have
+/// begun to listen just now.
+async fn open(to: SocketAddr, check: &Check) -> std::io::Result<TcpStream> {
+    if *check != Check::Tcp {
+        return TcpStream::connect(to).await;
+    }
+
+    let socket = half_opening_socket(to)?;
+    socket.set_nonblocking(true)?;
+    TcpSocket::from_std_stream(socket.into()).connect(to).await
 }
 
 /// Sends a GET request and returns the status.
@@ -299,5 +312,20 @@ mod tests {
             assert_eq!(answer.is_ok(), fine, "{answer:?}");
             server.await.unwrap();
         }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_was_not_listed_does_not_see_a_tcp_check() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let to = listener.local_addr().unwrap();
+
+        // The kernel sends the delayed ACK after all if this thread is suspended for 200 ms.
+        let mut seen = 0;
+        for _ in 0..20 {
+            drop(open(to, &Check::Tcp).await.unwrap());
+            seen += usize::from(listener.accept().is_ok());
+        }
+        assert!(seen < 10, "{seen}");
     }
 }
