@@ -4,13 +4,13 @@
 //!
 //! ```text
 //!           both addresses lie in this host's trusted subnets, or both do ESP
-//!   closed ---------------------------------------------------> open: accepts VXLAN from the peer, and offers that to it
-//!     ^                                                           |  the peer's offer has the same two addresses
-//!     | session lost, other path, device down                     v
-//!     +---------------------------------------------------- probing <----------------+
-//!                                                                 | answered         | three lost in a row
-//!                                                                 v                  |
-//!                                                              in use ---------------+
+//!   closed -------------------------------------> open: accepts VXLAN from the peer, and offers it
+//!     ^                                             |  the peer's offer has the same two addresses
+//!     | session lost, other path, device down       v
+//!     +----------------------------------------- probing <-------------+
+//!                                                   | answered         | three lost in a row
+//!                                                   v                  |
+//!                                                in use ---------------+
 //! ```
 //!
 //! All messages are sent inside the session. Only the probes use VXLAN. An unencrypted probe proves
@@ -49,9 +49,9 @@ use weft_model::wire;
 use weft_model::{Generation, NodeId, Now, PeerNumber};
 
 /// Length of an Ethernet header, in bytes.
-const ETHERNET: u16 = 14;
-/// With larger packets, in bytes, an ESP key must be replaced earlier.
-const LARGE: u16 = 2048;
+const ETHERNET_HEADER: u16 = 14;
+/// MTU above which an ESP key must be replaced earlier.
+const LARGE_MTU: u16 = 2048;
 
 /// State of a peer with a session, from the rest of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -97,19 +97,21 @@ pub fn ends(
     offered: Option<Ends>,
 ) -> Result<Ends, Why> {
     let plain = plain_ends(trusted, facts);
-    let sealed = || {
-        let ends = pair(facts)?;
-        let seal = Seal::Esp;
-        Ok(Ends { seal, ..ends })
-    };
     let wants_esp = offered.is_some_and(|offered| offered.seal == Seal::Esp);
     match (plain, esp) {
-        (Ok(_), Esp::Ready) if facts.esp && wants_esp => sealed(),
-        (Err(_), Esp::Ready) if facts.esp => sealed(),
+        (Ok(_), Esp::Ready) if facts.esp && wants_esp => esp_ends(facts),
+        (Err(_), Esp::Ready) if facts.esp => esp_ends(facts),
         (Err(_), Esp::Ready) => Err(Why::PeerLacksEsp),
         (Err(_), Esp::Lacking(problem)) => Err(Why::NoEsp(problem.clone())),
         (plain, _) => plain,
     }
+}
+
+fn esp_ends(facts: &Facts) -> Result<Ends, Why> {
+    Ok(Ends {
+        seal: Seal::Esp,
+        ..pair(facts)?
+    })
 }
 
 fn plain_ends(trusted: &[IpNet], facts: &Facts) -> Result<Ends, Why> {
@@ -119,6 +121,7 @@ fn plain_ends(trusted: &[IpNet], facts: &Facts) -> Result<Ends, Why> {
     if !facts.lists_subnets {
         return Err(Why::PeerListsNone);
     }
+
     let ends = pair(facts)?;
     for ip in [ends.mine, ends.theirs] {
         let is_inside = trusted.iter().any(|net| net.contains(&ip));
@@ -137,13 +140,16 @@ fn pair(facts: &Facts) -> Result<Ends, Why> {
     let (Some(path), Some(source), Some(_)) = (facts.path, facts.source, facts.path_mtu) else {
         return Err(Why::NoPath);
     };
-    let (theirs, mine) = (path.ip().to_canonical(), source.to_canonical());
+
+    let theirs = path.ip().to_canonical();
+    let mine = source.to_canonical();
     if theirs.is_ipv4() != mine.is_ipv4() {
         return Err(Why::NoPath);
     }
     if let Some(ip) = [theirs, mine].into_iter().find(is_link_local) {
         return Err(Why::LinkLocal(ip));
     }
+
     Ok(Ends {
         mine,
         theirs,
@@ -162,10 +168,13 @@ fn is_same_path(ends: Ends, offered: Ends, nat: bool) -> bool {
     offered == ends || (nat && ends.seal == Seal::Esp && offered.seal == Seal::Esp)
 }
 
-/// Selects the carrier for a peer, with the reason. `ends` is the result of [`ends`], `offered` the
-/// peer's offer, `nat` whether there is a NAT between the hosts, `sealing` whether the kernel has
-/// the ESP keys, if they are needed, and `reaches` whether probes arrive (`None` before the first
-/// did).
+/// Selects the carrier for a peer, with the reason.
+///
+/// - `ends`: the result of [`ends`]
+/// - `offered`: the peer's offer
+/// - `nat`: whether there is a NAT between the hosts
+/// - `sealing`: whether the kernel has the ESP keys, if they are needed
+/// - `reaches`: whether probes arrive; `None` before the first one did
 pub fn choose(
     devices: &Devices,
     ends: &Result<Ends, Why>,
@@ -174,28 +183,31 @@ pub fn choose(
     sealing: Result<(), Why>,
     reaches: Option<bool>,
 ) -> (Carrier, Why) {
-    let sealed = |why| (Carrier::Udp, why);
     let ends = match ends {
         Ok(ends) => *ends,
-        Err(why) => return sealed(why.clone()),
+        Err(why) => return (Carrier::Udp, why.clone()),
     };
+
     if let Err(problem) = devices.to(ends.theirs) {
-        return sealed(Why::Device(problem.clone()));
+        return (Carrier::Udp, Why::Device(problem.clone()));
     }
     match offered {
-        None => return sealed(Why::PeerNotOpen),
-        Some(offered) if !is_same_path(ends, offered, nat) => return sealed(Why::OtherEnds),
+        None => return (Carrier::Udp, Why::PeerNotOpen),
+        Some(offered) if !is_same_path(ends, offered, nat) => {
+            return (Carrier::Udp, Why::OtherEnds);
+        }
         Some(_) => {}
     }
     if let (Seal::Esp, Err(why)) = (ends.seal, sealing) {
-        return sealed(why);
+        return (Carrier::Udp, why);
     }
+
     match reaches {
         Some(true) if ends.seal == Seal::Esp && nat => (Carrier::Esp, Why::BothSealThroughNat),
         Some(true) if ends.seal == Seal::Esp => (Carrier::Esp, Why::BothSeal),
         Some(true) => (Carrier::Vxlan, Why::BothTrust),
-        Some(false) => sealed(Why::NoAnswer),
-        None => sealed(Why::Trying),
+        Some(false) => (Carrier::Udp, Why::NoAnswer),
+        None => (Carrier::Udp, Why::Trying),
     }
 }
 
@@ -232,13 +244,13 @@ struct Holders(BTreeMap<IpAddr, NodeId>);
 
 impl Holders {
     /// Returns false if the address belongs to another peer.
-    fn take(&mut self, address: IpAddr, peer: NodeId) -> bool {
+    fn claim(&mut self, address: IpAddr, peer: NodeId) -> bool {
         *self.0.entry(address).or_insert(peer) == peer
     }
 
     /// Releases addresses that their peers' paths don't have any more.
-    fn free(&mut self, leads_to: impl Fn(IpAddr, &NodeId) -> bool) {
-        self.0.retain(|address, peer| leads_to(*address, peer));
+    fn retain(&mut self, is_on_path: impl Fn(IpAddr, &NodeId) -> bool) {
+        self.0.retain(|address, peer| is_on_path(*address, peer));
     }
 }
 
@@ -254,7 +266,7 @@ pub(crate) struct Carriers {
     holders: Holders,
     random: Random,
     /// The last view that others were notified of.
-    shown: Option<VxlanView>,
+    last_view: Option<VxlanView>,
     due: Option<Now>,
 }
 
@@ -269,7 +281,7 @@ impl Carriers {
             peers: BTreeMap::new(),
             holders: Holders::default(),
             random,
-            shown: None,
+            last_view: None,
             due: None,
         }
     }
@@ -301,6 +313,7 @@ impl Carriers {
                 mtu: None,
             };
         };
+
         let (carrier, why) = peer.choice(&self.devices, &self.esp_state);
         let mtu = (carrier != Carrier::Udp).then(|| peer.mtu());
         Selected { carrier, why, mtu }
@@ -332,7 +345,7 @@ impl Carriers {
                 udp: peer.nat.is_between().then(|| peer.nat.port()),
                 inbound: peer.keys.inbound(),
                 outbound: peer.keys.outbound(),
-                large: peer.mtu() > LARGE,
+                large: peer.mtu() > LARGE_MTU,
             })
         });
         sealed.collect()
@@ -342,6 +355,7 @@ impl Carriers {
     pub(crate) fn set_peers(&mut self, now: Now, peers: Vec<Facts>, out: &mut Vec<Event>) {
         let present: Vec<NodeId> = peers.iter().map(|facts| facts.peer).collect();
         self.peers.retain(|id, _| present.contains(id));
+
         for facts in peers {
             let peer = self
                 .peers
@@ -352,12 +366,14 @@ impl Carriers {
             }
             peer.facts = facts;
         }
+
         let known = &self.peers;
         self.holders
-            .free(|address, id| known.get(id).is_some_and(|peer| peer.is_at(address)));
+            .retain(|address, id| known.get(id).is_some_and(|peer| peer.is_at(address)));
         for peer in self.peers.values_mut() {
             peer.update(now, &self.trusted, &self.esp, &mut self.holders);
         }
+
         self.settle(now, out);
     }
 
@@ -392,7 +408,10 @@ impl Carriers {
         let (address, port) = from;
         let mut peers = self.peers.values_mut();
         let sender = peers.find(|peer| peer.facts.number == number && peer.is_at(address));
-        if sender.is_some_and(|peer| peer.nat.set_port(port)) {
+        if let Some(peer) = sender
+            && peer.nat.port() != port
+        {
+            peer.nat.set_port(port);
             self.settle(now, out);
         }
     }
@@ -411,12 +430,13 @@ impl Carriers {
         let Ok(message) = wire::decode(message) else {
             return;
         };
+
         match message {
             Message::Open(opening) => self.on_open(now, from, opening.any()),
             Message::Open6(opening) => self.on_open(now, from, opening.any()),
             Message::Shut => {
                 peer.offered = None;
-                peer.nat.doubt();
+                peer.nat.on_offer_withdrawn();
             }
             Message::Sent(nonce) if peer.ends.is_ok() => {
                 let message = if peer.arrived.contains(&nonce) {
@@ -430,6 +450,7 @@ impl Carriers {
             Message::Came(nonce) => peer.probing.on_came(now, nonce),
             Message::Missed(nonce) => peer.probing.on_missed(now, nonce),
         }
+
         self.settle(now, out);
     }
 
@@ -442,6 +463,7 @@ impl Carriers {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+
         peer.on_open(now, opening);
         peer.update(now, &self.trusted, &self.esp, &mut self.holders);
         if !opening.confirmed {
@@ -457,9 +479,13 @@ impl Carriers {
             .values_mut()
             .find(|peer| peer.mac == from && peer.ends.is_ok());
         let Some(peer) = sender else { return };
-        if peer.remember(now, nonce) {
-            let (to, message) = (peer.facts.peer, Message::Came(nonce));
-            out.push(Event::Send { to, message });
+
+        let should_answer = peer.on_probe(now, nonce);
+        if should_answer {
+            out.push(Event::Send {
+                to: peer.facts.peer,
+                message: Message::Came(nonce),
+            });
         }
     }
 
@@ -476,48 +502,48 @@ impl Carriers {
 
     /// Sends everything that is due, and reports changes of the view.
     fn settle(&mut self, now: Now, out: &mut Vec<Event>) {
-        let crowd = self.peers.len();
+        let peer_count = self.peers.len();
         for (id, peer) in &mut self.peers {
-            peer.look_for_nat(now);
+            peer.detect_nat(now);
             if let Some(message) = peer.next_offer(now, &self.devices) {
                 out.push(Event::Send { to: *id, message });
             }
-            if peer.keys.step(now) {
+            let needs_keys = peer.keys.step(now);
+            if needs_keys {
                 out.push(Event::Renew { peer: *id });
             }
+
             let Some(ends) = peer.agreed(&self.devices) else {
                 peer.probing = Probing::default();
                 continue;
             };
-            let step = peer.probing.step(now, crowd, &mut self.random);
-            match step {
-                Some(Step::Probe { nonce, whole }) => {
+            match peer.probing.step(now, peer_count, &mut self.random) {
+                Some(Step::Probe { nonce, full_size }) => {
                     // Probes are as long as the largest packet until the carrier is in use.
-                    let length = ETHERNET + if whole { peer.mtu() } else { 0 };
-                    let (host, to) = (ends.theirs, peer.mac);
+                    let length = ETHERNET_HEADER + if full_size { peer.mtu() } else { 0 };
                     out.push(Event::Probe {
-                        host,
-                        to,
+                        host: ends.theirs,
+                        to: peer.mac,
                         nonce,
                         length,
                     });
                 }
                 Some(Step::AskPeer(nonce)) => {
-                    let (to, message) = (*id, Message::Sent(nonce));
-                    out.push(Event::Send { to, message });
+                    out.push(Event::Send {
+                        to: *id,
+                        message: Message::Sent(nonce),
+                    });
                 }
                 None => {}
             }
         }
-        let shown = self.view();
-        if shown != self.shown {
-            self.shown = shown;
+
+        let view = self.view();
+        if view != self.last_view {
+            self.last_view = view;
             out.push(Event::Changed);
         }
-        let offers = self.peers.values().filter_map(|p| Some(p.repeat_at?.0));
-        let probings = self.peers.values().filter_map(|p| p.probing.due());
-        let keys = self.peers.values().filter_map(|p| p.keys.deadline());
-        let nats = self.peers.values().filter_map(|p| p.nat.due());
-        self.due = offers.chain(probings).chain(keys).chain(nats).min();
+
+        self.due = self.peers.values().filter_map(Peer::deadline).min();
     }
 }

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-/// The carrier's devices, one per IP version of the underlay: data about a device that is up behind
-/// its filter, or the reason why it is not.
+/// The carrier's devices, one per IP version of the underlay. `Ok` has data about a device that is
+/// up behind its filter. `Err` has the reason to show to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Devices<T = ()> {
     pub v4: Result<T, String>,
@@ -13,8 +13,11 @@ pub struct Devices<T = ()> {
 
 impl<T> Default for Devices<T> {
     fn default() -> Self {
-        let no = || Err("it is not up yet".to_owned());
-        Self { v4: no(), v6: no() }
+        let reason = "it is not up yet";
+        Self {
+            v4: Err(reason.to_owned()),
+            v6: Err(reason.to_owned()),
+        }
     }
 }
 
@@ -27,15 +30,11 @@ impl<T> Devices<T> {
         }
     }
 
-    /// The same without the data.
+    /// Returns the states of the devices without their data.
     pub fn states(&self) -> Devices {
-        let state = |device: &Result<T, String>| match device {
-            Ok(_) => Ok(()),
-            Err(why) => Err(why.clone()),
-        };
         Devices {
-            v4: state(&self.v4),
-            v6: state(&self.v6),
+            v4: self.v4.as_ref().map(|_| ()).map_err(Clone::clone),
+            v6: self.v6.as_ref().map(|_| ()).map_err(Clone::clone),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! necessary.
 //!
 //! ```text
-//!   session's keys ---> wanted inbound --installed--> sent to the peer (its SPI) --> the peer encrypts with them
+//!   session's keys ---> wanted inbound  --installed--> the peer gets the SPI, and encrypts with it
 //!   the peer's SPI ---> wanted outbound --installed--> in use; the previous one is removed
 //! ```
 //!
@@ -15,8 +15,9 @@ use crate::session::transport::EspKeys;
 use weft_model::carrier::{EspSa, EspState, SaId};
 use weft_model::{Now, PeerNumber};
 
-/// Most sessions whose keys are kept: a new session may come before the peer knows of the last one.
-const EPOCHS: usize = 3;
+/// Limit of the sessions whose keys are kept: a new session may come before the peer knows of the
+/// last one.
+const MAX_EPOCHS: usize = 3;
 /// How long former keys are kept for packets in flight.
 const LINGER: Duration = Duration::from_secs(10);
 /// Shortest time between two requests for new keys.
@@ -61,7 +62,7 @@ pub(super) struct Keyring {
     /// Outbound SPI that the peer asked for.
     requested: Option<u32>,
     /// When to remove all epochs but the newest.
-    tidy: Option<Now>,
+    prune_at: Option<Now>,
     renewed: Option<Now>,
     wants_renewal: bool,
 }
@@ -80,15 +81,16 @@ impl Keyring {
             self.wants_renewal |= self.epochs.is_empty();
             return;
         }
+
         self.wants_renewal = false;
-        self.tidy = None;
+        self.prune_at = None;
         let epoch = Epoch {
             session: session.clone(),
             inbound_installed: false,
             outbound_installed: false,
         };
         self.epochs.insert(0, epoch);
-        self.epochs.truncate(EPOCHS);
+        self.epochs.truncate(MAX_EPOCHS);
     }
 
     /// Drops all keys, because the path between the hosts changed or the kernel lost some.
@@ -96,9 +98,10 @@ impl Keyring {
         if let Some(newest) = self.epochs.first() {
             self.spent = Some(newest.session.inbound);
         }
+
         self.epochs.clear();
         self.requested = None;
-        self.tidy = None;
+        self.prune_at = None;
         self.wants_renewal = false;
     }
 
@@ -109,22 +112,28 @@ impl Keyring {
 
     /// Handles the state of the keys in the kernel.
     pub(super) fn observe(&mut self, peer: PeerNumber, state: &EspState) {
-        let id = |outbound, spi| SaId {
-            peer,
-            outbound,
-            spi,
-        };
         let mut lost = false;
-        for (at, epoch) in self.epochs.iter_mut().enumerate() {
-            let inbound = id(false, epoch.session.inbound);
-            let outbound = id(true, epoch.session.outbound);
+        for (index, epoch) in self.epochs.iter_mut().enumerate() {
+            let inbound = SaId {
+                peer,
+                outbound: false,
+                spi: epoch.session.inbound,
+            };
+            let outbound = SaId {
+                peer,
+                outbound: true,
+                spi: epoch.session.outbound,
+            };
             epoch.inbound_installed = state.installed.contains(&inbound);
             epoch.outbound_installed = state.installed.contains(&outbound);
+
+            let is_newest = index == 0;
             let is_gone = state.lost.contains(&inbound) || state.lost.contains(&outbound);
             // Keys that are already replaced may be missing.
-            lost |= is_gone && (at == 0 || self.requested == Some(epoch.session.outbound));
-            self.wants_renewal |= at == 0 && state.near_limit.contains(&outbound);
+            lost |= is_gone && (is_newest || self.requested == Some(epoch.session.outbound));
+            self.wants_renewal |= is_newest && state.near_limit.contains(&outbound);
         }
+
         if lost {
             self.retire();
             self.wants_renewal = true;
@@ -133,8 +142,8 @@ impl Keyring {
 
     /// Newest SPI with which this host accepts packets. The peer learns it.
     pub(super) fn accepted_spi(&self) -> Option<u32> {
-        let standing = self.epochs.iter().find(|epoch| epoch.inbound_installed);
-        standing.map(|epoch| epoch.session.inbound)
+        let installed = self.epochs.iter().find(|epoch| epoch.inbound_installed);
+        installed.map(|epoch| epoch.session.inbound)
     }
 
     /// Whether the kernel can encrypt with an SPI that the peer accepts.
@@ -145,22 +154,22 @@ impl Keyring {
     /// The peer knows this SPI. Older keys are removed after a while.
     pub(super) fn on_confirmed(&mut self, now: Now, spi: u32) {
         let newest = self.epochs.first().map(|epoch| epoch.session.inbound);
-        if newest == Some(spi) && self.epochs.len() > 1 && self.tidy.is_none() {
-            self.tidy = Some(now.plus(LINGER));
+        if newest == Some(spi) && self.epochs.len() > 1 && self.prune_at.is_none() {
+            self.prune_at = Some(now.plus(LINGER));
         }
     }
 
     /// Removes old keys. Returns whether to request new ones now.
     pub(super) fn step(&mut self, now: Now) -> bool {
-        if self.tidy.is_some_and(|at| at <= now) {
-            self.tidy = None;
-            let requested = self.requested;
-            let mut is_newest = true;
+        if self.prune_at.is_some_and(|at| at <= now) {
+            self.prune_at = None;
+            let newest = self.epochs.first().map(|epoch| epoch.session.inbound);
             self.epochs.retain(|epoch| {
-                let used = requested == Some(epoch.session.outbound);
-                std::mem::take(&mut is_newest) || used
+                newest == Some(epoch.session.inbound)
+                    || self.requested == Some(epoch.session.outbound)
             });
         }
+
         let due = self.wants_renewal && self.renewed.is_none_or(|at| now.since(at) >= RENEW_GAP);
         if due {
             self.renewed = Some(now);
@@ -169,18 +178,22 @@ impl Keyring {
     }
 
     pub(super) fn deadline(&self) -> Option<Now> {
-        let renewal = self.renewed.filter(|_| self.wants_renewal);
-        let renewal = renewal.map(|at| at.plus(RENEW_GAP));
-        self.tidy.into_iter().chain(renewal).min()
+        let renewal = match self.renewed {
+            Some(at) if self.wants_renewal => Some(at.plus(RENEW_GAP)),
+            _ => None,
+        };
+        self.prune_at.into_iter().chain(renewal).min()
     }
 
     /// Keys for received packets, newest first.
     pub(super) fn inbound(&self) -> Vec<EspSa> {
-        let each = self.epochs.iter().map(|epoch| EspSa {
-            spi: epoch.session.inbound,
-            key: epoch.session.keys.receive.clone(),
-        });
-        each.collect()
+        self.epochs
+            .iter()
+            .map(|epoch| EspSa {
+                spi: epoch.session.inbound,
+                key: epoch.session.keys.receive.clone(),
+            })
+            .collect()
     }
 
     /// Keys for sent packets: the one that the peer asked for, and until that is installed the
@@ -189,16 +202,16 @@ impl Keyring {
         let Some(requested) = self.requested else {
             return Vec::new();
         };
-        let is_asked = |epoch: &Epoch| epoch.session.outbound == requested;
+
         let is_installed = self
             .epochs
             .iter()
-            .any(|e| is_asked(e) && e.outbound_installed);
-        let wanted = self
-            .epochs
+            .any(|epoch| epoch.session.outbound == requested && epoch.outbound_installed);
+        self.epochs
             .iter()
-            .filter(|epoch| is_asked(epoch) || (epoch.outbound_installed && !is_installed));
-        wanted
+            .filter(|epoch| {
+                epoch.session.outbound == requested || (epoch.outbound_installed && !is_installed)
+            })
             .map(|epoch| EspSa {
                 spi: epoch.session.outbound,
                 key: epoch.session.keys.send.clone(),

@@ -45,8 +45,8 @@ impl Nat {
         std::mem::take(&mut self.between)
     }
 
-    /// The peer withdrew its message.
-    pub(super) fn doubt(&mut self) {
+    /// Restarts the detection. A NAT that was already detected stays.
+    pub(super) fn on_offer_withdrawn(&mut self) {
         self.differs = None;
     }
 
@@ -63,8 +63,10 @@ impl Nat {
 
     /// When [`Self::settle`] detects a NAT.
     pub(super) fn due(&self) -> Option<Now> {
-        let differs = self.differs.filter(|_| !self.between);
-        differs.map(|since| since.plus(SETTLES))
+        if self.between {
+            return None;
+        }
+        self.differs.map(|since| since.plus(SETTLES))
     }
 
     /// The peer's port for ESP, as this host sees it. It is the default until a packet came from
@@ -73,9 +75,8 @@ impl Nat {
         self.port
     }
 
-    /// Sets the port. Returns whether it changed.
-    pub(super) fn set_port(&mut self, port: u16) -> bool {
-        std::mem::replace(&mut self.port, port) != port
+    pub(super) fn set_port(&mut self, port: u16) {
+        self.port = port;
     }
 
     /// Resets the port, because the peer moved.

@@ -18,15 +18,15 @@ use weft_model::layout::{
     ip_header, vxlan_mac,
 };
 
-/// When to repeat an offer that the peer has not confirmed. The wait doubles up to [`REPEAT_LAST`].
+/// When to repeat an offer that the peer has not confirmed. The wait doubles up to the maximum.
 /// The peer may not be ready yet, or not list the subnet.
-const REPEAT_FIRST: Duration = Duration::from_secs(2);
-const REPEAT_LAST: Duration = Duration::from_secs(60);
+const MIN_REPEAT_WAIT: Duration = Duration::from_secs(2);
+const MAX_REPEAT_WAIT: Duration = Duration::from_secs(60);
 /// Shortest time between answers to a peer's probes. Any host on a trusted network can forge
 /// probes.
 const ANSWER_GAP: Duration = Duration::from_millis(20);
 /// Number of a peer's probes that are remembered until it asks for them.
-const REMEMBERED: usize = 4;
+const MAX_ARRIVED_PROBES: usize = 4;
 
 /// The last offer to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,6 +35,14 @@ pub(super) struct Offer {
     spi: Option<u32>,
     confirmed: bool,
     knows: Option<u32>,
+}
+
+/// The next repetition of an unconfirmed offer.
+#[derive(Clone, Copy, Debug)]
+struct Repeat {
+    at: Now,
+    /// Time from the previous offer to `at`.
+    wait: Duration,
 }
 
 /// A peer with a session.
@@ -49,15 +57,15 @@ pub(super) struct Peer {
     pub(super) confirmed: bool,
     /// The last offer to the peer.
     pub(super) offer: Option<Offer>,
-    /// When to repeat the offer, and how long this wait is.
-    pub(super) repeat_at: Option<(Now, Duration)>,
+    repeat: Option<Repeat>,
     pub(super) probing: Probing,
     pub(super) keys: Keyring,
     pub(super) nat: Nat,
     /// SPI with which the peer accepts packets.
     peer_spi: Option<u32>,
-    /// Nonces of the peer's last probes, newest last, and when one was last answered.
+    /// Nonces of the peer's last probes, newest last.
     pub(super) arrived: Vec<u64>,
+    /// When a probe was last answered.
     answered: Option<Now>,
 }
 
@@ -69,7 +77,7 @@ impl Peer {
             offered: None,
             confirmed: false,
             offer: None,
-            repeat_at: None,
+            repeat: None,
             probing: Probing::default(),
             keys: Keyring::default(),
             nat: Nat::default(),
@@ -80,12 +88,24 @@ impl Peer {
         }
     }
 
+    /// When the first of the peer's timers expires.
+    pub(super) fn deadline(&self) -> Option<Now> {
+        let timers = [
+            self.repeat.map(|repeat| repeat.at),
+            self.probing.due(),
+            self.keys.deadline(),
+            self.nat.due(),
+        ];
+        timers.into_iter().flatten().min()
+    }
+
     fn is_sealed(&self) -> bool {
         self.ends.as_ref().is_ok_and(|ends| ends.seal == Seal::Esp)
     }
 
     pub(super) fn mtu(&self) -> u16 {
         let Ok(ends) = &self.ends else { return 0 };
+
         let path = self.facts.path_mtu.unwrap_or(0);
         let behind_ip = path.saturating_sub(ip_header(ends.theirs));
         let outer = match ends.seal {
@@ -101,7 +121,9 @@ impl Peer {
     /// The addresses for VXLAN, if both sides offer the same ones, and the kernel has all necessary
     /// keys.
     pub(super) fn agreed(&self, devices: &Devices) -> Option<Ends> {
-        let (ends, offered) = (self.open(devices)?, self.offered?);
+        let ends = self.open(devices)?;
+        let offered = self.offered?;
+
         let is_same = is_same_path(ends, offered, self.nat.is_between());
         let is_open = is_same && (ends.seal == Seal::Plain || self.is_keyed());
         is_open.then_some(ends)
@@ -128,6 +150,7 @@ impl Peer {
         if self.ends.is_ok() && self.mtu() < IPV6_MIN_MTU {
             return (Carrier::Udp, Why::SmallPath(self.mtu()));
         }
+
         let sealing = match esp.trouble_with(self.facts.number) {
             Some(problem) => Err(Why::EspRefused(problem.to_owned())),
             None if self.is_keyed() => Ok(()),
@@ -140,23 +163,26 @@ impl Peer {
 
     /// Updates addresses and keys after a change of the peer's state.
     pub(super) fn update(&mut self, now: Now, trusted: &[IpNet], esp: &Esp, holders: &mut Holders) {
-        let ends = ends(trusted, esp, &self.facts, self.offered);
-        let ends = ends.and_then(|ends| {
-            if holders.take(ends.theirs, self.facts.peer) {
-                Ok(ends)
-            } else {
-                Err(Why::AddressTaken(ends.theirs))
+        let mut ends = ends(trusted, esp, &self.facts, self.offered);
+        if let Ok(Ends { theirs, .. }) = ends {
+            let is_claimed = holders.claim(theirs, self.facts.peer);
+            if !is_claimed {
+                ends = Err(Why::AddressTaken(theirs));
             }
-        });
+        }
+
         if self.ends != ends {
             self.confirmed = false;
             self.nat.forget_port();
             self.reset_path();
         }
         self.ends = ends;
+
         self.compare_ends(now);
         self.offer_keys();
-        if let (true, Some(spi)) = (self.is_sealed(), self.peer_spi) {
+        if self.is_sealed()
+            && let Some(spi) = self.peer_spi
+        {
             self.keys.encrypt_with(spi);
         }
     }
@@ -179,17 +205,23 @@ impl Peer {
 
     /// Compares the addresses that the peer sees with those that this host sees.
     fn compare_ends(&mut self, now: Now) {
-        if let (Ok(ends), Some(offered)) = (&self.ends, self.offered)
-            && (ends.seal, offered.seal) == (Seal::Esp, Seal::Esp)
-            && self.nat.compare(now, offered == *ends)
-        {
+        let (Ok(ends), Some(offered)) = (&self.ends, self.offered) else {
+            return;
+        };
+        if ends.seal != Seal::Esp || offered.seal != Seal::Esp {
+            return;
+        }
+
+        let is_nat_gone = self.nat.compare(now, offered == *ends);
+        if is_nat_gone {
             self.reset_path();
         }
     }
 
     /// Detects a NAT if both sides have disagreed for long enough.
-    pub(super) fn look_for_nat(&mut self, now: Now) {
-        if self.nat.settle(now) {
+    pub(super) fn detect_nat(&mut self, now: Now) {
+        let is_detected = self.nat.settle(now);
+        if is_detected {
             self.reset_path();
             self.offer_keys();
         }
@@ -199,20 +231,23 @@ impl Peer {
     pub(super) fn on_open(&mut self, now: Now, opening: Opening<IpAddr>) {
         self.offered = Some(opening.ends());
         self.peer_spi = opening.spi;
-        let knows = opening.confirmed.then_some(opening.knows);
-        let offer = self.offer.map(|offer| offer.spi);
-        self.confirmed = knows.is_some() && knows == offer;
-        if let (true, Some(Some(spi))) = (self.confirmed, offer) {
+
+        self.confirmed =
+            opening.confirmed && self.offer.is_some_and(|offer| offer.spi == opening.knows);
+        if self.confirmed
+            && let Some(spi) = opening.knows
+        {
             self.keys.on_confirmed(now, spi);
         }
     }
 
     /// Remembers a probe of the peer. Returns whether to answer it.
-    pub(super) fn remember(&mut self, now: Now, nonce: u64) -> bool {
-        if self.arrived.len() >= REMEMBERED {
+    pub(super) fn on_probe(&mut self, now: Now, nonce: u64) -> bool {
+        if self.arrived.len() >= MAX_ARRIVED_PROBES {
             self.arrived.remove(0);
         }
         self.arrived.push(nonce);
+
         let is_flood = self.answered.is_some_and(|at| now.since(at) < ANSWER_GAP);
         if !is_flood {
             self.answered = Some(now);
@@ -222,41 +257,54 @@ impl Peer {
 
     /// Returns the offer to send to the peer, if it changed, or was not confirmed for a while.
     pub(super) fn next_offer(&mut self, now: Now, devices: &Devices) -> Option<Message> {
-        let open = self.open(devices);
-        let spi = self.keys.accepted_spi().filter(|_| self.is_sealed());
-        let open = open.filter(|open| open.seal == Seal::Plain || spi.is_some());
+        let spi = if self.is_sealed() {
+            self.keys.accepted_spi()
+        } else {
+            None
+        };
+        let open = self
+            .open(devices)
+            .filter(|open| open.seal == Seal::Plain || spi.is_some());
         let Some(ends) = open else {
-            self.repeat_at = None;
+            self.repeat = None;
             return self.offer.take().map(|_| Message::Shut);
         };
+
         if self.offer.is_some_and(|offer| offer.spi != spi) {
-            // The confirmation was for another one.
+            // The peer has confirmed another SPI.
             self.confirmed = false;
         }
         if self.confirmed {
-            self.repeat_at = None;
+            self.repeat = None;
         }
-        let say = Offer {
+
+        let offer = Offer {
             ends,
             spi,
             confirmed: self.offered.is_some(),
             knows: self.peer_spi,
         };
-        let is_new = self.offer != Some(say);
-        let again = self.repeat_at.filter(|(at, _)| *at <= now);
-        let wait = match (is_new, again) {
-            (true, _) => REPEAT_FIRST,
-            (false, Some((_, wait))) => (wait * 2).min(REPEAT_LAST),
-            (false, None) => return None,
+        let wait = if self.offer != Some(offer) {
+            MIN_REPEAT_WAIT
+        } else if let Some(repeat) = self.repeat
+            && repeat.at <= now
+        {
+            (repeat.wait * 2).min(MAX_REPEAT_WAIT)
+        } else {
+            return None;
         };
-        self.offer = Some(say);
-        self.repeat_at = (!self.confirmed).then(|| (now.plus(wait), wait));
+
+        self.offer = Some(offer);
+        self.repeat = (!self.confirmed).then(|| Repeat {
+            at: now.plus(wait),
+            wait,
+        });
         Some(Message::open(Opening {
             yours: ends.theirs,
             mine: ends.mine,
             spi,
-            confirmed: say.confirmed,
-            knows: say.knows,
+            confirmed: offer.confirmed,
+            knows: offer.knows,
         }))
     }
 }
