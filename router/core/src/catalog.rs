@@ -6,7 +6,7 @@
 //!   missing, nor other records that its sweeps void;
 //! - obsolete records of removed nodes are not kept (`former.rs`);
 //! - of two different records with the same writer, generation and sequence, which only a copy of
-//!   the writer can cause, the one with the lower hash is kept, and an alarm is raised.
+//!   the writer can cause, the one with the lower hash is kept, and a warning is raised.
 //!
 //! INVARIANT: which records are in force depends only on the records, and on no clock. For
 //! owner-written kinds that is each writer's own record; for cluster-wide kinds the last record
@@ -153,6 +153,7 @@ pub struct Catalog {
     first_own: Option<u64>,
     /// Own records of this start from this sequence on are not durable yet, and must not be sent.
     unsynced: Option<u64>,
+    /// See [`Self::needs_repair`].
     collided: bool,
     /// Own records that a copy's records have replaced. They are written again; the log's limits
     /// apply.
@@ -214,6 +215,7 @@ impl Catalog {
                 _ => self.restore_record(bytes, wall),
             }
         }
+
         for (writer, note) in notes {
             if let Some((complete, top)) = note.split_first_chunk::<8>() {
                 let log = self.logs.entry(writer).or_default();
@@ -222,6 +224,7 @@ impl Catalog {
                 self.apply_checkpoint(&writer, &mut Batch::new());
             }
         }
+
         self.gaps = Gaps::restore(stored);
         self.exclude_old_tombstones(wall);
     }
@@ -278,6 +281,7 @@ impl Catalog {
             let slots = self.shared.keys().filter(|slot| slot.0.counts_for_all());
             return slots.flat_map(|slot| self.all_in(slot)).cloned().collect();
         }
+
         let mut records = self.records_after(writer, 0);
         records.retain(|r| !r.kind().counts_for_all());
         records
@@ -296,14 +300,14 @@ impl Catalog {
         wall: WallMicros,
     ) -> Result<Applied, DropReason> {
         let own_top = self.last_sequence(&self.me);
-        let mut applied = self.check_and_hold(record, roster, wall)?;
+        let mut applied = self.check_and_store(record, roster, wall)?;
         if record.writer() == self.me {
             applied.batch.append(self.adopt_gap(record, own_top, wall));
         }
         Ok(applied)
     }
 
-    fn check_and_hold(
+    fn check_and_store(
         &mut self,
         record: &Record,
         roster: &Roster,
@@ -311,6 +315,7 @@ impl Catalog {
     ) -> Result<Applied, DropReason> {
         let writer = record.writer();
         self.note_returned(record);
+
         self.check_place(record)?;
         let rights = check_writer(record, roster)?;
         if !record.verify(&self.cluster) {
@@ -319,6 +324,7 @@ impl Catalog {
         if self.is_superseded(record) {
             return self.note_superseded(record);
         }
+
         let mut applied = Applied {
             is_stored: true,
             ..Applied::default()
@@ -329,6 +335,7 @@ impl Catalog {
             }
             let node = writer.into();
             applied.warning = Some(ClusterWarning::CloneWrites { node });
+
             let slot = slot_of(other);
             let erased = self.erase(&writer, &slot, &mut applied.batch);
             if writer == self.me {
@@ -336,6 +343,7 @@ impl Catalog {
                 self.overwritten.extend(erased);
             }
         }
+
         if self
             .logs
             .get(&writer)
@@ -343,6 +351,7 @@ impl Catalog {
         {
             return Err(DropReason::Limit);
         }
+
         let unexpected = writer == self.me
             && record.generation() != self.generation
             && self
@@ -353,7 +362,8 @@ impl Catalog {
             let node = writer.into();
             applied.warning = Some(ClusterWarning::CloneWrites { node });
         }
-        self.hold(record.clone(), wall, &mut applied.batch);
+
+        self.store(record.clone(), wall, &mut applied.batch);
         self.update_rights(&writer, rights);
         Ok(applied)
     }
@@ -382,21 +392,22 @@ impl Catalog {
             // The writer may have no valid record left.
             self.logs.entry(*writer).or_default();
         }
+
         self.update_extent(writer, |log| log.extend(from, upto, end))
     }
 
-    /// Runs `learn`, which may change only how much of a log is known, and returns that change to
+    /// Runs `update`, which may change only how much of a log is known, and returns that change to
     /// be written.
-    fn update_extent(&mut self, writer: &NodeId, learn: impl FnOnce(&mut Log)) -> Batch {
+    fn update_extent(&mut self, writer: &NodeId, update: impl FnOnce(&mut Log)) -> Batch {
         let mut batch = Batch::new();
         if let Some(log) = self.logs.get_mut(writer) {
             let before = (log.complete, log.top);
-            learn(log);
+            update(log);
             if (log.complete, log.top) != before {
                 self.revision += 1;
                 // Votes count once no earlier record is missing.
                 self.space_revision = self.revision;
-                self.note(writer, &mut batch);
+                self.save_extent(writer, &mut batch);
                 self.apply_checkpoint(writer, &mut batch);
             }
         }
@@ -420,6 +431,7 @@ impl Catalog {
         if let Status::Member(rights) = roster.status(&self.me) {
             self.update_rights(&self.me.clone(), rights);
         }
+
         let writers: Vec<NodeId> = self
             .logs
             .keys()
@@ -448,6 +460,7 @@ impl Catalog {
     fn cut(&mut self, writer: &NodeId, last: u64, rights: Rights, batch: &mut Batch) {
         // The caller's dependent state must follow the roster, even if no record is void.
         self.revision += 1;
+
         let Some(log) = self.logs.get_mut(writer) else {
             return;
         };
@@ -455,18 +468,23 @@ impl Catalog {
         if !is_longer && rights.has(Rights::PUBLISH) {
             return;
         }
-        let is_void = |record: &&Record| record.sequence() > last || !may_write(record, rights);
-        let void = Vec::from_iter(log.after(0).filter(is_void).map(slot_of));
+
+        let void: Vec<Slot> = log
+            .after(0)
+            .filter(|record| record.sequence() > last || !may_write(record, rights))
+            .map(slot_of)
+            .collect();
         log.cut(last);
         // The records that a void checkpoint has deleted count again. The remover still has them.
         if void.iter().any(|slot| slot.0 == Kind::CHECKPOINT) {
             log.floor = 0;
         }
+
         for slot in void {
             self.erase(writer, &slot, batch);
         }
         if is_longer {
-            self.note(writer, batch);
+            self.save_extent(writer, batch);
         }
     }
 
@@ -478,9 +496,15 @@ impl Catalog {
         let Some(log) = self.logs.get_mut(writer) else {
             return;
         };
-        if std::mem::replace(&mut log.is_mute, is_mute) != is_mute {
+
+        if log.is_mute != is_mute {
+            log.is_mute = is_mute;
             self.revision += 1;
-            for stored in log.slots.values().filter(|h| h.record.kind().is_later()) {
+            for stored in log
+                .slots
+                .values()
+                .filter(|entry| entry.record.kind().is_later())
+            {
                 self.tracker.note(&stored.record, Account::In);
             }
         }
@@ -492,11 +516,13 @@ impl Catalog {
         let Some(log) = self.logs.get_mut(writer) else {
             return;
         };
+
         log.retention = Retention::All;
-        if log.cut_to_held() {
+        let was_cut = log.cut_to_stored();
+        if was_cut {
             self.revision += 1;
             self.space_revision = self.revision;
-            self.note(writer, batch);
+            self.save_extent(writer, batch);
         }
     }
 
@@ -505,11 +531,12 @@ impl Catalog {
             return Ok(());
         };
         if log
-            .at(record.place())
+            .at_place_of(record)
             .is_some_and(|r| r.hash() == record.hash())
         {
             return Err(DropReason::Known);
         }
+
         // Skip the signature of a record that is not needed.
         if record.sequence() <= log.complete && self.is_superseded(record) {
             return Err(DropReason::Superseded);
@@ -524,24 +551,28 @@ impl Catalog {
         if mutation::is_on(Mutation::AcceptStaleSequence) {
             return false;
         }
-        let void = record.kind().is_voidable() && record.sequence() < log.floor;
-        void || log.has_swept(record)
+
+        let is_before_checkpoint = record.kind().is_voidable() && record.sequence() < log.floor;
+        is_before_checkpoint
+            || log.has_swept(record)
             || !log.retention.includes(record)
             || log
                 .record(&slot_of(record))
                 .is_some_and(|r| r.place() > record.place())
     }
 
+    /// The stored record with the same writer, generation and sequence.
     fn twin(&self, record: &Record) -> Option<&Record> {
-        self.logs.get(&record.writer())?.at(record.place())
+        self.logs.get(&record.writer())?.at_place_of(record)
     }
 
     /// Stores a record that was checked before.
-    fn hold(&mut self, record: Record, wall: WallMicros, batch: &mut Batch) {
+    fn store(&mut self, record: Record, wall: WallMicros, batch: &mut Batch) {
         let writer = record.writer();
         let slot = slot_of(&record);
         self.clock.observe(record.stamp(), wall);
         self.revision += 1;
+
         // A writer repeats all its grants before a checkpoint, and the ring takes long to compute.
         let is_repeated = slot.0 == Kind::GRANT
             && self
@@ -552,9 +583,11 @@ impl Catalog {
         } else {
             self.note_space(&record);
         }
+
         batch.put(self.row(&writer, &slot), record.bytes());
         let sweep = (slot.0 == Kind::SWEEP).then(|| record.clone());
-        let before = self.mark(&slot);
+
+        let old_sum = self.slot_sum(&slot);
         if slot.0.scope() == Scope::Shared {
             self.shared.entry(slot.clone()).or_default().insert(writer);
         }
@@ -568,12 +601,13 @@ impl Catalog {
             self.tracker.note(&replaced, Account::Out);
             self.note_replaced(&replaced, batch);
         }
-        self.shared_sum ^= before ^ self.mark(&slot);
+        self.shared_sum ^= old_sum ^ self.slot_sum(&slot);
+
         self.apply_checkpoint(&writer, batch);
         if let Some(sweep) = sweep {
             self.apply_sweep(&sweep, batch);
         }
-        self.note(&writer, batch);
+        self.save_extent(&writer, batch);
     }
 
     fn apply_checkpoint(&mut self, writer: &NodeId, batch: &mut Batch) {
@@ -586,16 +620,18 @@ impl Catalog {
     }
 
     fn erase(&mut self, writer: &NodeId, slot: &Slot, batch: &mut Batch) -> Option<Record> {
-        let before = self.mark(slot);
+        let old_sum = self.slot_sum(slot);
         let removed = self.logs.get_mut(writer)?.remove(slot)?;
         self.tracker.note(&removed, Account::Out);
+
         if let Some(writers) = self.shared.get_mut(slot) {
             writers.remove(writer);
             if writers.is_empty() {
                 self.shared.remove(slot);
             }
         }
-        self.shared_sum ^= before ^ self.mark(slot);
+
+        self.shared_sum ^= old_sum ^ self.slot_sum(slot);
         self.revision += 1;
         self.note_space(&removed);
         batch.delete(self.row(writer, slot));
@@ -634,12 +670,13 @@ impl Catalog {
             return;
         };
         if !self.is_superseded(&record) {
-            self.hold(record, wall, &mut Batch::new());
+            self.store(record, wall, &mut Batch::new());
         }
     }
 
     fn row(&self, writer: &NodeId, slot: &Slot) -> Key {
-        self.key(writer, slot.0.0, &slot.1)
+        let (kind, key) = slot;
+        self.key(writer, kind.0, key)
     }
 
     fn key(&self, writer: &NodeId, kind: u8, key: &[u8]) -> Key {
@@ -651,7 +688,7 @@ impl Catalog {
     }
 
     /// Adds the row about the log's length to the batch.
-    fn note(&self, writer: &NodeId, batch: &mut Batch) {
+    fn save_extent(&self, writer: &NodeId, batch: &mut Batch) {
         let Some(log) = self.logs.get(writer) else {
             return;
         };

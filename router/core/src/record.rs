@@ -92,6 +92,7 @@ impl Record {
         if bytes.len() < HEADER + SIGNATURE || bytes.len() > MAX_RECORD {
             return Err(RecordError::Length);
         }
+
         let hash = sha256(bytes);
         let record = Self(memo::share(
             || hash,
@@ -101,10 +102,12 @@ impl Record {
                 decoded: OnceLock::new(),
             },
         ));
+
         let value_len = usize::from(u16::from_be_bytes([bytes[61], bytes[62]]));
         if HEADER + record.key_len() + value_len + SIGNATURE != bytes.len() {
             return Err(RecordError::Length);
         }
+
         let tombstone_with_value = record.is_tombstone() && value_len > 0;
         let malformed = record.key_len() > MAX_KEY
             || bytes[59] & !TOMBSTONE != 0
@@ -128,6 +131,7 @@ impl Record {
         if !Self::has_room_for(draft.key, value) {
             return Err(RecordError::Length);
         }
+
         let mut bytes = Vec::with_capacity(MAX_RECORD);
         bytes.extend_from_slice(&identity.id().0);
         bytes.extend_from_slice(&draft.generation.0.to_be_bytes());
@@ -140,6 +144,7 @@ impl Record {
         bytes.extend_from_slice(&(value.len() as u16).to_be_bytes());
         bytes.extend_from_slice(draft.key);
         bytes.extend_from_slice(value);
+
         let signature = identity.sign(&signed_part(cluster, &bytes));
         bytes.extend_from_slice(&signature);
         Self::parse(&bytes)
@@ -222,13 +227,16 @@ impl Record {
     /// The decoded object and its lineage; `None` for a tombstone, and for values that this version
     /// can't read.
     pub(crate) fn object(&self) -> Option<&(Object, Lineage)> {
-        let read = || {
-            let live = !self.is_tombstone();
-            live.then(|| Object::decode(self.kind(), &self.writer(), self.key(), self.value()))?
-        };
-        // The value may have been read before, when an older node was inspected from outside.
-        let decoded = || self.0.decoded.get_or_init(read).as_ref();
-        older::is_known(self.kind()).then(decoded)?
+        // Check the kind before the cache, which may have been filled when an older node was
+        // inspected from outside.
+        if !older::is_known(self.kind()) || self.is_tombstone() {
+            return None;
+        }
+
+        self.0
+            .decoded
+            .get_or_init(|| Object::decode(self.kind(), &self.writer(), self.key(), self.value()))
+            .as_ref()
     }
 
     /// Order among the writer's records: first by start, then by sequence. The higher one counts.
@@ -343,7 +351,9 @@ mod tests {
         }
 
         #[test]
-        fn parsing_altered_records_never_panics(at in 56usize..64, to in any::<u8>(), cut in 0usize..200) {
+        fn parsing_altered_records_never_panics(
+            at in 56usize..64, to in any::<u8>(), cut in 0usize..200,
+        ) {
             let mut bytes = sample(Some(b"hello")).bytes().to_vec();
             bytes[at] = to;
             bytes.truncate(bytes.len() - cut.min(bytes.len()));

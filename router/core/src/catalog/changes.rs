@@ -63,13 +63,16 @@ impl Tracker {
         if kind == Kind::NODE_INFO {
             self.changes.nodes.insert(record.writer());
         }
+
         let endpoint = match record.object() {
             Some((Object::Endpoint(endpoint), _)) if kind == Kind::ENDPOINT => endpoint,
             _ => return,
         };
         self.changes.addresses.insert(endpoint.ip);
-        let of = (record.writer(), record.key().to_vec());
-        self.changes.endpoints.insert(of);
+        self.changes
+            .endpoints
+            .insert((record.writer(), record.key().to_vec()));
+
         tally(&mut self.holders, (endpoint.ip, record.writer()), account);
         for name in &endpoint.names {
             tally(&mut self.named, name.clone(), account);

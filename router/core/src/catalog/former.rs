@@ -48,11 +48,13 @@ impl Catalog {
         let mut obsolete = Vec::new();
         for (writer, log) in self.logs.iter_mut().filter(|(id, _)| **id != self.me) {
             let retention = retention_of(writer);
-            if std::mem::replace(&mut log.retention, retention) != retention {
+            if log.retention != retention {
+                log.retention = retention;
                 let records = log.after(0).filter(|record| !retention.includes(record));
                 obsolete.extend(records.map(|record| (*writer, slot_of(record))));
             }
         }
+
         let mut batch = Batch::new();
         for (writer, slot) in obsolete {
             self.erase(&writer, &slot, &mut batch);

@@ -39,6 +39,7 @@ impl Gaps {
     fn save(&self, batch: &mut Batch) {
         let bounds = self.0.iter().flat_map(|gap| [gap.start, gap.end]);
         let row: Vec<u8> = bounds.flat_map(u64::to_be_bytes).collect();
+
         let key = Table::Cluster.key(&[ROW]);
         if row.is_empty() {
             batch.delete(key);
@@ -66,6 +67,7 @@ impl Gaps {
             let gap = self.0.remove(first);
             new = new.start.min(gap.start)..new.end.max(gap.end);
         }
+
         self.0.insert(first, new);
         self.trim();
     }
@@ -74,6 +76,7 @@ impl Gaps {
         if known.is_empty() {
             return;
         }
+
         let pieces = self.0.iter().flat_map(|gap| {
             [
                 gap.start..gap.end.min(known.start),
@@ -134,6 +137,7 @@ impl Catalog {
         if record.sequence().saturating_sub(top) < MIN_WIDTH {
             return batch;
         }
+
         self.gaps.add(top + 1..record.sequence());
         self.gaps.save(&mut batch);
 

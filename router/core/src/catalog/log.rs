@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::WriterState;
 use super::changes::Account;
 use super::former::Retention;
 use crate::record::{MAX_RECORD, Record};
@@ -13,11 +14,11 @@ use weft_model::waits::{Limit, Usage};
 /// Kind and key of a record.
 pub(super) type Slot = (Kind, Vec<u8>);
 
-/// Most records of one writer.
+/// Limit of one writer's records.
 pub(super) const MAX_RECORDS: usize = 10_000;
-/// Most bytes of one writer's records.
+/// Limit of the bytes of one writer's records.
 pub(super) const MAX_BYTES: usize = 4 << 20;
-/// Most bytes of one writer's records of unknown kinds.
+/// Limit of the bytes of one writer's records of unknown kinds.
 pub(super) const MAX_LATER_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Debug)]
@@ -42,7 +43,7 @@ pub(super) struct Log {
     /// XOR of the hashes of all records, except cluster-wide ones.
     pub(super) sum: u64,
     /// `complete` and `sum` at the last digest, and their hash.
-    pub(super) hashed: Cell<Option<((u64, u64), u64)>>,
+    pub(super) hashed: Cell<Option<(WriterState, u64)>>,
     bytes: usize,
     later_bytes: usize,
     /// The writer has no right to publish.
@@ -56,7 +57,7 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn record(&self, slot: &Slot) -> Option<&Record> {
-        self.slots.get(slot).map(|h| &h.record)
+        self.slots.get(slot).map(|entry| &entry.record)
     }
 
     pub(super) fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Record> {
@@ -64,9 +65,17 @@ impl Log {
         self.slots.range(range).map(|(_, stored)| &stored.record)
     }
 
-    /// The record with this generation and sequence.
-    pub(super) fn at(&self, place: (Generation, u64)) -> Option<&Record> {
-        self.record(self.by_place.get(&(place.1, place.0))?)
+    /// The stored record with the same generation and sequence.
+    pub(super) fn at_place_of(&self, record: &Record) -> Option<&Record> {
+        self.record(
+            self.by_place
+                .get(&(record.sequence(), record.generation()))?,
+        )
+    }
+
+    /// Length of the slot's record in bytes; 0 if there is none.
+    fn length_of(&self, slot: &Slot) -> usize {
+        self.record(slot).map_or(0, |record| record.bytes().len())
     }
 
     /// Whether the record would exceed a limit.
@@ -75,20 +84,20 @@ impl Log {
         if record.kind() == Kind::SWEEP && record.key().len() == 1 && older::is_known(Kind::SWEEP) {
             return false;
         }
-        let replaced = self.record(&slot_of(record)).map_or(0, |r| r.bytes().len());
-        let more = record.bytes().len();
+
+        let replaced = self.length_of(&slot_of(record));
+        let added = record.bytes().len();
         (replaced == 0 && self.slots.len() >= MAX_RECORDS)
-            || self.bytes + more - replaced > MAX_BYTES
-            || (record.kind().is_later() && self.later_bytes + more - replaced > MAX_LATER_BYTES)
+            || self.bytes + added - replaced > MAX_BYTES
+            || (record.kind().is_later() && self.later_bytes + added - replaced > MAX_LATER_BYTES)
     }
 
-    /// Whether records of later kinds with these lengths fit, also one after the other.
+    /// Whether records of later kinds with these lengths fit, in whichever order they are written.
     pub(super) fn has_room_for_all(&self, records: &[(Slot, usize)]) -> bool {
-        let present = |slot| self.record(slot).map_or(0, |record| record.bytes().len());
-        let growth = records
+        let growth: usize = records
             .iter()
-            .map(|(slot, length)| length.saturating_sub(present(slot)));
-        let growth: usize = growth.sum();
+            .map(|(slot, length)| length.saturating_sub(self.length_of(slot)))
+            .sum();
         self.slots.len() + records.len() <= MAX_RECORDS
             && self.bytes + growth <= MAX_BYTES
             && self.later_bytes + growth <= MAX_LATER_BYTES
@@ -108,9 +117,10 @@ impl Log {
     /// Returns the error for the limit that is nearest.
     pub(super) fn full(&self) -> WriteError {
         let [records, bytes, _] = self.usage();
-        match records.reaches(99) || bytes.reaches(99) {
-            true => WriteError::Full,
-            false => WriteError::FullOfDescriptions,
+        if records.reaches(99) || bytes.reaches(99) {
+            WriteError::Full
+        } else {
+            WriteError::FullOfDescriptions
         }
     }
 
@@ -136,6 +146,7 @@ impl Log {
     pub(super) fn put(&mut self, record: Record, since: u64) -> Option<Record> {
         let slot = slot_of(&record);
         let replaced = self.remove(&slot);
+
         self.account(&record, Account::In);
         self.top = self.top.max(record.sequence());
         self.by_place
@@ -148,6 +159,7 @@ impl Log {
                 needed_until: 0,
             },
         );
+
         self.extend_complete();
         replaced
     }
@@ -189,37 +201,37 @@ impl Log {
 
     /// Shortens the log to its last record, because a longer one can't be proven to others. Returns
     /// whether that changed it.
-    pub(super) fn cut_to_held(&mut self) -> bool {
+    pub(super) fn cut_to_stored(&mut self) -> bool {
         let stored = self
             .by_place
             .last_key_value()
             .map_or(0, |((sequence, _), _)| *sequence);
-        let more = self.top > stored;
+        let was_longer = self.top > stored;
         self.cut(stored);
-        more
+        was_longer
     }
 
     /// Records above a sequence, in order.
     pub(super) fn after(&self, sequence: u64) -> impl Iterator<Item = &Record> {
-        let from = sequence.saturating_add(1);
-        let range = if from > sequence {
-            self.by_place.range((from, Generation(0))..)
-        } else {
-            Default::default()
+        let range = match sequence.checked_add(1) {
+            Some(from) => self.by_place.range((from, Generation(0))..),
+            None => Default::default(),
         };
         range.filter_map(|(_, slot)| self.record(slot))
     }
 
-    /// Highest (generation, sequence) of those records.
+    /// Highest (generation, sequence) among the records above a sequence.
     pub(super) fn highest_after(&self, sequence: u64) -> Option<(Generation, u64)> {
         let from = sequence.checked_add(1)?;
         let places = self.by_place.range((from, Generation(0))..);
-        places.map(|(place, _)| (place.1, place.0)).max()
+        places
+            .map(|(&(sequence, generation), _)| (generation, sequence))
+            .max()
     }
 
-    /// Applies a new checkpoint, and returns the slots that it voids. It waits for the records that
-    /// were written again, unless they need the room: containers and grants would vanish until they
-    /// arrive.
+    /// Applies a new checkpoint, and returns the slots that it voids. A checkpoint waits for the
+    /// rewritten records before it, or containers and grants would vanish until these arrive. It
+    /// does not wait if the log has no room for them.
     pub(super) fn raise_floor(&mut self) -> BTreeSet<Slot> {
         let due = self
             .of_kind(Kind::CHECKPOINT)
@@ -231,6 +243,7 @@ impl Log {
             Some(floor) if floor > self.floor => self.floor = floor,
             _ => return BTreeSet::new(),
         }
+
         self.by_place
             .range(..(self.floor, Generation(0)))
             .map(|(_, slot)| slot)
@@ -240,17 +253,16 @@ impl Log {
     }
 
     fn extend_complete(&mut self) {
-        while let Some(next) = self.complete.checked_add(1) {
-            if self
-                .by_place
-                .range((next, Generation(0))..=(next, Generation(u64::MAX)))
-                .next()
-                .is_none()
-            {
-                break;
-            }
+        while let Some(next) = self.complete.checked_add(1)
+            && self.has_sequence(next)
+        {
             self.complete = next;
         }
+    }
+
+    fn has_sequence(&self, sequence: u64) -> bool {
+        let places = (sequence, Generation(0))..=(sequence, Generation(u64::MAX));
+        self.by_place.range(places).next().is_some()
     }
 
     fn account(&mut self, record: &Record, account: Account) {
@@ -259,9 +271,11 @@ impl Log {
         let later = if kind.is_later() { bytes } else { 0 };
         let tombstone = usize::from(kind.is_voidable() && record.is_tombstone());
         let lasting = usize::from(!kind.is_voidable() && record.is_tombstone());
+
         if !kind.counts_for_all() {
             self.sum ^= record.short_hash();
         }
+
         match account {
             Account::In => {
                 self.bytes += bytes;

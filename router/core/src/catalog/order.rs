@@ -27,12 +27,15 @@ impl Catalog {
         let Some(second) = records.next() else {
             return Some(first);
         };
+
         let mut stored: Vec<&Record> = [first, second].into_iter().chain(records).collect();
         stored.sort_by_key(|record| Reverse(self.order(record, slot)));
-        let is_replaced = |record: &&&Record| stored.iter().any(|by| self.replaces(by, record));
-        let holds = stored.iter().find(|record| !is_replaced(record));
+        let unreplaced = stored
+            .iter()
+            .find(|record| !stored.iter().any(|by| self.replaces(by, record)));
+
         // Only a misbehaving member writes records that all replace each other.
-        holds.or(stored.first()).copied()
+        unreplaced.or(stored.first()).copied()
     }
 
     /// The record with the latest timestamp.
@@ -54,6 +57,7 @@ impl Catalog {
         if by.writer() == writer || mutation::is_on(Mutation::StampsAlone) {
             return false;
         }
+
         // A claim to know future records is void, or it would replace everything that follows.
         let top = self.last_sequence(&writer);
         let known = decode(by).and_then(|(_, lineage)| last_covered(&writer, lineage));
@@ -75,20 +79,26 @@ pub(super) fn short(id: &NodeId) -> [u8; 8] {
     short
 }
 
-/// Order of cluster-wide records with the same name.
-type Rank = (Stamp, bool, NodeId, (Generation, u64), [u8; 32]);
+/// Order of cluster-wide records with the same name. The first field that differs decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Rank {
+    stamp: Stamp,
+    removes_all: bool,
+    writer: NodeId,
+    place: (Generation, u64),
+    hash: [u8; 32],
+}
 
 /// Orders cluster-wide records by timestamp. At the highest possible timestamp, a tombstone counts
 /// as later than the record that it removes.
 pub(super) fn rank(record: &Record) -> Rank {
-    let removes_all = record.stamp() == Stamp::MAX && record.is_tombstone();
-    (
-        record.stamp(),
-        removes_all,
-        record.writer(),
-        record.place(),
-        *record.hash(),
-    )
+    Rank {
+        stamp: record.stamp(),
+        removes_all: record.stamp() == Stamp::MAX && record.is_tombstone(),
+        writer: record.writer(),
+        place: record.place(),
+        hash: *record.hash(),
+    }
 }
 
 /// Whether the writer of `lineage` knew this record.

@@ -1,7 +1,7 @@
 //! Decoded objects from the catalog's records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
@@ -137,6 +137,7 @@ impl Catalog {
         if record.sequence() > log.complete {
             return None;
         }
+
         match decode(record)?.0 {
             Object::Vote(vote) => Some(vote),
             _ => None,
@@ -166,33 +167,40 @@ impl Catalog {
         let log = self.logs.get(&self.me).into_iter();
         let kinds = [Kind::SERVICE_EXTRAS, Kind::NETWORK_EXTRAS];
         let mine = log.flat_map(|log| kinds.into_iter().flat_map(|kind| log.of_kind(kind)));
-        let is_orphaned = |record: &&Record| {
-            let (kind, of) = match decode(record) {
-                Some((Object::ServiceExtras(extras), _)) => (Kind::SERVICE, extras.of),
-                Some((Object::NetworkExtras(extras), _)) => match extras.of {
-                    Some(of) => (Kind::NETWORK, of),
-                    None => return false,
-                },
-                _ => return false,
-            };
-            let slot = (kind, record.key().to_vec());
-            // Without any record of the object, it may still be on its way.
-            self.winner(&slot).is_some_and(|last| {
-                let is_current = |(_, lineage): &(Object, Lineage)| match kind {
-                    // Networks that have lost their name are still in use.
-                    Kind::NETWORK => self.births_of(&slot).contains(&of),
-                    _ => lineage.born == of,
-                };
-                last.is_tombstone() || decode(last).is_some_and(|last| !is_current(last))
-            })
+        mine.filter(|record| self.is_orphaned(record))
+            .map(slot_of)
+            .collect()
+    }
+
+    fn is_orphaned(&self, companion: &Record) -> bool {
+        let (kind, born) = match decode(companion) {
+            Some((Object::ServiceExtras(extras), _)) => (Kind::SERVICE, extras.of),
+            Some((Object::NetworkExtras(extras), _)) => match extras.of {
+                Some(born) => (Kind::NETWORK, born),
+                None => return false,
+            },
+            _ => return false,
         };
-        mine.filter(is_orphaned).map(slot_of).collect()
+
+        let slot = (kind, companion.key().to_vec());
+        // Without any record of the object, it may still be on its way.
+        let Some(winner) = self.winner(&slot) else {
+            return false;
+        };
+
+        match decode(winner) {
+            None => winner.is_tombstone(),
+            // Networks that have lost their name are still in use.
+            Some(_) if kind == Kind::NETWORK => !self.births_of(&slot).contains(&born),
+            Some((_, lineage)) => lineage.born != born,
+        }
     }
 
     /// Services that share a virtual IP with an older one, each with the name of the older one.
     pub fn services_sharing_vips(&self) -> Vec<(ServiceName, ServiceRecord)> {
         let mut services: Vec<(&Lineage, &ServiceRecord)> = self.service_records().collect();
         services.sort_by_key(|(lineage, service)| (lineage.born, &service.name));
+
         let mut first = BTreeMap::new();
         let mut later = Vec::new();
         for (_, service) in services {
@@ -212,6 +220,7 @@ impl Catalog {
                 Object::Name(first) => Some(first.clone()),
                 _ => None,
             });
+
         let more = self
             .shared_objects(Kind::MORE_ADDRESSES)
             .filter_map(|object| match object {
@@ -219,12 +228,12 @@ impl Catalog {
                 _ => None,
             });
         let more = more.flat_map(|more| {
-            let row = |ip: &IpAddr| ManualName {
+            more.ips.iter().map(|ip| ManualName {
                 name: more.name.clone(),
                 ip: *ip,
-            };
-            more.ips.iter().map(row)
+            })
         });
+
         let mut all: Vec<ManualName> = firsts.chain(more).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
@@ -257,41 +266,46 @@ impl Catalog {
             Some(of) => born.contains(&of),
             None => *name == default_network(),
         };
+
         let companion = (Kind::NETWORK_EXTRAS, key);
-        let all = self
+        let all: Vec<(&Record, &NetworkExtras, &Lineage)> = self
             .all_in(&companion)
             .filter_map(|record| match decode(record)? {
                 (Object::NetworkExtras(extras), lineage) if is_current(extras.of) => {
                     Some((record, extras, lineage))
                 }
                 _ => None,
+            })
+            .collect();
+
+        let mut in_force = Vec::new();
+        for (record, extras, _) in &all {
+            let is_replaced = all.iter().any(|(other, _, lineage)| {
+                other.writer() != record.writer() && is_covered(record, lineage)
             });
-        let all: Vec<(&Record, &NetworkExtras, &Lineage)> = all.collect();
-        let is_replaced = |record: &Record| {
-            let mut others = all.iter().filter(|(by, ..)| by.writer() != record.writer());
-            others.any(|(_, _, lineage)| is_covered(record, lineage))
-        };
-        let standing = all.iter().filter(|(record, ..)| !is_replaced(record));
-        let standing: Vec<NetworkSettings> =
-            standing.map(|(_, extras, _)| extras.settings).collect();
-        let policy = standing.iter().map(|settings| settings.policy).max();
+            if !is_replaced {
+                in_force.push(extras.settings);
+            }
+        }
+
+        let policy = in_force.iter().map(|settings| settings.policy).max();
         NetworkSettings {
             internal: all.iter().any(|(_, extras, _)| extras.settings.internal),
             policy: policy.unwrap_or_default(),
-            multicast: standing.iter().all(|settings| settings.multicast),
+            multicast: in_force.iter().all(|settings| settings.multicast),
         }
     }
 
     /// All policy rules, in order.
     pub fn rules(&self) -> Vec<Rule> {
-        let rules = self
+        let mut rules: Vec<Rule> = self
             .shared_objects(Kind::RULE)
             .chain(self.shared_objects(Kind::EXTENDED_RULE))
             .filter_map(|object| match object {
                 Object::Rule(rule) => Some(rule.clone()),
                 _ => None,
-            });
-        let mut rules: Vec<Rule> = rules.collect();
+            })
+            .collect();
         rules.sort();
         rules
     }
@@ -300,8 +314,9 @@ impl Catalog {
     pub fn policy_writers(&self) -> BTreeMap<(Kind, Vec<u8>), NodeId> {
         let kinds = [Kind::NETWORK_EXTRAS, Kind::RULE, Kind::EXTENDED_RULE].into_iter();
         let slots = kinds.flat_map(|kind| self.shared.range(slots_of(kind)));
-        let writer = |(slot, _): (&Slot, _)| Some((slot.clone(), self.winner(slot)?.writer()));
-        slots.filter_map(writer).collect()
+        slots
+            .filter_map(|(slot, _)| Some((slot.clone(), self.winner(slot)?.writer())))
+            .collect()
     }
 
     /// Blocks of all networks but `default`, including networks that lost against another one of
@@ -351,6 +366,7 @@ impl Catalog {
                 Object::Endpoint(endpoint) => Some(endpoint.ip),
                 _ => None,
             });
+
         // Sort numbers, which is faster than sorting addresses, and then build the set at once.
         let mut all: Vec<u32> = endpoints.map(u32::from).collect();
         for (slot, _) in self.shared.range(slots_of(Kind::SERVICE)) {
@@ -365,14 +381,17 @@ impl Catalog {
     pub(super) fn note_vips(&self, slot: &Slot, into: &mut Vec<u32>) {
         let tombstones = self.all_in(slot).filter(|record| record.is_tombstone());
         let removed = tombstones.max_by_key(|record| rank(record));
-        let services = self
-            .all_in(slot)
-            .filter_map(|record| Some((record, as_service(record)?)));
-        let standing = services.filter(|(record, (lineage, _))| {
-            removed
-                .is_none_or(|removed| rank(record) > rank(removed) || is_covered(removed, lineage))
-        });
-        into.extend(standing.map(|(_, (_, service))| service.vip.to_bits()));
+
+        for record in self.all_in(slot) {
+            let Some((lineage, service)) = as_service(record) else {
+                continue;
+            };
+            let is_live = removed
+                .is_none_or(|removed| rank(record) > rank(removed) || is_covered(removed, lineage));
+            if is_live {
+                into.push(service.vip.to_bits());
+            }
+        }
     }
 
     /// An object in a writer's own log.
@@ -403,34 +422,36 @@ impl Catalog {
     /// When the objects with this name were created: the one in force, and those that lost the name
     /// to it.
     pub(super) fn births_of(&self, slot: &Slot) -> Vec<Birth> {
-        let Some(retained) = self.winner(slot) else {
+        let Some(winner) = self.winner(slot) else {
             return Vec::new();
         };
-        let Some((_, lineage)) = decode(retained) else {
+        let Some((_, lineage)) = decode(winner) else {
             return Vec::new();
         };
-        let is_lost =
-            |record: &&Record| record.writer() != retained.writer() && !is_covered(record, lineage);
-        let lost = self.all_in(slot).filter(is_lost).filter_map(decode);
-        let lost = lost.map(|(_, lineage)| lineage.born);
+
+        let lost = self
+            .all_in(slot)
+            .filter(|record| record.writer() != winner.writer() && !is_covered(record, lineage))
+            .filter_map(decode)
+            .map(|(_, lineage)| lineage.born);
         std::iter::once(lineage.born).chain(lost).collect()
     }
 
     fn duplicates_of(&self, slot: &Slot) -> Vec<Duplicate> {
-        let Some(retained) = self.winner(slot) else {
+        let Some(winner) = self.winner(slot) else {
             return Vec::new();
         };
-        let Some((stored, lineage)) = decode(retained) else {
+        let Some((in_force, lineage)) = decode(winner) else {
             return Vec::new();
         };
+
         self.all_in(slot)
-            .filter(|r| r.writer() != retained.writer())
-            .filter(|r| !is_covered(r, lineage))
+            .filter(|record| record.writer() != winner.writer() && !is_covered(record, lineage))
             .filter_map(|lost| {
                 let (object, other) = decode(lost)?;
-                let differs = other.born != lineage.born && object != stored;
+                let differs = other.born != lineage.born && object != in_force;
                 differs.then_some(Duplicate {
-                    retained: retained.writer(),
+                    retained: winner.writer(),
                     lost: lost.writer(),
                     object: object.clone(),
                 })

@@ -26,9 +26,9 @@ impl Catalog {
     /// How much of a log is known and may be sent.
     pub(crate) fn complete_to_send(&self, writer: &NodeId) -> u64 {
         let complete = self.state_of(writer).complete;
-        match self.unsynced.filter(|_| *writer == self.me) {
-            Some(first) => complete.min(first.saturating_sub(1)),
-            None => complete,
+        match self.unsynced {
+            Some(first) if *writer == self.me => complete.min(first.saturating_sub(1)),
+            _ => complete,
         }
     }
 

@@ -9,7 +9,6 @@ use super::Catalog;
 use super::log::Slot;
 use super::order::rank;
 use super::read::{as_service, decode, slots_of};
-use crate::record::Record;
 use weft_model::ServiceName;
 use weft_model::objects::{Birth, Kind, Object, Service, ServiceExtras, label_key};
 
@@ -28,19 +27,9 @@ impl Catalog {
         let mut touched = self.tracker.take_services();
         touched.append(&mut self.services.contested);
         for key in touched {
-            let slot = (Kind::SERVICE, key);
-            let service = self.read_service(&slot);
-            let is_contested = self.all_in(&slot).nth(1).is_some();
-            let (key, known) = (slot.1, &mut self.services);
-            if is_contested {
-                known.contested.insert(key.clone());
-            }
-            match service {
-                None => drop(known.read.remove(&key)),
-                Some(service) if known.read.get(&key).is_some_and(|old| **old == service) => {}
-                Some(service) => drop(known.read.insert(key, Arc::new(service))),
-            }
+            self.refresh_service(key);
         }
+
         debug_assert!(
             crate::mutation::is_any_on() || {
                 let slots = self.shared.range(slots_of(Kind::SERVICE));
@@ -50,6 +39,27 @@ impl Catalog {
             "incremental and full reads agree"
         );
         self.services.read.values().cloned().collect()
+    }
+
+    /// Reads one service into the cache.
+    fn refresh_service(&mut self, key: Vec<u8>) {
+        let slot = (Kind::SERVICE, key);
+        let service = self.read_service(&slot);
+        let is_contested = self.all_in(&slot).nth(1).is_some();
+
+        let (_, key) = slot;
+        let cache = &mut self.services;
+        if is_contested {
+            cache.contested.insert(key.clone());
+        }
+
+        let Some(service) = service else {
+            cache.read.remove(&key);
+            return;
+        };
+        if cache.read.get(&key).is_none_or(|old| **old != service) {
+            cache.read.insert(key, Arc::new(service));
+        }
     }
 
     pub(crate) fn service(&self, name: &ServiceName) -> Option<Service> {
@@ -67,12 +77,12 @@ impl Catalog {
     pub(super) fn service_extras(&self, name: &ServiceName, born: Birth) -> Option<&ServiceExtras> {
         let slot = (Kind::SERVICE_EXTRAS, label_key(name));
         let logs = self.logs.values().filter(|log| !log.is_mute);
-        let of_this = |record| match &decode(record)?.0 {
-            Object::ServiceExtras(extras) if extras.of == born => Some((record, extras)),
-            _ => None,
-        };
-        let records = logs.filter_map(|log| log.record(&slot)).filter_map(of_this);
-        let last = records.max_by_key(|(record, _): &(&Record, _)| rank(record));
-        last.map(|(_, extras)| extras)
+        logs.filter_map(|log| log.record(&slot))
+            .filter_map(|record| match &decode(record)?.0 {
+                Object::ServiceExtras(extras) if extras.of == born => Some((record, extras)),
+                _ => None,
+            })
+            .max_by_key(|(record, _)| rank(record))
+            .map(|(_, extras)| extras)
     }
 }

@@ -25,6 +25,7 @@ impl Catalog {
         if mutation::is_on(Mutation::KeepFalseStamps) {
             return Ok(written);
         }
+
         let log = self.logs.get(&self.me).into_iter();
         let own = log.flat_map(|log| log.slots.range((Kind::SERVICE, Vec::new())..));
         let shared = own.filter(|(slot, _)| slot.0.scope() == Scope::Shared);
@@ -34,6 +35,7 @@ impl Catalog {
                 Some((stored.record.clone(), stamp))
             })
             .collect();
+
         for (record, stamp) in wrong {
             let draft = Draft {
                 generation: self.generation,
@@ -59,36 +61,45 @@ impl Catalog {
         time: WallMicros,
     ) -> Option<Stamp> {
         let record = &stored.record;
-        let holds = self.winner(slot) == Some(record);
+        let is_winner = self.winner(slot) == Some(record);
         let latest = self.latest(slot)?;
         let present = self.clock.clone().tick(time);
+
         if is_credible(record.stamp(), time) {
             // The record is in force because it names those that it replaced. By now it can also
             // have the latest timestamp.
-            let is_late = holds && latest != record && is_credible(latest.stamp(), time);
+            let is_late = is_winner && latest != record && is_credible(latest.stamp(), time);
             return is_late.then_some(present);
         }
-        let others = || self.all_in(slot).filter(|other| other.writer() != self.me);
-        if record.is_tombstone() && others().any(|other| !is_credible(other.stamp(), time)) {
+
+        let others: Vec<&Record> = self
+            .all_in(slot)
+            .filter(|other| other.writer() != self.me)
+            .collect();
+        if record.is_tombstone() && others.iter().any(|other| !is_credible(other.stamp(), time)) {
             // Only its timestamp makes this tombstone remove the others.
             return None;
         }
+
         let moved = record.stamp().earlier(excess);
         let stamp = if is_credible(moved, time) {
-            let known = others().filter(|other| self.since(other, slot) < stored.since);
+            let known = others
+                .into_iter()
+                .filter(|other| self.since(other, slot) < stored.since);
             let last = known
                 .map(Record::stamp)
                 .filter(|s| is_credible(*s, time))
                 .max();
             last.map_or(moved, |last| moved.max(last.next()))
-        } else if holds {
+        } else if is_winner {
             present
         } else {
             Stamp::default()
         };
+
         let winner = self.winner(slot)?.stamp();
         // If the record isn't in force, the writer that replaced it doesn't know the new one.
-        let is_capped = !holds && is_credible(winner, time);
+        let is_capped = !is_winner && is_credible(winner, time);
         Some(if is_capped {
             stamp.min(winner.previous())
         } else {

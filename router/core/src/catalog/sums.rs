@@ -24,11 +24,18 @@ pub struct WriterState {
 impl Log {
     /// Contribution of this log to the digest.
     fn hash(&self, writer: &NodeId) -> u64 {
-        let state = (self.complete, self.sum);
-        if let Some((_, hash)) = self.hashed.get().filter(|(of, _)| *of == state) {
+        let state = WriterState {
+            complete: self.complete,
+            sum: self.sum,
+        };
+        if let Some((hashed_state, hash)) = self.hashed.get()
+            && hashed_state == state
+        {
             return hash;
         }
-        let (complete, sum) = (self.complete.to_be_bytes(), self.sum.to_be_bytes());
+
+        let complete = self.complete.to_be_bytes();
+        let sum = self.sum.to_be_bytes();
         let hash = be_u64(&sha256_parts(&[&writer.0, &complete, &sum])[..8]);
         self.hashed.set(Some((state, hash)));
         hash
@@ -41,15 +48,15 @@ impl Catalog {
         self.roll_ups(1).iter().fold(0, |all, one| all ^ one)
     }
 
-    /// The same in `count` parts, a power of two. Part n covers the writers whose ids begin with n.
-    /// The first part also covers all cluster-wide objects.
+    /// The digest in `count` parts, a power of two. Part n covers the writers whose ids begin with
+    /// n. The first part also covers all cluster-wide objects.
     pub(crate) fn roll_ups(&self, count: usize) -> Vec<u64> {
         let mut parts = vec![0; count.max(1)];
         parts[0] = self.shared_sum;
         for (writer, log) in &self.logs {
             if log.complete > 0 || log.sum > 0 {
-                let first = usize::from(writer.0[0]) * count / 256;
-                parts[first] ^= log.hash(writer);
+                let index = usize::from(writer.0[0]) * count / 256;
+                parts[index] ^= log.hash(writer);
             }
         }
         parts
@@ -60,7 +67,7 @@ impl Catalog {
         self.states_in(..)
     }
 
-    /// The same for a range of writers.
+    /// [`Self::writer_state`] for a range of writers.
     pub(crate) fn states_in(&self, ids: impl RangeBounds<NodeId>) -> BTreeMap<NodeId, WriterState> {
         let shared = ids.contains(&SHARED).then_some(SHARED);
         let all = self.logs.range(ids).map(|(id, _)| *id).chain(shared);
@@ -89,7 +96,7 @@ impl Catalog {
 
     /// Contribution of a cluster-wide slot to the digest. It covers all records, also those not in
     /// force, and doesn't depend on whether a tombstone was deleted already.
-    pub(super) fn mark(&self, slot: &Slot) -> u64 {
+    pub(super) fn slot_sum(&self, slot: &Slot) -> u64 {
         if !slot.0.counts_for_all() || self.is_old_tombstone(slot) {
             return 0;
         }

@@ -72,7 +72,11 @@ impl Catalog {
             .get(&writer)
             .into_iter()
             .flat_map(|log| log.after(0));
-        let void = Vec::from_iter(records.filter(|record| voids(sweep, record)).map(slot_of));
+        let void: Vec<Slot> = records
+            .filter(|record| voids(sweep, record))
+            .map(slot_of)
+            .collect();
+
         for slot in void {
             self.erase(&writer, &slot, batch);
             // An own tombstone hides the deleted record on members that don't have this sweep yet.
@@ -92,16 +96,16 @@ impl Catalog {
 
     /// Whether a writer has many tombstones, and has used half of a limit.
     pub(crate) fn is_filling(&self, writer: &NodeId) -> bool {
+        let Some(log) = self.logs.get(writer) else {
+            return false;
+        };
+
         let thresholds = Thresholds::current();
-        let log = self
-            .logs
-            .get(writer)
-            .filter(|log| log.lasting_tombstones >= thresholds.sweep_tombstones);
-        log.is_some_and(|log| {
-            log.usage()
+        log.lasting_tombstones >= thresholds.sweep_tombstones
+            && log
+                .usage()
                 .iter()
                 .any(|usage| usage.reaches(thresholds.urgent_percent))
-        })
     }
 
     /// Deletes the own records that have no effect on any member. `settled` may leave out members
@@ -117,19 +121,21 @@ impl Catalog {
         let Some(log) = self.logs.get(&self.me) else {
             return Ok(written);
         };
-        let all = log.slots.iter();
-        let all = all.filter(|(slot, _)| !slot.0.is_voidable() && slot.0 != Kind::SWEEP);
-        let (obsolete, valid): (Vec<_>, Vec<_>) =
-            all.partition(|(slot, stored)| self.is_obsolete(slot, stored, settled, unanimous));
-        let valid = BTreeSet::from_iter(valid.iter().map(|(_, stored)| stored.record.sequence()));
+
+        let mut void = Vec::new();
+        let mut valid = BTreeSet::new();
+        for (slot, stored) in &log.slots {
+            if slot.0.is_voidable() || slot.0 == Kind::SWEEP {
+                continue;
+            }
+            if self.is_obsolete(slot, stored, settled, unanimous) {
+                void.push(&stored.record);
+            } else {
+                valid.insert(stored.record.sequence());
+            }
+        }
         // After a collision, two records may have one sequence.
-        let is_void = |record: &&Record| !valid.contains(&record.sequence());
-        let void = Vec::from_iter(
-            obsolete
-                .iter()
-                .map(|(_, stored)| &stored.record)
-                .filter(is_void),
-        );
+        void.retain(|record| !valid.contains(&record.sequence()));
         if void.is_empty() {
             return Ok(written);
         }
@@ -139,9 +145,12 @@ impl Catalog {
             .iter()
             .map(|sequence| *sequence..sequence.saturating_add(1));
         let spared = stored.chain(gaps.ranges().iter().cloned()).collect();
-        let parts = Sweep::sparing(spared, self.next_sequence()?, first_part(&gaps));
-        let parts = parts.into_iter().map(Object::Sweep);
-        let parts = Vec::from_iter(parts.map(|part| (part.key(), part.encode(Lineage::default()))));
+        let parts: Vec<_> = Sweep::sparing(spared, self.next_sequence()?, first_part(&gaps))
+            .into_iter()
+            .map(Object::Sweep)
+            .map(|part| (part.key(), part.encode(Lineage::default())))
+            .collect();
+
         let length = parts.iter().map(|(key, value)| Record::length(key, value));
         let freed = void.into_iter().chain(log.of_kind(Kind::SWEEP));
         if !log.has_room_instead_of(freed, length.sum()) {
@@ -162,7 +171,7 @@ impl Catalog {
         Ok(written)
     }
 
-    /// Returns the gaps that remain if these records are void, and all that sweeps among them void.
+    /// Returns the gaps without these records, and without the ranges that sweeps among them void.
     fn gaps_without<'a>(&self, void: impl Iterator<Item = &'a Record>) -> Gaps {
         let mut gaps = self.gaps.clone();
         for record in void {
@@ -179,6 +188,7 @@ impl Catalog {
         if record.sequence() > settled.sequence || own.needed_until > settled.revision {
             return false;
         }
+
         // A lost companion record may return before its object.
         let was_lost = self.gaps.contains(record.sequence());
         let has_no = |kind| !was_lost && self.winner(&(kind, slot.1.clone())).is_none();
@@ -215,6 +225,7 @@ impl Catalog {
         if winner != own && self.since(winner, slot) > settled.revision {
             return false;
         }
+
         if own.is_tombstone() {
             return self
                 .all_in(slot)
@@ -226,18 +237,23 @@ impl Catalog {
         if !winner.is_tombstone() && self.since(winner, slot) > unanimous {
             return false;
         }
-        let replaces = |(_, theirs): &(Object, Lineage)| {
-            is_covered(own, theirs) || decode(own).is_some_and(|(_, ours)| ours.born == theirs.born)
+        if winner == own {
+            return false;
+        }
+
+        let Some((_, theirs)) = decode(winner) else {
+            return winner.is_tombstone();
         };
-        winner != own && (winner.is_tombstone() || decode(winner).is_some_and(replaces))
+        is_covered(own, theirs) || decode(own).is_some_and(|(_, ours)| ours.born == theirs.born)
     }
 
     /// Notes an own record that a peer still has although it was swept.
     pub(super) fn note_returned(&mut self, record: &Record) {
-        let is_swept = |log: &Log| log.has_swept(record) && log.record(&slot_of(record)).is_none();
         if record.writer() == self.me
             && self.returned.len() < MAX_RETURNED
-            && self.logs.get(&self.me).is_some_and(is_swept)
+            && let Some(log) = self.logs.get(&self.me)
+            && log.has_swept(record)
+            && log.record(&slot_of(record)).is_none()
             && record.verify(&self.cluster)
         {
             self.returned.insert(slot_of(record), record.clone());
@@ -252,28 +268,31 @@ impl Catalog {
     /// could not agree with the others otherwise.
     pub(crate) fn replace_returned(&mut self, identity: &Identity, wall: WallMicros) -> Written {
         let mut written = Written::default();
-        let me: NodeId = self.me;
         for (slot, record) in std::mem::take(&mut self.returned) {
-            let (Ok(sequence), None) = (self.next_sequence(), self.stored(&me, &slot)) else {
+            if self.stored(&self.me, &slot).is_some() {
                 continue;
+            }
+            let Ok(sequence) = self.next_sequence() else {
+                continue;
+            };
+
+            // The tombstone must not remove the records that other members have written since.
+            let stamp = if record.is_tombstone() && self.winner(&slot).is_none() {
+                record.stamp()
+            } else {
+                Stamp::default()
             };
             let draft = Draft {
                 generation: self.generation,
                 sequence,
-                // It must not remove what other members have written since.
-                stamp: match record.is_tombstone() && self.winner(&slot).is_none() {
-                    true => record.stamp(),
-                    false => Stamp::default(),
-                },
+                stamp,
                 network: record.network(),
                 kind: slot.0,
                 key: &slot.1,
                 value: None,
             };
-            if self
-                .append_draft(&draft, identity, wall, &mut written)
-                .is_err()
-            {
+            let appended = self.append_draft(&draft, identity, wall, &mut written);
+            if appended.is_err() {
                 break;
             }
         }

@@ -8,17 +8,21 @@ use weft_model::{Stamp, WallMicros};
 use super::Catalog;
 use super::log::Slot;
 
-const MINUTE: u64 = 60_000_000;
+const MINUTE_MICROS: u64 = 60_000_000;
 
 impl Catalog {
     /// Deletes cluster-wide tombstones. `settled` is the catalog's revision whose records all
     /// members have.
     pub fn collect(&mut self, wall: WallMicros, settled: u64) -> Batch {
-        let mut batch = Batch::new();
         self.exclude_old_tombstones(wall);
-        let slots = self.shared.keys().filter(|slot| slot.0.counts_for_all());
-        let mut slots: Vec<Slot> = slots.cloned().collect();
-        slots.retain(|slot| self.is_forgettable(slot, settled));
+        let slots: Vec<Slot> = self
+            .shared
+            .keys()
+            .filter(|slot| slot.0.counts_for_all() && self.is_forgettable(slot, settled))
+            .cloned()
+            .collect();
+
+        let mut batch = Batch::new();
         for slot in slots {
             for writer in self.shared.get(&slot).cloned().unwrap_or_default() {
                 self.erase(&writer, &slot, &mut batch);
@@ -38,15 +42,16 @@ impl Catalog {
     pub(crate) fn exclude_old_tombstones(&mut self, wall: WallMicros) {
         let age = Thresholds::current().tombstone_age;
         let old = wall.0.saturating_sub(age.as_micros() as u64);
-        let forgettable = Stamp::at(WallMicros(old - old % MINUTE));
+        let forgettable = Stamp::at(WallMicros(old - old % MINUTE_MICROS));
         if self.forgettable == forgettable {
             return;
         }
+
         self.forgettable = forgettable;
         self.shared_sum = self
             .shared
             .keys()
-            .fold(0, |sum, slot| sum ^ self.mark(slot));
+            .fold(0, |sum, slot| sum ^ self.slot_sum(slot));
     }
 
     fn is_forgettable(&self, slot: &Slot, settled: u64) -> bool {
@@ -64,9 +69,11 @@ impl Catalog {
     }
 
     pub(super) fn is_old_tombstone(&self, slot: &Slot) -> bool {
-        let is_old = |record: &Record| record.is_tombstone() && record.stamp() < self.forgettable;
+        let is_old = self
+            .latest(slot)
+            .is_some_and(|record| record.is_tombstone() && record.stamp() < self.forgettable);
         // A record that replaced a tombstone from a clock that was ahead has an earlier timestamp,
         // and is in force.
-        self.latest(slot).is_some_and(is_old) && self.winner(slot).is_some_and(Record::is_tombstone)
+        is_old && self.winner(slot).is_some_and(Record::is_tombstone)
     }
 }

@@ -18,7 +18,7 @@ use weft_model::objects::{
 use weft_model::waits::Usage;
 use weft_model::{Generation, NetworkName, WallMicros};
 
-/// Most records of other writers that a cluster-wide record names as known.
+/// Limit of the other writers' records that a cluster-wide record names as known.
 const MAX_COVERS: usize = 8;
 /// Factor by which a node that is cut off, and may have an old disk, postpones its checkpoint. A
 /// checkpoint can't spare the gaps of the log, so it would void the lost grants.
@@ -36,6 +36,7 @@ impl Catalog {
         if !older::is_known(slot.0) {
             return Ok(Written::default());
         }
+
         let value = match slot.0.scope() {
             Scope::Shared => {
                 if self.shared_object(slot.0, &slot.1).as_ref() == Some(object)
@@ -53,6 +54,7 @@ impl Catalog {
         {
             return Ok(Written::default());
         }
+
         let network = object.network_number(&self.plan);
         self.write(&slot, Some(&value), network, identity, wall)
     }
@@ -64,12 +66,16 @@ impl Catalog {
         identity: &Identity,
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
-        let is_earlier = |start| start < self.generation;
-        let info = self.node(&self.me).cloned().map(Object::NodeInfo);
-        let Some(info) = info.filter(|_| self.start_of(&self.me).is_some_and(is_earlier)) else {
-            return Ok(Written::default());
+        let is_outdated = self
+            .start_of(&self.me)
+            .is_some_and(|start| start < self.generation);
+        let info = match self.node(&self.me) {
+            Some(info) if is_outdated => Object::NodeInfo(info.clone()),
+            _ => return Ok(Written::default()),
         };
-        let (slot, value) = ((info.kind(), info.key()), info.encode(Lineage::default()));
+
+        let slot = (info.kind(), info.key());
+        let value = info.encode(Lineage::default());
         let network = info.network_number(&self.plan);
         self.write(&slot, Some(&value), network, identity, wall)
     }
@@ -81,38 +87,37 @@ impl Catalog {
         identity: &Identity,
         wall: WallMicros,
     ) -> Result<Written, WriteError> {
+        let object = Object::Service(service.record());
         let key = label_key(&service.spec.name);
         let lineage = self.lineage(&(Kind::SERVICE, key.clone()), wall);
         let born = lineage.born;
         let present = self.service_extras(&service.spec.name, born);
-        let extras = ServiceExtras::next(present, born, service);
-        let extras = extras.map(|extras| Object::ServiceExtras(extras).encode(Lineage::default()));
-        if let Some(value) = &extras {
-            if !Record::has_room_for(&key, value) {
-                return Err(WriteError::TooLarge);
-            }
-            if let Some(log) = self.logs.get(&self.me) {
-                if !log.has_room_for_two() {
-                    return Err(WriteError::Full);
-                }
-                if !log.has_room_for_later() {
-                    return Err(WriteError::FullOfDescriptions);
-                }
-            }
-        }
-        let (object, companion) = (
-            Object::Service(service.record()),
-            (Kind::SERVICE_EXTRAS, key.clone()),
-        );
-        let Some(extras) = extras else {
+        let Some(extras) = ServiceExtras::next(present, born, service) else {
             return self.put(&object, identity, wall);
         };
+
+        let extras = Object::ServiceExtras(extras).encode(Lineage::default());
+        if !Record::has_room_for(&key, &extras) {
+            return Err(WriteError::TooLarge);
+        }
+        if let Some(log) = self.logs.get(&self.me) {
+            if !log.has_room_for_two() {
+                return Err(WriteError::Full);
+            }
+            if !log.has_room_for_later() {
+                return Err(WriteError::FullOfDescriptions);
+            }
+        }
+
+        let companion = (Kind::SERVICE_EXTRAS, key.clone());
         if service.spec.publish_from.is_none() {
             let written = self.put(&object, identity, wall)?;
             return Ok(written.and(self.write(&companion, Some(&extras), 0, identity, wall)?));
         }
+
         // The restriction comes first, so that no member publishes a port without it.
-        let (value, number) = (object.encode(lineage), object.network_number(&self.plan));
+        let value = object.encode(lineage);
+        let number = object.network_number(&self.plan);
         if !Record::has_room_for(&key, &value) {
             return Err(WriteError::TooLarge);
         }
@@ -140,6 +145,7 @@ impl Catalog {
         {
             return Err(WriteError::Full);
         }
+
         let key = label_key(&network.name);
         let lineage = self.lineage(&(Kind::NETWORK, key.clone()), wall);
         let extras = Object::NetworkExtras(NetworkExtras {
@@ -148,7 +154,9 @@ impl Catalog {
             settings,
         });
         let written = self.put(&extras, identity, wall)?;
-        let (value, number) = (object.encode(lineage), object.network_number(&self.plan));
+
+        let value = object.encode(lineage);
+        let number = object.network_number(&self.plan);
         let more = self.write(&(Kind::NETWORK, key), Some(&value), number, identity, wall)?;
         Ok(written.and(more))
     }
@@ -185,24 +193,26 @@ impl Catalog {
         removed: &[Object],
         wall: WallMicros,
     ) -> Result<(), WriteError> {
-        let mut records = Vec::new();
-        for (object, stays) in objects
-            .iter()
-            .map(|o| (o, true))
-            .chain(removed.iter().map(|o| (o, false)))
-        {
+        let mut values = Vec::new();
+        for object in objects {
             let slot = (object.kind(), object.key());
-            let value = if stays {
-                object.encode(self.lineage(&slot, wall))
-            } else {
-                Vec::new()
-            };
+            let value = object.encode(self.lineage(&slot, wall));
+            values.push((slot, value));
+        }
+        for object in removed {
+            let slot = (object.kind(), object.key());
+            values.push((slot, Vec::new()));
+        }
+
+        let mut records = Vec::new();
+        for (slot, value) in values {
             if !Record::has_room_for(&slot.1, &value) {
                 return Err(WriteError::TooLarge);
             }
             let length = Record::length(&slot.1, &value);
             records.push((slot, length));
         }
+
         match self.logs.get(&self.me) {
             Some(log) if !log.has_room_for_all(&records) => Err(log.full()),
             _ => Ok(()),
@@ -227,6 +237,7 @@ impl Catalog {
             (Some(_), Some((first, more))) => (Some(*first), more),
             _ => (None, ips),
         };
+
         let written = match first {
             Some(ip) => {
                 let name = name.clone();
@@ -234,6 +245,7 @@ impl Catalog {
             }
             None => self.remove(Kind::NAME, &name.key(), identity, wall)?,
         };
+
         let further = match more {
             [] => self.remove(Kind::MORE_ADDRESSES, &name.key(), identity, wall)?,
             ips => {
@@ -260,6 +272,7 @@ impl Catalog {
         if kind == Kind::GRANT {
             return Err(WriteError::Permanent);
         }
+
         let present = match kind.scope() {
             _ if !older::is_known(kind) => None,
             Scope::Shared => self.winner(&slot),
@@ -276,10 +289,10 @@ impl Catalog {
     /// time; or a copy of this node wrote them.
     pub fn repair(&mut self, identity: &Identity, wall: WallMicros) -> Result<Written, WriteError> {
         let mut written = Written::default();
-        if !std::mem::take(&mut self.collided) {
-            return Ok(written);
+        if self.collided {
+            self.collided = false;
+            self.rewrite_start(self.generation, identity, wall, &mut written)?;
         }
-        self.rewrite_start(self.generation, identity, wall, &mut written)?;
         Ok(written)
     }
 
@@ -314,6 +327,7 @@ impl Catalog {
             stored.is_none_or(|stored| stored.place() <= record.place())
         }));
         mine.retain(|record| record.generation() == generation);
+
         for record in mine {
             self.rewrite(&record, identity, wall, written)?;
         }
@@ -350,6 +364,7 @@ impl Catalog {
             .winner(slot)
             .and_then(decode)
             .map(|(_, lineage)| lineage.born);
+
         let others = self.all_in(slot).filter(|r| r.writer() != self.me);
         let mut known: Vec<&Record> = others.collect();
         known.sort_by_key(|r| std::cmp::Reverse(rank(r)));
@@ -357,6 +372,7 @@ impl Catalog {
             .iter()
             .take(MAX_COVERS)
             .map(|r| (short(&r.writer()), r.sequence()));
+
         Lineage {
             // The creation time of a new object is just before its record's timestamp, by the same
             // clock.
@@ -392,6 +408,7 @@ impl Catalog {
     ) -> Result<Written, WriteError> {
         let mut written = Written::default();
         self.append(slot, value, network, identity, wall, &mut written)?;
+
         if self
             .logs
             .get(&self.me)
@@ -421,15 +438,19 @@ impl Catalog {
         wall: WallMicros,
         written: &mut Written,
     ) -> Result<(), WriteError> {
-        let stamp = self.clock.tick(wall);
-        // A record that doesn't name those that it replaces needs the latest timestamp. The clock
-        // does not follow it.
-        let outdoes = slot.0.scope() == Scope::Shared && (value.is_none() || slot.0.is_later());
-        let latest = self.latest(slot).filter(|_| outdoes).map(Record::stamp);
+        let mut stamp = self.clock.tick(wall);
+        // A record that doesn't name the records that it replaces needs the latest timestamp. The
+        // clock does not follow that timestamp.
+        let must_be_latest =
+            slot.0.scope() == Scope::Shared && (value.is_none() || slot.0.is_later());
+        if must_be_latest && let Some(latest) = self.latest(slot) {
+            stamp = stamp.max(latest.stamp().next());
+        }
+
         let draft = Draft {
             generation: self.generation,
             sequence: self.next_sequence()?,
-            stamp: latest.map_or(stamp, |latest| stamp.max(latest.next())),
+            stamp,
             network,
             kind: slot.0,
             key: &slot.1,
@@ -455,20 +476,23 @@ impl Catalog {
         let record = Record::sign(&self.cluster, identity, draft).map_err(|e| match e {
             RecordError::Length | RecordError::Header => WriteError::TooLarge,
         })?;
-        let full = self
-            .logs
-            .get(&self.me)
-            .filter(|log| log.is_full_for(&record));
+
         // Tombstones of unknown kinds must wait, too: older versions would refuse them, and all
         // later records.
-        if let Some(log) = full.filter(|_| draft.value.is_some() || draft.kind.is_later()) {
+        let needs_room = draft.value.is_some() || draft.kind.is_later();
+        if needs_room
+            && let Some(log) = self.logs.get(&self.me)
+            && log.is_full_for(&record)
+        {
             return Err(log.full());
         }
+
         self.first_own.get_or_insert(record.sequence());
-        self.hold(record.clone(), wall, &mut written.batch);
+        self.store(record.clone(), wall, &mut written.batch);
+
         let log = self.logs.entry(self.me).or_default();
         log.complete = log.top;
-        self.note(&self.me.clone(), &mut written.batch);
+        self.save_extent(&self.me, &mut written.batch);
         written.records.push(record);
         Ok(())
     }
@@ -485,9 +509,11 @@ impl Catalog {
         mine.retain(|r| {
             r.kind().is_voidable() && r.kind() != Kind::CHECKPOINT && !r.is_tombstone()
         });
+
         for record in mine {
             self.rewrite(&record, identity, wall, written)?;
         }
+
         let slot = (Kind::CHECKPOINT, Vec::new());
         self.append(&slot, Some(&checkpoint(floor)), 0, identity, wall, written)
     }
@@ -512,6 +538,7 @@ impl Catalog {
             Some(_) if record.is_tombstone() => record.stamp(),
             _ => return self.append(&slot, value, record.network(), identity, wall, written),
         };
+
         let draft = Draft {
             generation: self.generation,
             sequence: self.next_sequence()?,
