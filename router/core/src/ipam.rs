@@ -65,7 +65,7 @@ pub enum NoDonation {
 #[error("this node has no free addresses left in {0}")]
 pub struct Exhausted(pub Ipv4Net);
 
-/// Most addresses that may be requested from other nodes at a time.
+/// Limit of the addresses that are requested from other nodes at a time.
 const MAX_SOUGHT: usize = 1024;
 
 /// Value of the row of an address that was requested from another node. Rows of resting addresses
@@ -92,8 +92,10 @@ pub struct Allocator {
     /// INVARIANT: contains exactly this node's addresses that are in none of the other sets.
     free: Free,
     networks: Vec<Ipv4Net>,
-    locked: Vec<(u32, u32)>,
+    locked: Vec<Interval>,
+    /// See [`Self::set_locked`].
     thrifty: bool,
+    /// See [`Self::set_turnover`].
     has_turnover: bool,
 }
 
@@ -102,7 +104,8 @@ impl Allocator {
     /// long this node was down.
     pub fn new(me: NodeId, plan: AddressPlan, ring: Ring, stored: &Stored, now: Now) -> Self {
         let until = now.plus(ADDRESS_REST);
-        let (mut resting, mut sought) = (BTreeMap::new(), BTreeSet::new());
+        let mut resting = BTreeMap::new();
+        let mut sought = BTreeSet::new();
         for (key, row) in stored.rows(Table::Resting) {
             let Ok(ip) = key.try_into().map(u32::from_be_bytes) else {
                 continue;
@@ -114,6 +117,7 @@ impl Allocator {
                 resting.insert(ip, until);
             }
         }
+
         let mut allocator = Self {
             me,
             plan,
@@ -130,7 +134,7 @@ impl Allocator {
             has_turnover: false,
         };
         for (start, last) in allocator.ring.parts(&me) {
-            allocator.count_within(start, last);
+            allocator.add_part(start, last);
         }
         allocator
     }
@@ -150,10 +154,15 @@ impl Allocator {
         networks: &[Ipv4Net],
     ) -> Batch {
         let mut batch = self.set_ring(now, ring, networks);
-        let gone = |ip: &u32| !used.contains(&Ipv4Addr::from(*ip));
-        let freed: Vec<u32> = self.used.iter().filter(gone).collect();
+
+        let freed: Vec<u32> = self
+            .used
+            .iter()
+            .filter(|ip| !used.contains(&Ipv4Addr::from(*ip)))
+            .collect();
         let used = used.iter().map(|ip| u32::from(*ip));
         let taken: Vec<u32> = used.filter(|ip| !self.used.contains(*ip)).collect();
+
         let freed = freed.into_iter().map(|ip| (ip.into(), false));
         let taken = taken.into_iter().map(|ip| (ip.into(), true));
         batch.append(self.mark(now, freed.chain(taken)));
@@ -168,15 +177,17 @@ impl Allocator {
         if self.sought.contains(&ip) {
             return batch;
         }
+
         if self.sought.len() >= MAX_SOUGHT
             && let Some(first) = self.sought.pop_first()
         {
             batch.delete(rest_key(first));
         }
-        // It belonged to this node. It will rest again when it comes back.
+        // The address belonged to this node. It will rest again when it comes back.
         if let Some(until) = self.resting.remove(&ip) {
             self.rested.remove(&(until, ip));
         }
+
         self.sought.insert(ip);
         batch.put(rest_key(ip), SOUGHT);
         batch
@@ -189,14 +200,17 @@ impl Allocator {
         if self.ring == *ring {
             return batch;
         }
+
         let before = self.ring.parts(&self.me);
         self.ring = ring.clone();
         let after = self.ring.parts(&self.me);
+
         for (start, last) in subtract(&before, &after) {
             self.free.cut(start, last);
         }
+
         for (start, last) in subtract(&after, &before) {
-            self.count_within(start, last);
+            self.add_part(start, last);
             let sought: Vec<u32> = self.sought.range(start..=last).copied().collect();
             for ip in sought {
                 self.sought.remove(&ip);
@@ -222,7 +236,7 @@ impl Allocator {
             } else if self.used.remove(ip) {
                 self.rest(ip, now, &mut batch);
             }
-            self.count(ip);
+            self.update_free(ip);
         }
         batch
     }
@@ -254,6 +268,7 @@ impl Allocator {
         if !net.contains(&ip) || !self.is_usable(ip.into(), net) {
             return Err(ExactError::Unusable { ip, net: *net });
         }
+
         self.check_ours(ip)?;
         self.reserve(ip.into());
         Ok(())
@@ -264,7 +279,8 @@ impl Allocator {
         let mut batch = Batch::new();
         let ip = u32::from(ip);
         let was_reserved = self.reserved.remove(&ip);
-        if self.used.remove(ip) || was_reserved {
+        let was_used = self.used.remove(ip);
+        if was_used || was_reserved {
             self.rest(ip, now, &mut batch);
         }
         batch
@@ -273,11 +289,8 @@ impl Allocator {
     /// Frees addresses that have rested long enough.
     pub fn expire(&mut self, now: Now) -> Batch {
         let mut batch = Batch::new();
-        while let Some((until, ip)) = self
-            .rested
-            .first()
-            .copied()
-            .filter(|(until, _)| *until <= now)
+        while let Some(&(until, ip)) = self.rested.first()
+            && until <= now
         {
             self.wake(until, ip, &mut batch);
         }
@@ -297,17 +310,20 @@ impl Allocator {
         resting.filter(|(_, ip)| self.check_ours((*ip).into()).is_ok())
     }
 
-    /// Frees the address of `net` that has rested longest, or half of them, of those released by
-    /// this time.
+    /// Frees the address of `net` that has rested longest, or the older half of the resting ones.
+    /// Addresses that were released after `released_by` don't count.
     pub fn end_rest(&mut self, net: &Ipv4Net, released_by: Now, frees_half: bool) -> Batch {
         let latest = released_by.plus(ADDRESS_REST);
-        let resting =
-            BTreeSet::from_iter(self.resting_in(net).filter(|(until, _)| *until <= latest));
+        let resting: BTreeSet<_> = self
+            .resting_in(net)
+            .filter(|(until, _)| *until <= latest)
+            .collect();
         let count = if frees_half {
             resting.len().div_ceil(2)
         } else {
             1
         };
+
         let mut batch = Batch::new();
         for (until, ip) in resting.into_iter().take(count) {
             self.wake(until, ip, &mut batch);
@@ -319,7 +335,7 @@ impl Allocator {
         self.rested.remove(&(until, ip));
         self.resting.remove(&ip);
         batch.delete(rest_key(ip));
-        self.count(ip);
+        self.update_free(ip);
     }
 
     /// When to call [`Self::expire`].
@@ -340,7 +356,7 @@ impl Allocator {
 
     /// Number of free addresses of `net` that each node owns, as far as this node knows.
     pub(crate) fn free_by_owner(&self, net: &Ipv4Net) -> BTreeMap<NodeId, u64> {
-        let (start, last) = (net.network().into(), net.broadcast().into());
+        let (start, last) = addresses(net).into_inner();
         let mut free = BTreeMap::new();
         for part in self.ring.owners_of(start, last) {
             let size = u64::from(part.last - part.first) + 1;
@@ -353,13 +369,14 @@ impl Allocator {
     /// network, and of the virtual IPs, or less while hosts come and go. The caller must write the
     /// grants at once ([`crate::catalog::Catalog::put`]); the allocator has already applied them.
     pub fn donation_for_newcomer(&mut self, to: NodeId) -> Vec<Grant> {
-        let nets = [self.plan.default_network(), self.plan.vips()];
+        let mut grants = Vec::new();
+        grants.extend(self.donate(&self.plan.default_network(), to).ok());
+
         // Each grant is a permanent record, and hosts that come and go seldom create services.
-        let count = if self.has_turnover { 1 } else { 2 };
-        nets[..count]
-            .iter()
-            .filter_map(|net| self.donate(net, to).ok())
-            .collect()
+        if !self.has_turnover {
+            grants.extend(self.donate(&self.plan.vips(), to).ok());
+        }
+        grants
     }
 
     /// Grants addresses of `net` to a node that has run out of them: half of the largest free
@@ -383,7 +400,7 @@ impl Allocator {
     pub fn donate_exact(&mut self, ip: Ipv4Addr, to: NodeId) -> Result<Grant, NoDonation> {
         self.check_ours(ip)?;
         let ip = u32::from(ip);
-        if self.is_locked((ip, ip)) {
+        if self.is_locked(ip, ip) {
             Err(NoDonation::Guarded(ip, ip))
         } else {
             Ok(self.give(ip, ip, to))
@@ -397,6 +414,7 @@ impl Allocator {
             counts || crate::mutation::is_any_on(),
             "only own parts are given"
         );
+
         self.free.cut(start, last);
         grant
     }
@@ -435,13 +453,14 @@ impl Allocator {
 
     fn reserve(&mut self, ip: u32) {
         self.reserved.insert(ip);
-        self.count(ip);
+        self.update_free(ip);
     }
 
     fn rest(&mut self, ip: u32, now: Now, batch: &mut Batch) {
         if mutation::is_on(Mutation::SkipRest) {
             return;
         }
+
         if self.ring.owner(ip.into()) == Some(self.me) {
             let until = now.plus(ADDRESS_REST);
             if let Some(before) = self.resting.insert(ip, until) {
@@ -450,11 +469,11 @@ impl Allocator {
             self.rested.insert((until, ip));
             batch.put(rest_key(ip), Vec::new());
         }
-        self.count(ip);
+        self.update_free(ip);
     }
 
     /// Updates whether an address is free.
-    fn count(&mut self, ip: u32) {
+    fn update_free(&mut self, ip: u32) {
         if self.is_free(ip) && self.ring.owner(ip.into()) == Some(self.me) {
             self.free.give(ip);
         } else {
@@ -463,8 +482,9 @@ impl Allocator {
     }
 
     /// Adds the free addresses of a new part.
-    fn count_within(&mut self, start: u32, last: u32) {
+    fn add_part(&mut self, start: u32, last: u32) {
         self.free.add(start, last);
+
         let reserved = self.reserved.range(start..=last);
         let resting = self.resting.range(start..=last).map(|(ip, _)| ip);
         let taken = reserved.chain(resting).copied();
@@ -485,14 +505,17 @@ fn addresses(net: &Ipv4Net) -> std::ops::RangeInclusive<u32> {
     u32::from(net.network())..=u32::from(net.broadcast())
 }
 
-pub(crate) fn size((start, last): Interval) -> u64 {
+pub(crate) fn size(interval: Interval) -> u64 {
+    let (start, last) = interval;
     u64::from(last - start) + 1
 }
 
 /// Start and size of the largest aligned block within `start..=last`. Of equal ones it is the
 /// highest.
 fn largest_block(start: u32, last: u32) -> (u32, u64) {
-    let (first, end) = (u64::from(start), u64::from(last) + 1);
+    let first = u64::from(start);
+    let end = u64::from(last) + 1;
+
     let mut size = 1u64 << 32;
     while size > 1 {
         let at = (end & !(size - 1)).checked_sub(size);
@@ -504,14 +527,16 @@ fn largest_block(start: u32, last: u32) -> (u32, u64) {
     (last, 1)
 }
 
-/// Returns the addresses of `parts` that are not in `of`.
-pub(crate) fn subtract(parts: &[(u32, u32)], of: &[(u32, u32)]) -> Vec<(u32, u32)> {
-    let mut of = of.to_vec();
-    of.sort_unstable();
+/// Returns the addresses of `parts` that are not in `excluded`.
+pub(crate) fn subtract(parts: &[Interval], excluded: &[Interval]) -> Vec<Interval> {
+    let mut excluded = excluded.to_vec();
+    excluded.sort_unstable();
+
     let mut left = Vec::new();
     for (start, last) in parts {
+        // The first address that is not handled yet; `None` beyond the highest address.
         let mut from = Some(*start);
-        for (first, end) in of
+        for (first, end) in excluded
             .iter()
             .filter(|(first, end)| first <= last && end >= start)
         {

@@ -44,17 +44,12 @@ impl<'a> Electorate<'a> {
         sets: impl IntoIterator<Item = &'a Voters>,
         destroyed: &BTreeSet<NodeId>,
     ) -> Option<Self> {
-        let is_gone = |voter: &NodeId| *voter != owner && destroyed.contains(voter);
-        let sets = sets.into_iter().map(|set| {
-            if !set.voters.iter().any(is_gone) {
-                return Cow::Borrowed(set);
-            }
-            let mut left = set.clone();
-            left.voters.retain(|voter| !is_gone(voter));
-            Cow::Owned(left)
-        });
-        let mut sets: Vec<Cow<'a, Voters>> = sets.collect();
+        let mut sets: Vec<Cow<'a, Voters>> = sets
+            .into_iter()
+            .map(|set| without_voters(set, |voter| *voter != owner && destroyed.contains(voter)))
+            .collect();
         sets.sort_by_key(|set| set.version);
+
         let newest = sets.pop()?;
         match sets.pop() {
             None if newest.base == 0 => Some(Self {
@@ -150,25 +145,34 @@ impl<'a> Electorate<'a> {
     }
 
     fn is_ratified(&self, next: &Voters, vote: impl Fn(&NodeId) -> Option<Vote>) -> bool {
-        let honours = |voter: &NodeId| {
-            *voter == self.owner || vote(voter).is_some_and(|vote| vote.seen >= next.version)
-        };
-        let yes = self.base.voters.iter().filter(|voter| honours(voter));
-        yes.count() >= majority(&self.base)
+        let promised = self.base.voters.iter().filter(|voter| {
+            **voter == self.owner || vote(voter).is_some_and(|vote| vote.seen >= next.version)
+        });
+        promised.count() >= majority(&self.base)
     }
+}
+
+fn without_voters(set: &Voters, is_gone: impl Fn(&NodeId) -> bool) -> Cow<'_, Voters> {
+    if !set.voters.iter().any(&is_gone) {
+        return Cow::Borrowed(set);
+    }
+
+    let mut remaining = set.clone();
+    remaining.voters.retain(|voter| !is_gone(voter));
+    Cow::Owned(remaining)
 }
 
 /// More than half of all voters, including the owner: so two nodes can't remove each other, and of
 /// two nodes neither can remove the other.
 fn majority(set: &Voters) -> usize {
-    // There are at most thirteen.
-    let voters = set.voters.iter().enumerate();
-    let all = voters.filter(|(at, voter)| !set.voters[..*at].contains(voter));
     if mutation::is_on(Mutation::SkipMajority) {
-        1
-    } else {
-        all.count() / 2 + 1
+        return 1;
     }
+
+    // The quadratic search is cheap, because there are at most thirteen voters.
+    let voters = set.voters.iter().enumerate();
+    let distinct = voters.filter(|(at, voter)| !set.voters[..*at].contains(voter));
+    distinct.count() / 2 + 1
 }
 
 #[cfg(test)]
@@ -273,7 +277,9 @@ mod tests {
                 let settled = electorate.is_settled(vote);
                 let under = electorate.current(vote).version;
                 let requested = electorate.wants_promise_of(&node(who));
-                let vote = votes.entry(node(who)).or_insert(Vote { subject: node(1), seen: 0, gone: None, upto: 0 });
+                let vote = votes
+                    .entry(node(who))
+                    .or_insert(Vote { subject: node(1), seen: 0, gone: None, upto: 0 });
                 if vote.gone.is_some() {
                     continue;
                 }

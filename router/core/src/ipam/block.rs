@@ -54,9 +54,10 @@ impl Allocator {
         if let Some(other) = self.networks.iter().find(|n| overlap(n, net)) {
             return Err(BlockError::Overlaps(*net, *other));
         }
-        let own = self.reserved.range(addresses(net)).next().is_some()
+
+        let is_held_here = self.reserved.range(addresses(net)).next().is_some()
             || self.resting.range(addresses(net)).next().is_some();
-        if own || self.used(net) > 0 {
+        if is_held_here || self.used(net) > 0 {
             return Err(BlockError::InUse(*net));
         }
         Ok(())
@@ -78,11 +79,12 @@ impl Allocator {
         let Ok(nets) = self.plan.range.subnets(prefix_len) else {
             return Vec::new();
         };
+
         let mut blocks: Vec<Block> = nets
             .filter(|net| self.check_block(net).is_ok())
             .map(|net| self.block(&net))
             .collect();
-        blocks.sort_by_key(|block| (self.others(block), block.net));
+        blocks.sort_by_key(|block| (self.other_owner_count(block), block.net));
         blocks
     }
 
@@ -109,19 +111,25 @@ impl Allocator {
         if parts.is_empty() {
             return Err(BlockError::NotOurs(*net).into());
         }
-        if parts.iter().any(|part| self.is_locked(*part)) {
+
+        if parts
+            .iter()
+            .any(|&(start, last)| self.is_locked(start, last))
+        {
             // Ask for the whole block. Otherwise addresses unlocked for one part would be locked
             // again for the next.
             let (start, last) = addresses(net).into_inner();
             return Err(NoDonation::Guarded(start, last));
         }
-        let parts = parts.into_iter();
-        Ok(parts
-            .map(|(start, last)| self.give(start, last, to))
-            .collect())
+
+        let mut grants = Vec::new();
+        for (start, last) in parts {
+            grants.push(self.give(start, last, to));
+        }
+        Ok(grants)
     }
 
-    fn others(&self, block: &Block) -> usize {
+    fn other_owner_count(&self, block: &Block) -> usize {
         block.owners.iter().filter(|id| **id != self.me).count()
     }
 }

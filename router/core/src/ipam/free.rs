@@ -15,6 +15,7 @@ impl Free {
         let Some((start, last)) = self.around(ip) else {
             return false;
         };
+
         if start < ip {
             self.0.insert(start, ip - 1);
         } else {
@@ -36,10 +37,12 @@ impl Free {
     /// Adds all of `first..=end`.
     pub(super) fn add(&mut self, first: u32, end: u32) {
         self.cut(first, end);
+
         let below = first.checked_sub(1).and_then(|below| self.around(below));
         let above = end.checked_add(1).and_then(|above| self.around(above));
         let start = below.map_or(first, |(start, _)| start);
         let last = above.map_or(end, |(_, last)| last);
+
         if let Some((above, _)) = above {
             self.0.remove(&above);
         }
@@ -53,6 +56,7 @@ impl Free {
             let Some((before, after)) = self.around(start) else {
                 continue;
             };
+
             self.0.remove(&before);
             if before < start {
                 self.0.insert(before, start - 1);
@@ -69,7 +73,11 @@ impl Free {
 
     /// Intervals within `first..=last`, cut to it, in ascending order.
     pub(super) fn within(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, u32)> {
-        let reaching = self.around(first).filter(|_| first <= last);
+        let reaching = if first <= last {
+            self.around(first)
+        } else {
+            None
+        };
         let range = (Bound::Excluded(first), Bound::Included(last.max(first)));
         let inside = self.0.range(range).map(|(start, end)| (*start, *end));
         reaching
@@ -102,7 +110,8 @@ mod tests {
             free.add(3, 20);
             free.add(40, 50);
             prop_assert!([5, 6, 41].into_iter().all(|ip| free.take(ip)));
-            let mut model: BTreeSet<u32> = (3..=20).chain(40..=50).filter(|ip| ![5, 6, 41].contains(ip)).collect();
+            let mut model: BTreeSet<u32> =
+                (3..=20).chain(40..=50).filter(|ip| ![5, 6, 41].contains(ip)).collect();
             for (what, ip) in ops {
                 match what {
                     0..4 => {
@@ -122,7 +131,8 @@ mod tests {
             }
             let (first, last) = window;
             let seen: Vec<u32> = free.within(first, last).flat_map(|(a, b)| a..=b).collect();
-            let wanted: Vec<u32> = model.iter().copied().filter(|ip| (first..=last).contains(ip)).collect();
+            let wanted: Vec<u32> =
+                model.iter().copied().filter(|ip| (first..=last).contains(ip)).collect();
             prop_assert_eq!(seen, wanted);
             let whole: Vec<(u32, u32)> = free.within(0, u32::MAX).collect();
             for pair in whole.windows(2) {

@@ -5,14 +5,14 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-use super::{Allocator, Interval, largest_block, size};
+use super::{Allocator, Interval, addresses, largest_block, size};
 use crate::mutation;
 use crate::mutation::Mutation;
 use weft_model::{AddressPlan, NodeId};
 
 /// The spare addresses of a network are this part of its reserve.
 const SPARE_SHARE: u64 = 8;
-/// Fewest addresses of a small donation, if there are enough.
+/// Minimum size of a small donation, if there are enough addresses.
 const MIN_DONATION: u64 = 4;
 /// While hosts come and go, a node's first grant is this part of the donor's free addresses, but
 /// not below the minimum.
@@ -45,12 +45,13 @@ impl Allocator {
     /// Further addresses that should stay unlocked, in this set of voters and the next one. New
     /// hosts get them if the voters are lost before they have agreed to a new reserve.
     pub fn spares(&self, networks: &[Ipv4Net]) -> Vec<Interval> {
+        if mutation::is_on(Mutation::NoSpare) {
+            return Vec::new();
+        }
+
         let fixed = [self.plan.default_network(), self.plan.vips()];
         let nets = fixed.iter().chain(networks);
-        match mutation::is_on(Mutation::NoSpare) {
-            true => Vec::new(),
-            false => nets.flat_map(|net| self.spares_in(net)).collect(),
-        }
+        nets.flat_map(|net| self.spares_in(net)).collect()
     }
 
     fn spares_in(&self, net: &Ipv4Net) -> Vec<Interval> {
@@ -58,6 +59,7 @@ impl Allocator {
         if self.thrifty {
             return open;
         }
+
         let Some(reserve) = self
             .wanted(net)
             .filter(|reserve| size(*reserve) >= SPARE_SHARE)
@@ -65,18 +67,12 @@ impl Allocator {
             return Vec::new();
         };
         let limit = size(reserve) / SPARE_SHARE;
-        let best = |intervals: Vec<Interval>| {
-            let others = intervals
-                .into_iter()
-                .flat_map(|interval| without(interval, reserve));
-            let tops = others.map(|interval| top(interval, limit));
-            tops.max_by_key(|top| (size(*top), *top))
-        };
-        match best(open) {
+
+        match best_spare(open, reserve, limit) {
             Some(present) if size(present) == limit => vec![present],
             present => present
                 .into_iter()
-                .chain(best(self.free_intervals(net).collect()))
+                .chain(best_spare(self.free_intervals(net), reserve, limit))
                 .collect(),
         }
     }
@@ -101,6 +97,7 @@ impl Allocator {
         if !self.has_turnover {
             return Some(half);
         }
+
         let owned: u64 = self.ring.parts_in(to, net).into_iter().map(size).sum();
         let limit = (self.free(net) / FIRST_SHARE)
             .max(MIN_FIRST)
@@ -109,6 +106,7 @@ impl Allocator {
         if size(half) <= limit {
             return Some(half);
         }
+
         let fitting = self
             .open_intervals(net)
             .into_iter()
@@ -120,24 +118,33 @@ impl Allocator {
     /// node's own parts, then the upper one. If that is locked, it is half of the largest block
     /// that is not locked, unless only the spare addresses are left.
     fn half_block(&self, net: &Ipv4Net, to: &NodeId) -> Option<Interval> {
-        let owned = |ip: Option<u32>| ip.and_then(|ip| self.ring.owner(ip.into())) == Some(*to);
-        let beside =
-            |start: u32, last: u32| owned(start.checked_sub(1)) || owned(last.checked_add(1));
-        let best = |(start, last): &Interval| (last - start, beside(*start, *last), *start);
         if self.thrifty {
             return self.small_donation(net);
         }
-        let (start, last) = self.wanted(net)?;
-        let whole = self
+
+        let wanted_size = size(self.wanted(net)?);
+        let preference = |half: &Interval| (size(*half), self.is_next_to(*half, to), half.0);
+        let full_size = self
             .halves(net, self.free_intervals(net))
-            .filter(|half| half.1 - half.0 == last - start)
-            .filter(|half| !self.is_locked(*half))
-            .max_by_key(best);
-        whole.or_else(|| {
-            let open = self.open_intervals(net).into_iter();
-            let half = self.halves(net, open).max_by_key(best);
-            half.filter(|half| size(*half) * SPARE_SHARE / 2 >= size((start, last)))
-        })
+            .filter(|half| size(*half) == wanted_size)
+            .filter(|&(start, last)| !self.is_locked(start, last))
+            .max_by_key(preference);
+        if full_size.is_some() {
+            return full_size;
+        }
+
+        let open = self.open_intervals(net).into_iter();
+        let half = self.halves(net, open).max_by_key(preference)?;
+        (size(half) * SPARE_SHARE / 2 >= wanted_size).then_some(half)
+    }
+
+    /// Whether the node owns the address before or after the interval.
+    fn is_next_to(&self, interval: Interval, node: &NodeId) -> bool {
+        let (start, last) = interval;
+        [start.checked_sub(1), last.checked_add(1)]
+            .into_iter()
+            .flatten()
+            .any(|ip| self.ring.owner(ip.into()) == Some(*node))
     }
 
     /// Halves of the largest block in each interval, or the block itself if it is a single address.
@@ -154,7 +161,7 @@ impl Allocator {
     }
 
     /// Whether any of these addresses is locked.
-    pub(super) fn is_locked(&self, (start, last): Interval) -> bool {
+    pub(super) fn is_locked(&self, start: u32, last: u32) -> bool {
         self.locked
             .iter()
             .any(|(first, end)| *first <= last && *end >= start)
@@ -163,10 +170,10 @@ impl Allocator {
     /// Free addresses that are not locked.
     fn open_intervals(&self, net: &Ipv4Net) -> Vec<Interval> {
         let mut open: Vec<Interval> = self.free_intervals(net).collect();
-        for (first, end) in &self.locked {
+        for locked in &self.locked {
             open = open
                 .into_iter()
-                .flat_map(|interval| without(interval, (*first, *end)))
+                .flat_map(|interval| without(interval, *locked))
                 .collect();
         }
         open
@@ -182,19 +189,31 @@ impl Allocator {
     }
 }
 
+/// The largest aligned block of at most `limit` addresses outside of the reserve. Of equal blocks
+/// it is the highest.
+fn best_spare(
+    intervals: impl IntoIterator<Item = Interval>,
+    reserve: Interval,
+    limit: u64,
+) -> Option<Interval> {
+    intervals
+        .into_iter()
+        .flat_map(|interval| without(interval, reserve))
+        .map(|interval| top(interval, limit))
+        .max_by_key(|block| (size(*block), *block))
+}
+
 /// The parts of the range outside of all networks, in as few blocks as possible.
 fn unassigned(plan: &AddressPlan, taken: &[Ipv4Net]) -> Vec<Ipv4Net> {
-    let mut left = vec![(
-        u32::from(plan.range.network()),
-        u32::from(plan.range.broadcast()),
-    )];
+    let mut left = vec![addresses(&plan.range).into_inner()];
     for net in taken {
-        let cut = (u32::from(net.network()), u32::from(net.broadcast()));
+        let cut = addresses(net).into_inner();
         left = left
             .into_iter()
             .flat_map(|interval| without(interval, cut))
             .collect();
     }
+
     left.into_iter()
         .flat_map(|(start, last)| {
             ipnet::Ipv4Subnets::new(Ipv4Addr::from(start), Ipv4Addr::from(last), 0)
@@ -204,14 +223,16 @@ fn unassigned(plan: &AddressPlan, taken: &[Ipv4Net]) -> Vec<Ipv4Net> {
 
 /// The highest addresses of an interval's largest aligned block, at most `limit`, which is a power
 /// of two.
-fn top((start, last): Interval, limit: u64) -> Interval {
+fn top(interval: Interval, limit: u64) -> Interval {
+    let (start, last) = interval;
     let (start, size) = largest_block(start, last);
     let last = start + (size - 1) as u32;
     (last - (size.min(limit) - 1) as u32, last)
 }
 
 /// The highest aligned block of an interval with this size, which is a power of two.
-fn last_block((start, last): Interval, size: u64) -> Option<Interval> {
+fn last_block(interval: Interval, size: u64) -> Option<Interval> {
+    let (start, last) = interval;
     let end = (u64::from(last) + 1) & !(size - 1);
     let first = end
         .checked_sub(size)
@@ -229,10 +250,13 @@ fn halves(start: u32, size: u64) -> Vec<Interval> {
 }
 
 /// The rest of an interval without another one.
-fn without((start, last): Interval, (first, end): Interval) -> Vec<Interval> {
+fn without(interval: Interval, excluded: Interval) -> Vec<Interval> {
+    let (start, last) = interval;
+    let (first, end) = excluded;
     if end < start || first > last {
         return vec![(start, last)];
     }
+
     let mut left = Vec::new();
     if let Some(before) = first.checked_sub(1).filter(|before| *before >= start) {
         left.push((start, before));

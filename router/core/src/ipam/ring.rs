@@ -71,6 +71,7 @@ impl Ring {
             range,
             parts: BTreeMap::from([(u32::from(range.network()), all)]),
         };
+
         let mut ordered: Vec<&(NodeId, Grant)> = grants.iter().collect();
         ordered.sort_by_key(|(writer, g)| (g.epoch, g.version, g.start, g.last, *writer, g.to));
         for (writer, grant) in ordered {
@@ -86,23 +87,23 @@ impl Ring {
         grant: &Grant,
         removed: &BTreeSet<NodeId>,
     ) -> bool {
-        let (first, end) = (
-            u32::from(self.range.network()),
-            u32::from(self.range.broadcast()),
-        );
+        let first = u32::from(self.range.network());
+        let end = u32::from(self.range.broadcast());
         if grant.start > grant.last || grant.start < first || grant.last > end {
             return false;
         }
+
         let mut covered = self.overlapping(grant.start, grant.last);
         let place = (grant.epoch, grant.version);
         if !mutation::is_on(Mutation::GrantsOfNonOwners) {
-            covered.retain(|(_, p)| {
-                let by_force = p.epoch > 0 && grant.epoch > p.epoch;
-                let is_left = removed.contains(&p.owner) && p.version < grant.version;
-                let is_free = p.owner == *writer || is_left || by_force;
-                p.place() < place && is_free
+            covered.retain(|(_, part)| {
+                let by_force = part.epoch > 0 && grant.epoch > part.epoch;
+                let is_abandoned = removed.contains(&part.owner) && part.version < grant.version;
+                let may_grant = part.owner == *writer || is_abandoned || by_force;
+                part.place() < place && may_grant
             });
         }
+
         for (start, part) in &covered {
             self.cut(grant, *start, *part);
         }
@@ -111,7 +112,9 @@ impl Ring {
 
     /// Assigns the addresses of the part at `start` that `grant` covers to their new owner.
     fn cut(&mut self, grant: &Grant, start: u32, part: Part) {
-        let (first, last) = (start.max(grant.start), part.last.min(grant.last));
+        let first = start.max(grant.start);
+        let last = part.last.min(grant.last);
+
         self.parts.remove(&start);
         if start < first {
             let before = Part {
@@ -123,6 +126,7 @@ impl Ring {
         if part.last > last {
             self.parts.insert(last + 1, part);
         }
+
         let given = Part {
             last,
             owner: grant.to,
@@ -179,9 +183,10 @@ impl Ring {
 
     /// A node's parts within `net`.
     pub(crate) fn parts_in(&self, node: &NodeId, net: &Ipv4Net) -> Vec<(u32, u32)> {
-        let (first, end) = (u32::from(net.network()), u32::from(net.broadcast()));
-        let parts = self.parts(node).into_iter();
-        parts
+        let first = u32::from(net.network());
+        let end = u32::from(net.broadcast());
+        self.parts(node)
+            .into_iter()
             .map(|(start, last)| (start.max(first), last.min(end)))
             .filter(|(start, last)| start <= last)
             .collect()
@@ -238,12 +243,11 @@ impl Ring {
             .parts
             .range(..=start)
             .next_back()
-            .map(|(s, _)| *s)
-            .unwrap_or(start);
+            .map_or(start, |(first, _)| *first);
         self.parts
             .range(before..=last)
-            .filter(|(_, p)| p.last >= start)
-            .map(|(s, p)| (*s, *p))
+            .filter(|(_, part)| part.last >= start)
+            .map(|(first, part)| (*first, *part))
             .collect()
     }
 }
@@ -261,8 +265,9 @@ fn prefixes_of(parts: Vec<(u32, u32)>, plan: &AddressPlan) -> Vec<Ipv4Net> {
     let Some(end) = u32::from(plan.vips().network()).checked_sub(1) else {
         return Vec::new();
     };
-    let parts = parts.into_iter();
+
     parts
+        .into_iter()
         .map(|(start, last)| (start, last.min(end)))
         .filter(|(start, last)| start <= last)
         .flat_map(|(start, last)| Ipv4Subnets::new(start.into(), last.into(), 0))

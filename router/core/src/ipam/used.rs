@@ -43,16 +43,18 @@ impl Used {
 
     /// Addresses within `first..=last`.
     pub(super) fn within(&self, first: u32, last: u32) -> impl Iterator<Item = u32> + '_ {
-        let some = (first <= last).then(|| self.all.range(first..=last));
-        some.into_iter().flatten().copied()
+        let range = (first <= last).then(|| self.all.range(first..=last));
+        range.into_iter().flatten().copied()
     }
 
     /// Number of addresses within `first..=last`.
     pub(super) fn count(&self, first: u32, last: u32) -> u64 {
-        let (low, high) = (first >> BLOCK_BITS, last >> BLOCK_BITS);
+        let low = first >> BLOCK_BITS;
+        let high = last >> BLOCK_BITS;
         if high.saturating_sub(low) < 2 {
             return self.within(first, last).count() as u64;
         }
+
         let end_of_low = ((low + 1) << BLOCK_BITS) - 1;
         let edges =
             self.within(first, end_of_low).count() + self.within(high << BLOCK_BITS, last).count();
