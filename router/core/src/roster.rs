@@ -52,7 +52,7 @@ pub use verdict::{MemberKeys, Revoked};
 /// Up to this many members, all have sessions with each other.
 pub(crate) const SMALL_CLUSTER: usize = 32;
 
-/// Most records of a chain in a handshake.
+/// Limit of the records of a chain in a handshake.
 pub const MAX_CHAIN: usize = 3;
 
 /// Changes caused by a record.
@@ -120,6 +120,7 @@ pub struct Roster {
     chains: BTreeMap<NodeId, Vec<Link>>,
     /// Issuer and index of the admissions of each node. After a fork, other records may be there.
     admissions: BTreeMap<NodeId, BTreeSet<(NodeId, u32)>>,
+    /// Admissions that are known from handshakes only, by issuer and index.
     loose: BTreeMap<(NodeId, u32), Link>,
     forks: Vec<Fork>,
     /// Records that continue another branch of a removed node's forked chain than the one in
@@ -148,6 +149,7 @@ impl Roster {
         };
         let body = Body::Found(admission, random.bytes());
         let founding = Link::sign(&ClusterId([0; 16]), identity, 0, [0; 32], &body);
+
         let cluster = link::cluster_of(&founding);
         let mut roster = Self::empty(cluster, identity.id());
         let batch = roster.append(founding);
@@ -170,14 +172,18 @@ impl Roster {
                 roster = Some(Self::rooted(cluster, link, &mut batch)?);
                 continue;
             };
+
             // Only a repeated admission and a fork are checked against the verdict, which takes
             // long in an old cluster.
-            let is_repeated = link
-                .admission()
-                .is_some_and(|new| !admitted.insert(new.id) || new.id == roster.founder);
+            let mut is_repeated = false;
+            if let Some(admission) = link.admission() {
+                is_repeated = admitted.contains(&admission.id) || admission.id == roster.founder;
+                admitted.insert(admission.id);
+            }
             if is_repeated || link.index < roster.chain_len(&link.issuer) {
                 roster.judge();
             }
+
             match roster.check(&link) {
                 // This is the other record of a known fork.
                 Err(RosterError::Forked { .. }) => continue,
@@ -185,6 +191,7 @@ impl Roster {
             }
             batch.append(roster.append(link));
         }
+
         let mut roster = roster.ok_or(RosterError::NotFounding)?;
         roster.judge();
         batch.append(roster.fork_rows(0));
@@ -203,6 +210,7 @@ impl Roster {
             .iter()
             .find(|l| l.is_founding(&cluster))
             .ok_or(RosterError::NotFounding)?;
+
         let mut roster = Self::empty(cluster, founding.issuer);
         for link in links {
             if !roster.is_next(&link) || !link.verify(&roster.signed_for(&link)) {
@@ -210,6 +218,7 @@ impl Roster {
             }
             roster.append(link);
         }
+
         roster.drop_unrooted();
         roster.judge();
         roster.restore_forks(stored);
@@ -238,10 +247,11 @@ impl Roster {
                 ..Inserted::default()
             });
         }
+
         let before = self.member_ids();
         let checked = self.check(&link);
         match checked.and_then(|()| self.check_intake(&link, wall)) {
-            Ok(()) => Ok(self.take(link, &before)),
+            Ok(()) => Ok(self.accept(link, &before)),
             // The record may show that the other branch of a fork is the valid one.
             Err(_) if self.is_astray() || self.member_ids() != before => {
                 let batch = self.update_removers();
@@ -269,6 +279,7 @@ impl Roster {
         if !crypto::is_sound_noise_key(&noise) {
             return Err(RosterError::Bad);
         }
+
         self.issue(
             identity,
             Body::Admit(Admission {
@@ -333,6 +344,7 @@ impl Roster {
         let Some(end) = self.verdict.revoked.get(revoked) else {
             return true;
         };
+
         // If none of them counts, the branch doesn't matter.
         let is_right = end.valid_links == 0
             || self.fork_of(revoked).is_none()
@@ -340,18 +352,19 @@ impl Roster {
         is_right && self.chain_len(revoked) >= end.valid_links
     }
 
-    /// The record that revokes a node. If there are several, the one that keeps the fewest of its
-    /// roster records: it proves to all nodes that were admitted later that they are no members.
+    /// The record that revokes a node. Of several revocations, returns the one that keeps the
+    /// fewest of the node's roster records. It also proves that the nodes admitted after these
+    /// records are no members.
     pub fn revocation(&self, id: &NodeId) -> Option<&[u8]> {
         let revoked = self.verdict.revoked.get(id)?;
         let records = self.chains.values().flatten();
-        let leaving = records.filter_map(|link| match &link.body {
+        let revocations = records.filter_map(|link| match &link.body {
             Body::Revoke(r) if r.id == *id && r.tip.length >= revoked.valid_links => {
                 Some((r.tip.length, link.bytes.as_slice()))
             }
             _ => None,
         });
-        let min = leaving.min_by_key(|(length, _)| *length);
+        let min = revocations.min_by_key(|(length, _)| *length);
         min.map(|(_, record)| record)
     }
 
@@ -417,7 +430,7 @@ impl Roster {
             .map(|l| l.bytes.as_slice())
     }
 
-    /// The same without records that must not be sent yet.
+    /// [`Self::records_from`] without the records that must not be sent yet.
     pub(crate) fn records_to_send(
         &self,
         issuer: &NodeId,
@@ -445,6 +458,7 @@ impl Roster {
         let Some(link) = Link::parse(record) else {
             return;
         };
+
         let length = self.chain_len(&link.issuer);
         self.unsynced = self
             .unsynced
@@ -454,14 +468,16 @@ impl Roster {
 
     /// All records that a node with these `heads` lacks, in an order in which it can add them.
     pub fn records_after(&self, heads: &BTreeMap<NodeId, Head>) -> Vec<&[u8]> {
-        let mut left: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut next_index: BTreeMap<NodeId, usize> = BTreeMap::new();
         let mut done: BTreeSet<[u8; 32]> = BTreeSet::from([[0; 32]]);
         let mut all = Vec::new();
         let total: usize = self.chains.values().map(Vec::len).sum();
+
+        // Each round adds the records whose predecessors were added before.
         while all.len() < total {
             let before = all.len();
             for (issuer, chain) in &self.chains {
-                let at = left.entry(*issuer).or_default();
+                let at = next_index.entry(*issuer).or_default();
                 while let Some(link) = chain.get(*at).filter(|l| done.contains(&l.previous)) {
                     done.insert(link.hash);
                     all.push(link);
@@ -472,6 +488,7 @@ impl Roster {
                 break;
             }
         }
+
         all.into_iter()
             .filter(|l| heads.get(&l.issuer).is_none_or(|h| h.length <= l.index))
             .filter(|l| (l.index as usize) < self.sendable_of(&l.issuer))
@@ -484,12 +501,14 @@ impl Roster {
     pub fn records(&self) -> Vec<&[u8]> {
         let mut all = self.records_after(&BTreeMap::new());
         let included: BTreeSet<&[u8]> = all.iter().copied().collect();
-        // A chain that continues a record from a handshake can't be added by others.
-        let continues = |fork: &&Fork| {
-            let mut first = self.proof_of(fork).take(1);
-            first.all(|record| included.contains(record))
-        };
-        all.extend(self.forks.iter().filter(continues).map(Fork::void));
+
+        for fork in &self.forks {
+            // A chain that continues a record from a handshake can't be added by others.
+            let valid = self.proof_of(fork).next();
+            if valid.is_none_or(|record| included.contains(record)) {
+                all.push(fork.void());
+            }
+        }
         all
     }
 
@@ -519,6 +538,7 @@ impl Roster {
         if !founding.verify(&ClusterId([0; 16])) {
             return Err(RosterError::Bad);
         }
+
         let mut roster = Self::empty(cluster, founding.issuer);
         batch.append(roster.append(founding));
         roster.judge();
@@ -550,12 +570,14 @@ impl Roster {
         if self.chain_len(&me) >= self.max_own_links() {
             return Err(RosterError::Full);
         }
+
         let last = self.chains.get(&me).and_then(|c| c.last()).map(|l| l.hash);
         let previous = last.or_else(|| {
             let (issuer, index) = self.verdict.admitted.get(&me)?.admitted_by;
             self.link(&issuer, index).map(|l| l.hash)
         });
         let previous = previous.ok_or(RosterError::NoRight)?;
+
         let link = Link::sign(
             &self.cluster,
             identity,
@@ -564,15 +586,17 @@ impl Roster {
             &body,
         );
         self.check(&link)?;
+
         let bytes = link.bytes.clone();
         let before = self.member_ids();
         Ok(Issued {
             bytes,
-            change: self.take(link, &before),
+            change: self.accept(link, &before),
         })
     }
 
-    fn take(&mut self, link: Link, before: &BTreeSet<NodeId>) -> Inserted {
+    /// Adds a checked record. `before` has the members before the check.
+    fn accept(&mut self, link: Link, before: &BTreeSet<NodeId>) -> Inserted {
         // A vote at the end of a member's chain can only make further revocations count. Most
         // records are such votes.
         let decides_nothing = link.witnessed().is_some()
@@ -585,6 +609,7 @@ impl Roster {
         } else {
             self.judge();
         }
+
         batch.append(self.update_removers());
         self.changed_since(before, batch)
     }
@@ -607,10 +632,11 @@ impl Roster {
         let mut batch = Batch::new();
         batch.put(branch::row_of(&link), link.bytes.clone());
         self.digest ^= link.short_hash();
-        let shown = self.loose.remove(&(link.issuer, link.index));
-        let other = shown.filter(|shown| shown.hash != link.hash);
+
+        let from_handshake = self.loose.remove(&(link.issuer, link.index));
+        let conflicting = from_handshake.filter(|other| other.hash != link.hash);
         self.push(link);
-        if let Some(other) = other {
+        if let Some(other) = conflicting {
             batch.append(self.forget_branch(&other));
         }
         batch
@@ -621,23 +647,28 @@ impl Roster {
         self.verdict = self.evaluate();
     }
 
+    /// Hash of everything that the verdict depends on.
+    fn verdict_key(&self, forked: &verdict::Ends) -> [u8; 32] {
+        // The hash of a chain's last record covers the whole chain.
+        let heads = self.chains.values().filter_map(|chain| chain.last());
+        let heads: Vec<_> = heads.map(|link| link.hash).collect();
+        let loose: Vec<_> = self.loose.values().map(|link| link.hash).collect();
+        sha256(&wire::encode(&(self.founder, heads, loose, forked)))
+    }
+
     fn evaluate(&self) -> Arc<Verdict> {
         let forked = self.forked();
-        let inputs = || {
-            // The hash of a chain's last record covers the whole chain.
-            let heads = self.chains.values().filter_map(|chain| chain.last());
-            let heads: Vec<_> = heads.map(|link| link.hash).collect();
-            let loose: Vec<_> = self.loose.values().map(|link| link.hash).collect();
-            sha256(&wire::encode(&(self.founder, heads, loose, &forked)))
-        };
-        memo::share(inputs, || {
-            let chained = self.chains.values().flatten();
-            let links: Links<'_> = chained
-                .chain(self.valid_loose())
-                .map(|l| ((l.issuer, l.index), l))
-                .collect();
-            verdict::judge(&self.founder, &links, &forked)
-        })
+        memo::share(
+            || self.verdict_key(&forked),
+            || {
+                let chained = self.chains.values().flatten();
+                let links: Links<'_> = chained
+                    .chain(self.valid_loose())
+                    .map(|l| ((l.issuer, l.index), l))
+                    .collect();
+                verdict::judge(&self.founder, &links, &forked)
+            },
+        )
     }
 }
 

@@ -46,6 +46,7 @@ impl<'a> Ballot<'a> {
     ) -> Self {
         let admitted = tree.admit_despite(gone.unwrap_or(&Revocations::new()));
         let is_voter = (0..tree.len()).map(|node| admitted.is_voter(node));
+
         let mut votes: BTreeMap<[u8; 32], Vec<&Link>> = BTreeMap::new();
         for link in links.values() {
             match &link.body {
@@ -54,6 +55,7 @@ impl<'a> Ballot<'a> {
                 _ => {}
             }
         }
+
         Self {
             links,
             tree,
@@ -84,20 +86,23 @@ impl<'a> Ballot<'a> {
     /// Whether a revocation has a majority. It also has one if no node but its issuer could approve
     /// it.
     pub(super) fn is_approved(&self, link: &Link, revocation: &Revocation) -> bool {
-        let (issuer, subject) = (
-            self.tree.number(&link.issuer),
-            self.tree.number(&revocation.id),
-        );
+        let issuer = self.tree.number(&link.issuer);
+        let subject = self.tree.number(&revocation.id);
         let mut votes = self.votes_on(link, revocation);
+
         // Exclude nodes that one of the voters admitted after its vote: new members don't decide
         // about earlier revocations.
-        let ends = BTreeMap::from_iter(votes.iter().map(|(voter, vote)| (*voter, vote.index)));
+        let ends: BTreeMap<usize, u32> = votes
+            .iter()
+            .map(|(voter, vote)| (*voter, vote.index))
+            .collect();
         let end_of = |node| ends.get(&node).copied().unwrap_or(u32::MAX);
         let old = self.tree.admit(end_of);
         votes.retain(|voter, _| old.contains(*voter));
         if mutation::is_on(Mutation::CountThePresent) {
             return votes.len() * 2 > self.is_voter.iter().filter(|is| **is).count();
         }
+
         let members = self
             .tree
             .admit(|node| end_of(node).min(self.revoked[node].unwrap_or(u32::MAX)));
@@ -108,6 +113,7 @@ impl<'a> Ballot<'a> {
                     && members.is_voter(*node)
             })
         };
+
         // An attacker with a stolen key can admit voters of its own. They must not approve its
         // revocations.
         let outsiders = self.tree.admit(|node| {
@@ -121,8 +127,9 @@ impl<'a> Ballot<'a> {
             votes.retain(|voter, _| Some(*voter) == issuer || outsiders.contains(*voter));
             return has_majority(&votes, 0);
         }
-        // The issuer, or nodes that it admitted, admitted all others. The issuer certainly knew
-        // those that it admitted itself.
+
+        // All other voters were admitted by the issuer, directly or through other nodes. The issuer
+        // certainly knew the voters that it admitted directly.
         let children =
             eligible().filter(|node| members.get(*node).map(|(edge, _)| edge.by) == issuer);
         eligible().next().is_none() || has_majority(&votes, children.count() + 1)
@@ -141,12 +148,12 @@ impl<'a> Ballot<'a> {
                 Body::Revoke(r) if r.id == revocation.id => r.voters,
                 _ => continue,
             };
-            let is_earliest = |voter: &usize| {
-                votes
-                    .get(voter)
+
+            if let Some(voter) = self.tree.number(&vote.issuer)
+                && votes
+                    .get(&voter)
                     .is_none_or(|other| vote.index < other.index)
-            };
-            if let Some(voter) = self.tree.number(&vote.issuer).filter(is_earliest) {
+            {
                 let index = vote.index;
                 votes.insert(voter, Vote { index, voters });
             }
@@ -169,6 +176,8 @@ impl<'a> Ballot<'a> {
 fn has_majority(votes: &BTreeMap<usize, Vote>, min: usize) -> bool {
     let mut known: Vec<usize> = votes.values().map(|vote| vote.voters as usize).collect();
     known.sort_unstable();
-    let mut enough = known.iter().enumerate().skip(1);
-    enough.any(|(before, voters)| (before + 1) * 2 > min.max(*voters))
+    known
+        .iter()
+        .zip(1..)
+        .any(|(voters, agreeing)| agreeing >= 2 && agreeing * 2 > min.max(*voters))
 }

@@ -20,9 +20,9 @@ use crate::store::{Batch, Stored, Table};
 use weft_model::NodeId;
 
 const MAX_FORKS: usize = 64;
-/// Most forks per issuer. The first ones are kept.
+/// Limit of the forks per issuer. The first ones are kept.
 const MAX_FORKS_OF_ONE: usize = 4;
-/// Most records kept of branches that are not in use: as many as a chain may have.
+/// Limit of the records of branches that are not in use: as many as a chain may have.
 const MAX_ASTRAY: usize = 4096;
 /// Replaces the index in the keys of void records.
 const VOID: [u8; 4] = u32::MAX.to_be_bytes();
@@ -62,8 +62,23 @@ impl Roster {
 
     /// The first fork of an issuer's chain.
     pub(super) fn fork_of(&self, issuer: &NodeId) -> Option<&Fork> {
-        let of_it = self.forks.iter().filter(|fork| fork.issuer == *issuer);
-        of_it.min_by_key(|fork| fork.index)
+        self.forks_of(*issuer).min_by_key(|fork| fork.index)
+    }
+
+    fn forks_of(&self, issuer: NodeId) -> impl Iterator<Item = &Fork> {
+        self.forks.iter().filter(move |fork| fork.issuer == issuer)
+    }
+
+    /// Removes forks from the list and from the digest, and returns them.
+    fn remove_forks(&mut self, is_obsolete: impl Fn(&Fork) -> bool) -> Vec<Fork> {
+        let removed: Vec<Fork> = self
+            .forks
+            .extract_if(.., |fork| is_obsolete(fork))
+            .collect();
+        for fork in &removed {
+            self.digest ^= fork.void.short_hash();
+        }
+        removed
     }
 
     /// Loads forks from disk.
@@ -78,8 +93,8 @@ impl Roster {
 
     /// Both records of a fork. The valid one comes first.
     pub(crate) fn proof_of<'a>(&'a self, fork: &'a Fork) -> impl Iterator<Item = &'a [u8]> {
-        let holds = self.records_from(&fork.issuer, fork.index).take(1);
-        holds.chain(std::iter::once(fork.void()))
+        let valid = self.records_from(&fork.issuer, fork.index).take(1);
+        valid.chain(std::iter::once(fork.void()))
     }
 
     /// Handles a record whose index is taken by another one: checks whether this is a fork.
@@ -93,6 +108,7 @@ impl Roster {
         if !link.verify(&self.signed_for(link)) {
             return RosterError::Bad;
         }
+
         self.note_fork(link);
         RosterError::Forked {
             issuer: link.issuer,
@@ -103,11 +119,14 @@ impl Roster {
     /// Remembers a fork. Of each issuer the first forks along its chain are kept. Other forks begin
     /// behind those, on another branch.
     pub(super) fn note_fork(&mut self, link: &Link) {
-        let mut of_it = self.forks.iter().filter(|f| f.issuer == link.issuer);
-        let is_full = self.forks.len() >= MAX_FORKS && of_it.clone().next().is_none();
-        if is_full || of_it.any(|fork| fork.void.hash == link.hash) {
+        let is_full = self.forks.len() >= MAX_FORKS && self.fork_of(&link.issuer).is_none();
+        let is_known = self
+            .forks_of(link.issuer)
+            .any(|fork| fork.void.hash == link.hash);
+        if is_full || is_known {
             return;
         }
+
         self.forks.push(Fork {
             issuer: link.issuer,
             index: link.index,
@@ -119,25 +138,22 @@ impl Roster {
         self.judge();
     }
 
-    /// Forgets forks of an issuer that don't branch off its current chain, except the first if
-    /// there is no better one, and those above the limit.
+    /// Keeps an issuer's first fork and the forks that branch off its current chain, up to the
+    /// limit. Forgets its other forks.
     fn prune_forks(&mut self, issuer: &NodeId) {
-        let of_it = self.forks.iter().filter(|fork| fork.issuer == *issuer);
-        let all: BTreeMap<(u32, [u8; 32]), bool> = of_it
+        let all: BTreeMap<(u32, [u8; 32]), bool> = self
+            .forks_of(*issuer)
             .map(|fork| ((fork.index, fork.void.hash), self.is_along(fork)))
             .collect();
         let first = all.keys().next().copied();
-        let retained: BTreeSet<[u8; 32]> = all
+        let relevant: BTreeSet<[u8; 32]> = all
             .into_iter()
             .filter(|(place, is_along)| *is_along || Some(*place) == first)
             .map(|((_, hash), _)| hash)
             .take(MAX_FORKS_OF_ONE)
             .collect();
-        let is_gone =
-            |fork: &mut Fork| fork.issuer == *issuer && !retained.contains(&fork.void.hash);
-        for fork in self.forks.extract_if(.., is_gone) {
-            self.digest ^= fork.void.short_hash();
-        }
+
+        self.remove_forks(|fork| fork.issuer == *issuer && !relevant.contains(&fork.void.hash));
     }
 
     /// Whether both records of the fork continue the same record of the current chain.
@@ -155,8 +171,7 @@ impl Roster {
 
     /// Whether the record begins a branch that is void here.
     pub(super) fn is_void_branch(&self, link: &Link) -> bool {
-        let mut forks = self.forks.iter();
-        forks.any(|fork| fork.void.hash == link.hash)
+        self.forks.iter().any(|fork| fork.void.hash == link.hash)
     }
 
     /// Handles a record that doesn't continue the current chain. If the chain was forked, the
@@ -171,9 +186,12 @@ impl Roster {
     /// Whether the record may belong to the branch that the issuer's remover knew, while this node
     /// has another one.
     fn may_be_valid_branch(&self, link: &Link) -> bool {
-        let revoked = self.verdict.revoked.get(&link.issuer);
-        let is_before = |tip: Tip| link.index < tip.length && !self.leads_to(&link.issuer, tip);
-        revoked.is_some_and(|end| is_before(end.tip)) && self.fork_of(&link.issuer).is_some()
+        let Some(revoked) = self.verdict.revoked.get(&link.issuer) else {
+            return false;
+        };
+        link.index < revoked.tip.length
+            && !self.leads_to(&link.issuer, revoked.tip)
+            && self.fork_of(&link.issuer).is_some()
     }
 
     /// Forgets records of branches whose issuer's valid branch is in use, which makes room for
@@ -218,8 +236,11 @@ impl Roster {
     /// Number of records that the current chain has, or may have, in common with a chain that has
     /// this end.
     pub(super) fn common_with(&self, issuer: &NodeId, tip: Tip) -> u32 {
-        let stored = |index: u32| self.chains.get(issuer)?.get(index as usize);
-        common_with(tip, stored, self.fork_of(issuer).map(|fork| fork.index))
+        common_with(
+            tip,
+            |index| self.chains.get(issuer)?.get(index as usize),
+            self.fork_of(issuer).map(|fork| fork.index),
+        )
     }
 
     /// Switches to the branches that the issuers' removers knew. Returns the changes to be written.
@@ -230,31 +251,46 @@ impl Roster {
             self.drop_admitted_by(gone, &mut batch);
             self.judge();
         }
+
         let void = self.drop_void_loose();
         if !void.is_empty() {
             self.drop_admitted_by(void, &mut batch);
             self.judge();
         }
+
         self.forget_astray();
         batch
     }
 
     /// Index of the last fork along its chain where the wrong branch is in use.
     fn last_wrong(&self) -> Option<usize> {
-        let forks = self.forks.iter().enumerate();
-        let wrong = forks.filter(|(_, fork)| self.is_wrong(fork));
-        let last = wrong.max_by_key(|(_, fork)| fork.index);
-        last.map(|(place, _)| place)
+        self.forks
+            .iter()
+            .enumerate()
+            .filter(|(_, fork)| self.is_wrong(fork))
+            .max_by_key(|(_, fork)| fork.index)
+            .map(|(position, _)| position)
     }
 
     /// Drops admissions known from handshakes whose issuer was removed, if its chain is completely
     /// known and doesn't contain them.
     fn drop_void_loose(&mut self) -> BTreeSet<[u8; 32]> {
-        let is_known = |id| self.verdict.revoked.contains_key(id) && self.knows_admissions_of(id);
-        let void = self.loose.keys().filter(|(issuer, _)| is_known(issuer));
-        let void = Vec::from_iter(void.copied());
-        let links = void.iter().filter_map(|place| self.loose.remove(place));
-        links.map(|link| link.hash).collect()
+        let void: Vec<(NodeId, u32)> = self
+            .loose
+            .keys()
+            .filter(|(issuer, _)| {
+                self.verdict.revoked.contains_key(issuer) && self.knows_admissions_of(issuer)
+            })
+            .copied()
+            .collect();
+
+        let mut hashes = BTreeSet::new();
+        for place in void {
+            if let Some(link) = self.loose.remove(&place) {
+                hashes.insert(link.hash);
+            }
+        }
+        hashes
     }
 
     /// Whether the branch in use from this fork on is not the one that the issuer's remover knew,
@@ -268,10 +304,12 @@ impl Roster {
         if stays || stored.previous != fork.void.previous {
             return false;
         }
+
         // Both branches are void here. All nodes still choose the same one.
         if revoked.tip.length <= fork.index {
             return fork.void.hash < stored.hash;
         }
+
         let is_short = self.chain_len(&fork.issuer) < revoked.tip.length;
         if is_short {
             self.is_too_short(&fork.issuer, revoked.tip)
@@ -285,6 +323,7 @@ impl Roster {
         let Some(last) = tip.length.checked_sub(1) else {
             return true;
         };
+
         let chain = self.chains.get(issuer);
         let last = chain.and_then(|chain| chain.get(last as usize));
         last.is_some_and(|link| link.hash == tip.hash)
@@ -296,28 +335,30 @@ impl Roster {
     fn change_branch(&mut self, at: usize, batch: &mut Batch) -> BTreeSet<[u8; 32]> {
         let fork = &mut self.forks[at];
         let tip = self.verdict.revoked.get(&fork.issuer).map(|end| end.tip);
+
         let chain = self.chains.entry(fork.issuer).or_default();
-        let left = chain.split_off(fork.index as usize);
-        for link in &left {
+        let abandoned = chain.split_off(fork.index as usize);
+        for link in &abandoned {
             batch.delete(row_of(link));
             self.digest ^= link.short_hash();
         }
+
         // Both records that prove the fork stay in the digest.
-        self.digest ^= left[0].short_hash();
+        self.digest ^= abandoned[0].short_hash();
         batch.delete(void_row(fork));
-        let holds = std::mem::replace(&mut fork.void, left[0].clone());
+        let valid = std::mem::replace(&mut fork.void, abandoned[0].clone());
         fork.left_for.extend(tip);
-        let (issuer, index) = (fork.issuer, fork.index);
-        batch.put(row_of(&holds), holds.bytes.clone());
+        batch.put(row_of(&valid), valid.bytes.clone());
         batch.put(void_row(fork), fork.void());
-        self.push(holds);
-        let is_behind = |fork: &mut Fork| fork.issuer == issuer && fork.index > index;
-        for fork in self.forks.extract_if(.., is_behind) {
-            self.digest ^= fork.void.short_hash();
+
+        let Fork { issuer, index, .. } = *fork;
+        self.push(valid);
+        for fork in self.remove_forks(|fork| fork.issuer == issuer && fork.index > index) {
             batch.delete(void_row(&fork));
         }
+
         self.astray.retain(|_, link| link.issuer != issuer);
-        left.iter().map(|link| link.hash).collect()
+        abandoned.iter().map(|link| link.hash).collect()
     }
 
     /// Handles a chain record that differs from one that a handshake has shown.
@@ -328,18 +369,18 @@ impl Roster {
         batch
     }
 
-    /// Drops chains that continue only records from handshakes, which are not kept on disk. They
-    /// arrive again with those.
+    /// Drops chains that continue only records from handshakes, which are not kept on disk. The
+    /// chains arrive again with those records.
     pub(super) fn drop_unrooted(&mut self) {
         loop {
             let known: BTreeSet<[u8; 32]> =
                 self.chains.values().flatten().map(|l| l.hash).collect();
-            let hanging = self.chains.iter().find_map(|(issuer, chain)| {
+            let unrooted = self.chains.iter().find_map(|(issuer, chain)| {
                 let first = chain.first()?;
                 let is_root = first.is_founding(&self.cluster);
                 (!is_root && !known.contains(&first.previous)).then_some(*issuer)
             });
-            let Some(issuer) = hanging else {
+            let Some(issuer) = unrooted else {
                 return;
             };
             self.drop_chain(&issuer);
@@ -350,17 +391,18 @@ impl Roster {
     /// they admitted.
     fn drop_admitted_by(&mut self, mut gone: BTreeSet<[u8; 32]>, batch: &mut Batch) {
         loop {
-            let heir = self.chains.iter().find_map(|(issuer, chain)| {
+            let orphan = self.chains.iter().find_map(|(issuer, chain)| {
                 let first = chain.first()?;
                 gone.contains(&first.previous).then_some(*issuer)
             });
-            let Some(heir) = heir else {
+            let Some(orphan) = orphan else {
                 return;
             };
-            for fork in self.forks.iter().filter(|fork| fork.issuer == heir) {
+
+            for fork in self.forks_of(orphan) {
                 batch.delete(void_row(fork));
             }
-            for link in self.drop_chain(&heir) {
+            for link in self.drop_chain(&orphan) {
                 batch.delete(row_of(&link));
                 gone.insert(link.hash);
             }
@@ -372,10 +414,7 @@ impl Roster {
         for link in &chain {
             self.digest ^= link.short_hash();
         }
-        let of_it = |fork: &mut Fork| fork.issuer == *issuer;
-        for fork in self.forks.extract_if(.., of_it) {
-            self.digest ^= fork.void.short_hash();
-        }
+        self.remove_forks(|fork| fork.issuer == *issuer);
         chain
     }
 
@@ -383,17 +422,15 @@ impl Roster {
     /// removal names: others may be later.
     pub(super) fn valid_loose(&self) -> impl Iterator<Item = &Link> {
         let mut tips: BTreeMap<NodeId, BTreeSet<Tip>> = BTreeMap::new();
-        for link in self
-            .chains
-            .values()
-            .flatten()
-            .take_while(|_| !self.loose.is_empty())
-        {
-            if let Body::Revoke(revocation) = &link.body {
-                let named = tips.entry(revocation.id).or_default();
-                named.insert(revocation.tip);
+        if !self.loose.is_empty() {
+            for link in self.chains.values().flatten() {
+                if let Body::Revoke(revocation) = &link.body {
+                    let named = tips.entry(revocation.id).or_default();
+                    named.insert(revocation.tip);
+                }
             }
         }
+
         self.loose.values().filter(move |link| {
             let tip = Tip {
                 length: link.index.saturating_add(1),

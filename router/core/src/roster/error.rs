@@ -16,7 +16,8 @@ pub enum RosterError {
     Gap,
     /// The issuer signed two different records with the same index.
     #[error(
-        "{issuer} signed two different roster records with number {index}: its key is in use in two places"
+        "{issuer} signed two different roster records with number {index}: its key is in use in \
+         two places"
     )]
     Forked { issuer: NodeId, index: u32 },
     /// The record admits a known node with other keys.
@@ -27,7 +28,8 @@ pub enum RosterError {
     #[error("{0} has admitted too many nodes; try again in an hour")]
     TooMany(NodeId),
     #[error(
-        "this host has signed as many roster records as all members accept; upgrade weft on older hosts, or use another host"
+        "this host has signed as many roster records as all members accept; upgrade weft on older \
+         hosts, or use another host"
     )]
     Full,
     /// This node lacks the right, or is no member.

@@ -4,15 +4,15 @@ use super::link::{Admission, Body, Link};
 use super::{Intake, Roster, RosterError};
 use weft_model::{ClusterId, NodeId, WallMicros};
 
-/// Most records of a revoked issuer beyond its last valid one. They are void, but may contain a
+/// Limit of a revoked issuer's records beyond its last valid one. They are void, but may contain a
 /// revocation that crossed with the issuer's own one, which all nodes must judge alike.
 const MAX_LATE_LINKS: u32 = 16;
-/// Most records of one issuer.
+/// Limit of one issuer's records.
 const MAX_LINKS: u32 = 65_536;
-/// The same on hosts with weft 0.3.0 or older.
+/// Limit of one issuer's records on hosts with weft 0.3.0 or older.
 const RELEASED_MAX_LINKS: u32 = 4096;
-/// Most new nodes per hour that one other issuer may admit, or the number of members if that is
-/// larger. So a stolen key can't flood the cluster with members before somebody notices.
+/// Limit of the new nodes per hour that one other issuer may admit, or the number of members if
+/// that is larger. So a stolen key can't flood the cluster with members before somebody notices.
 const ADMITS_PER_HOUR: usize = 64;
 pub(super) const HOUR_MICROS: u64 = 3_600_000_000;
 
@@ -26,7 +26,7 @@ impl Roster {
         self.has_older_members
     }
 
-    /// Most records that this node may sign.
+    /// Limit of the records that this node may sign.
     pub(crate) fn max_own_links(&self) -> u32 {
         if self.has_older_members {
             RELEASED_MAX_LINKS
@@ -40,6 +40,7 @@ impl Roster {
         if matches!(link.body, Body::Found(..)) {
             return Err(RosterError::NotFounding);
         }
+
         let length = self.chain_len(&link.issuer);
         if link.index < length {
             return Err(self.check_fork(link));
@@ -57,14 +58,16 @@ impl Roster {
         if !link.verify(&self.cluster) {
             return Err(RosterError::Bad);
         }
-        let late = self.verdict.revoked.get(&link.issuer).map(|r| {
-            r.known_links
-                .max(r.tip.length)
-                .saturating_add(MAX_LATE_LINKS)
-        });
-        if length >= late.unwrap_or(MAX_LINKS).min(MAX_LINKS) {
+
+        let mut limit = MAX_LINKS;
+        if let Some(revoked) = self.verdict.revoked.get(&link.issuer) {
+            let known = revoked.known_links.max(revoked.tip.length);
+            limit = limit.min(known.saturating_add(MAX_LATE_LINKS));
+        }
+        if length >= limit {
             return Err(RosterError::TooMany(link.issuer));
         }
+
         match &link.body {
             Body::Admit(a) if self.has_other_keys(a) => Err(RosterError::OtherKeys {
                 issuer: link.issuer,
@@ -74,10 +77,13 @@ impl Roster {
         }
     }
 
+    /// Whether the record names the last one of its issuer's chain as its predecessor, or the
+    /// issuer's admission if the chain is empty.
     pub(super) fn follows(&self, link: &Link) -> bool {
         if let Some(last) = self.chains.get(&link.issuer).and_then(|c| c.last()) {
             return last.hash == link.previous;
         }
+
         let mut known = self.admissions_of(&link.issuer).chain(self.loose.values());
         known.any(|l| l.hash == link.previous && l.admission().is_some_and(|a| a.id == link.issuer))
     }
@@ -117,6 +123,7 @@ impl Roster {
         if self.verdict.admitted.contains_key(&admission.id) {
             return Ok(());
         }
+
         let fresh = Intake {
             since: wall,
             left: ADMITS_PER_HOUR.max(self.verdict.admitted.len()),
@@ -125,6 +132,7 @@ impl Roster {
         if wall.0.abs_diff(intake.since.0) > HOUR_MICROS {
             *intake = fresh;
         }
+
         intake.left = intake
             .left
             .checked_sub(1)

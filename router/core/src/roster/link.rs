@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | 0 | 32 | issuer |
 //! | 32 | 4 | index in the issuer's chain, big endian |
-//! | 36 | 32 | SHA-256 of the issuer's previous record; in its first one, of the record that admitted the issuer |
+//! | 36 | 32 | SHA-256 of the issuer's previous record, or at index 0 of the issuer's admission |
 //! | 68 | 1 | kind |
 //! | 69 | | body |
 //! | end | 64 | signature |
@@ -14,10 +14,11 @@
 //! |---|---|
 //! | 1 found | as admit, for the issuer itself, then 16 random bytes |
 //! | 2 admit | node id 32, noise key 32, rights 2, length of the name 1, name |
-//! | 3 revoke | node id 32, last valid sequence of its records 8, number of its valid roster records 4, hash of the last of them 32, voters 4 |
+//! | 3 revoke | node id 32, last valid sequence of its records 8, tip 36, voters 4 |
 //! | 4 approve | hash of the revocation 32, voters 4 |
 //! | 5 witness | hash of the revocation 32 |
 //!
+//! The tip has the number of the node's valid roster records (4) and the hash of the last one (32).
 //! Revocations and approvals state how many voters their issuer knew besides the revoked node.
 
 use crate::crypto;
@@ -95,12 +96,14 @@ impl Link {
         if bytes.len() < HEADER + SIGNATURE || bytes.len() > MAX_LINK {
             return None;
         }
+
         let mut rest = bytes;
         let issuer = NodeId(take(&mut rest)?);
         let index = u32::from_be_bytes(take(&mut rest)?);
         let previous = take(&mut rest)?;
         let [kind] = take(&mut rest)?;
         let body = &rest[..rest.len() - SIGNATURE];
+
         Some(Self {
             bytes: bytes.to_vec(),
             hash: sha256(bytes),
@@ -123,8 +126,10 @@ impl Link {
         bytes.extend_from_slice(&index.to_be_bytes());
         bytes.extend_from_slice(&previous);
         body.write(&mut bytes);
+
         let signature = identity.sign(&signed_part(cluster, &bytes));
         bytes.extend_from_slice(&signature);
+
         let hash = sha256(&bytes);
         Self {
             bytes,
@@ -240,10 +245,12 @@ impl Admission {
         let id = NodeId(take(rest)?);
         let noise = take(rest)?;
         let rights = Rights(u16::from_be_bytes(take(rest)?));
+
         let [len] = take(rest)?;
         let (name, after) = rest.split_at_checked(usize::from(len))?;
         *rest = after;
         let name = Label::parse(std::str::from_utf8(name).ok()?).ok()?;
+
         crypto::is_sound_noise_key(&noise).then_some(Self {
             id,
             noise,
@@ -267,12 +274,13 @@ pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     if link.body == Body::Unknown {
         return Some(link.bytes);
     }
-    let mut again = link.issuer.0.to_vec();
-    again.extend_from_slice(&link.index.to_be_bytes());
-    again.extend_from_slice(&link.previous);
-    link.body.write(&mut again);
-    again.extend_from_slice(&link.bytes[link.bytes.len() - SIGNATURE..]);
-    Some(again)
+
+    let mut encoded = link.issuer.0.to_vec();
+    encoded.extend_from_slice(&link.index.to_be_bytes());
+    encoded.extend_from_slice(&link.previous);
+    link.body.write(&mut encoded);
+    encoded.extend_from_slice(&link.bytes[link.bytes.len() - SIGNATURE..]);
+    Some(encoded)
 }
 
 /// The cluster id that follows from a founding record.

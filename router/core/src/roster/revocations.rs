@@ -21,7 +21,7 @@ impl Roster {
         self.revoke_among(identity, id, last_sequence, self.voters_besides(&id))
     }
 
-    /// The same with the number of other voters that this node counts.
+    /// [`Self::revoke`] with the number of other voters that this node counts.
     pub(crate) fn revoke_among(
         &mut self,
         identity: &Identity,
@@ -35,6 +35,7 @@ impl Roster {
         if !self.rights_of(&identity.id()).has(Rights::REVOKE) && id != identity.id() {
             return Err(RosterError::NoRight);
         }
+
         let revocation = Revocation {
             id,
             last_sequence,
@@ -55,7 +56,7 @@ impl Roster {
         self.approve_among(identity, revocation, self.voters_besides(&subject))
     }
 
-    /// The same with the number of voters besides the revoked node that this node counts.
+    /// [`Self::approve`] with the number of voters besides the revoked node that this node counts.
     pub(crate) fn approve_among(
         &mut self,
         identity: &Identity,
@@ -79,13 +80,11 @@ impl Roster {
 
     /// Hash and subject of an issuer's last revocation in force.
     pub(crate) fn last_revocation(&self, issuer: &NodeId) -> Option<([u8; 32], NodeId)> {
-        let waits = |id: &NodeId| {
-            self.pending()
-                .iter()
-                .any(|p| p.issuer == *issuer && p.subject == *id)
-        };
         let mut chain = self.chains.get(issuer)?.iter().rev();
-        chain.find_map(|link| Some((link.hash, link.revoked().filter(|id| !waits(id))?)))
+        chain.find_map(|link| {
+            let subject = link.revoked()?;
+            (!self.verdict.is_pending(issuer, &subject)).then_some((link.hash, subject))
+        })
     }
 
     /// Whether a revocation of `subject` that `issuer` signed now would not wait for a majority.
@@ -93,6 +92,7 @@ impl Roster {
         if self.last_revocation(issuer).is_none() {
             return true;
         }
+
         let unsigned = Link {
             bytes: Vec::new(),
             hash: [0; 32],
@@ -106,6 +106,7 @@ impl Roster {
                 voters: self.voters_besides(subject),
             }),
         };
+
         let all = self
             .chains
             .values()
@@ -114,10 +115,7 @@ impl Roster {
             .chain([&unsigned]);
         let links: Links<'_> = all.map(|l| ((l.issuer, l.index), l)).collect();
         let verdict = verdict::judge(&self.founder, &links, &self.forked());
-        !verdict
-            .pending
-            .iter()
-            .any(|p| p.issuer == *issuer && p.subject == *subject)
+        !verdict.is_pending(issuer, subject)
     }
 
     pub(super) fn tip_of(&self, id: &NodeId) -> Tip {
@@ -164,19 +162,14 @@ impl Roster {
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (issuer, chain) in &self.chains {
             let keys = self.verdict.admitted.get(issuer);
-            if keys.is_some_and(|keys| keys.rights.has(Rights::VOTE)) {
-                let known = self
-                    .verdict
-                    .revoked
-                    .get(issuer)
-                    .map_or(u32::MAX, |end| end.known_links);
-                for revocation in chain
-                    .iter()
-                    .take(known as usize)
-                    .filter_map(Link::witnessed)
-                {
-                    all.entry(*revocation).or_default().insert(*issuer);
-                }
+            if !keys.is_some_and(|keys| keys.rights.has(Rights::VOTE)) {
+                continue;
+            }
+
+            let revoked = self.verdict.revoked.get(issuer);
+            let known = revoked.map_or(u32::MAX, |end| end.known_links) as usize;
+            for revocation in chain.iter().take(known).filter_map(Link::witnessed) {
+                all.entry(*revocation).or_default().insert(*issuer);
             }
         }
         all

@@ -1,6 +1,7 @@
 //! The admissions of a roster, indexed because [`super::ballot`] evaluates them several times for
 //! each revocation.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Rights;
@@ -29,6 +30,19 @@ pub(super) struct Edge<'a> {
     rights: Rights,
 }
 
+impl<'a> Edge<'a> {
+    /// Returns the admission of `node` in a record. `ids` has all nodes in order.
+    fn new(link: &'a Link, node: &NodeId, ids: &[NodeId]) -> Option<Self> {
+        Some(Self {
+            link,
+            index: link.index,
+            node: ids.binary_search(node).ok()?,
+            by: ids.binary_search(&link.issuer).ok()?,
+            rights: link.admission()?.rights,
+        })
+    }
+}
+
 /// The nodes that are admitted if the chains end at certain indices.
 pub(super) struct Admitted<'a> {
     tree: &'a Tree<'a>,
@@ -55,6 +69,7 @@ impl<'a> Admitted<'a> {
         if let Some(founder) = self.tree.founder.as_ref().filter(|edge| edge.node == node) {
             return Some((founder, 0));
         }
+
         let valid = self.tree.parents[node].iter().filter_map(|edge| {
             let issuer = self.issuers.get(&edge.by)?;
             issuer.admits(edge).then_some((edge, issuer.depth + 1))
@@ -74,40 +89,38 @@ impl<'a> Admitted<'a> {
 
 impl<'a> Tree<'a> {
     pub(super) fn new(founder: &NodeId, links: &Links<'a>) -> Self {
-        let mut ids = Vec::from_iter(links.keys().map(|(issuer, _)| *issuer));
+        let mut ids: Vec<NodeId> = links.keys().map(|(issuer, _)| *issuer).collect();
         ids.dedup();
         ids.extend(links.values().filter_map(|link| Some(link.admission()?.id)));
         ids.sort_unstable();
         ids.dedup();
-        let edge = |link: &'a Link, node: &NodeId| {
-            Some(Edge {
-                link,
-                index: link.index,
-                node: ids.binary_search(node).ok()?,
-                by: ids.binary_search(&link.issuer).ok()?,
-                rights: link.admission()?.rights,
-            })
-        };
+
+        // After a record of an unknown kind, no admission of its issuer counts.
         let mut edges = Vec::new();
-        let mut has_unknown = None;
+        let mut ignored_issuer = None;
         for link in links.values() {
             match &link.body {
-                Body::Unknown => has_unknown = Some(link.issuer),
-                Body::Admit(new) if has_unknown != Some(link.issuer) => {
-                    edges.extend(edge(link, &new.id));
+                Body::Unknown => ignored_issuer = Some(link.issuer),
+                Body::Admit(new) if ignored_issuer != Some(link.issuer) => {
+                    edges.extend(Edge::new(link, &new.id, &ids));
                 }
                 _ => {}
             }
         }
-        let has_children = BTreeSet::from_iter(edges.iter().map(|edge| edge.by));
-        let [mut parents, mut issuers] = [(); 2].map(|()| vec![Vec::new(); ids.len()]);
+
+        let has_children: BTreeSet<usize> = edges.iter().map(|edge| edge.by).collect();
+        let mut parents = vec![Vec::new(); ids.len()];
+        let mut issuers = vec![Vec::new(); ids.len()];
         for edge in edges {
             parents[edge.node].push(edge);
-            issuers[edge.by].extend(has_children.contains(&edge.node).then_some(edge));
+            if has_children.contains(&edge.node) {
+                issuers[edge.by].push(edge);
+            }
         }
+
         let founder = links
             .get(&(*founder, 0))
-            .and_then(|link| edge(link, founder));
+            .and_then(|link| Edge::new(link, founder, &ids));
         Self {
             ids,
             founder,
@@ -128,35 +141,34 @@ impl<'a> Tree<'a> {
     /// don't count.
     pub(super) fn admit(&self, end_of: impl Fn(usize) -> u32) -> Admitted<'_> {
         let mut issuers = BTreeMap::new();
-        let mut level = Vec::from_iter(&self.founder);
+        let mut level: Vec<&Edge<'_>> = self.founder.iter().collect();
         let mut depth = 0;
+
         while !level.is_empty() {
             // The sort is stable, so the first admission of a node counts.
             level.sort_by_key(|edge| edge.node);
             for edge in std::mem::take(&mut level) {
-                issuers.entry(edge.node).or_insert_with(|| {
-                    let issuer = Issuer {
-                        rights: edge.rights,
-                        depth,
-                        end: end_of(edge.node),
-                    };
-                    level.extend(
-                        self.issuers[edge.node]
-                            .iter()
-                            .filter(|next| issuer.admits(next)),
-                    );
-                    issuer
+                let Entry::Vacant(entry) = issuers.entry(edge.node) else {
+                    continue;
+                };
+                let issuer = entry.insert(Issuer {
+                    rights: edge.rights,
+                    depth,
+                    end: end_of(edge.node),
                 });
+                let children = &self.issuers[edge.node];
+                level.extend(children.iter().filter(|child| issuer.admits(child)));
             }
             depth += 1;
         }
+
         Admitted {
             tree: self,
             issuers,
         }
     }
 
-    /// The same with the chains of revoked nodes cut at their last valid admission.
+    /// [`Self::admit`] with the chains of revoked nodes cut at their last valid admission.
     pub(super) fn admit_despite(&self, revoked: &Revocations) -> Admitted<'_> {
         self.admit(|node| {
             revoked

@@ -15,7 +15,7 @@ pub struct Removal {
     pub tip: Tip,
 }
 
-/// Most admissions that are known from handshakes only.
+/// Limit of the admissions that are known from handshakes only.
 const MAX_LOOSE: usize = 64;
 
 impl Roster {
@@ -24,9 +24,11 @@ impl Roster {
     /// restart forgets. So either its admission is here and void, or `giver` was removed and all of
     /// its valid admissions are known.
     pub fn was_never_admitted(&self, id: &NodeId, giver: &NodeId) -> bool {
-        let is_gone = || self.verdict.revoked.contains_key(giver);
-        self.status(id) == Status::Unknown
-            && (self.admitter_of(id).is_some() || is_gone() && self.knows_admissions_of(giver))
+        if self.status(id) != Status::Unknown {
+            return false;
+        }
+        self.admitter_of(id).is_some()
+            || (self.verdict.revoked.contains_key(giver) && self.knows_admissions_of(giver))
     }
 
     /// Reads the record in a refusal ([`Trust::why_no_member`]). The chain in front of it may
@@ -39,7 +41,7 @@ impl Roster {
     }
 
     /// A record together with the chain of its issuer, which the recipient may not know.
-    fn shown(&self, record: &[u8]) -> Vec<u8> {
+    fn with_issuer_chain(&self, record: &[u8]) -> Vec<u8> {
         let issuer = Link::parse(record).map(|link| link.issuer);
         let mut bytes = issuer.map_or_else(Vec::new, |issuer| self.admit_chain(&issuer));
         put_record(&mut bytes, record);
@@ -53,9 +55,11 @@ impl Roster {
         let Body::Revoke(revocation) = &link.body else {
             return None;
         };
-        let (subject, by) = (revocation.id, link.issuer);
-        let may = self.rights_of(&by).has(Rights::REVOKE) || subject == by;
-        (may && link.verify(&self.cluster)).then_some(Removal {
+
+        let subject = revocation.id;
+        let by = link.issuer;
+        let has_right = self.rights_of(&by).has(Rights::REVOKE) || subject == by;
+        (has_right && link.verify(&self.cluster)).then_some(Removal {
             subject,
             by,
             tip: revocation.tip,
@@ -118,6 +122,7 @@ impl Roster {
             chain.push(link.bytes.as_slice());
             at = issuer;
         }
+
         chain.reverse();
         chain
     }
@@ -126,21 +131,35 @@ impl Roster {
     /// be a removed one.
     fn is_rooted(&self, links: &[Link]) -> bool {
         let mut issuer = links[0].issuer;
-        self.verdict.admitted.contains_key(&issuer)
-            && links.iter().all(|link| {
-                let Body::Admit(admission) = &link.body else {
-                    return false;
-                };
-                let follows = link.issuer == std::mem::replace(&mut issuer, admission.id);
-                follows && link.verify(&self.cluster) && !self.has_other_keys(admission)
-            })
+        if !self.verdict.admitted.contains_key(&issuer) {
+            return false;
+        }
+
+        for link in links {
+            let Body::Admit(admission) = &link.body else {
+                return false;
+            };
+            if link.issuer != issuer
+                || !link.verify(&self.cluster)
+                || self.has_other_keys(admission)
+            {
+                return false;
+            }
+            issuer = admission.id;
+        }
+        true
+    }
+
+    /// Whether the removal of the record's issuer has made it void.
+    fn is_voided_by_removal(&self, link: &Link) -> bool {
+        let revoked = self.verdict.revoked.get(&link.issuer);
+        revoked.is_some_and(|end| end.valid_links <= link.index || self.branch_off(link).is_some())
     }
 
     pub(super) fn remember(&mut self, links: Vec<Link>) {
         for link in links {
-            let place = (link.issuer, link.index);
-            if self.link(&place.0, place.1).is_none() && self.loose.len() < MAX_LOOSE {
-                self.loose.insert(place, link);
+            if self.link(&link.issuer, link.index).is_none() && self.loose.len() < MAX_LOOSE {
+                self.loose.insert((link.issuer, link.index), link);
             }
         }
         self.judge();
@@ -150,8 +169,11 @@ impl Roster {
     /// last call. Such a chain may also admit nodes whose revocations count now, or show that
     /// another branch of a fork is valid.
     pub fn take_updates(&mut self) -> Option<Batch> {
-        let is_new = std::mem::take(&mut self.is_new) || self.is_astray();
-        is_new.then(|| self.update_removers())
+        if !self.is_new && !self.is_astray() {
+            return None;
+        }
+        self.is_new = false;
+        Some(self.update_removers())
     }
 }
 
@@ -170,9 +192,9 @@ impl Trust for Roster {
 
     fn admit_chain(&self, id: &NodeId) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.chain_of(id)
-            .into_iter()
-            .for_each(|link| put_record(&mut bytes, link));
+        for link in self.chain_of(id) {
+            put_record(&mut bytes, link);
+        }
         bytes
     }
 
@@ -190,24 +212,29 @@ impl Trust for Roster {
         if !self.is_rooted(&links) {
             return None;
         }
+
         let forked: Vec<&Link> = links
             .iter()
             .filter(|l| self.branch_off(l).is_some())
             .collect();
-        let before = (self.loose.clone(), self.verdict.clone());
+        let old_verdict = self.verdict.clone();
         if !forked.is_empty() {
             for link in forked {
                 self.check_fork(link);
             }
-            self.is_new |= self.verdict != before.1;
+            self.is_new |= self.verdict != old_verdict;
             return None;
         }
+
+        let old_loose = self.loose.clone();
         self.remember(links);
         if self.is_member(&subject) {
-            self.is_new |= self.verdict != before.1;
+            self.is_new |= self.verdict != old_verdict;
             return Some(subject);
         }
-        (self.loose, self.verdict) = before;
+
+        self.loose = old_loose;
+        self.verdict = old_verdict;
         None
     }
 
@@ -218,23 +245,23 @@ impl Trust for Roster {
     ) -> Option<Vec<u8>> {
         let known = self.verdict.admitted.get(caller);
         if known.is_some_and(|keys| keys.noise == *noise) {
-            return Some(self.shown(self.revocation(caller)?));
+            return Some(self.with_issuer_chain(self.revocation(caller)?));
         }
+
         let links = split_chain(chain)?;
         let subject = links.last()?.admission()?;
         if subject.id != *caller || subject.noise != *noise || !self.is_rooted(&links) {
             return None;
         }
-        // Of the nodes above it several may have been removed, most of them after they admitted it.
-        let is_void = |link: &&Link| {
-            let removed = self.verdict.revoked.get(&link.issuer);
-            removed.is_some_and(|r| r.valid_links <= link.index || self.branch_off(link).is_some())
-        };
-        if let Some(void) = links.iter().find(is_void) {
-            return Some(self.shown(self.revocation(&void.issuer)?));
+
+        // Several issuers of the chain may have been removed, most of them after their admission of
+        // the next node.
+        if let Some(void) = links.iter().find(|link| self.is_voided_by_removal(link)) {
+            return Some(self.with_issuer_chain(self.revocation(&void.issuer)?));
         }
+
         let other = links.iter().find_map(|link| self.branch_off(link));
-        other.map(|link| self.shown(&link.bytes))
+        other.map(|link| self.with_issuer_chain(&link.bytes))
     }
 }
 

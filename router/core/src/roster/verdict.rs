@@ -76,6 +76,15 @@ pub(super) struct Verdict {
     pub(super) do_all_count: bool,
 }
 
+impl Verdict {
+    /// Whether the revocation of `subject` by `issuer` waits for a majority.
+    pub(super) fn is_pending(&self, issuer: &NodeId, subject: &NodeId) -> bool {
+        self.pending
+            .iter()
+            .any(|pending| pending.issuer == *issuer && pending.subject == *subject)
+    }
+}
+
 /// All records by issuer and index.
 pub(super) type Links<'a> = BTreeMap<(NodeId, u32), &'a Link>;
 pub(super) type Revocations = BTreeMap<NodeId, Revoked>;
@@ -87,8 +96,8 @@ struct Candidate<'a> {
     revocation: &'a Revocation,
     /// Number of the revoked node's records whose admissions count.
     end: u32,
-    /// Number of them whose approvals and witness statements count: those that all nodes have,
-    /// whichever branch they use.
+    /// Number of the revoked node's records whose approvals and witness statements count: those
+    /// that all nodes have, whichever branch they use.
     known: u32,
 }
 
@@ -105,14 +114,11 @@ impl Outcome<'_> {
     fn revoked_as_seen_by(&self, admitted: &BTreeMap<NodeId, MemberKeys>) -> Revocations {
         let mut revoked = self.revoked.clone();
         // In reverse, so that the first revocation of a node decides.
-        for Candidate {
-            link, revocation, ..
-        } in self.counting.iter().rev()
-        {
-            if admitted.contains_key(&link.issuer) {
-                revoked
-                    .entry(revocation.id)
-                    .and_modify(|end| end.tip = revocation.tip);
+        for candidate in self.counting.iter().rev() {
+            if admitted.contains_key(&candidate.link.issuer)
+                && let Some(end) = revoked.get_mut(&candidate.revocation.id)
+            {
+                end.tip = candidate.revocation.tip;
             }
         }
         revoked
@@ -130,6 +136,7 @@ pub(super) fn judge(founder: &NodeId, links: &Links<'_>, forked: &Ends) -> Verdi
     let tree = Tree::new(founder, links);
     let everybody = tree.members(&Revocations::new());
     let mut candidates = candidates(links, &everybody, forked);
+
     // The common case: no node was ever removed.
     if candidates.is_empty() {
         return Verdict {
@@ -138,17 +145,21 @@ pub(super) fn judge(founder: &NodeId, links: &Links<'_>, forked: &Ends) -> Verdi
             ..Verdict::default()
         };
     }
-    let (mut approved, all) = (BTreeSet::new(), candidates.len());
+
+    let total = candidates.len();
+    let mut approved = BTreeSet::new();
     loop {
         let sure = revoke(&candidates, &tree, links, None, &approved);
         let outcome = revoke(&candidates, &tree, links, Some(&sure.revoked), &approved);
         let admitted = tree.members(&outcome.revoked);
         let revoked = outcome.revoked_as_seen_by(&admitted);
-        let do_all_count = sure.counting.len() == all && outcome.counting.len() == all;
+        let do_all_count = sure.counting.len() == total && outcome.counting.len() == total;
         let pending = outcome.pending;
+
         // A revocation may have its majority only because a void one counts as well. It keeps that
         // majority. Otherwise it would be dropped, and its issuer would be admitted again.
         approved.extend(outcome.counting.iter().map(|c| c.link.hash));
+
         let before = candidates.len();
         let ballot = LazyCell::new(|| Ballot::new(&tree, links, Some(&revoked)));
         candidates.retain(|c| admitted.contains_key(&c.link.issuer) || ballot.is_witnessed(c.link));
@@ -167,44 +178,50 @@ pub(super) fn judge(founder: &NodeId, links: &Links<'_>, forked: &Ends) -> Verdi
     }
 }
 
+/// Returns the revocations whose issuers have the right, in the order of their evaluation.
 fn candidates<'a>(
     links: &Links<'a>,
     everybody: &BTreeMap<NodeId, MemberKeys>,
     forked: &Ends,
 ) -> Vec<Candidate<'a>> {
-    let mut found: Vec<(u32, Candidate<'a>)> = links
-        .values()
-        .filter_map(|link| {
-            let Body::Revoke(revocation) = &link.body else {
-                return None;
-            };
-            let issuer = everybody.get(&link.issuer)?;
-            let may = issuer.rights.has(Rights::REVOKE) || revocation.id == link.issuer;
-            let end = end_by(revocation, links, forked);
-            let known = forked
-                .get(&revocation.id)
-                .map_or(end, |fork| end.min(*fork));
-            may.then_some((
-                issuer.depth,
-                Candidate {
-                    link,
-                    revocation,
-                    end,
-                    known,
-                },
-            ))
-        })
-        .collect();
-    found.sort_by_key(|(depth, c)| (*depth, c.link.issuer, c.link.index));
-    found.into_iter().map(|(_, c)| c).collect()
+    let mut found = Vec::new();
+    for link in links.values() {
+        let Body::Revoke(revocation) = &link.body else {
+            continue;
+        };
+        let Some(issuer) = everybody.get(&link.issuer) else {
+            continue;
+        };
+        if !issuer.rights.has(Rights::REVOKE) && revocation.id != link.issuer {
+            continue;
+        }
+
+        let end = end_by(revocation, links, forked);
+        let known = forked
+            .get(&revocation.id)
+            .map_or(end, |fork| end.min(*fork));
+        let candidate = Candidate {
+            link,
+            revocation,
+            end,
+            known,
+        };
+        found.push((issuer.depth, candidate));
+    }
+
+    found.sort_by_key(|(depth, candidate)| (*depth, candidate.link.issuer, candidate.link.index));
+    found.into_iter().map(|(_, candidate)| candidate).collect()
 }
 
 /// Number of a revoked node's records that count according to this revocation. Behind a fork they
 /// count only if the revocation names the branch in use.
 fn end_by(revocation: &Revocation, links: &Links<'_>, forked: &Ends) -> u32 {
     let Revocation { id, tip, .. } = revocation;
-    let stored = |index| links.get(&(*id, index)).copied();
-    common_with(*tip, stored, forked.get(id).copied())
+    common_with(
+        *tip,
+        |index| links.get(&(*id, index)).copied(),
+        forked.get(id).copied(),
+    )
 }
 
 /// Number of records that the chain `stored` has, or may have, in common with a chain that ends at
@@ -217,6 +234,7 @@ pub(super) fn common_with<'a>(
     let Some(last) = tip.length.checked_sub(1) else {
         return 0;
     };
+
     let max = match stored(last) {
         Some(link) if link.hash == tip.hash => return tip.length,
         Some(_) => last,
@@ -240,6 +258,7 @@ fn revoke<'a>(
     let mut revoked = Revocations::new();
     let mut pending = Vec::new();
     let mut ballot = Ballot::new(tree, links, gone);
+
     for candidate in candidates {
         let Candidate {
             link,
@@ -252,25 +271,26 @@ fn revoke<'a>(
         if late && !ballot.is_witnessed(link) {
             continue;
         }
+
         // The candidates of one issuer are adjacent.
-        let before = counting
+        let previous = counting
             .iter()
             .rev()
             .take_while(|c| c.link.issuer == link.issuer)
             .find(|c| !c.is_leave());
-        let waits = before.filter(|before| {
-            !candidate.is_leave()
-                && !approved.contains(&link.hash)
-                && !ballot.is_approved(before.link, before.revocation)
-        });
-        if let Some(first) = waits {
+        if let Some(previous) = previous
+            && !candidate.is_leave()
+            && !approved.contains(&link.hash)
+            && !ballot.is_approved(previous.link, previous.revocation)
+        {
             pending.push(PendingRevocation {
                 issuer: link.issuer,
                 subject: revocation.id,
-                waits_for: first.link.hash,
+                waits_for: previous.link.hash,
             });
             continue;
         }
+
         counting.push(candidate);
         by_subject.entry(revocation.id).or_default().push(candidate);
         let end = Revoked {
@@ -281,16 +301,14 @@ fn revoke<'a>(
             record: link.hash,
             tip: revocation.tip,
         };
-        let merged = revoked
-            .entry(revocation.id)
-            .and_modify(|r| {
-                r.last_sequence = r.last_sequence.max(end.last_sequence);
-                r.valid_links = r.valid_links.min(end.valid_links);
-                r.known_links = r.known_links.max(end.known_links);
-            })
-            .or_insert(end);
+
+        let merged = revoked.entry(revocation.id).or_insert(end);
+        merged.last_sequence = merged.last_sequence.max(end.last_sequence);
+        merged.valid_links = merged.valid_links.min(end.valid_links);
+        merged.known_links = merged.known_links.max(end.known_links);
         ballot.note_revoked(&revocation.id, merged.valid_links);
     }
+
     Outcome {
         counting,
         revoked,
