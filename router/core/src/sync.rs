@@ -55,20 +55,20 @@ pub(crate) use peer::MAX_JOBS;
 use peer::{Job, Peer};
 
 /// Interval of digests to one random peer without changes.
-const GOSSIP: Duration = Duration::from_secs(1);
-/// The same for a while after a change.
+const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of these digests for a while after a change.
 const GOSSIP_AFTER_CHANGE: Duration = Duration::from_millis(500);
 /// Interval at which queued bursts continue.
-const PUMP: Duration = Duration::from_millis(50);
+const PUMP_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a node whose peers don't answer waits before it writes.
 const OWN_LOG_WAIT: Duration = Duration::from_secs(30);
 /// How long to wait for the remaining peers after the first answer.
 const ALL_ANSWER_WAIT: Duration = Duration::from_secs(3);
 /// Up to this many peers, new records are pushed to all of them.
-const SMALL: usize = 8;
+const MAX_DIRECT_PEERS: usize = 8;
 /// How long a new member of a large or old cluster listens only to the peer that has last sent it
 /// missing records.
-const SOURCE_KEPT: Duration = Duration::from_millis(300);
+const SOURCE_TIMEOUT: Duration = Duration::from_millis(300);
 const MAX_WARNINGS: usize = 256;
 
 /// An effect of the sync machine.
@@ -123,16 +123,23 @@ pub enum Past {
     Nothing,
 }
 
+/// The peer from which a new member is getting all records.
+#[derive(Clone, Copy)]
+struct Source {
+    peer: NodeId,
+    /// End of the wait for more records.
+    until: Now,
+}
+
 /// The sync machine of one node.
 pub struct Sync {
     me: NodeId,
     random: Random,
     started: Now,
     peers: BTreeMap<NodeId, Peer>,
-    /// The only members that get news and digests unasked. If it is empty, all peers do.
+    /// The only members that get updates and digests unasked. If it is empty, all peers do.
     neighbours: Vec<NodeId>,
-    /// The peer from which a new member is getting all records, and until when it waits for more.
-    source: Option<(NodeId, Now)>,
+    source: Option<Source>,
     /// When missing records last arrived.
     fetched_at: Now,
     /// Peers with queued jobs, and perhaps some without.
@@ -144,15 +151,16 @@ pub struct Sync {
     /// Peers that have shown what they have of this node's own log.
     answered: BTreeSet<NodeId>,
     agreed: Option<Now>,
-    /// The longest own log and own chain of the roster that a peer has shown.
+    /// Length of the longest own log that a peer has shown.
     own_target: u64,
+    /// Length of the longest own chain of the roster that a peer has shown.
     own_chain: u32,
+    /// The own log is complete up to `own_target`.
     own_is_known: bool,
-    /// Stored state of both.
     past: Past,
     /// What each member is known to have.
     settled: BTreeMap<NodeId, Settled>,
-    alarmed: BTreeSet<ClusterWarning>,
+    reported_warnings: BTreeSet<ClusterWarning>,
     drops: BTreeMap<&'static str, u64>,
 }
 
@@ -167,7 +175,7 @@ impl Sync {
             source: None,
             fetched_at: now,
             served: BTreeSet::new(),
-            gossip_at: now.plus(GOSSIP),
+            gossip_at: now.plus(GOSSIP_INTERVAL),
             pump_at: None,
             announcements: Announcements::default(),
             outbox: Outbox::default(),
@@ -178,7 +186,7 @@ impl Sync {
             own_is_known: false,
             past: Past::Unsure,
             settled: BTreeMap::new(),
-            alarmed: BTreeSet::new(),
+            reported_warnings: BTreeSet::new(),
             drops: BTreeMap::new(),
         }
     }
@@ -192,14 +200,19 @@ impl Sync {
         if mutation::is_on(Mutation::IgnoreOwnLog) {
             return true;
         }
+
         let waited = now.since(self.started);
         let mut others = roster.members().filter(|m| m.id != self.me);
         let own_chain = roster.chain_len(&self.me);
-        let knows = self.own_is_known && own_chain >= self.own_chain && !self.answered.is_empty();
-        let received = self.past == Past::Nothing
+        let has_own_records =
+            self.own_is_known && own_chain >= self.own_chain && !self.answered.is_empty();
+        let enough_answered = self.past == Past::Nothing
             || waited >= ALL_ANSWER_WAIT
             || others.all(|m| self.answered.contains(&m.id));
-        (knows && received) || now >= self.ready_by() || roster.members().all(|m| m.id == self.me)
+
+        (has_own_records && enough_answered)
+            || now >= self.ready_by()
+            || roster.members().all(|m| m.id == self.me)
     }
 
     /// Sets what the disk has of this node's own records. [`Past::Unsure`] until then.
@@ -233,9 +246,9 @@ impl Sync {
         })
     }
 
-    /// Returns the members, those first that were least recently known to have this node's records.
+    /// Sorts members by when they were last known to have this node's records, earliest first.
     pub(crate) fn least_settled(&self, members: BTreeSet<NodeId>) -> Vec<NodeId> {
-        let mut members = Vec::from_iter(members);
+        let mut members: Vec<NodeId> = members.into_iter().collect();
         members.sort_by_key(|id| self.settled.get(id).map(|settled| settled.revision));
         members
     }
@@ -247,20 +260,21 @@ impl Sync {
         self.check_own_log(stores);
     }
 
-    /// Sets the members that get news and digests unasked. An empty list means all peers.
+    /// Sets the members that get updates and digests unasked. An empty list means all peers.
     pub(crate) fn set_neighbours(&mut self, neighbours: Vec<NodeId>) {
         self.neighbours = neighbours;
     }
 
-    /// Members that get news and digests unasked.
+    /// Members that get updates and digests unasked.
     fn audience(&self) -> Vec<NodeId> {
-        match self.neighbours.is_empty() {
-            true => self.peers.keys().copied().collect(),
-            false => self.neighbours.clone(),
+        if self.neighbours.is_empty() {
+            self.peers.keys().copied().collect()
+        } else {
+            self.neighbours.clone()
         }
     }
 
-    /// The audience without the member that the news came from.
+    /// The audience without the member that an update came from.
     fn audience_besides(&self, from: NodeId) -> Vec<NodeId> {
         let mut others = self.audience();
         others.retain(|id| *id != from);
@@ -274,7 +288,7 @@ impl Sync {
 
     /// Whether missing records are still arriving.
     pub(crate) fn is_fetching(&self, now: Now) -> bool {
-        now.since(self.fetched_at) < SOURCE_KEPT
+        now.since(self.fetched_at) < SOURCE_TIMEOUT
     }
 
     /// Dropped frames and records by reason.
@@ -344,10 +358,12 @@ impl Sync {
         if from == self.me || !stores.roster.is_member(&from) {
             return self.drop_for("no member");
         }
+
         self.peers.entry(from).or_insert_with(|| Peer::new(now));
         if self.has_other_source(now, from) && frame.is_comparison() {
             return;
         }
+
         match frame {
             Frame::Digest {
                 roster,
@@ -382,7 +398,7 @@ impl Sync {
                         self.fetched_at = now;
                         self.set_source(now, from, stores.roster);
                     }
-                    if (1..=announce::NEWS).contains(&updates.len()) {
+                    if (1..=announce::MAX_ANNOUNCED_RECORDS).contains(&updates.len()) {
                         self.announcements.note(now, [writer]);
                     }
                 }
@@ -398,6 +414,7 @@ impl Sync {
             Frame::News(updates) => self.handle_updates(now, from, updates, stores, out),
             Frame::RollUps(theirs) => self.handle_roll_ups(from, &theirs, stores, out),
         }
+
         self.pump(now, stores, out);
     }
 
@@ -406,13 +423,14 @@ impl Sync {
             let gap = if self.announcements.has_recent_changes(now) {
                 GOSSIP_AFTER_CHANGE
             } else {
-                GOSSIP
+                GOSSIP_INTERVAL
             };
             self.gossip_at = now.plus(gap);
             for peer in self.choose(self.audience(), 1) {
                 out.push(send(peer, &digest(stores, Answer::Wanted)));
             }
         }
+
         self.push_outbox(now, out);
         self.announce_changes(now, stores, out);
         if self.pump_at.is_some_and(|at| at <= now) {
@@ -445,12 +463,15 @@ impl Sync {
     fn set_source(&mut self, now: Now, peer: NodeId, roster: &Roster) {
         let is_new = self.past == Past::Nothing && self.agreed.is_none();
         let has_many_logs = roster.is_large() || roster.is_old();
-        self.source = (is_new && has_many_logs).then(|| (peer, now.plus(SOURCE_KEPT)));
+        self.source = (is_new && has_many_logs).then(|| Source {
+            peer,
+            until: now.plus(SOURCE_TIMEOUT),
+        });
     }
 
     fn has_other_source(&self, now: Now, peer: NodeId) -> bool {
-        let source = self.source;
-        source.is_some_and(|(source, until)| source != peer && now < until)
+        self.source
+            .is_some_and(|source| source.peer != peer && now < source.until)
     }
 
     fn drop_for(&mut self, reason: &'static str) {
@@ -458,16 +479,18 @@ impl Sync {
     }
 
     fn warning(&mut self, warning: ClusterWarning, out: &mut Vec<SyncEvent>) {
-        if self.alarmed.len() < MAX_WARNINGS && self.alarmed.insert(warning.clone()) {
+        if self.reported_warnings.len() < MAX_WARNINGS && !self.reported_warnings.contains(&warning)
+        {
+            self.reported_warnings.insert(warning.clone());
             out.push(SyncEvent::ClusterWarning(warning));
         }
     }
 
-    /// Selects enough peers that every node gets the news when they pass it on. In a small cluster
+    /// Selects enough peers that every node gets an update when they pass it on. In a small cluster
     /// that is all peers.
     fn choose_few(&mut self, all: Vec<NodeId>) -> Vec<NodeId> {
         let fan_out = match all.len() {
-            few @ ..=SMALL => few,
+            few @ ..=MAX_DIRECT_PEERS => few,
             many => many.isqrt() + 2,
         };
         self.choose(all, fan_out)
@@ -491,38 +514,51 @@ impl Sync {
 
     /// Continues queued jobs, as fast as each peer's rate limit permits.
     fn pump(&mut self, now: Now, stores: &Stores<'_>, out: &mut Vec<SyncEvent>) {
-        self.served.retain(|id| {
-            let Some(peer) = self.peers.get_mut(id) else {
-                return false;
-            };
-            if peer.jobs.is_empty() {
-                return false;
+        for id in &self.served {
+            if let Some(peer) = self.peers.get_mut(id)
+                && !peer.jobs.is_empty()
+            {
+                send_bursts(now, *id, peer, stores, out);
             }
-            if !peer.has_room_again(now) {
-                return true;
-            }
-            while let Some(mut job) = peer.jobs.pop_front() {
-                let Some(frame) = next_burst(&mut job, stores) else {
-                    continue;
-                };
-                let bytes = frame.encode();
-                if !peer.take_room(now, (bytes.len() as u64, frame.records())) {
-                    // Keep the job at its old position until there is room for the burst.
-                    peer.jobs.push_front(Job {
-                        at: start_of(&frame, &job),
-                        ..job
-                    });
-                    break;
-                }
-                out.push(SyncEvent::Send { to: *id, bytes });
-                peer.jobs.push_front(job);
-            }
-            if peer.jobs.is_empty() {
-                out.push(send(*id, &digest(stores, Answer::Wanted)));
-            }
-            !peer.jobs.is_empty()
-        });
-        self.pump_at = (!self.served.is_empty()).then(|| now.plus(PUMP));
+        }
+
+        self.served
+            .retain(|id| self.peers.get(id).is_some_and(|peer| !peer.jobs.is_empty()));
+        self.pump_at = (!self.served.is_empty()).then(|| now.plus(PUMP_INTERVAL));
+    }
+}
+
+/// Continues a peer's jobs up to its rate limit. A digest follows the last job.
+fn send_bursts(
+    now: Now,
+    to: NodeId,
+    peer: &mut Peer,
+    stores: &Stores<'_>,
+    out: &mut Vec<SyncEvent>,
+) {
+    if !peer.has_room_again(now) {
+        return;
+    }
+
+    while let Some(mut job) = peer.jobs.pop_front() {
+        let Some(frame) = next_burst(&mut job, stores) else {
+            continue;
+        };
+        let bytes = frame.encode();
+        if !peer.take_room(now, (bytes.len() as u64, frame.records())) {
+            // Keep the job at its old position until there is room for the burst.
+            peer.jobs.push_front(Job {
+                at: start_of(&frame, &job),
+                ..job
+            });
+            break;
+        }
+        out.push(SyncEvent::Send { to, bytes });
+        peer.jobs.push_front(job);
+    }
+
+    if peer.jobs.is_empty() {
+        out.push(send(to, &digest(stores, Answer::Wanted)));
     }
 }
 

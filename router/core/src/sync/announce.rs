@@ -19,12 +19,19 @@ const ROUNDS: u8 = 4;
 const AUDIENCE: usize = 2;
 /// Time after which missing records are requested again.
 const WANT_GAP: Duration = Duration::from_millis(100);
-/// Most remembered requests. A misbehaving member may announce writers that don't exist.
+/// Limit of the remembered requests. A misbehaving member may announce writers that don't exist.
 const MAX_REQUESTED: usize = 4096;
-/// With more records at once a log is being caught up on, which is not announced.
-pub(super) const NEWS: usize = 16;
+/// A frame with more new records belongs to a bulk transfer, which is not announced.
+pub(super) const MAX_ANNOUNCED_RECORDS: usize = 16;
 /// How long after a change digests are compared more often.
 const RECENT: Duration = Duration::from_secs(10);
+
+/// A request for a log up to a sequence.
+#[derive(Debug)]
+struct Request {
+    upto: u64,
+    sent_at: Now,
+}
 
 /// Writers whose logs have just grown.
 #[derive(Debug, Default)]
@@ -33,8 +40,7 @@ pub(super) struct Announcements {
     growing: BTreeMap<NodeId, u8>,
     next: Option<Now>,
     recent_until: Now,
-    /// Logs that were requested: up to which sequence, and when.
-    wanted: BTreeMap<NodeId, (u64, Now)>,
+    requests: BTreeMap<NodeId, Request>,
 }
 
 impl Announcements {
@@ -61,30 +67,32 @@ impl Announcements {
         if self.next.is_none_or(|next| next > now) {
             return BTreeSet::new();
         }
+
         let due = self.growing.keys().copied().collect();
-        self.growing.retain(|_, rounds| {
+        for rounds in self.growing.values_mut() {
             *rounds -= 1;
-            *rounds > 0
-        });
+        }
+        self.growing.retain(|_, rounds| *rounds > 0);
+
         self.next = (!self.growing.is_empty()).then(|| now.plus(TICK));
-        self.wanted.retain(|_, (_, at)| now.since(*at) < WANT_GAP);
+        self.requests
+            .retain(|_, request| now.since(request.sent_at) < WANT_GAP);
         due
     }
 
-    /// Whether to request the log up to `upto`, or that was done a moment ago.
-    fn ask(&mut self, now: Now, writer: NodeId, upto: u64) -> bool {
-        let requested = self
-            .wanted
-            .get(&writer)
-            .is_some_and(|(known, at)| *known >= upto && now.since(*at) < WANT_GAP);
-        if !requested {
-            // After this some records may be requested twice, which is harmless.
-            if self.wanted.len() >= MAX_REQUESTED {
-                self.wanted.clear();
-            }
-            self.wanted.insert(writer, (upto, now));
+    /// Whether the log was requested up to `upto` a moment ago.
+    fn is_requested(&self, now: Now, writer: &NodeId, upto: u64) -> bool {
+        self.requests
+            .get(writer)
+            .is_some_and(|request| request.upto >= upto && now.since(request.sent_at) < WANT_GAP)
+    }
+
+    fn note_request(&mut self, now: Now, writer: NodeId, upto: u64) {
+        // After this some records may be requested twice, which is harmless.
+        if self.requests.len() >= MAX_REQUESTED {
+            self.requests.clear();
         }
-        !requested
+        self.requests.insert(writer, Request { upto, sent_at: now });
     }
 }
 
@@ -100,6 +108,7 @@ impl Sync {
         if due.is_empty() {
             return;
         }
+
         let updates: Vec<(NodeId, u64)> = due
             .into_iter()
             .map(|writer| (writer, stores.catalog.state_of(&writer).complete))
@@ -122,7 +131,8 @@ impl Sync {
         let mut wants = Vec::new();
         for (writer, upto) in updates {
             let complete = stores.catalog.state_of(&writer).complete;
-            if upto > complete && self.announcements.ask(now, writer, upto) {
+            if upto > complete && !self.announcements.is_requested(now, &writer, upto) {
+                self.announcements.note_request(now, writer, upto);
                 wants.push(Want {
                     what: What::Log,
                     id: writer,
@@ -130,6 +140,7 @@ impl Sync {
                 });
             }
         }
+
         send_wants(from, &wants, out);
     }
 }

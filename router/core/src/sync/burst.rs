@@ -33,6 +33,7 @@ fn next_delta(job: &mut Job, catalog: &Catalog) -> Option<Frame> {
     // last of the log.
     let rest = catalog.next_records(&job.id, job.at, MAX_BODY / 100);
     let records = pack(rest.iter().map(Record::bytes), 49);
+
     let complete = catalog.complete_to_send(&job.id);
     let last = match records.len().checked_sub(1) {
         Some(last) => rest.get(last)?.sequence(),
@@ -47,6 +48,7 @@ fn next_delta(job: &mut Job, catalog: &Catalog) -> Option<Frame> {
     } else {
         last.min(complete)
     };
+
     let frame = Frame::Delta {
         writer: job.id,
         from: job.at,

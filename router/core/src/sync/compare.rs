@@ -14,7 +14,7 @@ use crate::roster::Head;
 use weft_model::{NodeId, Now};
 
 /// Up to this many writers, all states are sent at once. With more, only the parts that differ.
-const FEW: usize = 16;
+const MAX_STATES_AT_ONCE: usize = 16;
 /// Writers per part.
 const PER_ROLL_UP: usize = 3;
 /// Shortest time between two sets of heads and states for one peer.
@@ -37,6 +37,7 @@ impl Sync {
         if !differs.catalog {
             self.on_own_log_shown(from, stores.catalog.state_of(&self.me).complete, stores);
         }
+
         if !differs.roster && !differs.catalog {
             self.agreed = Some(now);
             self.settled.entry(from).or_default().revision = stores.catalog.revision();
@@ -70,17 +71,19 @@ impl Sync {
             return;
         }
         peer.summary_at = Some(now);
+
         if differs.roster {
             let heads: Vec<(NodeId, Head)> = stores.roster.heads().into_iter().collect();
             let frames = spans(&heads, 12).into_iter();
             out.extend(frames.map(|span| send(to, &Frame::Heads(span))));
             send_forks(stores.roster, 0, &[to], out);
         }
+
         if !differs.catalog {
             return;
         }
         let writers = stores.catalog.state_count();
-        if writers > FEW {
+        if writers > MAX_STATES_AT_ONCE {
             let parts = (writers / PER_ROLL_UP)
                 .next_power_of_two()
                 .clamp(2, MAX_ROLL_UPS);
@@ -104,6 +107,8 @@ impl Sync {
         if ours[mine] == theirs[mine] {
             self.on_own_log_shown(from, stores.catalog.state_of(&self.me).complete, stores);
         }
+
+        // Adjacent parts that differ form one range of ids.
         let mut part = 0;
         while part < ours.len() {
             let begin = part;
@@ -132,16 +137,24 @@ impl Sync {
             let length = theirs.map_or(0, |(_, head)| head.length);
             self.own_chain = self.own_chain.max(length);
         }
+
         let mut wants = Vec::new();
         for Both { id, ours, theirs } in join(span, &ours, Head { length: 0, hash: 0 }) {
             if ours == theirs {
                 continue;
             }
+
             // A lasting difference is more than missing records at the end: both sides must see
             // where the chain forks.
-            let lasts = self.lasts(now, &from, (What::Chain, id), (ours.hash, theirs.hash));
+            let sums = Both {
+                id,
+                ours: ours.hash,
+                theirs: theirs.hash,
+            };
+            let lasts = self.note_difference(now, &from, What::Chain, sums);
             let shorter = u64::from(ours.length.min(theirs.length));
             let start = if lasts { 0 } else { shorter };
+
             if ours.length > theirs.length || (lasts && ours.length > 0) {
                 self.queue(
                     &from,
@@ -160,6 +173,7 @@ impl Sync {
                 });
             }
         }
+
         send_wants(from, &wants, out);
     }
 
@@ -174,6 +188,7 @@ impl Sync {
         if span.first > span.last {
             return;
         }
+
         let ours = stores.catalog.states_in(span.first..=span.last);
         let mut wants = Vec::new();
         for Both { id, ours, theirs } in join(span, &ours, WriterState::default()) {
@@ -196,12 +211,14 @@ impl Sync {
                 self.handle_differing(now, &from, id, ours, theirs, &mut wants);
             }
         }
+
         if (span.first..=span.last).contains(&self.me) {
             let theirs = span.entries.iter().find(|(id, _)| *id == self.me);
             let sequence = theirs.map_or(0, |(_, state)| state.complete);
             self.own_target = self.own_target.max(sequence);
             self.on_own_log_shown(from, sequence, stores);
         }
+
         send_wants(from, &wants, out);
     }
 
@@ -226,7 +243,14 @@ impl Sync {
                 },
             );
         }
-        if self.lasts(now, from, (What::Log, id), (ours.sum, theirs.sum)) {
+
+        let sums = Both {
+            id,
+            ours: ours.sum,
+            theirs: theirs.sum,
+        };
+        let lasts = self.note_difference(now, from, What::Log, sums);
+        if lasts {
             self.queue(
                 from,
                 Job {
@@ -243,19 +267,24 @@ impl Sync {
         }
     }
 
-    /// Whether this difference has lasted, and a complete exchange is due.
-    fn lasts(&mut self, now: Now, from: &NodeId, what: (What, NodeId), sums: (u64, u64)) -> bool {
+    /// Notes that two checksums differ. Returns whether the difference has lasted, and a complete
+    /// exchange is due.
+    fn note_difference(&mut self, now: Now, from: &NodeId, what: What, both: Both<u64>) -> bool {
         let Some(peer) = self.peers.get_mut(from) else {
             return false;
         };
-        let seen = peer.differing.entry(what).or_insert(Differing {
+
+        let sums = (both.ours, both.theirs);
+        let seen = peer.differing.entry((what, both.id)).or_insert(Differing {
             sums,
             since: now,
             requested: None,
         });
         if seen.sums != sums {
-            (seen.sums, seen.since) = (sums, now);
+            seen.sums = sums;
+            seen.since = now;
         }
+
         let lasting = now.since(seen.since) >= WHOLE_AFTER;
         let due = lasting && seen.requested.is_none_or(|at| now.since(at) >= WHOLE_GAP);
         if due {
@@ -273,6 +302,7 @@ impl Sync {
             let Some(peer) = self.peers.get_mut(&from) else {
                 return;
             };
+
             if what == What::Whole {
                 if peer
                     .whole_sent
@@ -287,6 +317,7 @@ impl Sync {
                 }
                 peer.whole_sent.insert(id, now);
             }
+
             self.queue(
                 &from,
                 Job {
@@ -312,7 +343,7 @@ fn send_states(
     stores: &Stores<'_>,
     out: &mut Vec<SyncEvent>,
 ) {
-    let within = Vec::from_iter(stores.catalog.states_in(ids.clone()));
+    let within: Vec<_> = stores.catalog.states_in(ids.clone()).into_iter().collect();
     let frames = spans_of(ids, &within, 16).into_iter();
     out.extend(frames.map(|span| send(to, &Frame::States(span))));
 }
@@ -344,6 +375,7 @@ fn last_of(part: usize, parts: usize) -> NodeId {
 }
 
 /// Values of one node on this side and on the peer's.
+#[derive(Clone, Copy)]
 struct Both<T> {
     id: NodeId,
     ours: T,
@@ -355,20 +387,19 @@ fn join<T: Copy>(span: &Span<T>, ours: &BTreeMap<NodeId, T>, nothing: T) -> Vec<
     if span.first > span.last {
         return Vec::new();
     }
+
     let theirs: BTreeMap<NodeId, T> = span.entries.iter().copied().collect();
     let ids: BTreeSet<NodeId> = ours
         .range(span.first..=span.last)
         .chain(theirs.range(span.first..=span.last))
         .map(|(id, _)| *id)
         .collect();
+
     ids.into_iter()
-        .map(|id| {
-            let value = |of: &BTreeMap<NodeId, T>| of.get(&id).copied().unwrap_or(nothing);
-            Both {
-                id,
-                ours: value(ours),
-                theirs: value(&theirs),
-            }
+        .map(|id| Both {
+            id,
+            ours: ours.get(&id).copied().unwrap_or(nothing),
+            theirs: theirs.get(&id).copied().unwrap_or(nothing),
         })
         .collect()
 }

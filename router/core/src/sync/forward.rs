@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::frame::Frame;
-use super::{SMALL, Sync, SyncEvent, push_records};
+use super::{MAX_DIRECT_PEERS, Sync, SyncEvent, push_records};
 use crate::record::Record;
 use weft_model::{NodeId, Now};
 
@@ -11,9 +11,9 @@ use weft_model::{NodeId, Now};
 const FORWARD_TO: usize = 3;
 /// Shortest time between two pushes in a large cluster, where each record passes through all nodes
 /// several times.
-const GAP: Duration = Duration::from_millis(20);
+const PUSH_GAP: Duration = Duration::from_millis(20);
 /// Number of waiting records that are pushed without a pause.
-const MAX: usize = 64;
+const MAX_WAITING: usize = 64;
 
 /// Records that wait for the next push.
 #[derive(Debug, Default)]
@@ -38,13 +38,15 @@ impl Sync {
     ) {
         self.announcements
             .note(now, updates.iter().map(Record::writer));
+
         if !self.neighbours.is_empty() {
             self.outbox.records.extend(updates);
             return self.push_outbox(now, out);
         }
+
         let others = self.audience_besides(from);
         // In a small cluster the writer has sent the records to all peers itself.
-        if others.len() >= SMALL {
+        if others.len() >= MAX_DIRECT_PEERS {
             self.push_to_few(others, &updates, out);
         }
     }
@@ -52,8 +54,8 @@ impl Sync {
     /// Pushes the waiting records, if that is due.
     pub(super) fn push_outbox(&mut self, now: Now, out: &mut Vec<SyncEvent>) {
         let outbox = &mut self.outbox;
-        if outbox.deadline().is_some_and(|at| at <= now) || outbox.records.len() >= MAX {
-            outbox.next_push = now.plus(GAP);
+        if outbox.deadline().is_some_and(|at| at <= now) || outbox.records.len() >= MAX_WAITING {
+            outbox.next_push = now.plus(PUSH_GAP);
             let records = std::mem::take(&mut outbox.records);
             self.push_to_few(self.audience(), &records, out);
         }

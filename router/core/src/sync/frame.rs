@@ -3,7 +3,7 @@
 //!
 //! | first byte | then |
 //! |---|---|
-//! | 1 digest | roster digest 8, catalog digest 8, sender's clock 8, 1 to request an answer even if all are equal |
+//! | 1 digest | roster digest 8, catalog digest 8, sender's clock 8, answer even if equal 1 |
 //! | 2 heads | first and last issuer covered 32 + 32, then each (issuer 32, length 4, hash 8) |
 //! | 3 states | first and last writer covered 32 + 32, then each (writer 32, complete 8, sum 8) |
 //! | 4 wants | each (what 1, id 32, from 8) |
@@ -11,7 +11,9 @@
 //! | 6 delta | writer 32, from 8, complete up to 8, then each (length 2, record) |
 //! | 7 records | each (length 2, record) |
 //! | 8 news | each (writer 32, complete 8): logs that have just grown |
-//! | 9 roll-ups | 2, 4 … or 128 of them, 8 each: for the writers whose ids begin with 0, 1 … in the first 1, 2 … or 7 bits |
+//! | 9 roll-ups | 2, 4 … or 128 of them, 8 each |
+//!
+//! Roll-up n covers the writers whose ids begin with n in the first 1, 2 … or 7 bits.
 //!
 //! Heads and states cover every id in their span: an id that is not listed is unknown to the
 //! sender. So each frame of a long list is useful on its own, even if others are lost.
@@ -24,9 +26,9 @@ use weft_model::NodeId;
 
 /// Length of the longest body, in bytes.
 pub const MAX_BODY: usize = 1100;
-/// Most logs in one frame of news.
+/// Limit of the logs in one announcement.
 pub(super) const MAX_NEWS: usize = (MAX_BODY - 1) / 40;
-/// Most roll-ups in a frame.
+/// Limit of the roll-ups in a frame.
 pub(super) const MAX_ROLL_UPS: usize = 128;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -217,6 +219,7 @@ impl Frame {
             }
             _ => return None,
         };
+
         reader.0.is_empty().then_some(frame)
     }
 }
@@ -239,6 +242,7 @@ pub(super) fn spans_of<T: Copy>(
 ) -> Vec<Span<T>> {
     let per_frame = (MAX_BODY - 65) / (32 + entry_size);
     let (mut first, end) = ids.into_inner();
+
     let mut spans = Vec::new();
     let mut chunks = entries.chunks(per_frame).peekable();
     while let Some(chunk) = chunks.next() {
@@ -255,6 +259,7 @@ pub(super) fn spans_of<T: Copy>(
         });
         first = successor(greatest);
     }
+
     if spans.is_empty() {
         spans.push(Span {
             first,
@@ -346,7 +351,8 @@ impl Reader<'_> {
     }
 
     fn span<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Span<T>> {
-        let (first, last) = (self.id()?, self.id()?);
+        let first = self.id()?;
+        let last = self.id()?;
         let entries = self.all(|r| Some((r.id()?, read(r)?)))?;
         Some(Span {
             first,
@@ -434,7 +440,9 @@ mod tests {
         }
 
         #[test]
-        fn decoding_altered_frames_never_panics(kind in 0u8..11, bytes in proptest::collection::vec(0u8..4, 0..300)) {
+        fn decoding_altered_frames_never_panics(
+            kind in 0u8..11, bytes in proptest::collection::vec(0u8..4, 0..300),
+        ) {
             let _ = Frame::decode(&[&[kind], bytes.as_slice()].concat());
         }
     }

@@ -1,7 +1,7 @@
 //! Applies received records. Roster records are applied before data.
 
 use super::frame::Frame;
-use super::{SMALL, Stores, Sync, SyncEvent, push_records};
+use super::{MAX_DIRECT_PEERS, Stores, Sync, SyncEvent, push_records};
 use crate::catalog::DropReason;
 use crate::record::Record;
 use crate::roster::{Roster, RosterError};
@@ -17,11 +17,13 @@ impl Sync {
         stores: &mut Stores<'_>,
         out: &mut Vec<SyncEvent>,
     ) {
-        let (mut admitted, mut revoked) = (Vec::new(), Vec::new());
+        let mut admitted = Vec::new();
+        let mut revoked = Vec::new();
         let mut batch = Batch::new();
         let mut updates = Vec::new();
         let mut admissions_only = true;
         let reported = stores.roster.forks().len();
+
         for record in records {
             match stores.roster.insert(record, stores.time) {
                 Ok(inserted) if inserted.known => {}
@@ -34,37 +36,45 @@ impl Sync {
                 }
                 Err(RosterError::Forked { .. }) => {}
                 Err(RosterError::OtherKeys { issuer, subject }) => {
-                    let (issuer, subject) = (issuer.into(), subject.into());
-                    self.warning(ClusterWarning::RosterOtherKeys { issuer, subject }, out);
+                    let warning = ClusterWarning::RosterOtherKeys {
+                        issuer: issuer.into(),
+                        subject: subject.into(),
+                    };
+                    self.warning(warning, out);
                 }
                 Err(RosterError::Gap) => self.drop_for("roster record out of order"),
                 Err(RosterError::TooMany(_)) => self.drop_for("too many admissions"),
                 Err(_) => self.drop_for("bad roster record"),
             }
         }
+
         self.report_forks(reported, stores.roster, out);
         if updates.is_empty() {
             return;
         }
+
         let revision = stores.catalog.revision();
         // An admission voids no records.
         if !admissions_only {
             batch.append(stores.catalog.prune(stores.roster));
         }
+
         let others = self.audience_besides(from);
         // Every node must learn of a removal, even if some nodes fail now: send it to all peers
         // once. The member that admits a node sends the admission to all peers itself.
-        let to = if admissions_only && others.len() > SMALL {
+        let to = if admissions_only && others.len() > MAX_DIRECT_PEERS {
             self.choose_few(others)
         } else {
             others
         };
         push_records(updates, &to, Frame::Roster, out);
+
         for id in &revoked {
             self.peers.remove(id);
             self.settled.remove(id);
             self.answered.remove(id);
         }
+
         out.push(SyncEvent::RosterChanged {
             admitted,
             revoked,
@@ -92,12 +102,13 @@ impl Sync {
             self.drop_for("too many records a second");
             return None;
         }
+
         let mut updates = Vec::new();
-        let mut whole = true;
+        let mut all_accepted = true;
         for bytes in records {
             let Ok(record) = Record::parse(bytes) else {
                 self.drop_for("garbled record");
-                whole = false;
+                all_accepted = false;
                 continue;
             };
             match stores.catalog.insert(&record, stores.roster, stores.time) {
@@ -115,12 +126,13 @@ impl Sync {
                 // is missing.
                 Err(reason @ DropReason::Clone(_)) => self.refuse(&reason, out),
                 Err(reason) => {
-                    whole = false;
+                    all_accepted = false;
                     self.refuse(&reason, out);
                 }
             }
         }
-        whole.then_some(updates)
+
+        all_accepted.then_some(updates)
     }
 
     pub(super) fn refuse(&mut self, reason: &DropReason, out: &mut Vec<SyncEvent>) {
@@ -157,15 +169,20 @@ impl Sync {
         }
     }
 
-    /// Reports forks of the roster beyond the first `reported`: as alarms, and to all peers.
+    /// Reports forks of the roster beyond the first `reported`: as warnings, and to all peers.
     pub fn report_forks(&mut self, reported: usize, roster: &Roster, out: &mut Vec<SyncEvent>) {
         if roster.forks().len() <= reported {
             return;
         }
+
         for fork in roster.forks().iter().skip(reported) {
-            let (issuer, index) = (fork.issuer.into(), fork.index);
-            self.warning(ClusterWarning::RosterForked { issuer, index }, out);
+            let warning = ClusterWarning::RosterForked {
+                issuer: fork.issuer.into(),
+                index: fork.index,
+            };
+            self.warning(warning, out);
         }
+
         out.push(SyncEvent::Persist(roster.fork_rows(reported)));
         send_forks(roster, reported, &self.audience(), out);
     }
