@@ -18,7 +18,7 @@ use weft_model::{NodeId, Now, WallMicros};
 /// Clocks whose difference is no larger count as equal.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(30);
 /// Earliest time that a correct clock can show: 2025.
-const FIRST: WallMicros = WallMicros(1_735_689_600_000_000);
+const EARLIEST_VALID: WallMicros = WallMicros(1_735_689_600_000_000);
 /// Readings of a peer that differ by less, in microseconds, come from the same unchanged clock. The
 /// difference is network delay.
 const JITTER: u64 = 1_000_000;
@@ -130,10 +130,11 @@ impl Clocks {
         self.agree
     }
 
-    /// How far ahead the time was that this node has used since the last call of
+    /// How far this node's time was ahead of the cluster's time, at most, since the last call of
     /// [`Self::take_excess`].
     pub(crate) fn excess(&self, now: Now) -> Duration {
-        let [latest, middle] = [self.latest, self.middle()].map(|clock| clock.micros(now).0);
+        let latest = self.latest.micros(now).0;
+        let middle = self.middle().micros(now).0;
         Duration::from_micros(latest.saturating_sub(middle))
     }
 
@@ -149,21 +150,19 @@ impl Clocks {
         let now = self.now;
         let time = self.middle().micros(now);
         // If most clocks disagree, compare the others with this host's own clock.
-        let right = if self.agree || !is_set(self.own.micros(now)) {
+        let reference = if self.agree || !is_set(self.own.micros(now)) {
             time
         } else {
             self.own.micros(now)
         };
+
         let all = self.peers.iter().chain([(&self.me, &self.own)]);
         let mut wrong: Vec<Wrong> = all
             .map(|(node, clock)| (*node, clock.micros(now)))
-            .filter(|(_, reads)| !are_near(*reads, right))
+            .filter(|(_, reads)| !are_near(*reads, reference))
             .map(|(node, reads)| Wrong {
                 node,
-                ahead: (i128::from(reads.0) - i128::from(right.0))
-                    .clamp(i128::from(i64::MIN), i128::from(i64::MAX))
-                    as i64
-                    / 1_000_000,
+                ahead: seconds_ahead(reads, reference),
                 is_sure: self.agree || !is_set(reads),
             })
             .collect();
@@ -180,20 +179,27 @@ impl Clocks {
         all.sort_by_key(|clock| clock.micros(now));
         let never_set = all.partition_point(|clock| !is_set(clock.micros(now)));
         let set = &all[never_set..];
-        let which = if set.is_empty() { &all } else { set };
-        let middle = which[(which.len() - 1) / 2];
+        let candidates = if set.is_empty() { &all } else { set };
+        let middle = candidates[(candidates.len() - 1) / 2];
         let time = middle.micros(now);
+
         let near = set.iter().filter(|c| are_near(c.micros(now), time));
         self.agree = set.len() > 1 && near.count() * 2 > set.len();
         self.other = (!are_near(self.own.micros(now), time)).then_some(middle);
+
         if self.excess(now).is_zero() {
             self.latest = self.middle();
         }
     }
 }
 
-fn is_set(reads: WallMicros) -> bool {
-    reads >= FIRST
+fn seconds_ahead(reading: WallMicros, reference: WallMicros) -> i64 {
+    let micros = i128::from(reading.0) - i128::from(reference.0);
+    micros.clamp(i128::from(i64::MIN), i128::from(i64::MAX)) as i64 / 1_000_000
+}
+
+fn is_set(reading: WallMicros) -> bool {
+    reading >= EARLIEST_VALID
 }
 
 fn are_near(one: WallMicros, other: WallMicros) -> bool {

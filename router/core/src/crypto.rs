@@ -75,12 +75,15 @@ impl fmt::Debug for Random {
 
 impl TryRng for Random {
     type Error = Infallible;
+
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {
         self.0.try_next_u32()
     }
+
     fn try_next_u64(&mut self) -> Result<u64, Infallible> {
         self.0.try_next_u64()
     }
+
     fn try_fill_bytes(&mut self, dst: &mut [u8]) -> Result<(), Infallible> {
         self.0.try_fill_bytes(dst)
     }
@@ -113,6 +116,7 @@ pub fn mac16(key: &[u8; 32], parts: &[&[u8]]) -> [u8; 16] {
     for part in parts {
         context.update(part);
     }
+
     let mut tag = [0; 16];
     tag.copy_from_slice(&context.sign().as_ref()[..16]);
     tag
@@ -170,7 +174,7 @@ pub(crate) fn x25519_between(
     own: &[u8; 32],
     public: &[u8; 32],
 ) -> Option<Secret<32>> {
-    memo::shared((own, public), || {
+    memo::shared(own, public, || {
         x25519(secret, public).map(|shared| *shared.expose())
     })
     .map(Secret::new)

@@ -7,8 +7,8 @@ use weft_model::wire;
 use weft_model::{ClusterId, Secret};
 
 const ROW: &[u8] = b"former-clusters";
-/// Most former clusters whose tokens are still valid.
-const MAX: usize = 4;
+/// Limit of the former clusters whose tokens are still valid.
+const MAX_FORMER: usize = 4;
 
 /// A cluster that this host left with all of its state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ impl Former {
             cluster,
             secret: *secret.expose(),
         });
-        former.drain(..former.len().saturating_sub(MAX));
+        former.drain(..former.len().saturating_sub(MAX_FORMER));
         (Table::Cluster.key(&[ROW]), wire::encode(&former))
     }
 }

@@ -23,10 +23,14 @@ impl Identity {
 
     /// Reads keys that [`Self::to_bytes`] has written.
     pub fn from_bytes(bytes: &Secret<64>) -> Self {
-        let (mut seed, mut noise) = ([0; 32], [0; 32]);
+        let mut seed = [0; 32];
         seed.copy_from_slice(&bytes.expose()[..32]);
+        let seed = Secret::new(seed);
+
+        let mut noise = [0; 32];
         noise.copy_from_slice(&bytes.expose()[32..]);
-        let (seed, noise) = (Secret::new(seed), Secret::new(noise));
+        let noise = Secret::new(noise);
+
         let signing = Signing::from_bytes(seed.expose());
         Self {
             id: NodeId(signing.public()),

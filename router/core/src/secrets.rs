@@ -3,8 +3,8 @@
 use weft_model::Secret;
 use weft_model::digest::sha256_parts;
 
-/// Most secrets. There are more than two only if they are replaced again before all members know
-/// the last one, as on both sides of a split.
+/// Limit of the accepted secrets. There are more than two only if they are replaced again before
+/// all members know the last one, as on both sides of a split.
 const MAX_SECRETS: usize = 16;
 
 /// Secrets, the latest one last. There is always one.
@@ -19,17 +19,17 @@ impl Secrets {
         std::iter::once(&self.first).chain(&self.later)
     }
 
-    /// The one that most members are certain to know.
+    /// The secret that most members are certain to know.
     pub fn first(&self) -> &Secret<32> {
         &self.first
     }
 
-    /// The one that will be valid the longest.
+    /// The secret that will be valid the longest.
     pub fn latest(&self) -> &Secret<32> {
         self.later.last().unwrap_or(&self.first)
     }
 
-    /// Whether they are being replaced.
+    /// Whether the members are replacing the secret.
     pub(crate) fn are_several(&self) -> bool {
         !self.later.is_empty()
     }
@@ -39,6 +39,7 @@ impl Secrets {
         if *self.latest() == latest {
             return;
         }
+
         self.later.retain(|known| *known != latest);
         self.later.push(latest);
         if self.later.len() >= MAX_SECRETS {

@@ -124,12 +124,14 @@ impl Stored {
 
     /// Checks that this weft can read the store's format.
     pub fn check_format(&self) -> Result<(), Later> {
-        let row = self.get(Table::Cluster, &[FORMAT_ROW]);
-        match row.map(<[u8]>::split_first_chunk) {
-            None => Ok(()),
-            Some(Some((format, _))) if u16::from_be_bytes(*format) <= FORMAT => Ok(()),
-            Some(Some((_, weft))) => Err(Later(String::from_utf8_lossy(weft).into_owned())),
-            Some(None) => Err(Later("of an unknown version".to_owned())),
+        let Some(row) = self.get(Table::Cluster, &[FORMAT_ROW]) else {
+            return Ok(());
+        };
+
+        match row.split_first_chunk() {
+            Some((format, _)) if u16::from_be_bytes(*format) <= FORMAT => Ok(()),
+            Some((_, version)) => Err(Later(String::from_utf8_lossy(version).into_owned())),
+            None => Err(Later("of an unknown version".to_owned())),
         }
     }
 

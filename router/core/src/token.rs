@@ -33,9 +33,9 @@ use weft_model::underlay::{HostName, UnderlayAddr};
 use weft_model::wire;
 use weft_model::{ClusterId, NodeId, Secret};
 
-/// Most members in a token.
+/// Limit of the members in a token.
 pub const MAX_MEMBERS: usize = 5;
-/// Most addresses per member.
+/// Limit of the addresses per member.
 pub const MAX_ADDRESSES: usize = 4;
 /// Length of the longest signed body in bytes. It is sent in the first datagram, beside the
 /// handshake.
@@ -43,15 +43,15 @@ pub const MAX_SIGNED: usize = 880;
 
 /// First letters of every token.
 pub const PREFIX: &str = "weft1_";
-/// Id of the entry with the rights. No node has it, and it is no text.
-const LIMIT: NodeId = NodeId([0xff; 32]);
-/// Bit beside the rights.
+/// Id of the entry with the rights. No node has this id, and it can't be read as a DNS name.
+const RIGHTS_ENTRY: NodeId = NodeId([0xff; 32]);
+/// Bit beside the rights that marks the joining nodes as ephemeral.
 const EPHEMERAL: u16 = 0x8000;
 const VERSION: u8 = 1;
 const SIGNATURE: usize = 64;
 const SECRET: usize = 32;
 const CHECKSUM: usize = 4;
-/// Most letters of a token's text. The longest body has some 1,300.
+/// Limit of the letters of a token's text. The longest body has some 1,300.
 const MAX_TEXT: usize = 2048;
 const SIGN_TAG: &[u8] = b"weft invitation 1";
 
@@ -60,7 +60,8 @@ const SIGN_TAG: &[u8] = b"weft invitation 1";
 pub enum TokenError {
     /// The text contains no token.
     #[error(
-        "this is not an invitation: an invitation begins with \"{PREFIX}\"; create one with: weft token"
+        "this is not an invitation: an invitation begins with \"{PREFIX}\"; create one with: weft \
+         token"
     )]
     NotAToken,
     /// The token is from an incompatible version of weft.
@@ -73,8 +74,8 @@ pub enum TokenError {
     Several(usize),
     /// Some letters are missing or wrong.
     #[error(
-        "this invitation has missing or wrong letters; copy it again, from \"{PREFIX}\" to its last letter (in quotes if it \
-         has several lines)"
+        "this invitation has missing or wrong letters; copy it again, from \"{PREFIX}\" to its \
+         last letter (in quotes if it has several lines)"
     )]
     Garbled,
     /// The body is too long for the first datagram.
@@ -122,6 +123,7 @@ impl TokenMember {
         let mut letters = [0; 64];
         let text = name.as_str().as_bytes();
         letters.get_mut(..text.len())?.copy_from_slice(text);
+
         let (id, noise_key) = letters.split_at(32);
         Some(Self {
             id: NodeId(id.try_into().ok()?),
@@ -135,7 +137,7 @@ impl TokenMember {
     pub(crate) fn limiting(rights: Rights, is_ephemeral: bool) -> Self {
         let ephemeral = if is_ephemeral { EPHEMERAL } else { 0 };
         Self {
-            id: LIMIT,
+            id: RIGHTS_ENTRY,
             noise_key: [0; 32],
             addresses: Vec::new(),
             tcp_port: NonZeroU16::new(rights.0 | ephemeral),
@@ -199,13 +201,13 @@ impl TokenBody {
         limit.map_or(Rights::ALL, |bits| Rights(bits & !EPHEMERAL))
     }
 
-    /// Whether these nodes are removed when they stop or vanish.
+    /// Whether nodes that join with the token are removed when they stop or vanish.
     pub fn is_ephemeral(&self) -> bool {
         self.limit().is_some_and(|bits| bits & EPHEMERAL != 0)
     }
 
     fn limit(&self) -> Option<u16> {
-        let limit = self.members.iter().find(|entry| entry.id == LIMIT)?;
+        let limit = self.members.iter().find(|entry| entry.id == RIGHTS_ENTRY)?;
         Some(limit.tcp_port.map_or(0, NonZeroU16::get))
     }
 
@@ -214,11 +216,11 @@ impl TokenBody {
         self.uses == 0
     }
 
-    /// Whether the token has expired. A token from a clock that was ahead must not be valid until
-    /// the correct time has reached that.
+    /// Whether the token has expired. A token from a clock that was far ahead counts as expired, or
+    /// it would stay valid until the correct time has caught up.
     pub(crate) fn is_expired(&self, time: u64) -> bool {
-        let life = self.expires_at.saturating_sub(self.issued_at);
-        let latest = time.saturating_add(life.max(TOLERANCE.as_secs()));
+        let lifetime = self.expires_at.saturating_sub(self.issued_at);
+        let latest = time.saturating_add(lifetime.max(TOLERANCE.as_secs()));
         time >= self.expires_at || self.issued_at > latest
     }
 }
@@ -242,6 +244,7 @@ impl Token {
         for member in &mut body.members {
             member.addresses.truncate(MAX_ADDRESSES);
         }
+
         let mut signed = vec![VERSION];
         signed.extend_from_slice(&wire::encode(&body));
         let signature = issuer.sign(&to_sign(&signed));
@@ -249,6 +252,7 @@ impl Token {
         if signed.len() > MAX_SIGNED {
             return Err(TokenError::TooBig);
         }
+
         let secret = secret_of(cluster_secret, &signed);
         Ok(Self {
             body,
@@ -271,6 +275,7 @@ impl Token {
         if sha256(rest)[..CHECKSUM] != *checksum {
             return Err(TokenError::Garbled);
         }
+
         let (signed, secret) = split_end(rest, SECRET)?;
         let body = read_body(signed).ok_or(TokenError::Garbled)?;
         let secret: [u8; 32] = secret.try_into().map_err(|_| TokenError::Garbled)?;
@@ -322,6 +327,7 @@ pub(crate) fn read_body(signed: &[u8]) -> Option<TokenBody> {
     if signed.len() > MAX_SIGNED || signed.first() != Some(&VERSION) {
         return None;
     }
+
     let (unsigned, signature) = split_end(signed, SIGNATURE).ok()?;
     let body: TokenBody = wire::decode(unsigned.get(1..)?).ok()?;
     let is_small = body.members.len() <= MAX_MEMBERS

@@ -24,7 +24,7 @@ impl PrivateKey {
         self.0.encapsulation_key().to_bytes().into()
     }
 
-    /// Returns the secret in a ciphertext. For an altered ciphertext it is another one.
+    /// Returns the secret in a ciphertext. An altered ciphertext gives an unrelated secret.
     pub(crate) fn decapsulate(&self, ciphertext: &[u8; CIPHERTEXT]) -> Secret<32> {
         wrapped(self.0.decapsulate(ciphertext.into()).into())
     }

@@ -14,8 +14,8 @@ use std::sync::{Arc, Weak};
 
 use weft_model::digest::sha256_parts;
 
-/// Most results per function. Beyond that the cache is cleared.
-const MAX: usize = 1 << 16;
+/// Limit of the results per function. Beyond it the cache is cleared.
+const MAX_RESULTS: usize = 1 << 16;
 
 #[derive(Default)]
 struct Memo {
@@ -56,11 +56,15 @@ pub(super) fn public(secret: &[u8; 32], compute: impl FnOnce() -> [u8; 32]) -> [
 
 /// Caches a shared secret by both public keys, because it is the same on both sides.
 pub(super) fn shared(
-    (one, other): (&[u8; 32], &[u8; 32]),
+    one: &[u8; 32],
+    other: &[u8; 32],
     compute: impl FnOnce() -> Option<[u8; 32]>,
 ) -> Option<[u8; 32]> {
-    let key = || sha256_parts(&[one.min(other), one.max(other)]);
-    remember(|memo| &mut memo.shared, key, compute)
+    remember(
+        |memo| &mut memo.shared,
+        || sha256_parts(&[one.min(other), one.max(other)]),
+        compute,
+    )
 }
 
 /// Returns the immutable value with this hash, so that all simulated nodes share its memory and the
@@ -72,17 +76,19 @@ pub(crate) fn share<T: Any + Send + Sync>(
     if MEMO.with_borrow(Option::is_none) {
         return Arc::new(make());
     }
+
     let hash = hash();
     let known = MEMO.with_borrow(|memo| memo.as_ref()?.values.get(&hash)?.upgrade());
     if let Some(Ok(known)) = known.map(Arc::downcast) {
         return known;
     }
+
     let value = Arc::new(make());
     MEMO.with_borrow_mut(|memo| {
         let Some(Memo { values, .. }) = memo else {
             return;
         };
-        if values.len() >= MAX {
+        if values.len() >= MAX_RESULTS {
             values.clear();
         }
         values.insert(hash, Arc::downgrade(&value) as _);
@@ -99,12 +105,15 @@ fn remember<T: Copy>(
         let Some(memo) = memo else {
             return compute();
         };
-        let (map, key) = (map(memo), key());
+
+        let map = map(memo);
+        let key = key();
         if let Some(known) = map.get(&key) {
             return *known;
         }
+
         let answer = compute();
-        if map.len() >= MAX {
+        if map.len() >= MAX_RESULTS {
             map.clear();
         }
         map.insert(key, answer);

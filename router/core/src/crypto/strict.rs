@@ -9,8 +9,8 @@ use std::cell::RefCell;
 
 use ed25519_dalek::{Signature, Verifier, VerifyingKey};
 
-/// Number of cached keys per thread. A key's first byte selects its place.
-const PLACES: usize = 32;
+/// Number of cached keys per thread. A key's first byte selects its slot.
+const CACHE_SLOTS: usize = 32;
 /// Points whose order divides eight, without the sign bit of x. All but the first two stand for two
 /// points each.
 const SMALL_ORDER: [[u8; 32]; 5] = [
@@ -36,16 +36,21 @@ const fn with_ends(first: u8, between: u8, last: u8) -> [u8; 32] {
     bytes
 }
 
-/// A key's bytes, and `None` if they are no valid key.
-type Known = ([u8; 32], Option<VerifyingKey>);
+#[derive(Clone, Copy)]
+struct CachedKey {
+    bytes: [u8; 32],
+    /// `None` if the bytes are no valid key.
+    key: Option<VerifyingKey>,
+}
 
 thread_local! {
-    static KEYS: RefCell<[Option<Known>; PLACES]> = const { RefCell::new([None; PLACES]) };
+    static KEYS: RefCell<[Option<CachedKey>; CACHE_SLOTS]> =
+        const { RefCell::new([None; CACHE_SLOTS]) };
 }
 
 pub(super) fn is_valid(key: &[u8; 32], message: &[u8], signature: &Signature) -> bool {
     !is_small(signature.r_bytes())
-        && sound(key).is_some_and(|key| key.verify(message, signature).is_ok())
+        && decode_key(key).is_some_and(|key| key.verify(message, signature).is_ok())
 }
 
 fn is_small(point: &[u8; 32]) -> bool {
@@ -54,17 +59,20 @@ fn is_small(point: &[u8; 32]) -> bool {
     SMALL_ORDER.contains(&unsigned)
 }
 
-fn sound(bytes: &[u8; 32]) -> Option<VerifyingKey> {
+/// Returns `None` for an invalid or weak key.
+fn decode_key(bytes: &[u8; 32]) -> Option<VerifyingKey> {
     KEYS.with_borrow_mut(|keys| {
-        let place = &mut keys[usize::from(bytes[0]) % PLACES];
-        if let Some((known, key)) = place
-            && known == bytes
+        let slot = &mut keys[usize::from(bytes[0]) % CACHE_SLOTS];
+        if let Some(cached) = slot
+            && cached.bytes == *bytes
         {
-            return *key;
+            return cached.key;
         }
-        let key = VerifyingKey::from_bytes(bytes).ok();
-        let key = key.filter(|key| !key.is_weak());
-        *place = Some((*bytes, key));
+
+        let key = VerifyingKey::from_bytes(bytes)
+            .ok()
+            .filter(|key| !key.is_weak());
+        *slot = Some(CachedKey { bytes: *bytes, key });
         key
     })
 }

@@ -11,15 +11,16 @@ const MIN_ENCODED: usize = 134;
 pub(super) fn find(text: &str) -> Result<Token, TokenError> {
     let text = as_printed(text);
     let mut found: Vec<Token> = Vec::new();
-    let mut begun = false;
     for rest in text.split(PREFIX).skip(1) {
-        begun = true;
-        if let Some(token) = begins(rest).filter(|token| !found.contains(token)) {
+        if let Some(token) = leading_token(rest)
+            && !found.contains(&token)
+        {
             found.push(token);
         }
     }
+
     match found.len() {
-        0 if begun || text.to_ascii_lowercase().contains(PREFIX) => Err(TokenError::Garbled),
+        0 if text.to_ascii_lowercase().contains(PREFIX) => Err(TokenError::Garbled),
         0 => Err(other_version(&text)),
         1 => Ok(found.remove(0)),
         several => Err(TokenError::Several(several)),
@@ -39,9 +40,11 @@ fn as_printed(text: &str) -> String {
             other => plain.push(other),
         }
     }
+
     let plain = plain.replace("\\_", "_");
     // Phones capitalise the first letter of a sentence.
     let plain = plain.replace("Weft1_", PREFIX);
+
     if plain.contains(PREFIX) {
         plain
     } else {
@@ -51,10 +54,9 @@ fn as_printed(text: &str) -> String {
 }
 
 /// The token at the beginning of `text`, which may be in several pieces.
-fn begins(text: &str) -> Option<Token> {
-    let is_letter = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+fn leading_token(text: &str) -> Option<Token> {
     let mut encoded = String::new();
-    let pieces = text.split(|c| !is_letter(c));
+    let pieces = text.split(|c| !is_base64url(c));
     for piece in pieces.filter(|piece| !piece.is_empty()) {
         encoded.push_str(piece);
         if encoded.len() > MAX_TEXT {
@@ -67,6 +69,10 @@ fn begins(text: &str) -> Option<Token> {
         }
     }
     None
+}
+
+fn is_base64url(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '-' || c == '_'
 }
 
 fn other_version(text: &str) -> TokenError {
