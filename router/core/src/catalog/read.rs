@@ -23,7 +23,7 @@ use super::order::{is_covered, rank};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Duplicate {
     /// Writer of the object in force.
-    pub retained: NodeId,
+    pub winner: NodeId,
     /// Writer of this object.
     pub lost: NodeId,
     pub object: Object,
@@ -451,7 +451,7 @@ impl Catalog {
                 let (object, other) = decode(lost)?;
                 let differs = other.born != lineage.born && object != in_force;
                 differs.then_some(Duplicate {
-                    retained: winner.writer(),
+                    winner: winner.writer(),
                     lost: lost.writer(),
                     object: object.clone(),
                 })

@@ -279,7 +279,7 @@ fn two_objects_created_under_one_name_in_a_split_are_reported_until_resolved() {
         panic!("one lost")
     };
     assert_eq!(
-        (lost.retained, lost.lost),
+        (lost.winner, lost.lost),
         (identity(2).id(), identity(1).id())
     );
     assert_eq!(lost.object, service("web", 1));

@@ -146,7 +146,7 @@ impl Cluster {
         for duplicate in all {
             let warning = ClusterWarning::CreatedTwice {
                 object: (&duplicate.object).into(),
-                retained: self.describe_node(&duplicate.retained),
+                retained: self.describe_node(&duplicate.winner),
                 lost: self.describe_node(&duplicate.lost),
             };
             self.warn_once(warning, out);
