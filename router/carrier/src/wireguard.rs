@@ -8,7 +8,6 @@ mod sessions;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, AsRawFd};
@@ -49,6 +48,7 @@ impl Gateway {
             Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {}
             other => ports.push(other?),
         }
+
         let poll = Poll::new()?;
         for (index, port) in ports.iter().enumerate() {
             poll.registry().register(
@@ -57,21 +57,27 @@ impl Gateway {
                 Interest::READABLE,
             )?;
         }
+
         let worker = Arc::new(Mutex::new(Worker::new(Ports(ports), Sessions::new(secret))));
+        let registry = poll.registry().try_clone()?;
+        let stop = Waker::new(poll.registry(), Token(STOP))?;
+        let thread = {
+            let worker = worker.clone();
+            std::thread::Builder::new()
+                .name("weft-wireguard".to_owned())
+                .spawn(move || run(poll, &worker))?
+        };
+
         Ok(Self {
-            worker: worker.clone(),
-            registry: poll.registry().try_clone()?,
-            stop: Waker::new(poll.registry(), Token(STOP))?,
-            thread: Some(
-                std::thread::Builder::new()
-                    .name("weft-wireguard".to_owned())
-                    .spawn(move || run(poll, &worker))?,
-            ),
+            worker,
+            registry,
+            stop,
+            thread: Some(thread),
         })
     }
 
-    /// Adds a device, with its TAP in the calling thread's namespace. `path`: where it was before a
-    /// restart.
+    /// Adds a device, with its TAP in the calling thread's namespace. `path` is the device's
+    /// address before a restart.
     pub fn add(&self, device: Device, interface: &str, path: Option<UdpEnds>) -> io::Result<()> {
         let tap = tap::create_for_device(interface)?;
         let Worker {
@@ -80,31 +86,37 @@ impl Gateway {
             taps,
             ..
         } = &mut *self.worker.lock();
+
         let number = sessions.add(device, path, ports.sender());
         let token = Token(STOP + 1 + number as usize);
-        self.registry
-            .register(&mut SourceFd(&tap.as_raw_fd()), token, Interest::READABLE)
-            .inspect_err(|_| sessions.remove(number))?;
+        let registered =
+            self.registry
+                .register(&mut SourceFd(&tap.as_raw_fd()), token, Interest::READABLE);
+        if let Err(error) = registered {
+            sessions.remove(number);
+            return Err(error);
+        }
+
         taps.insert(number, (device, tap));
         Ok(())
     }
 
-    /// Removes all devices but these, and also one whose TAP another program has deleted. The map
-    /// has the names of the TAPs.
+    /// Removes devices that are not in `wanted`, or whose TAP another program has deleted. The keys
+    /// of `wanted` are the names of the TAPs.
     pub fn retain(&self, wanted: &BTreeMap<String, Device>) {
-        let is_wanted = |device: &Device, tap: &File| {
-            wanted
-                .iter()
-                .any(|(name, one)| one == device && sys::tap_kind(tap.as_fd(), name).is_some())
-        };
         let mut worker = self.worker.lock();
         let (taps, removed): (_, BTreeMap<_, _>) = std::mem::take(&mut worker.taps)
             .into_iter()
-            .partition(|(_, (device, tap))| is_wanted(device, tap));
+            .partition(|(_, (device, tap))| {
+                wanted.iter().any(|(name, other)| {
+                    other == device && sys::tap_kind(tap.as_fd(), name).is_some()
+                })
+            });
         worker.taps = taps;
-        removed
-            .keys()
-            .for_each(|number| worker.sessions.remove(*number));
+        for number in removed.keys() {
+            worker.sessions.remove(*number);
+        }
+
         // Closing a TAP takes the kernel a while, in which the other devices must not wait.
         drop(worker);
     }
@@ -116,14 +128,18 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        if let (Ok(()), Some(thread)) = (self.stop.wake(), self.thread.take()) {
+        let woken = self.stop.wake();
+        if woken.is_ok()
+            && let Some(thread) = self.thread.take()
+        {
             let _ = thread.join();
         }
     }
 }
 
 fn run(mut poll: Poll, worker: &Mutex<Worker>) {
-    let (mut events, mut readable) = (Events::with_capacity(64), BTreeSet::new());
+    let mut events = Events::with_capacity(64);
+    let mut readable = BTreeSet::new();
     let mut next_tick = Instant::now();
     loop {
         let timeout = if readable.is_empty() {
@@ -137,11 +153,15 @@ fn run(mut poll: Poll, worker: &Mutex<Worker>) {
         if readable.contains(&STOP) {
             return;
         }
+
         let worker = &mut *worker.lock();
         if next_tick <= Instant::now() {
             worker.sessions.tick(worker.ports.sender());
             next_tick = Instant::now() + TICK;
         }
+
+        // Reads one batch from each source. Events are edge-triggered, so a source stays in the set
+        // until it is empty.
         readable.retain(|token| match token.checked_sub(STOP + 1) {
             Some(number) => worker.read_tap(number as u32),
             None => worker.read_port(*token),

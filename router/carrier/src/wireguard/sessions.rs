@@ -1,5 +1,8 @@
 //! The WireGuard sessions of all devices. boringtun implements the protocol. This module finds the
 //! device of a datagram, follows its address, and checks the sources of its packets. No I/O.
+//!
+//! INVARIANT: only an authentic datagram changes a device's path, and a packet passes only with the
+//! device's own source address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -52,7 +55,8 @@ pub(crate) struct Sessions {
     secret: x25519::StaticSecret,
     public: x25519::PublicKey,
     limiter: RateLimiter,
-    /// For the tunnels, whose cookie replies could not be told from authentic responses.
+    /// A limiter that never asks for a cookie. The tunnels use it, because their cookie replies
+    /// would look like responses to authentic datagrams.
     unlimited: Arc<RateLimiter>,
     by_number: BTreeMap<u32, Session>,
 }
@@ -89,12 +93,14 @@ impl Sessions {
             number,
             Some(self.unlimited.clone()),
         );
+
         if let Some(path) = path
             && let TunnResult::WriteToNetwork(datagram) =
                 tunnel.format_handshake_initiation(&mut [0; MAX_DATAGRAM], false)
         {
             send(path, datagram);
         }
+
         self.by_number.insert(
             number,
             Session {
@@ -111,13 +117,15 @@ impl Sessions {
     }
 
     pub(crate) fn states(&self) -> BTreeMap<EndpointId, DeviceState> {
-        let state = |session: &Session| DeviceState {
-            path: session.path,
-            handshake_age: session.tunnel.time_since_last_handshake(),
-        };
         self.by_number
             .values()
-            .map(|session| (session.device.id, state(session)))
+            .map(|session| {
+                let state = DeviceState {
+                    path: session.path,
+                    handshake_age: session.tunnel.time_since_last_handshake(),
+                };
+                (session.device.id, state)
+            })
             .collect()
     }
 
@@ -133,6 +141,7 @@ impl Sessions {
         if datagram.len() > MAX_DATAGRAM {
             return None;
         }
+
         let packet = match self
             .limiter
             .verify_packet(Some(from.to.ip()), datagram, out)
@@ -144,6 +153,7 @@ impl Sessions {
             }
             Err(_) => return None,
         };
+
         let number = self.sender_of(&packet)?;
         let Session {
             device,
@@ -152,7 +162,7 @@ impl Sessions {
         } = self.by_number.get_mut(&number)?;
         let (source, length): (IpAddr, _) = match tunnel.decapsulate(None, datagram, out) {
             TunnResult::Err(_) => return None,
-            // Any observer of a handshake can forge one.
+            // Any observer of a handshake can forge a cookie reply.
             _ if matches!(packet, Packet::PacketCookieReply(_)) => return None,
             TunnResult::WriteToTunnelV4(packet, source) => (source.into(), packet.len()),
             TunnResult::WriteToTunnelV6(packet, source) => (source.into(), packet.len()),
@@ -161,6 +171,7 @@ impl Sessions {
                 if let TunnResult::WriteToNetwork(reply) = result {
                     send(from, reply);
                 }
+
                 // Sends the packets that waited for the session. A responder may do so only after
                 // the initiator's first one.
                 while !matches!(packet, Packet::HandshakeInit(_))
@@ -171,6 +182,7 @@ impl Sessions {
                 return None;
             }
         };
+
         *path = Some(from);
         (source == device.ip || source == device.ip6).then_some((number, length))
     }
@@ -200,10 +212,11 @@ impl Sessions {
         packet: &[u8],
         out: &mut Buffer,
     ) -> Option<(UdpEnds, usize)> {
-        let session = self
-            .by_number
-            .get_mut(&number)
-            .filter(|_| packet.len() + OVERHEAD <= MAX_DATAGRAM)?;
+        if packet.len() + OVERHEAD > MAX_DATAGRAM {
+            return None;
+        }
+
+        let session = self.by_number.get_mut(&number)?;
         let path = session.path?;
         match session.tunnel.encapsulate(packet, out) {
             TunnResult::WriteToNetwork(datagram) => Some((path, datagram.len())),
@@ -214,10 +227,12 @@ impl Sessions {
     /// Renews and expires sessions. Must be called once a second.
     pub(crate) fn tick(&mut self, mut send: impl FnMut(UdpEnds, &[u8])) {
         self.limiter.reset_count();
+
         let mut out = [0; MAX_DATAGRAM];
         for Session { tunnel, path, .. } in self.by_number.values_mut() {
-            if let (TunnResult::WriteToNetwork(datagram), Some(path)) =
-                (tunnel.update_timers(&mut out), *path)
+            let result = tunnel.update_timers(&mut out);
+            if let TunnResult::WriteToNetwork(datagram) = result
+                && let Some(path) = *path
             {
                 send(path, datagram);
             }

@@ -69,10 +69,15 @@ impl Worker {
     /// Handles one batch from a socket. Returns false if it had none.
     pub(super) fn read_port(&mut self, port: usize) -> bool {
         let mut meta = [RecvMeta::default(); BATCH];
-        let mut buffers = Vec::from_iter(self.input.chunks_mut(MAX_READ).map(IoSliceMut::new));
+        let mut buffers: Vec<_> = self
+            .input
+            .chunks_mut(MAX_READ)
+            .map(IoSliceMut::new)
+            .collect();
         let Ok(count) = self.ports.0[port].receive(&mut buffers, &mut meta) else {
             return false;
         };
+
         let mut start = 0;
         for (meta, buffer) in meta.iter().zip(&buffers).take(count) {
             let from = UdpEnds {
@@ -80,62 +85,78 @@ impl Worker {
                 from: meta.dst_ip,
             };
             for datagram in buffer[..meta.len.min(MAX_READ)].chunks(meta.stride.max(1)) {
-                let out = self.output[start..].first_chunk_mut();
-                let Some((number, len)) = out
-                    .and_then(|out| self.sessions.open(from, datagram, out, self.ports.sender()))
-                else {
+                let Some(out) = self.output[start..].first_chunk_mut() else {
                     continue;
                 };
-                if let Ok(inner) = inner::parse(&self.output[start..start + len])
-                    && inner.addresses.are_routable()
-                    && self
-                        .coalescer
-                        .push(
-                            &self.output,
-                            Span { start, len },
-                            number as usize,
-                            &inner,
-                            false,
-                        )
-                        .is_ok()
-                {
+                let opened = self.sessions.open(from, datagram, out, self.ports.sender());
+                let Some((number, len)) = opened else {
+                    continue;
+                };
+
+                let Ok(inner) = inner::parse(&self.output[start..start + len]) else {
+                    continue;
+                };
+                if !inner.addresses.are_routable() {
+                    continue;
+                }
+
+                let span = Span { start, len };
+                let pushed =
+                    self.coalescer
+                        .push(&self.output, span, number as usize, &inner, false);
+                if pushed.is_ok() {
                     start += len;
                 }
             }
         }
-        let tap = |number: usize| self.taps.get(&(number as u32));
-        let mac_of = |number| tap(number).map_or([0; 6], |(device, _)| container_mac(device.ip));
-        self.coalescer
-            .drain(&self.output, GATEWAY_MAC, mac_of, |frame| {
-                tap(frame.from).is_some_and(|(_, tap)| (&*tap).write_vectored(frame.pieces).is_ok())
-            });
+
+        self.write_to_taps();
         true
+    }
+
+    /// Writes the collected packets to the TAPs of the devices that sent them.
+    fn write_to_taps(&mut self) {
+        self.coalescer.drain(
+            &self.output,
+            GATEWAY_MAC,
+            |number| match self.taps.get(&(number as u32)) {
+                Some((device, _)) => container_mac(device.ip),
+                None => [0; 6],
+            },
+            |frame| match self.taps.get(&(frame.from as u32)) {
+                Some((_, tap)) => (&*tap).write_vectored(frame.pieces).is_ok(),
+                None => false,
+            },
+        );
     }
 
     /// Handles one batch from a device's TAP. Returns whether it may have more.
     pub(super) fn read_tap(&mut self, number: u32) -> bool {
-        (0..BATCH).all(|_| {
+        for _ in 0..BATCH {
             let Some((device, tap)) = self.taps.get_mut(&number) else {
                 return false;
             };
             let Ok(length) = tap.read(&mut self.input[..MAX_READ]) else {
                 return false;
             };
-            // Multicast would wake a phone.
+
+            // Only unicast is sent, because multicast would wake a phone.
             if length > FRAME_HEAD && self.input[VNET_LEN..].starts_with(&container_mac(device.ip))
             {
                 self.send_frame(number, length);
             }
-            true
-        })
+        }
+        true
     }
 
+    /// Sends the frame in the first `length` bytes of `input`. Returns `None` if it is dropped.
     fn send_frame(&mut self, number: u32, length: usize) -> Option<()> {
         let vnet = VnetHeader::parse(&self.input)?;
         let inner = inner::parse(&self.input[FRAME_HEAD..length]).ok()?;
         let packet = &mut self.input[FRAME_HEAD..FRAME_HEAD + inner.len];
-        let cut = match segment::prepare(&vnet, packet, &inner).ok()? {
-            Prepared::Super(cut) => cut.with_checksums(),
+
+        let segments = match segment::prepare(&vnet, packet, &inner).ok()? {
+            Prepared::Super(segments) => segments.with_checksums(),
             Prepared::Single { partial } => {
                 if partial {
                     segment::complete(&vnet, packet, &inner).ok()?;
@@ -147,25 +168,28 @@ impl Worker {
                 return Some(());
             }
         };
-        let (mut buffer, mut used, mut stride) = ([0; MAX_DATAGRAM], 0, 0);
-        for n in 0..cut.count() {
-            let part = buffer.get_mut(..cut.length(n))?;
-            cut.write(packet, n, part);
+
+        let mut buffer = [0; MAX_DATAGRAM];
+        let mut used = 0;
+        let mut stride = 0;
+        for n in 0..segments.count() {
+            let part = buffer.get_mut(..segments.length(n))?;
+            segments.write(packet, n, part);
 
             let (to, length) =
                 self.sessions
                     .seal(number, part, self.output[used..].first_chunk_mut()?)?;
-            (used, stride) = (used + length, stride.max(length));
+            used += length;
+            stride = stride.max(length);
+
             let is_handshake = length != part.len() + OVERHEAD;
-            if is_handshake || n + 1 == cut.count() || used >= MAX_SEND.min(stride * MAX_RUN) {
-                self.ports.send(
-                    to,
-                    Run {
-                        bytes: &self.output[..used],
-                        stride,
-                        tos: 0,
-                    },
-                );
+            if is_handshake || n + 1 == segments.count() || used >= MAX_SEND.min(stride * MAX_RUN) {
+                let run = Run {
+                    bytes: &self.output[..used],
+                    stride,
+                    tos: 0,
+                };
+                self.ports.send(to, run);
                 used = 0;
             }
         }
