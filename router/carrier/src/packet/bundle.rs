@@ -45,10 +45,12 @@ impl Items {
         if self.at >= body.len() {
             return None;
         }
-        Some(self.take(body).ok_or_else(|| {
+
+        let item = self.take(body);
+        if item.is_none() {
             self.at = body.len();
-            Invalid
-        }))
+        }
+        Some(item.ok_or(Invalid))
     }
 
     fn take(&mut self, body: &[u8]) -> Option<Item> {
@@ -59,6 +61,7 @@ impl Items {
         if end == start || end > body.len() {
             return None;
         }
+
         self.at = end;
         Some(Item {
             range: start..end,

@@ -13,11 +13,12 @@ impl Sum {
         let mut lanes = [0u64; 4];
         let mut blocks = bytes.chunks_exact(32);
         for block in &mut blocks {
-            for (destination, word) in lanes.iter_mut().zip(block.as_chunks::<8>().0) {
+            for (lane, word) in lanes.iter_mut().zip(block.as_chunks::<8>().0) {
                 let word = u64::from_ne_bytes(*word);
-                *destination += (word & 0xffff_ffff) + (word >> 32);
+                *lane += (word & 0xffff_ffff) + (word >> 32);
             }
         }
+
         let mut pairs = blocks.remainder().chunks_exact(2);
         for pair in &mut pairs {
             self.0 += u64::from(u16::from_ne_bytes([pair[0], pair[1]]));
@@ -25,8 +26,9 @@ impl Sum {
         if let [last] = pairs.remainder() {
             self.0 += u64::from(u16::from_ne_bytes([*last, 0]));
         }
-        for destination in lanes {
-            self.0 += (destination & 0xffff_ffff) + (destination >> 32);
+
+        for lane in lanes {
+            self.0 += (lane & 0xffff_ffff) + (lane >> 32);
         }
         self
     }

@@ -55,6 +55,7 @@ enum Item {
 
 #[derive(Debug)]
 struct Group {
+    /// The caller's number for the peer that sent the segments.
     from: usize,
     first: Span,
     protocol: u8,
@@ -62,7 +63,9 @@ struct Group {
     partial: bool,
     /// Bit mask of the segments with incomplete checksums.
     partials: u64,
+    /// Offset of the transport header in each packet.
     transport: usize,
+    /// Offset of the payload in each packet.
     headers: usize,
     /// Bytes of payload in each segment but the last.
     size: usize,
@@ -74,17 +77,19 @@ struct Group {
     /// arrives, because most groups have only one.
     verified: bool,
     ends_with_push: bool,
+    /// Payload of each segment.
     spans: Vec<Span>,
 }
 
 /// Merges the packets of one batch. `from` is the caller's number for a peer.
 #[derive(Debug)]
 pub(crate) struct Coalescer {
-    joins: TapOffloads,
+    offloads: TapOffloads,
     items: Vec<Item>,
     /// The first `used` entries belong to this batch. The others are kept to reuse their memory.
     groups: Vec<Group>,
     used: usize,
+    /// Indices of the groups that can still grow, oldest first.
     open: Vec<usize>,
 }
 
@@ -115,6 +120,7 @@ impl<'a> Segment<'a> {
             }
             _ => return None,
         };
+
         (fits && headers <= packet.len() && !inner.fragment).then_some(Self {
             packet,
             protocol: inner.protocol,
@@ -149,11 +155,12 @@ impl<'a> Segment<'a> {
 
     /// Whether the segment can belong to a group at all.
     fn may_join(&self) -> bool {
-        let plain = if self.is_v6() {
+        let has_plain_ip_header = if self.is_v6() {
             self.transport == 40
         } else {
             self.transport == 20
         };
+
         let head = self.head();
         let fits = match self.protocol {
             // ECE is set in every segment until the sender has reacted (RFC 3168 §6.1.3).
@@ -161,7 +168,7 @@ impl<'a> Segment<'a> {
             // In a group, a datagram without a checksum (RFC 768) would get one.
             _ => self.partial || head[6..8] != [0, 0],
         };
-        plain && self.payload() > 0 && fits
+        has_plain_ip_header && self.payload() > 0 && fits
     }
 
     fn same_flow(&self, other: &Self) -> bool {
@@ -173,38 +180,56 @@ impl<'a> Segment<'a> {
 
     /// Whether the headers only differ as those of consecutive segments do.
     fn same_headers(&self, first: &Self, position: usize) -> bool {
-        let (a, b) = (self.packet, first.packet);
         if self.transport != first.transport || self.headers != first.headers {
             return false;
         }
-        let same_ip = if self.is_v6() {
+
+        self.same_ip_header(first, position)
+            && (self.protocol == UDP || self.same_tcp_header(first))
+    }
+
+    /// Compares all fields but the length, the checksum and the addresses.
+    fn same_ip_header(&self, first: &Self, position: usize) -> bool {
+        let a = self.packet;
+        let b = first.packet;
+        if self.is_v6() {
             a[..4] == b[..4] && a[6..8] == b[6..8]
         } else {
             a[..2] == b[..2] && a[6..10] == b[6..10] && self.id_follows(first, position)
-        };
-        if self.protocol == UDP {
-            return same_ip;
         }
-        let (a, b) = (self.head(), first.head());
-        same_ip
-            && a[8..13] == b[8..13]
+    }
+
+    /// Compares all fields but the ports, the sequence number, the push flag and the checksum.
+    fn same_tcp_header(&self, first: &Self) -> bool {
+        let a = self.head();
+        let b = first.head();
+        a[8..13] == b[8..13]
             && (a[13] ^ b[13]) & !PSH == 0
             && a[14..16] == b[14..16]
             && a[18..] == b[18..]
     }
 
+    fn ipv4_id(&self) -> u16 {
+        u16::from_be_bytes([self.packet[4], self.packet[5]])
+    }
+
     /// Checks the IPv4 ID. With "don't fragment" it is meaningless (RFC 6864 §4.1); otherwise it
     /// must increase by one.
     fn id_follows(&self, first: &Self, position: usize) -> bool {
-        let id = |s: &Self| u16::from_be_bytes([s.packet[4], s.packet[5]]);
-        self.packet[6] & 0x40 != 0 || id(self) == id(first).wrapping_add(position as u16)
+        let dont_fragment = self.packet[6] & 0x40 != 0;
+        dont_fragment || self.ipv4_id() == first.ipv4_id().wrapping_add(position as u16)
     }
 
     fn is_intact(&self) -> bool {
         let (header, rest) = self.packet.split_at(self.transport);
-        let ip_good = self.is_v6() || Sum::default().add(header).is_valid();
-        let sum = || pseudo_header(addresses(header), self.protocol, rest.len()).add(rest);
-        ip_good && (self.partial || sum().is_valid())
+        if !self.is_v6() && !Sum::default().add(header).is_valid() {
+            return false;
+        }
+
+        self.partial
+            || pseudo_header(addresses(header), self.protocol, rest.len())
+                .add(rest)
+                .is_valid()
     }
 }
 
@@ -232,6 +257,7 @@ impl Group {
         if !(fits && follows) {
             return false;
         }
+
         if !self.verified && !first.is_intact() {
             return false;
         }
@@ -239,6 +265,7 @@ impl Group {
         if !segment.is_intact() {
             return false;
         }
+
         self.partials |= u64::from(segment.partial) << self.spans.len();
         self.spans.push(Span {
             start: span.start + segment.headers,
@@ -257,9 +284,9 @@ impl Group {
 }
 
 impl Coalescer {
-    pub(crate) fn new(joins: TapOffloads) -> Self {
+    pub(crate) fn new(offloads: TapOffloads) -> Self {
         Self {
-            joins,
+            offloads,
             items: Vec::new(),
             groups: Vec::new(),
             used: 0,
@@ -268,8 +295,8 @@ impl Coalescer {
     }
 
     /// Sets which offloads the TAP supports. May only be called while nothing is collected.
-    pub(crate) fn set_offloads(&mut self, joins: TapOffloads) {
-        self.joins = joins;
+    pub(crate) fn set_offloads(&mut self, offloads: TapOffloads) {
+        self.offloads = offloads;
     }
 
     /// Adds the packet at `span` of `bytes`, whose header is `inner`. Refuses a packet with an
@@ -285,7 +312,7 @@ impl Coalescer {
         match Segment::read(span.of(bytes), inner, partial) {
             Some(segment) => self.push_segment(bytes, span, from, &segment),
             None if partial => return Err(Dropped::Malformed),
-            None => self.single(span, from),
+            None => self.push_single(span, from),
         }
         Ok(())
     }
@@ -301,19 +328,21 @@ impl Coalescer {
                 return;
             }
         }
+
         let may_grow = segment.may_join()
             && !segment.is_pushed()
             && match segment.protocol {
-                UDP => self.joins.udp,
-                _ => self.joins.tcp,
+                UDP => self.offloads.udp,
+                _ => self.offloads.tcp,
             };
         if may_grow || segment.partial {
-            self.begin(span, from, segment, may_grow);
+            self.begin_group(span, from, segment, may_grow);
         } else {
-            self.single(span, from);
+            self.push_single(span, from);
         }
     }
 
+    /// Returns the position in `open` of the group with this segment's flow.
     fn find(&self, bytes: &[u8], from: usize, segment: &Segment<'_>) -> Option<usize> {
         self.open.iter().position(|index| {
             let group = &self.groups[*index];
@@ -321,11 +350,11 @@ impl Coalescer {
         })
     }
 
-    fn single(&mut self, packet: Span, from: usize) {
+    fn push_single(&mut self, packet: Span, from: usize) {
         self.items.push(Item::Single { packet, from });
     }
 
-    fn begin(&mut self, span: Span, from: usize, segment: &Segment<'_>, may_grow: bool) {
+    fn begin_group(&mut self, span: Span, from: usize, segment: &Segment<'_>, may_grow: bool) {
         let mut spans = match self.groups.get_mut(self.used) {
             Some(old) => std::mem::take(&mut old.spans),
             None => Vec::with_capacity(MAX_SEGMENTS),
@@ -336,6 +365,7 @@ impl Coalescer {
             start: span.start + segment.headers,
             len: payload,
         });
+
         let group = Group {
             from,
             first: span,
@@ -355,6 +385,7 @@ impl Coalescer {
             Some(old) => *old = group,
             None => self.groups.push(group),
         }
+
         if may_grow {
             if self.open.len() == MAX_OPEN {
                 self.open.remove(0);
@@ -381,8 +412,9 @@ impl Coalescer {
             };
             let mut writer = Writer {
                 bytes,
-                macs: (mac_of(from), to),
-                checksums: self.joins.checksums,
+                from_mac: mac_of(from),
+                to_mac: to,
+                checksums: self.offloads.checksums,
                 write: |pieces: &[IoSlice<'_>], offload| {
                     write(Frame {
                         from,
@@ -391,11 +423,13 @@ impl Coalescer {
                     })
                 },
             };
+
             match item {
                 Item::Single { packet, .. } => writer.single(packet.of(bytes)),
                 Item::Group(index) => writer.group(&self.groups[*index]),
             }
         }
+
         self.items.clear();
         self.open.clear();
         self.used = 0;

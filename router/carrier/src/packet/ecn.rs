@@ -51,10 +51,12 @@ pub(crate) fn decapsulate(outer: u8, packet: &mut [u8], inner: &Inner) -> Result
 /// Sets a congestion mark in `packet`, whose header is `inner`, and returns its new traffic class
 /// byte. `None` if the sender does not support marks.
 pub(crate) fn mark(packet: &mut [u8], inner: &Inner) -> Option<u8> {
-    (inner.tos & MASK != NOT_ECT).then(|| {
-        set(packet, CE);
-        inner.tos | CE
-    })
+    if inner.tos & MASK == NOT_ECT {
+        return None;
+    }
+
+    set(packet, CE);
+    Some(inner.tos | CE)
 }
 
 fn set(packet: &mut [u8], ecn: u8) {
@@ -62,13 +64,14 @@ fn set(packet: &mut [u8], ecn: u8) {
         packet[1] = packet[1] & !(MASK << 4) | ecn << 4;
         return;
     }
+
     let old = [packet[0], packet[1]];
     packet[1] = packet[1] & !MASK | ecn;
+
     // RFC 1624, equation 3. The checksum of a damaged header remains wrong.
-    let complement = |bytes: [u8; 2]| bytes.map(|byte| !byte);
     let sum = Sum::default()
-        .add(&complement([packet[10], packet[11]]))
-        .add(&complement(old))
+        .add(&[!packet[10], !packet[11]])
+        .add(&[!old[0], !old[1]])
         .add(&[packet[0], packet[1]])
         .finish();
     packet[10..12].copy_from_slice(&sum);

@@ -60,6 +60,7 @@ impl Fragmented<'_> {
         let (first, rest) = self.packet.split_at(self.packet.len().div_ceil(2));
         let fragment = if second { rest } else { first };
         let flags = if second { SECOND } else { 0 } | if self.partial { PARTIAL } else { 0 };
+
         out[..4].copy_from_slice(&self.number.to_le_bytes());
         out[4] = flags;
         out[FRAGMENT_HEAD..FRAGMENT_HEAD + fragment.len()].copy_from_slice(fragment);
@@ -71,8 +72,12 @@ impl Fragmented<'_> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Invalid;
 
-/// Identifies the packet that a fragment belongs to: session and ID.
-type PacketId = (u32, u32);
+/// Identifies the packet that a fragment belongs to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PacketId {
+    session: u32,
+    number: u32,
+}
 
 struct Waiting {
     id: PacketId,
@@ -110,7 +115,11 @@ impl Reassembly {
         {
             return Err(Invalid);
         }
-        let id = (session, u32::from_le_bytes(number));
+
+        let id = PacketId {
+            session,
+            number: u32::from_le_bytes(number),
+        };
         // The other half is usually the most recent fragment.
         let Some(at) = self.waiting.iter().rposition(|w| w.id == id) else {
             self.store(id, flags, fragment);
@@ -120,14 +129,16 @@ impl Reassembly {
         if other.flags ^ flags != SECOND {
             return Err(Invalid);
         }
-        let retained = &other.bytes[..other.len];
+
+        let other_half = &other.bytes[..other.len];
         let (first, second) = match flags & SECOND {
-            0 => (fragment, retained),
-            _ => (retained, fragment),
+            0 => (fragment, other_half),
+            _ => (other_half, fragment),
         };
         let len = first.len() + second.len();
         out[..first.len()].copy_from_slice(first);
         out[first.len()..len].copy_from_slice(second);
+
         self.waiting.remove(at);
         let partial = flags & PARTIAL != 0;
         Ok(Some(Whole { len, partial }))
@@ -136,6 +147,7 @@ impl Reassembly {
     fn store(&mut self, id: PacketId, flags: u8, fragment: &[u8]) {
         let mut bytes = [0; MAX_FRAGMENT];
         bytes[..fragment.len()].copy_from_slice(fragment);
+
         if self.waiting.len() == MAX_WAITING {
             self.waiting.pop_front();
         }

@@ -2,7 +2,8 @@
 //! them with the MTU of their interfaces, because no path MTU exists for a group.
 //!
 //! ```text
-//! | ID, 32 bits little-endian | part, 8 bits | number of parts, 8 bits | 1: incomplete checksum, 8 bits | bytes ... |
+//! | ID                    | part   | number of parts | 1: incomplete checksum | bytes ... |
+//! | 32 bits little-endian | 8 bits | 8 bits          | 8 bits                 |           |
 //! ```
 //!
 //! INVARIANT: parts only belong together if session and ID are equal, so the same host has sealed
@@ -61,6 +62,7 @@ impl<'a> Parts<'a> {
     pub(crate) fn write(&self, n: usize, out: &mut [u8]) -> usize {
         let start = n * self.size;
         let part = &self.packet[start..self.packet.len().min(start + self.size)];
+
         out[..4].copy_from_slice(&self.id.to_le_bytes());
         out[4..PART_HEAD].copy_from_slice(&[n as u8, self.count() as u8, u8::from(self.partial)]);
         out[PART_HEAD..PART_HEAD + part.len()].copy_from_slice(part);
@@ -99,9 +101,11 @@ impl Assembly {
         if count == 1 {
             return Ok(Some((part.to_vec(), flags == PARTIAL)));
         }
-        let at = self.position(session, id, count, flags)?;
+
+        let at = self.find_or_insert(session, id, count, flags)?;
         let waiting = &mut self.waiting[at];
         waiting.parts[usize::from(number)] = Some(part.to_vec());
+
         let length: usize = waiting.parts.iter().flatten().map(Vec::len).sum();
         if length > MAX_PACKET {
             self.waiting.remove(at);
@@ -110,26 +114,31 @@ impl Assembly {
         if waiting.parts.iter().any(Option::is_none) {
             return Ok(None);
         }
+
         let whole = self.waiting.remove(at).into_iter();
         let parts: Vec<Vec<u8>> = whole.flat_map(|whole| whole.parts).flatten().collect();
         Ok(Some((parts.concat(), flags == PARTIAL)))
     }
 
     /// Finds the packet that a part belongs to, or adds a new one.
-    fn position(
+    fn find_or_insert(
         &mut self,
         session: u32,
         id: [u8; 4],
         count: u8,
         flags: u8,
     ) -> Result<usize, Invalid> {
-        let is_it = |waiting: &Waiting| (waiting.session, waiting.id) == (session, id);
-        // It is usually the most recent one.
-        if let Some(at) = self.waiting.iter().rposition(is_it) {
+        // The packet is usually the most recent one.
+        let found = self
+            .waiting
+            .iter()
+            .rposition(|waiting| waiting.session == session && waiting.id == id);
+        if let Some(at) = found {
             let known = &self.waiting[at];
-            let is_same = (known.parts.len(), known.flags) == (usize::from(count), flags);
+            let is_same = known.parts.len() == usize::from(count) && known.flags == flags;
             return if is_same { Ok(at) } else { Err(Invalid) };
         }
+
         if self.waiting.len() == MAX_WAITING {
             self.waiting.pop_front();
         }

@@ -47,11 +47,12 @@ pub(crate) fn prepare(
     packet: &mut [u8],
     inner: &Inner,
 ) -> Result<Prepared, Dropped> {
-    let needs_sum = vnet.flags & NEEDS_CSUM != 0;
     if vnet.gso_type != GSO_NONE {
-        let cut = cut(vnet, packet, inner).ok_or(Dropped::Malformed)?;
-        return Ok(Prepared::Super(cut));
+        let segments = segmentation(vnet, packet, inner).ok_or(Dropped::Malformed)?;
+        return Ok(Prepared::Super(segments));
     }
+
+    let needs_sum = vnet.flags & NEEDS_CSUM != 0;
     let partial = needs_sum && is_plain(vnet, inner);
     if needs_sum && !partial {
         complete(vnet, packet, inner)?;
@@ -98,6 +99,7 @@ pub(crate) fn complete(vnet: &VnetHeader, packet: &mut [u8], inner: &Inner) -> R
     if field + 2 > packet.len() {
         return Err(Dropped::Malformed);
     }
+
     let mut sum = Sum::default().add(&packet[start..]).finish();
     // RFC 768: zero would mean that there is no checksum, so its complement is stored.
     if sum == [0, 0] && inner.protocol == UDP {
@@ -107,13 +109,15 @@ pub(crate) fn complete(vnet: &VnetHeader, packet: &mut [u8], inner: &Inner) -> R
     Ok(())
 }
 
-fn cut(vnet: &VnetHeader, packet: &[u8], inner: &Inner) -> Option<Segmentation> {
+/// Returns how to segment a super-packet, or `None` if its headers contradict each other.
+fn segmentation(vnet: &VnetHeader, packet: &[u8], inner: &Inner) -> Option<Segmentation> {
     let is_v6 = matches!(inner.addresses, Addresses::V6 { .. });
     let protocol = match (vnet.gso_type & !GSO_ECN, is_v6) {
         (GSO_TCPV4, false) | (GSO_TCPV6, true) => TCP,
         (GSO_UDP_L4, _) => UDP,
         _ => return None,
     };
+
     // IPv6 may have extension headers in between. The kernel reports where TCP begins.
     let transport = if is_v6 && vnet.flags & NEEDS_CSUM != 0 {
         usize::from(vnet.csum_start).checked_sub(ETHERNET_LEN)?
@@ -125,16 +129,17 @@ fn cut(vnet: &VnetHeader, packet: &[u8], inner: &Inner) -> Option<Segmentation> 
     if transport < inner.transport || inner.fragment {
         return None;
     }
+
     let headers = match protocol {
         TCP => transport + usize::from(*packet.get(transport + 12)? >> 4) * 4,
         _ => transport + 8,
     };
-    let min = if protocol == TCP {
-        transport + 20
-    } else {
-        headers
-    };
-    let cut = Segmentation {
+    let is_too_short = protocol == TCP && headers < transport + 20;
+    if is_too_short || headers > packet.len() || vnet.gso_size == 0 {
+        return None;
+    }
+
+    Some(Segmentation {
         protocol,
         is_v6,
         transport,
@@ -142,8 +147,7 @@ fn cut(vnet: &VnetHeader, packet: &[u8], inner: &Inner) -> Option<Segmentation> 
         size: usize::from(vnet.gso_size),
         len: packet.len(),
         partial: transport == inner.transport && inner.protocol == protocol,
-    };
-    (headers >= min && headers <= packet.len() && cut.size > 0).then_some(cut)
+    })
 }
 
 impl Segmentation {
@@ -171,6 +175,7 @@ impl Segmentation {
         self.headers + end - start
     }
 
+    /// Returns where the payload of segment `n` starts and ends in the super-packet.
     fn payload(&self, n: usize) -> (usize, usize) {
         let start = (self.headers + n * self.size).min(self.len);
         (start, (start + self.size).min(self.len))
@@ -183,6 +188,7 @@ impl Segmentation {
         let out = &mut out[..self.headers + end - start];
         out[..self.headers].copy_from_slice(&whole[..self.headers]);
         out[self.headers..].copy_from_slice(&whole[start..end]);
+
         self.fix_ip(n, out);
         match self.protocol {
             TCP => self.fix_tcp(n, end == self.len, out),
@@ -196,6 +202,7 @@ impl Segmentation {
             packet[4..6].copy_from_slice(&((len - 40) as u16).to_be_bytes());
             return;
         }
+
         packet[2..4].copy_from_slice(&(len as u16).to_be_bytes());
         let id = u16::from_be_bytes([packet[4], packet[5]]).wrapping_add(n as u16);
         packet[4..6].copy_from_slice(&id.to_be_bytes());
@@ -207,6 +214,7 @@ impl Segmentation {
         let sequence = u32::from_be_bytes([tcp[4], tcp[5], tcp[6], tcp[7]]);
         let sequence = sequence.wrapping_add((n * self.size) as u32);
         tcp[4..8].copy_from_slice(&sequence.to_be_bytes());
+
         if !is_last {
             tcp[13] &= !(FIN | PSH);
         }
@@ -214,6 +222,7 @@ impl Segmentation {
         if n > 0 {
             tcp[13] &= !CWR;
         }
+
         if self.partial {
             return;
         }
@@ -226,6 +235,7 @@ impl Segmentation {
         let len = packet.len() - self.transport;
         let udp = &mut packet[self.transport..];
         udp[4..6].copy_from_slice(&(len as u16).to_be_bytes());
+
         if self.partial {
             return;
         }

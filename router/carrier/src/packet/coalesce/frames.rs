@@ -51,6 +51,7 @@ impl Group {
     ) -> ([u8; MAX_HEAD], usize) {
         let first = self.first_of(bytes);
         let mut head = [0; MAX_HEAD];
+
         let (gso_type, gso_size) = match (self.spans.len(), self.protocol) {
             (..=1, _) => (GSO_NONE, 0),
             (_, UDP) => (GSO_UDP_L4, self.size as u16),
@@ -66,10 +67,11 @@ impl Group {
             csum_offset: self.checksum_offset() as u16,
         };
         write_frame_head(&mut head, vnet, first.packet[0], from_mac, to_mac);
+
         let len = FRAME_HEAD + self.headers;
         let packet = &mut head[FRAME_HEAD..len];
         packet.copy_from_slice(&first.packet[..self.headers]);
-        self.fix(packet, first.is_v6());
+        self.fix_headers(packet, first.is_v6());
         (head, len)
     }
 
@@ -103,7 +105,8 @@ impl Group {
         checksum_offset(self.protocol).unwrap_or_default()
     }
 
-    fn fix(&self, packet: &mut [u8], is_v6: bool) {
+    /// Sets the lengths, checksums and push flag of the whole group in a copy of its first headers.
+    fn fix_headers(&self, packet: &mut [u8], is_v6: bool) {
         let len = self.headers + self.payload;
         if is_v6 {
             packet[4..6].copy_from_slice(&((len - 40) as u16).to_be_bytes());
@@ -111,11 +114,13 @@ impl Group {
             packet[2..4].copy_from_slice(&(len as u16).to_be_bytes());
             fill_v4_checksum(&mut packet[..self.transport]);
         }
+
         let rest = len - self.transport;
         let sum = pseudo_header(addresses(packet), self.protocol, rest).partial();
         let head = &mut packet[self.transport..];
         let field = self.checksum_offset();
         head[field..field + 2].copy_from_slice(&sum);
+
         if self.protocol == UDP {
             head[4..6].copy_from_slice(&(rest as u16).to_be_bytes());
         } else if self.ends_with_push {
@@ -135,8 +140,8 @@ fn write_frame_head(head: &mut [u8], vnet: VnetHeader, first: u8, from: [u8; 6],
 /// Writes frames in pieces.
 pub(super) struct Writer<'a, W> {
     pub(super) bytes: &'a [u8],
-    /// Source and destination MAC.
-    pub(super) macs: ([u8; 6], [u8; 6]),
+    pub(super) from_mac: [u8; 6],
+    pub(super) to_mac: [u8; 6],
     /// Whether the kernel accepts incomplete checksums.
     pub(super) checksums: bool,
     pub(super) write: W,
@@ -145,31 +150,33 @@ pub(super) struct Writer<'a, W> {
 impl<W: FnMut(&[IoSlice<'_>], Option<Offload>) -> bool> Writer<'_, W> {
     pub(super) fn single(&mut self, packet: &[u8]) {
         let mut head = [0; FRAME_HEAD];
-        let (from, to) = self.macs;
-        write_frame_head(&mut head, VnetHeader::default(), packet[0], from, to);
+        write_frame_head(
+            &mut head,
+            VnetHeader::default(),
+            packet[0],
+            self.from_mac,
+            self.to_mac,
+        );
         (self.write)(&[IoSlice::new(&head), IoSlice::new(packet)], None);
     }
 
     pub(super) fn group(&mut self, group: &Group) {
-        let taken = match group.spans.len() {
-            1 if !group.partial => {
-                self.single(group.first.of(self.bytes));
-                true
+        match group.spans.len() {
+            1 if !group.partial => self.single(group.first.of(self.bytes)),
+            1 if !self.checksums => self.completed(group),
+            segments => {
+                let accepted = self.joined(group);
+                if !accepted && segments > 1 {
+                    self.parts(group);
+                }
             }
-            1 if !self.checksums => {
-                self.completed(group);
-                true
-            }
-            _ => self.joined(group),
-        };
-        if !taken && group.spans.len() > 1 {
-            self.parts(group);
         }
     }
 
+    /// Writes the group as one frame. Returns false if the kernel refuses it.
     fn joined(&mut self, group: &Group) -> bool {
-        let (from, to) = self.macs;
-        let (head, len) = group.write_head(self.bytes, from, to);
+        let (head, len) = group.write_head(self.bytes, self.from_mac, self.to_mac);
+
         let mut pieces = [IoSlice::new(&[]); MAX_SEGMENTS + 1];
         pieces[0] = IoSlice::new(&head[..len]);
         for (piece, span) in pieces[1..].iter_mut().zip(&group.spans) {
@@ -180,10 +187,10 @@ impl<W: FnMut(&[IoSlice<'_>], Option<Offload>) -> bool> Writer<'_, W> {
 
     /// Writes one packet and completes its checksum.
     fn completed(&mut self, group: &Group) {
-        let (from, to) = self.macs;
-        let (mut head, len) = group.write_head(self.bytes, from, to);
+        let (mut head, len) = group.write_head(self.bytes, self.from_mac, self.to_mac);
         let payload = group.spans[0].of(self.bytes);
         head[..VNET_LEN].copy_from_slice(&VnetHeader::default().to_bytes());
+
         let transport = FRAME_HEAD + group.transport;
         // The field contains the sum of the pseudo-header.
         let sum = Sum::default().add(&head[transport..len]).add(payload);
@@ -193,6 +200,7 @@ impl<W: FnMut(&[IoSlice<'_>], Option<Offload>) -> bool> Writer<'_, W> {
         };
         let field = transport + group.checksum_offset();
         head[field..field + 2].copy_from_slice(&sum);
+
         (self.write)(&[IoSlice::new(&head[..len]), IoSlice::new(payload)], None);
     }
 
