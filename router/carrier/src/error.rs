@@ -26,7 +26,8 @@ pub enum CarrierError {
     Netns(#[source] io::Error),
     /// The kernel has no TUN/TAP support, or this process may not use it.
     #[error(
-        "can't open /dev/net/tun: the kernel needs CONFIG_TUN, and weft needs the capability CAP_NET_ADMIN"
+        "can't open /dev/net/tun: the kernel needs CONFIG_TUN, and weft needs the capability \
+         CAP_NET_ADMIN"
     )]
     NoTun(#[source] io::Error),
     #[error("can't set up the TAP {name} ({step})")]

@@ -2,8 +2,9 @@
 //! hosts, on threads of its own.
 //!
 //! ```text
-//! weft's          │ TAP wu0 ─> segment ─> bundle small packets ─> seal ─> batches (GSO) ─────> UDP │  host's
-//! namespace       │ TAP wu0 <─ coalesce <─ check the source <─ open <─ batches (GRO) <────── UDP │  namespace
+//! weft's namespace                                                  host's namespace
+//! TAP wu0 ─> segment ──> bundle small packets ─> seal ─> batches (GSO) ─> UDP
+//! TAP wu0 <─ coalesce <─ check the source <───── open <─ batches (GRO) <─ UDP
 //! ```
 //!
 //! Where UDP is blocked, the same datagrams travel in TCP connections.

@@ -3,7 +3,7 @@
 //! achieves nothing.
 //!
 //! ```text
-//! destination MAC (6), source MAC (6), EtherType (2) | "weft" (4), nonce (8), zeroes up to the wanted length
+//! | destination MAC (6) | source MAC (6) | EtherType (2) | "weft" (4) | nonce (8) | zeroes ... |
 //! ```
 
 use std::fs::File;
@@ -24,7 +24,7 @@ const MARK: &[u8; 4] = b"weft";
 const ETHERNET: usize = 14;
 /// Minimum length in bytes, with the Ethernet header. Ethernet requires more than the header, mark
 /// and nonce need.
-const SHORTEST: usize = 60;
+const MIN_LENGTH: usize = 60;
 /// Nothing after the nonce is read.
 const BUFFER: usize = ETHERNET + 4 + 8;
 
@@ -47,13 +47,18 @@ impl VxlanProbes {
         on_event: impl Fn([u8; 6], u64) + Send + 'static,
     ) -> io::Result<Self> {
         let socket = Arc::new(File::from(open(netns, device)?));
-        let (stop, waker) = (Arc::new(AtomicBool::new(false)), Arc::new(Waker::new()?));
+        let stop = Arc::new(AtomicBool::new(false));
+        let waker = Arc::new(Waker::new()?);
+
         let thread = {
-            let (socket, stop, waker) = (socket.clone(), stop.clone(), waker.clone());
+            let socket = socket.clone();
+            let stop = stop.clone();
+            let waker = waker.clone();
             std::thread::Builder::new()
                 .name("weft-probes".to_owned())
                 .spawn(move || listen(&socket, &stop, &waker, &on_event))?
         };
+
         Ok(Self {
             socket,
             stop,
@@ -64,13 +69,15 @@ impl VxlanProbes {
 
     /// Sends a probe of `length` bytes, including the Ethernet header.
     pub fn send(&self, to: [u8; 6], from: [u8; 6], nonce: u64, length: usize) -> io::Result<()> {
-        let mut frame = Vec::with_capacity(length.max(SHORTEST));
+        let length = length.max(MIN_LENGTH);
+        let mut frame = Vec::with_capacity(length);
         frame.extend_from_slice(&to);
         frame.extend_from_slice(&from);
         frame.extend_from_slice(&VXLAN_PROBE.to_be_bytes());
         frame.extend_from_slice(MARK);
         frame.extend_from_slice(&nonce.to_be_bytes());
-        frame.resize(length.max(SHORTEST), 0);
+        frame.resize(length, 0);
+
         (&*self.socket).write_all(&frame)
     }
 }
@@ -106,6 +113,7 @@ fn listen(socket: &File, stop: &AtomicBool, waker: &Waker, on_event: &impl Fn([u
         if sys::wait_readable([socket.as_fd(), waker.as_fd()], -1).is_err() {
             return;
         }
+
         // A longer frame is truncated. When the device goes down, one read fails and then nothing
         // more arrives.
         while let Ok(length) = (&*socket).read(&mut buffer) {

@@ -1,14 +1,16 @@
 //! Decides how many threads work. Under low load, a single thread reads the TAP and the sockets. It
 //! finds the reply to a packet by itself, whereas waking another thread would take longer than all
 //! work on the packet. Under high load, each socket has its own thread.
+//!
+//! INVARIANT: only the first sender changes the mode. It wakes the other threads after each change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Interval between decisions in single-thread mode.
-const SINGLE: Duration = Duration::from_millis(10);
+const SINGLE_THREAD_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between decisions in multi-thread mode.
-const MANY: Duration = Duration::from_millis(25);
+const MULTI_THREAD_INTERVAL: Duration = Duration::from_millis(25);
 /// How long the load must be low before single-thread mode begins, so that short pauses of a sender
 /// change nothing.
 const CALM: Duration = Duration::from_millis(100);
@@ -46,8 +48,11 @@ impl ThreadMode {
 /// Chooses the mode by the load.
 #[derive(Debug)]
 pub(crate) struct ThreadPolicy {
+    /// Time of the last decision.
     since: Instant,
+    /// Working time of the first sender since the last decision.
     worked: Duration,
+    /// How long the load has been low.
     calm: Duration,
 }
 
@@ -71,15 +76,22 @@ impl ThreadPolicy {
         self.worked += worked;
         let single = threads.is_single();
         let elapsed = now.saturating_duration_since(self.since);
-        if elapsed < if single { SINGLE } else { MANY } {
+        let interval = if single {
+            SINGLE_THREAD_INTERVAL
+        } else {
+            MULTI_THREAD_INTERVAL
+        };
+        if elapsed < interval {
             return None;
         }
+
         let worked = std::mem::take(&mut self.worked) + threads.take_work();
         self.since = now;
         if single {
             // At half of a processor's capacity, the load may double at any moment.
             return (worked * 2 > elapsed).then_some(false);
         }
+
         let is_calm = worked * 5 < elapsed;
         self.calm = if is_calm {
             self.calm + elapsed
@@ -89,6 +101,7 @@ impl ThreadPolicy {
         if self.calm < CALM {
             return None;
         }
+
         self.calm = Duration::ZERO;
         Some(true)
     }
@@ -134,10 +147,26 @@ mod tests {
         let (mut now, threads) = (Instant::now(), ThreadMode::default());
         let mut policy = ThreadPolicy::new(now);
         for _ in 0..20 {
-            threads.add_work(MANY / 4);
-            assert_eq!(looks(&mut policy, &threads, &mut now, (1, MANY, 1)), []);
+            threads.add_work(MULTI_THREAD_INTERVAL / 4);
+            assert_eq!(
+                looks(
+                    &mut policy,
+                    &threads,
+                    &mut now,
+                    (1, MULTI_THREAD_INTERVAL, 1)
+                ),
+                []
+            );
         }
-        assert_eq!(looks(&mut policy, &threads, &mut now, (4, MANY, 1)), [true]);
+        assert_eq!(
+            looks(
+                &mut policy,
+                &threads,
+                &mut now,
+                (4, MULTI_THREAD_INTERVAL, 1)
+            ),
+            [true]
+        );
     }
 
     #[test]
@@ -145,8 +174,24 @@ mod tests {
         let (mut now, threads) = (Instant::now(), ThreadMode::default());
         let mut policy = ThreadPolicy::new(now);
         for _ in 0..10 {
-            assert_eq!(looks(&mut policy, &threads, &mut now, (3, MANY, 0)), []);
-            assert_eq!(looks(&mut policy, &threads, &mut now, (1, MANY, 80)), []);
+            assert_eq!(
+                looks(
+                    &mut policy,
+                    &threads,
+                    &mut now,
+                    (3, MULTI_THREAD_INTERVAL, 0)
+                ),
+                []
+            );
+            assert_eq!(
+                looks(
+                    &mut policy,
+                    &threads,
+                    &mut now,
+                    (1, MULTI_THREAD_INTERVAL, 80)
+                ),
+                []
+            );
         }
     }
 }

@@ -25,7 +25,7 @@ const SEND_OVERHEAD: u64 = 1 << 10;
 pub(crate) struct Backlog {
     next_check: Instant,
     /// Upper bound of the waiting bytes: the number at the last query, plus everything sent since.
-    max: u64,
+    max_waiting: u64,
     window: Window,
     /// Bytes per second that leave the host. 0 while unknown.
     rate: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Backlog {
     too_long_at: Option<Instant>,
     /// When to mark or drop the next packet. Only set while the queue is too long.
     next_drop: Option<Instant>,
-    /// Number of packets marked or dropped since then.
+    /// Number of packets marked or dropped since the queue became too long.
     count: u32,
     last_drop: Option<Instant>,
     overflow: Overflow,
@@ -53,7 +53,7 @@ impl Backlog {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             next_check: now,
-            max: 0,
+            max_waiting: 0,
             window: Window {
                 start: now,
                 waiting: 0,
@@ -79,16 +79,18 @@ impl Backlog {
     ) -> bool {
         self.window.sent += bytes as u64;
         self.overflow.on_sent(bytes as u64);
-        self.max += bytes as u64 + SEND_OVERHEAD;
+        self.max_waiting += bytes as u64 + SEND_OVERHEAD;
         // A small backlog needs no query to the kernel.
-        if now < self.next_check || self.max <= MIN_BACKLOG {
+        if now < self.next_check || self.max_waiting <= MIN_BACKLOG {
             return false;
         }
+
         self.next_check = now + POLL_INTERVAL;
         let waiting = waiting();
-        self.max = waiting;
+        self.max_waiting = waiting;
         self.fill = self.overflow.on_waiting(now, waiting);
         self.measure(now, waiting);
+
         let delay = match self.rate {
             0 => Duration::ZERO,
             rate => Duration::from_micros(waiting.saturating_mul(1_000_000) / rate),
@@ -98,8 +100,12 @@ impl Backlog {
             self.next_drop = None;
             return false;
         }
+
         let too_long_at = *self.too_long_at.get_or_insert(now + INTERVAL);
-        now >= too_long_at && self.is_drop_due(now)
+        if now < too_long_at {
+            return false;
+        }
+        self.take_due_drop(now)
     }
 
     pub(crate) fn fill(&self) -> Fill {
@@ -116,14 +122,16 @@ impl Backlog {
         if elapsed < WINDOW {
             return;
         }
+
+        let drained = (before + sent).saturating_sub(waiting);
         // After a pause, the rate is unknown.
-        let left = (before + sent).saturating_sub(waiting);
-        let known = elapsed < WINDOW * 4 && waiting > 0;
-        self.rate = if known {
-            left * 1_000_000 / (elapsed.as_micros() as u64).max(1)
+        let is_known = elapsed < WINDOW * 4 && waiting > 0;
+        self.rate = if is_known {
+            drained * 1_000_000 / (elapsed.as_micros() as u64).max(1)
         } else {
             0
         };
+
         self.window = Window {
             start: now,
             waiting,
@@ -133,7 +141,7 @@ impl Backlog {
 
     /// Applies the control law of RFC 8289 §4.3: drops become more frequent until the queue is
     /// short. If it was too long shortly before, they continue at the previous rate.
-    fn is_drop_due(&mut self, now: Instant) -> bool {
+    fn take_due_drop(&mut self, now: Instant) -> bool {
         match self.next_drop {
             Some(at) if now < at => return false,
             Some(_) => self.count += 1,
@@ -146,6 +154,7 @@ impl Backlog {
                 };
             }
         }
+
         self.last_drop = Some(now);
         self.next_drop = Some(now + INTERVAL.div_f64(f64::from(self.count).sqrt()));
         true

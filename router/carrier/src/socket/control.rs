@@ -28,6 +28,7 @@ impl Control {
             bytes: [0; ROOM],
             len: 0,
         };
+
         // If no interface is given, the kernel looks up the route for this source address (`ip(7)`,
         // `ipv6(7)`).
         match from {
@@ -43,6 +44,7 @@ impl Control {
                 control.push(libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, &info);
             }
         }
+
         if tos != 0 {
             let (level, kind) = match to {
                 SocketAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_TOS),
@@ -50,6 +52,7 @@ impl Control {
             };
             control.push(level, kind, &libc::c_int::from(tos).to_ne_bytes());
         }
+
         if let Some(segment) = segment {
             control.push(libc::SOL_UDP, libc::UDP_SEGMENT, &segment.to_ne_bytes());
         }
@@ -63,6 +66,7 @@ impl Control {
         rest[..4].copy_from_slice(&level.to_ne_bytes());
         rest[4..8].copy_from_slice(&kind.to_ne_bytes());
         rest[8..8 + value.len()].copy_from_slice(value);
+
         self.len += (HEAD + value.len()).next_multiple_of(size_of::<usize>());
     }
 

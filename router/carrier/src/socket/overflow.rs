@@ -17,10 +17,10 @@ pub(crate) struct Overflow {
     limit: u64,
     /// Start of the current window.
     start: Instant,
-    /// Bytes that waited then, or were sent since.
+    /// Bytes that waited at `start`, or were sent since.
     entered: u64,
-    /// Fewest waiting bytes since then.
-    shortest: u64,
+    /// Minimum of the waiting bytes since `start`.
+    min_waiting: u64,
 }
 
 impl Overflow {
@@ -29,7 +29,7 @@ impl Overflow {
             limit: u64::MAX,
             start: now,
             entered: 0,
-            shortest: 0,
+            min_waiting: 0,
         }
     }
 
@@ -39,19 +39,19 @@ impl Overflow {
 
     /// Handles the kernel's count of waiting bytes.
     pub(crate) fn on_waiting(&mut self, now: Instant, waiting: u64) -> Fill {
-        self.shortest = self.shortest.min(waiting);
+        self.min_waiting = self.min_waiting.min(waiting);
 
         let elapsed = now.saturating_duration_since(self.start);
         if elapsed >= WINDOW {
             // After a pause, the queue may have been empty in between.
-            self.limit = if self.shortest > MIN_LIMIT / 2 && elapsed < WINDOW * 2 {
+            self.limit = if self.min_waiting > MIN_LIMIT / 2 && elapsed < WINDOW * 2 {
                 MIN_LIMIT.max(self.entered.saturating_sub(waiting) / PARTS)
             } else {
                 self.limit.saturating_mul(2)
             };
             self.start = now;
             self.entered = waiting;
-            self.shortest = waiting;
+            self.min_waiting = waiting;
         }
 
         match waiting / self.limit {

@@ -9,7 +9,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use crate::socket::id::SocketId;
 
 /// Maximum number of descriptors reported by one call. The next call reports the others.
-const AT_A_TIME: usize = 32;
+const MAX_EVENTS: usize = 32;
 
 /// A descriptor that a thread waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,28 +66,28 @@ impl Readiness {
 
     /// Waits until a descriptor is readable, or for `timeout` milliseconds (-1: no limit).
     pub(crate) fn wait(&self, timeout: i32) -> io::Result<Ready> {
-        let mut came = Ready::nothing();
+        let mut ready = Ready::nothing();
         let timeout = EpollTimeout::try_from(timeout).unwrap_or(EpollTimeout::NONE);
-        match self.0.wait(&mut came.events, timeout) {
-            Ok(count) => came.count = count,
+        match self.0.wait(&mut ready.events, timeout) {
+            Ok(count) => ready.count = count,
             Err(Errno::EINTR) => {}
             Err(errno) => return Err(errno.into()),
         }
-        Ok(came)
+        Ok(ready)
     }
 }
 
 /// The readable descriptors.
 #[derive(Debug)]
 pub(crate) struct Ready {
-    events: [EpollEvent; AT_A_TIME],
+    events: [EpollEvent; MAX_EVENTS],
     count: usize,
 }
 
 impl Ready {
     pub(crate) fn nothing() -> Self {
         Self {
-            events: [EpollEvent::empty(); AT_A_TIME],
+            events: [EpollEvent::empty(); MAX_EVENTS],
             count: 0,
         }
     }
@@ -114,7 +114,7 @@ impl Ready {
     }
 
     pub(crate) fn has(&self, source: Source) -> bool {
-        self.sources().any(|came| came == source)
+        self.sources().any(|ready| ready == source)
     }
 }
 

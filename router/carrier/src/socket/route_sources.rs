@@ -32,6 +32,7 @@ impl RouteSources {
             return *source;
         }
         drop(known);
+
         let source = ask();
         let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= MAX {
@@ -45,19 +46,25 @@ impl RouteSources {
 impl Underlay {
     /// Returns the path for replies to a datagram. It only names this host's address if the kernel
     /// would choose another one.
-    pub(crate) fn path_back(&self, came: UnderlayAddr) -> UnderlayAddr {
-        let UnderlayAddr::UdpFrom(requested, to) = came else {
-            return came;
+    pub(crate) fn path_back(&self, arrival: UnderlayAddr) -> UnderlayAddr {
+        let UnderlayAddr::UdpFrom(local, remote) = arrival else {
+            return arrival;
         };
-        let source = |to| self.route_sources.towards(to, || self.path_source(to));
+
+        let is_group = local.is_multicast() || local.is_unspecified();
+        if self.cached_source(remote) == Some(local) || is_group {
+            return UnderlayAddr::Udp(remote);
+        }
+
         // Replies can't leave from a broadcast address. The kernel refuses to connect to it
         // (EACCES), so it has no source.
-        let is_broadcast = || source(SocketAddr::new(requested, to.port())).is_none();
-        let is_group = requested.is_multicast() || requested.is_unspecified();
-        if source(to) == Some(requested) || is_group || is_broadcast() {
-            UnderlayAddr::Udp(to)
-        } else {
-            came
+        match self.cached_source(SocketAddr::new(local, remote.port())) {
+            Some(_) => arrival,
+            None => UnderlayAddr::Udp(remote),
         }
+    }
+
+    fn cached_source(&self, to: SocketAddr) -> Option<IpAddr> {
+        self.route_sources.towards(to, || self.path_source(to))
     }
 }

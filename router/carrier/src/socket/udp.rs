@@ -47,6 +47,7 @@ impl UdpPort {
     pub(crate) fn bind(addr: SocketAddr, given: Option<OwnedFd>) -> io::Result<Self> {
         let given = given.map(Socket::from).filter(|s| is_bound_to(s, addr));
         let socket = given.map_or_else(|| bound_to(addr), Ok)?;
+
         // Only after binding. Otherwise the bind would succeed even if another program uses the
         // port.
         socket.set_reuse_port(true)?;
@@ -60,10 +61,12 @@ impl UdpPort {
         if let Some(from) = peer.from {
             bound.set_ip(from);
         }
+
         let socket = unbound(bound)?;
-        if !is_beside(&socket, &self.socket) {
+        if !share_namespace(&socket, &self.socket) {
             return Err(io::Error::from(io::ErrorKind::AddrNotAvailable));
         }
+
         // Linux only allows this for sockets of the same user.
         socket.set_reuse_port(true)?;
         socket.bind(&SockAddr::from(bound))?;
@@ -75,10 +78,13 @@ impl UdpPort {
     /// Makes a connected socket refuse to send, and leaves its peer's next datagrams to the other
     /// sockets of the port. Datagrams that it has received remain readable.
     pub(crate) fn retire(&self) {
-        // Without a route to the peer, the connection can't be changed, and little arrives.
-        if let (Some(peer), Ok(())) = (self.peer, self.socket.shutdown(Shutdown::Write)) {
-            let nobody = SocketAddr::new(peer.to.ip(), DISCARD_PORT);
-            let _ = self.socket.connect(&SockAddr::from(nobody));
+        let shutdown = self.socket.shutdown(Shutdown::Write);
+        if shutdown.is_ok()
+            && let Some(peer) = self.peer
+        {
+            // This fails without a route to the peer, but few datagrams arrive in that case.
+            let discard = SocketAddr::new(peer.to.ip(), DISCARD_PORT);
+            let _ = self.socket.connect(&SockAddr::from(discard));
         }
     }
 
@@ -90,10 +96,12 @@ impl UdpPort {
     fn set_up(socket: Socket, peer: Option<UdpEnds>) -> io::Result<Self> {
         grow(&socket, libc::SO_RCVBUFFORCE, Socket::set_recv_buffer_size);
         grow(&socket, libc::SO_SNDBUFFORCE, Socket::set_send_buffer_size);
+
         // Forbids fragmentation, and requests ECN fields, GRO and destination addresses.
         let state = UdpSocketState::new((&socket).into())?;
         // weft searches for lost members through the broadcast addresses of the host's links.
         socket.set_broadcast(true)?;
+
         // Timestamps are not used, and a connected socket knows its address. Errors don't matter:
         // each option was just set, or the kernel lacks it.
         let _ = sys::set_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_TIMESTAMPNS, 0);
@@ -104,6 +112,7 @@ impl UdpPort {
             };
             let _ = sys::set_option(socket.as_fd(), level, option, 0);
         }
+
         Ok(Self {
             socket,
             peer,
@@ -125,8 +134,8 @@ impl UdpPort {
         sys::set_option(self.as_fd(), libc::SOL_UDP, libc::UDP_SEGMENT, 0).is_ok()
     }
 
-    pub(crate) fn set_gro(&self, joins: bool) -> io::Result<()> {
-        sys::set_option(self.as_fd(), libc::SOL_UDP, libc::UDP_GRO, joins.into())
+    pub(crate) fn set_gro(&self, enabled: bool) -> io::Result<()> {
+        sys::set_option(self.as_fd(), libc::SOL_UDP, libc::UDP_GRO, enabled.into())
     }
 
     /// Sends a run. Waits if the socket's buffer is full.
@@ -142,14 +151,17 @@ impl UdpPort {
             }
             result => result.map(|()| Sent::Whole),
         };
+
         self.watch_backlog(run.bytes.len());
         result
     }
 
     fn watch_backlog(&self, bytes: usize) -> Fill {
         let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
-        let waiting = || sys::unsent(self.as_fd()).unwrap_or(0);
-        if backlog.on_sent(Instant::now(), bytes, waiting) {
+        let is_congested = backlog.on_sent(Instant::now(), bytes, || {
+            sys::unsent(self.as_fd()).unwrap_or(0)
+        });
+        if is_congested {
             self.congested.store(true, Ordering::Relaxed);
         }
 
@@ -190,28 +202,26 @@ impl UdpPort {
         let segment = run.is_many().then_some(run.stride as u16);
         let bytes = [IoSlice::new(run.bytes)];
         let message = MsgHdr::new().with_buffers(&bytes);
+
         // With an address, the kernel would look up the route that a connected socket has cached.
         let (message, to) = match self.peer {
             Some(_) => (message, to.to.into()),
             None => (message.with_addr(address), to),
         };
+
         let control = Control::new(to, run.tos, segment);
         let message = match control.bytes() {
             [] => message,
             bytes => message.with_control(bytes),
         };
+
         self.socket.sendmsg(&message, 0).map(drop)
     }
 
     /// Sends one datagram or fails immediately, because the core must not wait.
     pub(crate) fn send_now(&self, to: impl Into<UdpEnds>, datagram: &[u8]) -> io::Result<()> {
         let to = to.into();
-        let run = Run {
-            bytes: datagram,
-            stride: datagram.len(),
-            tos: 0,
-        };
-        self.try_send(&SockAddr::from(to.to), to, run)
+        self.try_send(&SockAddr::from(to.to), to, Run::of_one(datagram))
     }
 
     /// Reads received datagrams.
@@ -263,7 +273,7 @@ fn unbound(addr: SocketAddr) -> io::Result<Socket> {
 }
 
 /// Whether both sockets are in the same network namespace.
-fn is_beside(one: &Socket, other: &Socket) -> bool {
+fn share_namespace(one: &Socket, other: &Socket) -> bool {
     let home = sys::namespace_of(other.as_fd(), NamespaceOf::Socket);
     home.is_ok_and(|home| lives_in(one.as_fd(), NamespaceOf::Socket, home.as_fd()))
 }
@@ -283,10 +293,10 @@ fn is_bound_to(socket: &Socket, addr: SocketAddr) -> bool {
 }
 
 /// Sets the buffer size, beyond the system's limit if that is allowed (CAP_NET_ADMIN).
-fn grow(socket: &Socket, force: libc::c_int, polite: fn(&Socket, usize) -> io::Result<()>) {
+fn grow(socket: &Socket, force: libc::c_int, fallback: fn(&Socket, usize) -> io::Result<()>) {
     if sys::set_option(socket.as_fd(), libc::SOL_SOCKET, force, SOCKET_BUFFER).is_err() {
         // With a smaller buffer, only bursts lose more datagrams.
-        let _ = polite(socket, SOCKET_BUFFER as usize);
+        let _ = fallback(socket, SOCKET_BUFFER as usize);
     }
 }
 

@@ -12,6 +12,7 @@ fn request(name: &str) -> io::Result<libc::ifreq> {
     if name.is_empty() || name.len() >= libc::IFNAMSIZ || name.contains('\0') {
         return Err(io::Error::from(io::ErrorKind::InvalidInput));
     }
+
     for (to, from) in request.ifr_name.iter_mut().zip(name.bytes()) {
         *to = from as libc::c_char;
     }
@@ -91,14 +92,16 @@ pub(crate) fn tap_kind(fd: BorrowedFd<'_>, name: &str) -> Option<TapKind> {
     let mut found = request(name).ok()?;
     let wanted = found.ifr_name;
     ioctl_request(fd, libc::TUNGETIFF, &mut found).ok()?;
+    if found.ifr_name != wanted {
+        return None;
+    }
+
     // SAFETY: the preceding call has set this member of the union.
     let flags = libc::c_int::from(unsafe { found.ifr_ifru.ifru_flags });
     // Any other flag, such as that of a detached queue, means another kind.
-    let kinds = [TapKind::OneQueue, TapKind::ManyQueues];
-    let kind = kinds
+    [TapKind::OneQueue, TapKind::ManyQueues]
         .into_iter()
-        .find(|kind| flags & !libc::IFF_PERSIST == kind.flags());
-    kind.filter(|_| found.ifr_name == wanted)
+        .find(|kind| flags & !libc::IFF_PERSIST == kind.flags())
 }
 
 /// Returns the network namespace of a TAP or a socket.
@@ -107,6 +110,7 @@ pub(crate) fn namespace_of(fd: BorrowedFd<'_>, of: NamespaceOf) -> io::Result<Ow
         NamespaceOf::Tap => TUNGETDEVNETNS,
         NamespaceOf::Socket => SIOCGSKNS,
     };
+
     // SAFETY: neither request takes an argument.
     let namespace = check(unsafe { libc::ioctl(fd.as_raw_fd(), what) })?;
     // SAFETY: the call succeeded, so the descriptor is open, and nothing else owns it.
@@ -159,6 +163,7 @@ pub(crate) fn set_mac(socket: BorrowedFd<'_>, name: &str, mac: [u8; 6]) -> io::R
     for (to, from) in address.sa_data.iter_mut().zip(mac) {
         *to = from as libc::c_char;
     }
+
     request.ifr_ifru.ifru_hwaddr = address;
     ioctl_request(socket, libc::SIOCSIFHWADDR as libc::Ioctl, &mut request)
 }
@@ -199,10 +204,12 @@ pub(crate) fn has_carrier(socket: BorrowedFd<'_>, name: &str) -> io::Result<bool
         cmd: u32,
         data: u32,
     }
+
     let mut link = Value {
         cmd: ETHTOOL_GLINK,
         data: 0,
     };
+
     let mut request = request(name)?;
     request.ifr_ifru.ifru_data = std::ptr::from_mut(&mut link).cast();
     ioctl_request(socket, libc::SIOCETHTOOL as libc::Ioctl, &mut request)?;
@@ -270,6 +277,7 @@ fn wait<const N: usize>(
         events,
         revents: 0,
     });
+
     // SAFETY: `polled` is an array of N entries and outlives the call.
     let result = unsafe { libc::poll(polled.as_mut_ptr(), N as libc::nfds_t, timeout) };
     match check(result) {
@@ -305,6 +313,7 @@ pub(crate) fn option(
 ) -> io::Result<libc::c_int> {
     let mut value: libc::c_int = 0;
     let mut length = size_of::<libc::c_int>() as libc::socklen_t;
+
     // SAFETY: the kernel writes at most `length` bytes, the size of an int, and both variables
     // outlive the call.
     let result = unsafe {
@@ -361,12 +370,14 @@ pub(crate) fn packet_socket(ether_type: u16, device: u32) -> io::Result<OwnedFd>
     let fd = check(unsafe { libc::socket(libc::AF_PACKET, kind, 0) })?;
     // SAFETY: the call succeeded, so `fd` is open, and nothing else owns it.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+
     // SAFETY: `sockaddr_ll` is plain data, and zero is a valid value.
     let mut address: libc::sockaddr_ll = unsafe { std::mem::zeroed() };
     address.sll_family = libc::AF_PACKET as libc::c_ushort;
     address.sll_protocol = ether_type.to_be();
     address.sll_ifindex =
         libc::c_int::try_from(device).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
+
     // SAFETY: the kernel reads one `sockaddr_ll`, which outlives the call.
     let result = unsafe {
         libc::bind(
@@ -380,15 +391,16 @@ pub(crate) fn packet_socket(ether_type: u16, device: u32) -> io::Result<OwnedFd>
 
 /// Removes the remote address of a connected datagram socket.
 pub(crate) fn disconnect(socket: BorrowedFd<'_>) -> io::Result<()> {
-    let nobody = libc::sockaddr {
+    let unspecified = libc::sockaddr {
         sa_family: libc::AF_UNSPEC as libc::sa_family_t,
         sa_data: [0; 14],
     };
+
     // SAFETY: the kernel reads one `sockaddr`, which outlives the call.
     let result = unsafe {
         libc::connect(
             socket.as_raw_fd(),
-            std::ptr::from_ref(&nobody),
+            std::ptr::from_ref(&unspecified),
             size_of::<libc::sockaddr>() as libc::socklen_t,
         )
     };

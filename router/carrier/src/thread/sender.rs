@@ -37,18 +37,21 @@ impl<'a> Sender<'a> {
 
     /// Returns the milliseconds until there is work even if nothing arrives.
     pub(crate) fn timeout(&self) -> Option<i32> {
-        match self.bulk.is_empty() {
-            true => self.outbound.has_waiting().then_some(WAITING_TICK),
-            false => Some(0),
+        if !self.bulk.is_empty() {
+            return Some(0);
         }
+        self.outbound.has_waiting().then_some(WAITING_TICK)
     }
 
     /// Sends the frames in these queues of the TAP. Fails if the TAP is gone.
     pub(crate) fn round(&mut self, queues: impl IntoIterator<Item = usize>) -> io::Result<()> {
-        let (table, shared, underlay) = (self.shared.table(), self.shared, self.underlay);
+        let shared = self.shared;
+        let underlay = self.underlay;
+        let table = shared.table();
         if self.outbound.has_waiting() {
             self.outbound.release_waiting(&table, shared, underlay);
         }
+
         let result = queues
             .into_iter()
             .try_for_each(|queue| self.read(&table, queue));
@@ -57,13 +60,19 @@ impl<'a> Sender<'a> {
             None if shared.threads.is_single() => self.bulk.shrink(),
             None => {}
         }
+
         self.outbound.flush(&table, shared, underlay);
         result
     }
 
     /// Sends all frames that were read, before another thread or daemon reads the next ones.
     pub(crate) fn drain(&mut self) {
-        while !self.bulk.is_empty() && self.round(None).is_ok() {}
+        while !self.bulk.is_empty() {
+            let round = self.round(None);
+            if round.is_err() {
+                break;
+            }
+        }
     }
 
     fn read(&mut self, table: &Table, queue: usize) -> io::Result<()> {
@@ -71,15 +80,16 @@ impl<'a> Sender<'a> {
             let Some(buffer) = self.bulk.buffer() else {
                 break;
             };
-            match self.tap.read(queue, buffer).map(|len| self.bulk.push(len)) {
-                Ok(Some(frame)) => {
-                    self.outbound
-                        .handle_frame(table, self.shared, self.underlay, frame)
-                }
-                Ok(None) => {}
+            let len = match self.tap.read(queue, buffer) {
+                Ok(len) => len,
                 Err(err) if err.kind() == io::ErrorKind::WouldBlock => break,
-                Err(err) if err.kind() == io::ErrorKind::Interrupted => {}
+                Err(err) if err.kind() == io::ErrorKind::Interrupted => continue,
                 Err(err) => return Err(err),
+            };
+
+            if let Some(frame) = self.bulk.push(len) {
+                self.outbound
+                    .handle_frame(table, self.shared, self.underlay, frame);
             }
         }
         Ok(())

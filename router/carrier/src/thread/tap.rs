@@ -48,6 +48,7 @@ impl Tap {
             .filter(|fd| sys::tap_kind(fd.as_fd(), name).is_some())
             .filter(|fd| lives_in(fd.as_fd(), NamespaceOf::Tap, netns.as_fd()));
         let given = given.map(File::from).collect();
+
         // A separate thread enters the namespace, so that the caller stays in its own. Opening the
         // device outside would silently create a second one there.
         std::thread::scope(|scope| {
@@ -88,21 +89,24 @@ impl Tap {
 
     /// Duplicates the descriptors of all queues.
     pub(crate) fn descriptors(&self) -> io::Result<Vec<OwnedFd>> {
-        let again = |queue: &File| queue.as_fd().try_clone_to_owned();
-        self.queues.iter().map(again).collect()
+        self.queues
+            .iter()
+            .map(|queue| queue.as_fd().try_clone_to_owned())
+            .collect()
     }
 
     /// Tells the kernel which offloads weft supports. Those that the kernel does not support are
     /// switched off.
     pub(crate) fn use_offloads(&self, offloads: &Offloads) -> Result<(), CarrierError> {
-        // In this order, the newest offloads go first, and none goes before those that depend on
-        // it.
+        // The newest offloads are switched off first. Checksums are last, because the others need
+        // them.
         for absent in [Offload::Uso, Offload::Tso, Offload::Csum] {
             if sys::set_offloads(self.queue(0), flags(offloads)).is_ok() {
                 return Ok(());
             }
             offloads.step_down(absent, OffloadState::Absent);
         }
+
         sys::set_offloads(self.queue(0), 0).map_err(|source| CarrierError::Tap {
             name: layout::UDP_CARRIER.to_owned(),
             step: "offloads",
@@ -119,6 +123,7 @@ fn flags(offloads: &Offloads) -> libc::c_uint {
         (Offload::Tso, tso),
         (Offload::Uso, libc::TUN_F_USO4 | libc::TUN_F_USO6),
     ];
+
     let used = all
         .into_iter()
         .filter(|(offload, _)| offloads.is_on(*offload));
@@ -135,6 +140,7 @@ fn open_here(name: &str, mtu: u32, queues: usize, given: Vec<File>) -> Result<Ta
     };
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None).map_err(failed("socket"))?;
     let socket = socket.as_fd();
+
     let queues = if given.is_empty() {
         let first = open_tun().map_err(CarrierError::NoTun)?;
         take_over(&first, socket, name, TapKind::of(queues))
@@ -146,6 +152,7 @@ fn open_here(name: &str, mtu: u32, queues: usize, given: Vec<File>) -> Result<Ta
     let tap = Tap {
         queues: queues.map_err(failed("attach"))?,
     };
+
     sys::set_persistent(tap.queue(0), true).map_err(failed("make persistent"))?;
     sys::set_vnet_length(tap.queue(0), VNET_LEN as libc::c_int).map_err(failed("header length"))?;
     // Setting a MAC, even the same one, makes the kernel delete all neighbours.
@@ -153,23 +160,27 @@ fn open_here(name: &str, mtu: u32, queues: usize, given: Vec<File>) -> Result<Ta
         sys::set_mac(socket, name, UDP_CARRIER_MAC).map_err(failed("MAC"))?;
     }
     sys::set_mtu(socket, name, mtu).map_err(failed("MTU"))?;
+
     sys::set_up(socket, name).map_err(failed("up"))?;
     // Until the device runs, which takes a moment, the kernel drops packets for it.
-    until(|| sys::is_running(socket, name)).map_err(failed("run"))?;
+    wait_until(|| sys::is_running(socket, name)).map_err(failed("run"))?;
     Ok(tap)
 }
 
 /// Creates the TAP of a WireGuard device in the calling thread's namespace. It exists until the
 /// file is closed.
 pub(crate) fn create_for_device(name: &str) -> io::Result<File> {
-    let (tap, socket) = (open_tun()?, Socket::new(Domain::IPV4, Type::DGRAM, None)?);
+    let tap = open_tun()?;
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
+
     sys::set_vnet_length(tap.as_fd(), VNET_LEN as libc::c_int)?;
     sys::set_offloads(tap.as_fd(), flags(&Offloads::new(&[Offload::Uso])))?;
     sys::set_mac(socket.as_fd(), name, layout::GATEWAY_MAC)?;
     sys::set_mtu(socket.as_fd(), name, layout::WIREGUARD_MTU.into())?;
+
     sys::set_up(socket.as_fd(), name)?;
-    until(|| sys::is_running(socket.as_fd(), name))?;
+    wait_until(|| sys::is_running(socket.as_fd(), name))?;
     Ok(tap)
 }
 
@@ -185,11 +196,12 @@ fn open_tun() -> io::Result<File> {
 /// process reads the device, because a daemon that is shutting down could otherwise swallow
 /// packets. A device of the other kind is replaced.
 fn take_over(tun: &File, socket: BorrowedFd<'_>, name: &str, kind: TapKind) -> io::Result<()> {
-    until(|| {
+    wait_until(|| {
         // This fails if there is no such device.
         if sys::has_carrier(socket, name).unwrap_or(false) {
             return Ok(false);
         }
+
         match sys::attach_tap(tun.as_fd(), name, kind) {
             Ok(()) => Ok(true),
             Err(err) if err.kind() == io::ErrorKind::ResourceBusy => Ok(false),
@@ -218,7 +230,7 @@ fn with_further(mut queues: Vec<File>, name: &str, wanted: usize) -> io::Result<
 }
 
 /// Repeats `done` until it returns true, for at most [`TIMEOUT`].
-fn until(mut done: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
+fn wait_until(mut done: impl FnMut() -> io::Result<bool>) -> io::Result<()> {
     let end = Instant::now() + TIMEOUT;
     while !done()? {
         if Instant::now() > end {

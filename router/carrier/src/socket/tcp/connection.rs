@@ -38,13 +38,13 @@ pub(crate) struct Connection {
     pub(crate) far: SocketAddr,
     pub(crate) lifetime: Lifetime,
     stream: TcpStream,
-    out: Mutex<Out>,
+    queue: Mutex<SendQueue>,
     is_connected: AtomicBool,
     congested: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Out {
+struct SendQueue {
     waiting: VecDeque<u8>,
     backlog: Backlog,
 }
@@ -62,7 +62,7 @@ impl Connection {
             is_connected: (lifetime.origin == Origin::Accepted).into(),
             lifetime,
             stream,
-            out: Mutex::new(Out {
+            queue: Mutex::new(SendQueue {
                 waiting: VecDeque::new(),
                 backlog: Backlog::new(Instant::now()),
             }),
@@ -70,8 +70,8 @@ impl Connection {
         }
     }
 
-    fn out(&self) -> MutexGuard<'_, Out> {
-        self.out.lock().unwrap_or_else(PoisonError::into_inner)
+    fn queue(&self) -> MutexGuard<'_, SendQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn is_connected(&self) -> bool {
@@ -88,22 +88,27 @@ impl Connection {
         let framed = frames::with_headers(run)
             .ok_or_else(|| io::Error::from_raw_os_error(libc::EMSGSIZE))?;
         let bytes = frames::length(run);
-        let mut out = self.out();
-        if out.waiting.len() + bytes > MAX_WAITING {
+
+        let mut queue = self.queue();
+        if queue.waiting.len() + bytes > MAX_WAITING {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         for (head, datagram) in framed {
-            out.waiting.extend(&head);
-            out.waiting.extend(datagram);
+            queue.waiting.extend(&head);
+            queue.waiting.extend(datagram);
         }
         if !self.is_connected() {
             return Ok(());
         }
+
         // The reader notices if the connection is broken.
-        let result = out.flush(&self.stream);
-        let waiting = out.waiting.len() as u64;
-        let unsent = || waiting + sys::not_sent(self.stream.as_fd()).unwrap_or(0);
-        if out.backlog.on_sent(Instant::now(), bytes, unsent) {
+        let result = queue.flush(&self.stream);
+
+        let waiting = queue.waiting.len() as u64;
+        let is_congested = queue.backlog.on_sent(Instant::now(), bytes, || {
+            waiting + sys::not_sent(self.stream.as_fd()).unwrap_or(0)
+        });
+        if is_congested {
             self.congested.store(true, Ordering::Relaxed);
         }
         result
@@ -121,7 +126,8 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        self.out().flush(&self.stream)
+
+        self.queue().flush(&self.stream)
     }
 
     /// Reads received data. Returns zero at the end of the stream.
@@ -133,16 +139,17 @@ impl Connection {
     /// that the kernel keeps no state for it.
     pub(crate) fn close(&self, registry: &Registry) {
         if self.lifetime.is_stranger() {
-            drop(SockRef::from(&self.stream).set_linger(Some(Duration::ZERO)))
+            let _ = SockRef::from(&self.stream).set_linger(Some(Duration::ZERO));
         } else {
-            drop(self.stream.shutdown(Shutdown::Both))
+            let _ = self.stream.shutdown(Shutdown::Both);
         }
+
         let _ = registry.deregister(&mut SourceFd(&self.stream.as_raw_fd()));
-        self.out().waiting = VecDeque::new();
+        self.queue().waiting = VecDeque::new();
     }
 }
 
-impl Out {
+impl SendQueue {
     fn flush(&mut self, mut stream: &TcpStream) -> io::Result<()> {
         while !self.waiting.is_empty() {
             match stream.write(self.waiting.as_slices().0) {

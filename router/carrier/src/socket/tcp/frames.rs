@@ -15,6 +15,7 @@ pub(crate) fn first(bytes: &[u8]) -> Result<Option<usize>, InvalidLength> {
     let Some(head) = bytes.first_chunk::<STREAM_HEAD>() else {
         return Ok(None);
     };
+
     let len = usize::from(u16::from_be_bytes(*head));
     match len {
         0 => Err(InvalidLength),

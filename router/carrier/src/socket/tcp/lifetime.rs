@@ -30,7 +30,7 @@ pub(crate) struct Lifetime {
     pub(crate) origin: Origin,
     until: AtomicU64,
     is_proven: AtomicBool,
-    bucket: AtomicU32,
+    checks_left: AtomicU32,
 }
 
 impl Lifetime {
@@ -39,7 +39,7 @@ impl Lifetime {
             origin,
             until: until.into(),
             is_proven: false.into(),
-            bucket: BUDGET.into(),
+            checks_left: BUDGET.into(),
         }
     }
 
@@ -54,7 +54,7 @@ impl Lifetime {
     /// Must be called when the core has sent something through the connection.
     pub(crate) fn on_answered(&self, now: u64) {
         self.until.fetch_max(now + ANSWERED_MS, Ordering::Relaxed);
-        self.bucket.store(BUDGET, Ordering::Relaxed);
+        self.checks_left.store(BUDGET, Ordering::Relaxed);
     }
 
     /// Must be called when an authentic datagram has arrived.
@@ -63,15 +63,17 @@ impl Lifetime {
         self.is_proven.store(true, Ordering::Relaxed);
     }
 
-    /// Whether another datagram may be checked.
+    /// Counts a datagram against the budget. Returns whether it may be checked.
     pub(crate) fn may_check(&self) -> bool {
         if self.is_proven() {
             return true;
         }
-        let one_less = |left: u32| left.checked_sub(1);
-        let relaxed = Ordering::Relaxed;
-        let taken = self.bucket.fetch_update(relaxed, relaxed, one_less);
-        taken.is_ok()
+
+        self.checks_left
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+                left.checked_sub(1)
+            })
+            .is_ok()
     }
 
     pub(crate) fn is_proven(&self) -> bool {
@@ -100,11 +102,11 @@ pub(crate) fn displaced(strangers: &[(usize, IpAddr)], from: IpAddr) -> Option<u
     if oldest.is_some() && of_source.count() + 1 >= MAX_OF_SOURCE {
         return oldest.map(|(token, _)| *token);
     }
-    let is_full = strangers.len() >= MAX_STRANGERS;
-    strangers
-        .first()
-        .filter(|_| is_full)
-        .map(|(token, _)| *token)
+
+    if strangers.len() < MAX_STRANGERS {
+        return None;
+    }
+    strangers.first().map(|(token, _)| *token)
 }
 
 fn source(ip: IpAddr) -> u128 {
