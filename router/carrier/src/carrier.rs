@@ -17,6 +17,7 @@ use crate::packet::run::Run;
 use crate::path::group::GroupSender;
 use crate::path::shared::{CarrierEvent, Shared};
 use crate::path::table::{PeerTable, States, Table};
+use crate::socket::BindAddresses;
 use crate::socket::id::{Family, Share, SocketId};
 use crate::socket::readiness::{Readiness, Source};
 use crate::socket::source_ports::MAX_SOURCE_PORTS;
@@ -83,7 +84,7 @@ impl CarrierConfig {
     }
 }
 
-/// More queues bring nothing, because the kernel's own paths are the limit then.
+/// Maximum number of TAP queues. With more, the kernel's own paths limit the throughput.
 pub const MAX_QUEUES: u8 = 8;
 
 struct Worker {
@@ -118,15 +119,21 @@ impl Carrier {
         events: Box<dyn Fn(CarrierEvent) + Send + Sync>,
     ) -> Result<Self, CarrierError> {
         let Descriptors { taps, v4, v6, tcp } = config.given;
-        let addresses = (config.bind_v4, config.bind_v6);
+        let addresses = BindAddresses {
+            v4: config.bind_v4,
+            v6: config.bind_v6,
+        };
         let (streams, poll) = Streams::open(config.tcp_port, addresses, tcp)?;
-        let mut underlay = Underlay::bind(config.port, addresses, (v4, v6), streams)?;
+        let mut underlay = Underlay::bind(config.port, addresses, v4, v6, streams)?;
         underlay.open_source_ports(config.source_ports.min(MAX_SOURCE_PORTS), addresses)?;
+
         let queues = usize::from(config.queues.clamp(1, MAX_QUEUES));
         let tap = Tap::open(&config.netns, &config.tap_name, config.mtu, queues, taps)?;
+
         let offloads = Offloads::new(&config.no_offload);
         underlay.use_offloads(&offloads);
         tap.use_offloads(&offloads)?;
+
         let shared = Shared::new(events, config.dscp, offloads)
             .with_further_ports(underlay.further_source_ports());
         let mut carrier = Self {
@@ -153,15 +160,18 @@ impl Carrier {
     }
 
     fn spawn_threads(&mut self, poll: mio::Poll) -> Result<(), CarrierError> {
-        let (tap, underlay) = (self.tap.clone(), self.underlay.clone());
+        let tap = self.tap.clone();
+        let underlay = self.underlay.clone();
         self.spawn("weft-tcp", move |shared, waker| {
             stream_loop(shared, &tap, &underlay, poll, waker);
         })?;
+
         for source in 1..=self.underlay.further_source_ports() {
             for family in Family::ALL {
-                self.spawn_further(family, source)?;
+                self.spawn_further_receiver(family, source)?;
             }
         }
+
         // The descriptors that the first sender waits for in single-thread mode.
         let all = Arc::new(Readiness::new().map_err(CarrierError::Threads)?);
         let mut helpers = Helpers::default();
@@ -177,17 +187,20 @@ impl Carrier {
                 .receivers
                 .extend(self.spawn_receivers(family, &all)?);
         }
-        let (tap, underlay) = (self.tap.clone(), self.underlay.clone());
-        self.spawn_reader("weft-send", all, move |shared, reader| {
-            send_loop(shared, &tap, &underlay, &helpers, reader);
+
+        let tap = self.tap.clone();
+        let underlay = self.underlay.clone();
+        self.spawn_reader("weft-send", all, move |shared, readiness, waker| {
+            send_loop(shared, &tap, &underlay, &helpers, readiness, waker);
         })?;
         Ok(())
     }
 
     fn spawn_further_sender(&mut self, queue: usize) -> Result<Arc<Waker>, CarrierError> {
-        let (tap, underlay) = (self.tap.clone(), self.underlay.clone());
+        let tap = self.tap.clone();
+        let underlay = self.underlay.clone();
         self.spawn("weft-send", move |shared, waker| {
-            send_further(shared, (&tap, queue), &underlay, waker);
+            send_further(shared, &tap, queue, &underlay, waker);
         })
     }
 
@@ -201,16 +214,24 @@ impl Carrier {
         if self.underlay.socket(family, 0).is_none() {
             return Ok(Vec::new());
         }
-        self.have_read(Share::whole(family), all)?;
-        let of = self.tap.queues() as u32;
-        let shares = (0..of).map(|nth| Share { family, nth, of });
+
+        self.watch_sockets(Share::whole(family), all)?;
+
+        let readers = self.tap.queues() as u32;
+        let shares = (0..readers).map(|index| Share {
+            family,
+            index,
+            readers,
+        });
         shares.map(|share| self.spawn_receiver(share)).collect()
     }
 
-    /// Adds these sockets to those that the threads with `readiness` wait for.
-    fn have_read(&self, share: Share, readiness: &Arc<Readiness>) -> Result<(), CarrierError> {
+    /// Adds the sockets of `share` to `readiness`, including sockets that are opened later.
+    fn watch_sockets(&self, share: Share, readiness: &Arc<Readiness>) -> Result<(), CarrierError> {
         let main = SocketId::main(share.family);
-        if let Some(socket) = self.underlay.guard(main).filter(|_| share.has(main)) {
+        if share.has(main)
+            && let Some(socket) = self.underlay.socket_by_id(main)
+        {
             readiness
                 .add(&*socket, Source::Socket(main))
                 .map_err(CarrierError::Threads)?;
@@ -220,14 +241,17 @@ impl Carrier {
     }
 
     fn spawn_receiver(&mut self, share: Share) -> Result<Receiver, CarrierError> {
-        let own = Arc::new(Readiness::new().map_err(CarrierError::Threads)?);
-        self.have_read(share, &own)?;
-        let (tap, underlay) = (self.tap.clone(), self.underlay.clone());
+        let readiness = Arc::new(Readiness::new().map_err(CarrierError::Threads)?);
+        self.watch_sockets(share, &readiness)?;
+
+        let tap = self.tap.clone();
+        let underlay = self.underlay.clone();
         let reception = Arc::new(Mutex::new(Reception::new(&self.shared)));
         let shared_with_sender = reception.clone();
         let name = receiver_name(share.family);
-        let waker = self.spawn_reader(name, own, move |shared, reader| {
-            receive_loop(shared, &tap, &underlay, &reception, reader);
+
+        let waker = self.spawn_reader(name, readiness, move |shared, readiness, waker| {
+            receive_loop(shared, &tap, &underlay, &reception, readiness, waker);
         })?;
         Ok(Receiver {
             share,
@@ -237,11 +261,13 @@ impl Carrier {
     }
 
     /// Starts the reader of an additional source port, if the host has that IP version.
-    fn spawn_further(&mut self, family: Family, source: u8) -> Result<(), CarrierError> {
+    fn spawn_further_receiver(&mut self, family: Family, source: u8) -> Result<(), CarrierError> {
         if self.underlay.socket(family, source).is_none() {
             return Ok(());
         }
-        let (tap, underlay) = (self.tap.clone(), self.underlay.clone());
+
+        let tap = self.tap.clone();
+        let underlay = self.underlay.clone();
         let reception = Mutex::new(Reception::new(&self.shared));
         self.spawn(receiver_name(family), move |shared, waker| {
             if let Some(socket) = underlay.socket(family, source) {
@@ -256,10 +282,10 @@ impl Carrier {
         &mut self,
         name: &str,
         readiness: Arc<Readiness>,
-        work: impl FnOnce(&Shared, (&Readiness, &Waker)) + Send + 'static,
+        work: impl FnOnce(&Shared, &Readiness, &Waker) + Send + 'static,
     ) -> Result<Arc<Waker>, CarrierError> {
         let own = readiness.clone();
-        let waker = self.spawn(name, move |shared, waker| work(shared, (&own, waker)))?;
+        let waker = self.spawn(name, move |shared, waker| work(shared, &own, waker))?;
         readiness
             .add(&*waker, Source::Waker)
             .map_err(CarrierError::Threads)?;
@@ -272,11 +298,13 @@ impl Carrier {
         work: impl FnOnce(&Shared, &Waker) + Send + 'static,
     ) -> Result<Arc<Waker>, CarrierError> {
         let waker = Arc::new(Waker::new().map_err(CarrierError::Threads)?);
-        let (shared, own_waker) = (self.shared.clone(), waker.clone());
+        let shared = self.shared.clone();
+        let own_waker = waker.clone();
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(move || work(&shared, &own_waker))
             .map_err(CarrierError::Threads)?;
+
         let worker = Worker {
             thread,
             waker: waker.clone(),
@@ -292,6 +320,7 @@ impl Carrier {
         // Under the lock, so that the newest table is stored last.
         self.shared.set_table(table);
         drop(states);
+
         self.shared.has_table.store(true, Ordering::Release);
         self.wake();
         self.reconcile_peer_sockets(false);

@@ -23,7 +23,7 @@ use crate::packet::run::{Run, Sent};
 use crate::packet::segment::{addresses, fill_v4_checksum};
 use crate::packet::vnet::{ETHERNET_LEN, GSO_NONE, GSO_TCPV4, NEEDS_CSUM, VnetHeader};
 use crate::path::batch::Wire;
-use crate::path::inbound::Inbound;
+use crate::path::inbound::{Inbound, Outer};
 use crate::path::outbound::Outbound;
 use crate::path::route::Destination;
 use crate::path::shared::Shared;
@@ -146,7 +146,7 @@ impl Path {
             len: bytes.len(),
         };
         let (shared, table, inbound) = &mut self.far;
-        let from = (NEAR, NOT_ECT);
+        let from = Outer::new(NEAR, NOT_ECT);
         inbound.set_room(bytes.len());
         bytes.resize(bytes.len() + MAX_WHOLE, 0);
         inbound.handle_datagram(table, shared, &Memory::default(), &mut bytes, span, from);
@@ -197,7 +197,7 @@ impl Path {
             bytes.resize(received + self.wire.spans.borrow().len() * MAX_WHOLE, 0);
         }
         for span in self.wire.spans.borrow().iter() {
-            let from = (NEAR, NOT_ECT);
+            let from = Outer::new(NEAR, NOT_ECT);
             inbound.handle_datagram(table, shared, &Memory::default(), &mut bytes, *span, from);
         }
         inbound.flush(table, &bytes, |frame| {

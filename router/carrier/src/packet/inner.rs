@@ -80,6 +80,7 @@ fn parse_v4(packet: &[u8]) -> Option<Inner> {
     if header < 20 {
         return None;
     }
+
     // More fragments, or an offset.
     let fragment = u16::from_be_bytes([b[6], b[7]]) & 0x3fff != 0;
     Some(Inner {
@@ -97,15 +98,10 @@ fn parse_v4(packet: &[u8]) -> Option<Inner> {
 
 fn parse_v6(packet: &[u8]) -> Option<Inner> {
     let b = packet.first_chunk::<40>()?;
-    let address = |at: usize| {
-        let mut bytes = [0; 16];
-        bytes.copy_from_slice(&b[at..at + 16]);
-        Ipv6Addr::from(bytes)
-    };
     Some(Inner {
         addresses: Addresses::V6 {
-            src: address(8),
-            dst: address(24),
+            src: Ipv6Addr::from(*b[8..].first_chunk::<16>()?),
+            dst: Ipv6Addr::from(*b[24..].first_chunk::<16>()?),
         },
         protocol: b[6],
         transport: 40,
@@ -132,8 +128,8 @@ fn is_routable4(ip: Ipv4Addr) -> bool {
 }
 
 fn is_routable6(ip: Ipv6Addr) -> bool {
-    let bound = ip.is_unspecified() || ip.is_loopback() || ip.is_unicast_link_local();
-    !(bound || ip.is_multicast() || ip.to_ipv4_mapped().is_some())
+    let is_local = ip.is_unspecified() || ip.is_loopback() || ip.is_unicast_link_local();
+    !(is_local || ip.is_multicast() || ip.to_ipv4_mapped().is_some())
 }
 
 /// Overlay addresses that a peer owns.
@@ -153,7 +149,7 @@ impl Sources {
         Self { ranges }
     }
 
-    pub(crate) fn hold(&self, ip: Ipv4Addr) -> bool {
+    pub(crate) fn contains(&self, ip: Ipv4Addr) -> bool {
         let ip = u32::from(ip);
         let after = self.ranges.partition_point(|(first, _)| *first <= ip);
         after > 0 && ip <= self.ranges[after - 1].1
@@ -175,14 +171,15 @@ pub(crate) fn police(
     if !inner.addresses.are_routable() {
         return Err(Dropped::NotRoutable);
     }
-    let own = match inner.addresses {
-        Addresses::V4 { src, .. } => !plan.range.contains(&src) || sources.hold(src),
+
+    let is_allowed = match inner.addresses {
+        Addresses::V4 { src, .. } => !plan.range.contains(&src) || sources.contains(src),
         Addresses::V6 { src, .. } => {
             !src.octets().starts_with(&plan.ula)
-                || plan.v4_of(src).is_some_and(|ip| sources.hold(ip))
+                || plan.v4_of(src).is_some_and(|ip| sources.contains(ip))
         }
     };
-    if own {
+    if is_allowed {
         Ok(inner)
     } else {
         Err(Dropped::ForeignSource)
@@ -333,7 +330,7 @@ pub(crate) mod tests {
             }
             let sources = Sources::new(&apart);
             for ip in probes.into_iter().map(Ipv4Addr::from).chain(apart.iter().map(|n| n.broadcast())) {
-                prop_assert_eq!(sources.hold(ip), apart.iter().any(|n| n.contains(&ip)));
+                prop_assert_eq!(sources.contains(ip), apart.iter().any(|n| n.contains(&ip)));
             }
         }
     }

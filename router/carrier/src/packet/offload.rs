@@ -78,6 +78,7 @@ impl Offloads {
         if self.is_on(offload) {
             self.0[offload as usize].set(why);
         }
+
         // Super-packets need incomplete checksums.
         if offload == Offload::Csum {
             self.step_down(Offload::Tso, why);
@@ -107,11 +108,11 @@ impl Offloads {
 }
 
 /// Number of merged datagrams needed for a decision.
-const ENOUGH: u32 = 256;
+const MIN_SAMPLES: u32 = 256;
 
-/// Time until GRO is tried again. It doubles with each failure, up to [`LONGEST_PAUSE`].
+/// Time until GRO is tried again. It doubles with each failure, up to [`MAX_PAUSE`].
 const PAUSE: Duration = Duration::from_secs(60);
-const LONGEST_PAUSE: Duration = Duration::from_secs(3600);
+const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
 /// Watches whether datagrams merged by the kernel (GRO) are still authentic. If most are not, GRO
 /// is switched off, which only costs speed. It is tried again later, because another network card
@@ -123,7 +124,7 @@ pub(crate) struct GroWatch {
     /// How long GRO will be off next time.
     pause: Duration,
     /// When to try again, while GRO is off.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 impl Default for GroWatch {
@@ -132,38 +133,40 @@ impl Default for GroWatch {
             authentic: 0,
             forged: 0,
             pause: PAUSE,
-            again: None,
+            retry_at: None,
         }
     }
 }
 
 impl GroWatch {
     /// Counts merged datagrams. Returns true when GRO should be switched off.
-    pub(crate) fn is_broken(&mut self, authentic: u32, forged: u32) -> bool {
+    pub(crate) fn record(&mut self, authentic: u32, forged: u32) -> bool {
         self.authentic += authentic;
         self.forged += forged;
-        if self.authentic + self.forged < ENOUGH {
+        if self.authentic + self.forged < MIN_SAMPLES {
             return false;
         }
+
         let broken = self.forged > self.authentic;
         if !broken {
             self.pause = PAUSE;
         }
-        (self.authentic, self.forged) = (0, 0);
+        self.authentic = 0;
+        self.forged = 0;
         broken
     }
 
     /// Must be called when GRO was switched off.
-    pub(crate) fn rest(&mut self, now: Instant) {
-        self.again = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(LONGEST_PAUSE);
+    pub(crate) fn schedule_retry(&mut self, now: Instant) {
+        self.retry_at = Some(now + self.pause);
+        self.pause = (self.pause * 2).min(MAX_PAUSE);
     }
 
     /// Whether it is time to try again. Returns true once. The clock is only read while GRO is off.
-    pub(crate) fn is_rested(&mut self, now: impl FnOnce() -> Instant) -> bool {
-        let is_due = self.again.is_some_and(|again| again <= now());
+    pub(crate) fn take_retry(&mut self, now: impl FnOnce() -> Instant) -> bool {
+        let is_due = self.retry_at.is_some_and(|at| at <= now());
         if is_due {
-            self.again = None;
+            self.retry_at = None;
         }
         is_due
     }
@@ -196,19 +199,19 @@ mod tests {
     #[test]
     fn failed_gro_is_retried_ever_more_rarely_until_it_works() {
         let (mut watch, start) = (GroWatch::default(), Instant::now());
-        assert!(!watch.is_rested(|| panic!("GRO has not failed")));
+        assert!(!watch.take_retry(|| panic!("GRO has not failed")));
         let mut pauses = Vec::new();
         for _ in 0..8 {
-            assert!(watch.is_broken(0, ENOUGH));
-            watch.rest(start);
-            let pause = (1..).find(|s| watch.is_rested(|| start + Duration::from_secs(*s)));
-            assert!(!watch.is_rested(|| panic!("a retry is in progress")));
+            assert!(watch.record(0, MIN_SAMPLES));
+            watch.schedule_retry(start);
+            let pause = (1..).find(|s| watch.take_retry(|| start + Duration::from_secs(*s)));
+            assert!(!watch.take_retry(|| panic!("a retry is in progress")));
             pauses.push(pause.unwrap());
         }
         assert_eq!(pauses, [60, 120, 240, 480, 960, 1920, 3600, 3600]);
-        assert!(!watch.is_broken(ENOUGH, 0));
-        watch.rest(start);
-        assert!(watch.is_rested(|| start + PAUSE));
+        assert!(!watch.record(MIN_SAMPLES, 0));
+        watch.schedule_retry(start);
+        assert!(watch.take_retry(|| start + PAUSE));
     }
 
     #[test]
@@ -223,7 +226,7 @@ mod tests {
     #[test]
     fn a_few_forged_datagrams_do_not_switch_gro_off() {
         let mut watch = GroWatch::default();
-        assert!(!(0..1000).any(|_| watch.is_broken(10, 3)));
-        assert!((0..100).any(|_| watch.is_broken(1, 7)));
+        assert!(!(0..1000).any(|_| watch.record(10, 3)));
+        assert!((0..100).any(|_| watch.record(1, 7)));
     }
 }

@@ -48,8 +48,9 @@ pub(crate) trait Wire {
 
 /// Returns the maximum number of datagrams in one run to this peer.
 fn max_run(route: Route<'_>, shared: &Shared, wire: &impl Wire) -> usize {
-    let may_be_cut = || shared.offloads.is_on(Offload::Gso) && route.peer.state.gso.is_on();
-    if route.destination.to.tcp().is_some() || may_be_cut() {
+    if route.destination.to.tcp().is_some()
+        || (shared.offloads.is_on(Offload::Gso) && route.peer.state.gso.is_on())
+    {
         wire.max_run(route.destination.to)
     } else {
         1
@@ -102,17 +103,20 @@ impl Packet {
 #[derive(Clone, Copy, Debug)]
 struct Bundle {
     /// Bytes of kind and body so far.
-    frame: usize,
+    frame_len: usize,
     first: Packet,
     load: Load,
 }
 
 pub(crate) struct Batch {
     buffer: Box<[u8]>,
+    /// End of the run in `buffer`.
     end: usize,
+    /// Length of the run's first datagram.
     stride: usize,
     /// Outer traffic class and ECN field of all collected packets.
     tos: u8,
+    /// Number of datagrams in the run.
     count: usize,
     load: Load,
     bundle: Option<Bundle>,
@@ -149,6 +153,7 @@ impl Batch {
             self.flush(route, shared, wire);
             self.tos = packet.tos;
         }
+
         // A bundle is only worthwhile if two packets of this length fit.
         if (len + ITEM_HEAD) * 2 <= route.peer.mtu && len <= MAX_ITEM {
             self.add_to_bundle(route, shared, wire, packet, write);
@@ -156,11 +161,17 @@ impl Batch {
             self.add_fragments(route, shared, wire, packet, write);
         } else {
             self.close_bundle(route, shared, wire);
-            let frame = (packet.kind(), Load::of_one(len));
-            self.add_frame(route, shared, wire, frame, |out| {
-                write(&mut out[..len]);
-                len
-            });
+            self.add_frame(
+                route,
+                shared,
+                wire,
+                packet.kind(),
+                Load::of_one(len),
+                |out| {
+                    write(&mut out[..len]);
+                    len
+                },
+            );
         }
     }
 
@@ -171,7 +182,8 @@ impl Batch {
         route: Route<'_>,
         shared: &Shared,
         wire: &impl Wire,
-        (kind, load): (FrameKind, Load),
+        kind: FrameKind,
+        load: Load,
         write: impl FnOnce(&mut [u8]) -> usize,
     ) {
         let frame = self.end + route.lead() + DATA_HEADER;
@@ -189,20 +201,23 @@ impl Batch {
         write: impl FnOnce(&mut [u8]),
     ) {
         let len = packet.len;
-        let full = |bundle: &Bundle| bundle.frame + ITEM_HEAD + len > 1 + route.peer.mtu;
-        if self.bundle.as_ref().is_some_and(full) {
+        if let Some(bundle) = &self.bundle
+            && bundle.frame_len + ITEM_HEAD + len > 1 + route.peer.mtu
+        {
             self.close_bundle(route, shared, wire);
         }
+
         let bundle = self.bundle.get_or_insert(Bundle {
-            frame: 1,
+            frame_len: 1,
             first: packet,
             load: Load::default(),
         });
-        let item = self.end + route.lead() + DATA_HEADER + bundle.frame;
+        let item = self.end + route.lead() + DATA_HEADER + bundle.frame_len;
         write_head(&mut self.buffer[item..], len, packet.partial);
         let start = item + ITEM_HEAD;
         write(&mut self.buffer[start..start + len]);
-        bundle.frame += ITEM_HEAD + len;
+
+        bundle.frame_len += ITEM_HEAD + len;
         bundle.load.add(Load::of_one(len));
     }
 
@@ -215,6 +230,7 @@ impl Batch {
         write: impl FnOnce(&mut [u8]),
     ) {
         self.close_bundle(route, shared, wire);
+
         let mut whole = [0; MAX_WHOLE];
         let whole = &mut whole[..packet.len];
         write(whole);
@@ -223,9 +239,10 @@ impl Batch {
             number: route.peer.state.fragment_ids.next(),
             partial: packet.partial,
         };
+
+        // The packet is counted once, with its second fragment.
         for (second, load) in [(false, Load::default()), (true, Load::of_one(packet.len))] {
-            let frame = (FrameKind::Fragment, load);
-            self.add_frame(route, shared, wire, frame, |out| {
+            self.add_frame(route, shared, wire, FrameKind::Fragment, load, |out| {
                 fragmented.write(second, out)
             });
         }
@@ -244,7 +261,7 @@ impl Batch {
                 0 => Load::of_one(parts.length()),
                 _ => Load::default(),
             };
-            self.add_frame(route, shared, wire, (FrameKind::Group, load), |out| {
+            self.add_frame(route, shared, wire, FrameKind::Group, load, |out| {
                 parts.write(n, out)
             });
         }
@@ -254,8 +271,9 @@ impl Batch {
         let Some(bundle) = self.bundle.take() else {
             return;
         };
+
         let frame = self.end + route.lead() + DATA_HEADER;
-        let mut len = bundle.frame;
+        let mut len = bundle.frame_len;
         if bundle.load.packets == 1 {
             // A single packet needs no length field.
             self.buffer[frame] = bundle.first.kind() as u8;
@@ -265,6 +283,7 @@ impl Batch {
         } else {
             self.buffer[frame] = FrameKind::Bundle as u8;
         }
+
         self.seal(route, shared, wire, len, bundle.load);
     }
 
@@ -273,17 +292,15 @@ impl Batch {
         route: Route<'_>,
         shared: &Shared,
         wire: &impl Wire,
-        frame: usize,
+        frame_len: usize,
         load: Load,
     ) {
         let room = &mut self.buffer[self.end..];
-        match route.seal(room, frame) {
+        match route.seal(room, frame_len) {
             Ok(len) => self.join_run(route, shared, wire, len, load),
             Err(_) => {
                 shared.count_drop(route.peer, Dropped::SealRefused, load.packets);
-                if route.peer.state.wanted.is_due(shared.now_ms()) {
-                    shared.report(CarrierEvent::Wanted(route.peer.number));
-                }
+                shared.request_session(route.peer);
             }
         }
     }
@@ -294,21 +311,24 @@ impl Batch {
         route: Route<'_>,
         shared: &Shared,
         wire: &impl Wire,
-        Relayed {
+        relayed: Relayed<'_>,
+    ) {
+        let Relayed {
             head,
             datagram,
             tos,
-        }: Relayed<'_>,
-    ) {
+        } = relayed;
         if tos != self.tos {
             self.flush(route, shared, wire);
             self.tos = tos;
         }
+
         let start = self.end + RELAY_LEAD;
         let Some(room) = self.buffer.get_mut(start..start + datagram.len()) else {
             return shared.drops.count(Dropped::TooBig);
         };
         room.copy_from_slice(datagram);
+
         let room = &mut self.buffer[self.end..];
         match seal_relayed(route.transport, head, room, datagram.len()) {
             Ok(len) => self.join_run(route, shared, wire, len, Load::default()),
@@ -316,7 +336,7 @@ impl Batch {
         }
     }
 
-    /// Adds the datagram after the run to it, or starts a new run.
+    /// Extends the run by the datagram that follows it in the buffer, or starts a new run.
     fn join_run(
         &mut self,
         route: Route<'_>,
@@ -334,12 +354,14 @@ impl Batch {
             self.send_run(route, shared, wire);
             self.buffer.copy_within(start..start + len, 0);
         }
+
         if self.count == 0 {
             self.stride = len;
         }
         self.end += len;
         self.count += 1;
         self.load.add(load);
+
         // Only the last datagram of a run may be shorter.
         if len < self.stride || is_large || self.count >= max_run(route, shared, wire) {
             self.send_run(route, shared, wire);
@@ -356,15 +378,18 @@ impl Batch {
         if self.count == 0 {
             return;
         }
+
         let run = Run {
             bytes: &self.buffer[..self.end],
             stride: self.stride,
             tos: self.tos,
         };
         let result = wire.send(route.destination, run);
+
         let load = std::mem::take(&mut self.load);
         self.end = 0;
         self.count = 0;
+
         match result {
             Ok(sent) => {
                 route.peer.state.traffic.sent(load.packets, load.bytes);

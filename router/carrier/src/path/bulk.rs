@@ -70,6 +70,7 @@ impl BulkQueue {
         let Some(flow) = self.waiting_flow(len) else {
             return Some(&mut self.next[..len]);
         };
+
         let buffer = std::mem::replace(&mut self.next, self.free.pop().unwrap_or_else(new_buffer));
         self.queued.push_back(Queued { flow, len, buffer });
         None
@@ -80,6 +81,7 @@ impl BulkQueue {
         if len <= MAX_SMALL && self.is_empty() && !self.has_read_large {
             return None;
         }
+
         let flow = flow_of(&self.next[..len])?;
         let known = &mut self.bulk_flows[flow as usize % BULK_FLOWS];
         if len > MAX_SMALL {
@@ -88,6 +90,8 @@ impl BulkQueue {
             self.active_for = self.active_for.checked_sub(1)?;
             return Some(flow);
         }
+
+        // A small frame outside the bulk transfers is a request.
         if *known != flow {
             self.active_for = ACTIVE_FRAMES;
         }

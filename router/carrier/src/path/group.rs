@@ -16,7 +16,6 @@ use crate::packet::parts::Parts;
 use crate::packet::segment::{self, Prepared, addresses, checksum_offset};
 use crate::packet::vnet::{ETHERNET_LEN, FRAME_HEAD, NEEDS_CSUM, VNET_LEN, VnetHeader, ether_type};
 use crate::path::batch::{Batch, Wire};
-use crate::path::outbound::want;
 use crate::path::shared::{GroupFrame, Shared};
 use crate::path::table::Table;
 
@@ -45,16 +44,17 @@ impl GroupSender {
         let packet = frame.get_mut(FRAME_HEAD..).ok_or(Dropped::Malformed)?;
         let inner = inner::parse(packet)?;
         let packet = &mut packet[..inner.len];
+
         match segment::prepare(&vnet, packet, &inner)? {
             Prepared::Single { partial } => {
-                self.send_packet(table, shared, wire, (packet, partial), to);
+                self.send_packet(table, shared, wire, packet, partial, to);
             }
             // A program can send several datagrams with one call (UDP_SEGMENT, udp(7)).
-            Prepared::Super(cut) => {
-                for n in 0..cut.count() {
-                    let mut segment = vec![0; cut.length(n)];
-                    cut.write(packet, n, &mut segment);
-                    self.send_packet(table, shared, wire, (&segment, cut.is_partial()), to);
+            Prepared::Super(segments) => {
+                for n in 0..segments.count() {
+                    let mut segment = vec![0; segments.length(n)];
+                    segments.write(packet, n, &mut segment);
+                    self.send_packet(table, shared, wire, &segment, segments.is_partial(), to);
                 }
             }
         }
@@ -66,16 +66,18 @@ impl GroupSender {
         table: &Table,
         shared: &Shared,
         wire: &impl Wire,
-        (packet, partial): (&[u8], bool),
+        packet: &[u8],
+        partial: bool,
         to: &[NodeId],
     ) {
-        for peer in to.iter().filter_map(|id| table.index_of_id(id)) {
-            let peer = &table.peers[peer];
+        for index in to.iter().filter_map(|id| table.index_of_id(id)) {
+            let peer = &table.peers[index];
             let Some(route) = peer.route() else {
-                want(peer, shared);
+                shared.request_session(peer);
                 shared.count_drop(peer, Dropped::NoSession, 1);
                 continue;
             };
+
             let id = peer.state.fragment_ids.next();
             match Parts::new(packet, partial, id, peer.mtu) {
                 Some(parts) => {
@@ -99,6 +101,7 @@ pub(crate) fn receive(
     if inner.len != packet.len() {
         return Err(Dropped::Malformed);
     }
+
     let (sender, from, to) = match inner.addresses {
         Addresses::V4 { src, dst } => (Some(src), IpAddr::V4(src), IpAddr::V4(dst)),
         Addresses::V6 { src, dst } => {
@@ -109,8 +112,11 @@ pub(crate) fn receive(
     if Destination::of(plan, from, to).is_none() {
         return Err(Dropped::NotRoutable);
     }
-    let sender = sender.filter(|ip| sources.hold(*ip));
-    let sender = sender.ok_or(Dropped::ForeignSource)?;
+
+    let sender = sender
+        .filter(|ip| sources.contains(*ip))
+        .ok_or(Dropped::ForeignSource)?;
+
     let mut frame = vec![0; FRAME_HEAD];
     frame.extend_from_slice(packet);
     frame[FRAME_HEAD - 2..FRAME_HEAD].copy_from_slice(&ether_type(packet[0]));
@@ -123,7 +129,11 @@ pub(crate) fn receive(
 
 /// Prepares a packet whose checksum the kernel completes if necessary.
 fn leave_checksum(packet: &mut [u8], inner: &Inner) -> Option<VnetHeader> {
-    let offset = checksum_offset(inner.protocol).filter(|_| !inner.fragment)?;
+    if inner.fragment {
+        return None;
+    }
+
+    let offset = checksum_offset(inner.protocol)?;
     let sum = pseudo_header(
         addresses(packet),
         inner.protocol,
@@ -133,6 +143,7 @@ fn leave_checksum(packet: &mut [u8], inner: &Inner) -> Option<VnetHeader> {
     packet
         .get_mut(field..field + 2)?
         .copy_from_slice(&sum.partial());
+
     Some(VnetHeader {
         flags: NEEDS_CSUM,
         csum_start: (ETHERNET_LEN + inner.transport) as u16,

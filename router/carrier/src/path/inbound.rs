@@ -1,6 +1,10 @@
 //! From the underlay to the TAP: checks a datagram's type, session and seal, and whether the peer
 //! may send the packet in it. Does no I/O itself.
+//!
+//! INVARIANT: packets stay in the receive buffer until [`Inbound::flush`]. Neither the buffer nor
+//! the table may be replaced before.
 
+use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -41,11 +45,37 @@ const MIN_HANDSHAKE: usize = 48;
 
 /// Properties of a datagram's outer header.
 #[derive(Clone, Copy, Debug)]
-struct Outer {
+pub(crate) struct Outer {
     addr: UnderlayAddr,
     /// The path on which it arrived.
     path: Path,
     ecn: u8,
+}
+
+impl Outer {
+    /// Describes a datagram that a socket has received from `addr`.
+    pub(crate) fn new(addr: UnderlayAddr, ecn: u8) -> Self {
+        Self {
+            addr,
+            path: Path::Direct(addr),
+            ecn,
+        }
+    }
+}
+
+/// A data datagram of a known session, before it is authenticated.
+#[derive(Clone, Copy)]
+struct Sealed<'a> {
+    span: Span,
+    receiver: &'a Receiver,
+    outer: Outer,
+}
+
+/// Numbers of data datagrams, by the result of their authentication.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DatagramCounts {
+    pub(crate) authentic: u32,
+    pub(crate) forged: u32,
 }
 
 /// An inner packet in the receive buffer.
@@ -73,10 +103,9 @@ pub(crate) struct Inbound {
     /// Where the free part of the buffer for reassembled packets begins.
     room: usize,
     /// The path of the last datagram in this batch, and the path for replies to it.
-    back: Option<(Path, Path)>,
+    last_paths: Option<(Path, Path)>,
     relay_batch: RelayBatch,
-    authentic: u32,
-    forged: u32,
+    counts: DatagramCounts,
 }
 
 impl Inbound {
@@ -89,10 +118,9 @@ impl Inbound {
             reassembly: Reassembly::default(),
             assembly: Assembly::default(),
             room: usize::MAX,
-            back: None,
+            last_paths: None,
             relay_batch: RelayBatch::default(),
-            authentic: 0,
-            forged: 0,
+            counts: DatagramCounts::default(),
         }
     }
 
@@ -105,33 +133,29 @@ impl Inbound {
     /// [`Self::flush`].
     pub(crate) fn set_room(&mut self, room: usize) {
         self.room = room;
-        self.back = None;
+        self.last_paths = None;
     }
 
     /// Returns the path for replies to a datagram. Only called for authentic datagrams, because it
     /// may look up routes.
-    fn path_back(&mut self, wire: &impl Wire, came: Path) -> Path {
-        let Path::Direct(UnderlayAddr::UdpFrom(..)) = came else {
-            return came;
+    fn path_back(&mut self, wire: &impl Wire, arrival: Path) -> Path {
+        let Path::Direct(addr @ UnderlayAddr::UdpFrom(..)) = arrival else {
+            return arrival;
         };
-        match self.back {
-            Some((before, back)) if before == came => back,
-            _ => {
-                let back = came
-                    .direct()
-                    .map_or(came, |addr| wire.path_back(addr).into());
-                self.back = Some((came, back));
-                back
-            }
+        if let Some((last_arrival, back)) = self.last_paths
+            && last_arrival == arrival
+        {
+            return back;
         }
+
+        let back = wire.path_back(addr).into();
+        self.last_paths = Some((arrival, back));
+        back
     }
 
     /// Returns the number of authentic and forged data datagrams since the last call.
-    pub(crate) fn take_counts(&mut self) -> (u32, u32) {
-        (
-            std::mem::take(&mut self.authentic),
-            std::mem::take(&mut self.forged),
-        )
+    pub(crate) fn take_counts(&mut self) -> DatagramCounts {
+        std::mem::take(&mut self.counts)
     }
 
     /// Handles the datagram at `span` of the buffer, with its sender and ECN field. Its packets are
@@ -143,13 +167,8 @@ impl Inbound {
         wire: &impl Wire,
         bytes: &mut [u8],
         span: Span,
-        (from, ecn): (UnderlayAddr, u8),
+        outer: Outer,
     ) {
-        let outer = Outer {
-            addr: from,
-            path: Path::Direct(from),
-            ecn,
-        };
         if let Err(reason) = self.try_datagram(table, shared, wire, bytes, span, outer) {
             shared.drops.count(reason);
         }
@@ -166,25 +185,27 @@ impl Inbound {
     ) -> Result<(), Dropped> {
         let datagram = &mut bytes[span.start..span.start + span.len];
         match DatagramType::of(datagram) {
-            Some(DatagramType::Data) => self.data(table, shared, wire, bytes, span, outer),
-            Some(kind) => self.handshake(table, shared, wire, (kind, datagram), outer),
+            Some(DatagramType::Data) => self.handle_data(table, shared, wire, bytes, span, outer),
+            Some(kind) => self.handle_handshake(table, shared, wire, kind, datagram, outer),
             None => Err(Dropped::UnknownDatagram),
         }
     }
 
     /// INVARIANT: a datagram without the cluster's secret does not count against any host's rate
     /// limit. Otherwise, a flood with a forged source address would lock that host out.
-    fn handshake(
+    fn handle_handshake(
         &mut self,
         table: &Table,
         shared: &Shared,
         wire: &impl Wire,
-        (kind, datagram): (DatagramType, &[u8]),
+        kind: DatagramType,
+        datagram: &[u8],
         outer: Outer,
     ) -> Result<(), Dropped> {
         if !(MIN_HANDSHAKE..=MAX_DATAGRAM).contains(&datagram.len()) {
             return Err(Dropped::UnknownDatagram);
         }
+
         let is_join = kind == DatagramType::JoinInit;
         if is_join && !self.join_gate.admits(outer.addr.ip(), Instant::now()) {
             return Err(Dropped::HandshakeFlood);
@@ -195,25 +216,28 @@ impl Inbound {
         if !self.gate.admits(outer.addr.ip(), Instant::now()) {
             return Err(Dropped::HandshakeFlood);
         }
+
         self.pass_to_core(shared, wire, datagram, outer);
         Ok(())
     }
 
     /// Passes on data datagrams in the session of a joining node. The core opens them.
-    fn joining(
+    fn handle_joiner(
         &mut self,
         table: &Table,
         shared: &Shared,
         wire: &impl Wire,
-        (index, datagram): (u32, &[u8]),
+        session: u32,
+        datagram: &[u8],
         outer: Outer,
     ) -> Result<(), Dropped> {
-        if !table.is_joiner(index) || datagram.len() > MAX_DATAGRAM {
+        if !table.is_joiner(session) || datagram.len() > MAX_DATAGRAM {
             return Err(Dropped::UnknownSession);
         }
         if !self.welcome_gate.admits(outer.addr.ip(), Instant::now()) {
             return Err(Dropped::HandshakeFlood);
         }
+
         self.pass_to_core(shared, wire, datagram, outer);
         Ok(())
     }
@@ -225,7 +249,7 @@ impl Inbound {
         });
     }
 
-    fn data(
+    fn handle_data(
         &mut self,
         table: &Table,
         shared: &Shared,
@@ -237,10 +261,15 @@ impl Inbound {
         let datagram = &mut bytes[span.start..span.start + span.len];
         let header = DataHeader::parse(datagram).ok_or(Dropped::UnknownDatagram)?;
         let Some(receiver) = table.receiver(header.receiver) else {
-            return self.joining(table, shared, wire, (header.receiver, datagram), outer);
+            return self.handle_joiner(table, shared, wire, header.receiver, datagram, outer);
         };
-        let session = (receiver, outer);
-        if let Err(reason) = self.opened(table, shared, wire, bytes, span, session) {
+
+        let sealed = Sealed {
+            span,
+            receiver,
+            outer,
+        };
+        if let Err(reason) = self.handle_sealed(table, shared, wire, bytes, sealed) {
             match receiver.peer {
                 Some(index) => shared.count_drop(&table.peers[index], reason, 1),
                 None => shared.drops.count(reason),
@@ -249,28 +278,37 @@ impl Inbound {
         Ok(())
     }
 
-    /// Handles a datagram of a known session.
-    fn opened(
+    /// Opens a datagram and handles its frame.
+    fn handle_sealed(
         &mut self,
         table: &Table,
         shared: &Shared,
         wire: &impl Wire,
         bytes: &mut [u8],
-        span: Span,
-        (receiver, outer): (&Receiver, Outer),
+        sealed: Sealed<'_>,
     ) -> Result<(), Dropped> {
+        let Sealed {
+            span,
+            receiver,
+            outer,
+        } = sealed;
         let datagram = &mut bytes[span.start..span.start + span.len];
-        let (kind, body) = receiver.transport.open(datagram).map_err(|why| {
-            self.forged += u32::from(why == DropReason::Forged);
-            reason(why)
-        })?;
-        self.authentic += 1;
+        let (kind, body) = match receiver.transport.open(datagram) {
+            Ok(frame) => frame,
+            Err(reason) => {
+                self.counts.forged += u32::from(reason == DropReason::Forged);
+                return Err(counter_for(reason));
+            }
+        };
+        self.counts.authentic += 1;
+
         // INVARIANT: from here on, the datagram is authentic and was not received before.
         let outer = Outer {
             path: self.path_back(wire, outer.path),
             ..outer
         };
         report_if_moved(table, shared, receiver, outer.path);
+
         let body_span = Span {
             start: span.start + DATA_HEADER + 1,
             len: body.len(),
@@ -283,11 +321,12 @@ impl Inbound {
                 ecn: outer.ecn,
             })
         };
+
         match kind {
-            PACKET => self.packet(table, bytes, packet(false)?),
-            PARTIAL => self.packet(table, bytes, packet(true)?),
-            BUNDLE => self.bundle(table, shared, bytes, packet(false)?),
-            FRAGMENT => self.fragment(
+            PACKET => self.handle_packet(table, bytes, packet(false)?),
+            PARTIAL => self.handle_packet(table, bytes, packet(true)?),
+            BUNDLE => self.handle_bundle(table, shared, bytes, packet(false)?),
+            FRAGMENT => self.handle_fragment(
                 table,
                 bytes,
                 packet(false)?,
@@ -296,10 +335,10 @@ impl Inbound {
             GROUP => {
                 let peer = receiver.peer.ok_or(Dropped::UnknownPeer)?;
                 let session = receiver.transport.local_index();
-                self.group(table, shared, body, (peer, session))
+                self.handle_group(table, shared, body, peer, session)
             }
-            RELAY => self.relayed(table, shared, wire, bytes, (packet(false)?, outer)),
-            PROBE if is_answer(table, receiver, body) => Ok(()),
+            RELAY => self.handle_relayed(table, shared, wire, bytes, packet(false)?, outer),
+            PROBE if take_trial_reply(table, receiver, body) => Ok(()),
             // The core handles everything that is not a packet.
             CONTROL.. => {
                 shared.report(CarrierEvent::Frame {
@@ -316,18 +355,20 @@ impl Inbound {
 
     /// Handles a part of a multicast or broadcast packet from the peer with this index, in this
     /// session.
-    fn group(
+    fn handle_group(
         &mut self,
         table: &Table,
         shared: &Shared,
         body: &[u8],
-        (peer, session): (usize, u32),
+        peer: usize,
+        session: u32,
     ) -> Result<(), Dropped> {
         let whole = self.assembly.take(session, body);
         let Some((packet, partial)) = whole.map_err(|fragments::Invalid| Dropped::Malformed)?
         else {
             return Ok(());
         };
+
         let peer = &table.peers[peer];
         let received = group::receive(&packet, partial, &table.plan, &peer.sources)?;
         peer.state.traffic.received(packet.len());
@@ -337,13 +378,14 @@ impl Inbound {
 
     /// Handles a relayed datagram, which is either for this node or forwarded. A relayed datagram
     /// can't contain another one.
-    fn relayed(
+    fn handle_relayed(
         &mut self,
         table: &Table,
         shared: &Shared,
         wire: &impl Wire,
         bytes: &mut [u8],
-        (body, outer): (Packet, Outer),
+        body: Packet,
+        outer: Outer,
     ) -> Result<(), Dropped> {
         let Span { start, len } = body.span;
         let frame = &bytes[start..start + len];
@@ -352,6 +394,7 @@ impl Inbound {
         if outer.path.relay().is_some() {
             return Err(Dropped::NotRelayed);
         }
+
         if !head.is_for(&table.me) {
             let relayed = Relayed {
                 head,
@@ -360,6 +403,7 @@ impl Inbound {
             };
             return self.relay_batch.pass(table, shared, wire, via, relayed);
         }
+
         let span = Span {
             start: start + RelayHead::LEN,
             len: datagram.len(),
@@ -372,7 +416,7 @@ impl Inbound {
     }
 
     /// Handles the packets of a bundle, whose body is `whole`.
-    fn bundle(
+    fn handle_bundle(
         &mut self,
         table: &Table,
         shared: &Shared,
@@ -391,8 +435,9 @@ impl Inbound {
                 partial: item.partial,
                 ..whole
             };
+
             // An invalid packet does not affect the others.
-            if let Err(reason) = self.packet(table, bytes, packet) {
+            if let Err(reason) = self.handle_packet(table, bytes, packet) {
                 shared.count_drop(&table.peers[whole.index], reason, 1);
             }
         }
@@ -401,7 +446,7 @@ impl Inbound {
 
     /// Handles a fragment from the session `session`. A reassembled packet is written after the
     /// received data and handled like any other.
-    fn fragment(
+    fn handle_fragment(
         &mut self,
         table: &Table,
         bytes: &mut [u8],
@@ -412,35 +457,39 @@ impl Inbound {
             .split_at_mut_checked(self.room)
             .filter(|(_, room)| room.len() >= MAX_WHOLE)
             .ok_or(Dropped::UnknownFrame)?;
+
         let Span { start, len } = fragment.span;
         let body = &received[start..start + len];
         let whole = self.reassembly.take(session, body, room);
         let Some(whole) = whole.map_err(|fragments::Invalid| Dropped::Malformed)? else {
             return Ok(());
         };
+
         let span = Span {
             start: self.room,
             len: whole.len,
         };
         self.room += whole.len;
-        let partial = whole.partial;
-        self.packet(
-            table,
-            bytes,
-            Packet {
-                span,
-                partial,
-                ..fragment
-            },
-        )
+        let packet = Packet {
+            span,
+            partial: whole.partial,
+            ..fragment
+        };
+        self.handle_packet(table, bytes, packet)
     }
 
-    fn packet(&mut self, table: &Table, buffer: &mut [u8], packet: Packet) -> Result<(), Dropped> {
+    fn handle_packet(
+        &mut self,
+        table: &Table,
+        buffer: &mut [u8],
+        packet: Packet,
+    ) -> Result<(), Dropped> {
         let Packet { span, index, .. } = packet;
         let peer = &table.peers[index];
         let bytes = &mut buffer[span.start..span.start + span.len];
         let inner = inner::police(bytes, &table.plan, &peer.sources)?;
         ecn::decapsulate(packet.ecn, bytes, &inner)?;
+
         self.coalescer
             .push(buffer, span, index, &inner, packet.partial)?;
         peer.state.traffic.received(span.len);
@@ -460,18 +509,24 @@ impl Inbound {
         bytes: &[u8],
         write: impl FnMut(Frame<'_>) -> bool,
     ) {
-        let mac_of = |index: usize| table.peers[index].mac;
-        self.coalescer.drain(bytes, UDP_CARRIER_MAC, mac_of, write);
+        self.coalescer.drain(
+            bytes,
+            UDP_CARRIER_MAC,
+            |index| table.peers[index].mac,
+            write,
+        );
     }
 }
 
-/// Whether the body is a reply to one of this carrier's trials.
-fn is_answer(table: &Table, receiver: &Receiver, body: &[u8]) -> bool {
-    let peer = receiver.peer.map(|index| &table.peers[index]);
-    peer.is_some_and(|peer| peer.state.echoes.take(body))
+/// Records a reply to one of this carrier's trials. Returns false for any other body.
+fn take_trial_reply(table: &Table, receiver: &Receiver, body: &[u8]) -> bool {
+    let Some(index) = receiver.peer else {
+        return false;
+    };
+    table.peers[index].state.echoes.take(body)
 }
 
-fn reason(reason: DropReason) -> Dropped {
+fn counter_for(reason: DropReason) -> Dropped {
     match reason {
         DropReason::Forged => Dropped::Forged,
         DropReason::Replayed => Dropped::Replayed,
@@ -487,6 +542,7 @@ fn report_if_moved(table: &Table, shared: &Shared, receiver: &Receiver, from: Pa
     let Some(path) = peer.path else {
         return;
     };
+
     if path == from {
         // Loading first avoids a store, which would slow down the other threads' next load.
         if !peer.state.on_path.load(Ordering::Relaxed) {
@@ -494,26 +550,33 @@ fn report_if_moved(table: &Table, shared: &Shared, receiver: &Receiver, from: Pa
         }
         return;
     }
+
     if !peer.state.moved.is_due(shared.now_ms()) {
         return;
     }
+
     // A peer may use several source ports. Then some of its datagrams still come from the main
     // port.
-    let is_beside = is_same_host(path, from) && peer.state.on_path.swap(false, Ordering::Relaxed);
-    if !is_beside {
-        shared.report(CarrierEvent::Moved {
-            local_index: receiver.transport.local_index(),
-            from,
-        });
+    if is_same_host(path, from) {
+        let was_on_path = peer.state.on_path.swap(false, Ordering::Relaxed);
+        if was_on_path {
+            return;
+        }
     }
+
+    shared.report(CarrierEvent::Moved {
+        local_index: receiver.transport.local_index(),
+        from,
+    });
 }
 
 fn is_same_host(one: Path, other: Path) -> bool {
-    let udp = |path| match path {
-        Path::Direct(addr) => addr.udp(),
-        Path::Relayed(..) => None,
-    };
-    matches!((udp(one), udp(other)), (Some(one), Some(other)) if one.ip() == other.ip())
+    udp_ip(one).is_some_and(|ip| udp_ip(other) == Some(ip))
+}
+
+/// Returns the remote address of a direct UDP path.
+fn udp_ip(path: Path) -> Option<IpAddr> {
+    Some(path.direct()?.udp()?.ip())
 }
 
 #[cfg(test)]

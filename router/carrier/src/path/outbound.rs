@@ -12,7 +12,7 @@ use crate::packet::run::Fill;
 use crate::packet::segment::{self, Prepared};
 use crate::packet::vnet::{FRAME_HEAD, VNET_LEN, VnetHeader, ether_type};
 use crate::path::batch::{Batch, Packet, Wire};
-use crate::path::shared::{CarrierEvent, Shared};
+use crate::path::shared::Shared;
 use crate::path::table::{Peer, Table};
 use crate::path::waiting::Waiting;
 
@@ -28,8 +28,13 @@ struct Slot {
     batch: Batch,
 }
 
-/// A peer, as an index in [`Table::peers`], and the source port.
-type BatchKey = (usize, u8);
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct BatchKey {
+    /// Index in [`Table::peers`].
+    peer: usize,
+    /// Number of the source port.
+    source: u8,
+}
 
 /// State of one reader of the TAP.
 ///
@@ -65,12 +70,13 @@ impl Outbound {
             Ok(found) => found,
             Err(reason) => return shared.drops.count(reason),
         };
-        if let Err(reason) = self.frame_for(index, table, shared, wire, &vnet, frame) {
+
+        if let Err(reason) = self.send_to_peer(index, table, shared, wire, &vnet, frame) {
             shared.count_drop(&table.peers[index], reason, 1);
         }
     }
 
-    fn frame_for(
+    fn send_to_peer(
         &mut self,
         index: usize,
         table: &Table,
@@ -84,8 +90,9 @@ impl Outbound {
         if !inner.addresses.are_routable() {
             return Err(Dropped::NotRoutable);
         }
+
         let Some(route) = peer.route() else {
-            return self.wait(peer, shared, frame);
+            return self.wait_for_session(peer, shared, frame);
         };
         let packet = &mut frame[FRAME_HEAD..FRAME_HEAD + inner.len];
         let route = if route.is_direct_udp() {
@@ -93,6 +100,7 @@ impl Outbound {
         } else {
             route
         };
+
         let prepared = segment::prepare(vnet, packet, &inner)?;
         let (tos, lost) = if packet.len() > MAX_SPARED && wire.take_congestion(route.destination) {
             slow_down(peer, shared, packet, &inner)
@@ -100,7 +108,12 @@ impl Outbound {
             (inner.tos, 0)
         };
         let tos = ecn::outer(shared.dscp, tos);
-        let batch = self.batch_for((index, route.destination.source), table, shared, wire);
+
+        let key = BatchKey {
+            peer: index,
+            source: route.destination.source,
+        };
+        let batch = self.batch_for(key, table, shared, wire);
 
         // TCP heeds CoDel. Asking once per batch is enough, and keeps small datagrams fast.
         if inner.protocol != inner::TCP
@@ -119,14 +132,16 @@ impl Outbound {
                     out.copy_from_slice(packet);
                 });
             }
-            Prepared::Super(cut) => {
-                for n in lost..cut.count() {
-                    let slice = Packet {
-                        len: cut.length(n),
-                        partial: cut.is_partial(),
+            Prepared::Super(segments) => {
+                for n in lost..segments.count() {
+                    let segment = Packet {
+                        len: segments.length(n),
+                        partial: segments.is_partial(),
                         tos,
                     };
-                    batch.add(route, shared, wire, slice, |out| cut.write(packet, n, out));
+                    batch.add(route, shared, wire, segment, |out| {
+                        segments.write(packet, n, out)
+                    });
                 }
             }
         }
@@ -145,19 +160,28 @@ impl Outbound {
             .iter()
             .position(|slot| slot.key == Some(key))
             .or_else(|| self.slots.iter().position(|slot| slot.key.is_none()));
-        let index = found.unwrap_or_else(|| {
-            let victim = self.next_victim;
-            self.next_victim = (victim + 1) % MAX_BATCHES;
-            self.slots[victim].flush(table, shared, wire);
-            victim
-        });
+        let index = match found {
+            Some(index) => index,
+            None => {
+                let victim = self.next_victim;
+                self.next_victim = (victim + 1) % MAX_BATCHES;
+                self.slots[victim].flush(table, shared, wire);
+                victim
+            }
+        };
+
         let slot = &mut self.slots[index];
         slot.key = Some(key);
         &mut slot.batch
     }
 
-    fn wait(&mut self, peer: &Peer, shared: &Shared, frame: &[u8]) -> Result<(), Dropped> {
-        want(peer, shared);
+    fn wait_for_session(
+        &mut self,
+        peer: &Peer,
+        shared: &Shared,
+        frame: &[u8],
+    ) -> Result<(), Dropped> {
+        shared.request_session(peer);
         if self.waiting.store(peer.number, frame, Instant::now()) {
             Ok(())
         } else {
@@ -188,6 +212,7 @@ impl Outbound {
                 None => shared.drops.count_many(Dropped::NoSession, expired),
             }
         }
+
         let peers: Vec<_> = self.waiting.peers().collect();
         for number in peers {
             let Some(index) = table.index_of(number) else {
@@ -195,9 +220,10 @@ impl Outbound {
             };
             let peer = &table.peers[index];
             if peer.route().is_none() {
-                want(peer, shared);
+                shared.request_session(peer);
                 continue;
             }
+
             for mut frame in self.waiting.take(number) {
                 self.handle_frame(table, shared, wire, &mut frame);
             }
@@ -213,6 +239,7 @@ fn find_peer(table: &Table, frame: &[u8]) -> Result<(VnetHeader, usize), Dropped
     if frame[FRAME_HEAD - 2..FRAME_HEAD] != ether_type(first) || !version_fits {
         return Err(Dropped::NotIp);
     }
+
     let mut mac = [0; 6];
     mac.copy_from_slice(&frame[VNET_LEN..VNET_LEN + 6]);
     let index = layout::peer_of_mac(mac)
@@ -242,21 +269,13 @@ fn slow_down(peer: &Peer, shared: &Shared, packet: &mut [u8], inner: &Inner) -> 
     }
 }
 
-/// Requests a session with the peer.
-pub(crate) fn want(peer: &Peer, shared: &Shared) {
-    if peer.state.wanted.is_due(shared.now_ms()) {
-        shared.report(CarrierEvent::Wanted(peer.number));
-    }
-}
-
 impl Slot {
     fn flush(&mut self, table: &Table, shared: &Shared, wire: &impl Wire) {
-        let route = self
-            .key
-            .take()
-            .and_then(|(index, source)| Some(table.peers[index].route()?.leaving_by(source)));
-        if let Some(route) = route {
-            self.batch.flush(route, shared, wire);
+        let Some(key) = self.key.take() else {
+            return;
+        };
+        if let Some(route) = table.peers[key.peer].route() {
+            self.batch.flush(route.leaving_by(key.source), shared, wire);
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::path::table::{Peer, Table};
 /// INVARIANT: it is empty between two rounds. The table may only change then.
 #[derive(Default)]
 pub(crate) struct RelayBatch {
+    /// Destination of the batch, as an index in [`Table::peers`].
     next: Option<usize>,
     batch: Option<Batch>,
 }
@@ -30,10 +31,11 @@ impl RelayBatch {
         from: &Peer,
         relayed: Relayed<'_>,
     ) -> Result<(), Dropped> {
-        let next = next(table, shared, from, relayed.head)?;
+        let next = next_hop(table, shared, from, relayed.head)?;
         if self.next != Some(next) {
             self.flush(table, shared, wire);
         }
+
         let route = table.peers[next]
             .route()
             .filter(Route::is_direct)
@@ -51,11 +53,12 @@ impl RelayBatch {
 
     /// Sends the collected datagrams.
     pub(crate) fn flush(&mut self, table: &Table, shared: &Shared, wire: &impl Wire) {
-        let route = self
-            .next
-            .take()
-            .and_then(|index| table.peers[index].route());
-        if let (Some(route), Some(batch)) = (route, &mut self.batch) {
+        let Some(next) = self.next.take() else {
+            return;
+        };
+        if let Some(route) = table.peers[next].route()
+            && let Some(batch) = &mut self.batch
+        {
             batch.flush(route, shared, wire);
         }
     }
@@ -63,18 +66,30 @@ impl RelayBatch {
 
 /// Returns the next peer on the path: the receiver itself, or the relay through which this node
 /// reaches it, unless the datagram was relayed before.
-fn next(table: &Table, shared: &Shared, from: &Peer, head: RelayHead) -> Result<usize, Dropped> {
-    let index = table
-        .index_for_relayed(head)
-        .filter(|_| table.relays)
-        .ok_or(Dropped::NotRelayed)?;
+fn next_hop(
+    table: &Table,
+    shared: &Shared,
+    from: &Peer,
+    head: RelayHead,
+) -> Result<usize, Dropped> {
+    if !table.relays {
+        return Err(Dropped::NotRelayed);
+    }
+
+    let index = table.index_for_relayed(head).ok_or(Dropped::NotRelayed)?;
     let peer = &table.peers[index];
-    let Some(path) = peer.path.filter(|_| peer.transport.is_some()) else {
+    let Peer {
+        path: Some(path),
+        transport: Some(_),
+        ..
+    } = peer
+    else {
         if peer.state.wanted.is_due(shared.now_ms()) {
             shared.report(CarrierEvent::WantedForOther(peer.number));
         }
         return Err(Dropped::NotRelayed);
     };
+
     path.onward(peer.id, head, &from.id)
         .and_then(|next| table.index_of_id(&next))
         .ok_or(Dropped::NotRelayed)

@@ -69,12 +69,16 @@ impl Route<'_> {
 
     /// Returns the number of bytes before the datagram for the peer itself.
     pub(crate) fn lead(&self) -> usize {
-        self.relay.map_or(0, |_| RELAY_LEAD)
+        if self.is_direct() { 0 } else { RELAY_LEAD }
     }
 
     /// Returns the number of bytes added to an inner packet.
     pub(crate) fn overhead(&self) -> usize {
-        OVERHEAD + self.relay.map_or(0, |_| RELAY_OVERHEAD)
+        if self.is_direct() {
+            OVERHEAD
+        } else {
+            OVERHEAD + RELAY_OVERHEAD
+        }
     }
 
     /// Seals a frame of `frame` bytes, which follows [`Self::lead`] and the data header in `room`.

@@ -35,7 +35,7 @@ pub enum CarrierEvent {
     /// Packets wait for a peer without a session, or its session's key is used up. Reported at most
     /// ten times a second per peer.
     Wanted(PeerNumber),
-    /// The same for datagrams that this host should relay to the peer.
+    /// Like [`Self::Wanted`], for datagrams that this host should relay to the peer.
     WantedForOther(PeerNumber),
     /// Authentic datagrams arrive on another path than the peer's. Reported at most ten times a
     /// second per peer.
@@ -117,8 +117,8 @@ impl Shared {
     pub(crate) fn set_table(&self, table: Table) {
         // The old table is freed after the lock is released.
         let mut table = Arc::new(table);
-        let mut now = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        std::mem::swap(&mut *now, &mut table);
+        let mut current = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        std::mem::swap(&mut *current, &mut table);
     }
 
     /// Returns the milliseconds since the carrier was created.
@@ -130,6 +130,13 @@ impl Shared {
     pub(crate) fn count_drop(&self, peer: &Peer, reason: Dropped, packets: u64) {
         self.drops.count_many(reason, packets);
         peer.state.traffic.drops.count_many(reason, packets);
+    }
+
+    /// Asks the core for a session with `peer`, unless it was asked a moment ago.
+    pub(crate) fn request_session(&self, peer: &Peer) {
+        if peer.state.wanted.is_due(self.now_ms()) {
+            self.report(CarrierEvent::Wanted(peer.number));
+        }
     }
 
     pub(crate) fn report(&self, event: CarrierEvent) {

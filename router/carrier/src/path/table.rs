@@ -92,9 +92,11 @@ impl Throttle {
     pub(crate) fn is_due(&self, now: u64) -> bool {
         // Stores the time plus one, so that zero means never.
         let last = self.0.load(Ordering::Relaxed);
-        let due = last == 0 || now + 1 >= last + EVENT_PAUSE_MS;
-        due && self
-            .0
+        if last != 0 && now + 1 < last + EVENT_PAUSE_MS {
+            return false;
+        }
+
+        self.0
             .compare_exchange(last, now + 1, Ordering::Relaxed, Ordering::Relaxed)
             .is_ok()
     }
@@ -153,7 +155,7 @@ impl Table {
     /// Builds the table. Peers that were in the previous table keep their state. Afterwards,
     /// `states` contains exactly the peers of this table.
     pub(crate) fn new(table: PeerTable, states: &mut States) -> Self {
-        let mut retained = States::new();
+        let mut new_states = States::new();
         let mut by_number = vec![u16::MAX; NUMBERS];
         let mut by_id = BTreeMap::new();
         let mut peers = Vec::with_capacity(table.peers.len());
@@ -164,13 +166,15 @@ impl Table {
             };
             *slot = peers.len() as u16;
             by_id.insert(entry.id, peers.len());
+
             let key = (entry.number, entry.id);
             let state = states.remove(&key).unwrap_or_default();
-            retained.insert(key, state.clone());
+            new_states.insert(key, state.clone());
             peers.push(Peer::new(entry, state));
         }
-        *states = retained;
+        *states = new_states;
         find_hops(&mut peers);
+
         let mut receivers: Vec<_> = table
             .receivers
             .into_iter()
@@ -180,6 +184,7 @@ impl Table {
             })
             .collect();
         receivers.sort_by_key(|(index, _)| *index);
+
         Self {
             me: table.me,
             relays: table.relays,
@@ -211,8 +216,8 @@ impl Table {
         }
     }
 
-    /// Whether this handshake may be passed to the core. Those without the cluster's secret may
-    /// not. Before the first table, all may.
+    /// Whether this handshake may be passed to the core, which requires the cluster's secret.
+    /// Before the first table, every handshake is passed.
     pub(crate) fn is_known(&self, handshake: &[u8]) -> bool {
         let guard = self.guard.as_ref();
         guard.is_none_or(|guard| guard.knows(handshake))
@@ -276,6 +281,7 @@ fn find_hops(peers: &mut [Peer]) {
             }
         })
         .collect();
+
     for (peer, hop) in peers.iter_mut().zip(hops) {
         peer.hop = hop;
     }

@@ -6,13 +6,19 @@
 //!
 //! ```text
 //! new session, path or size ──> round ── a whole run answered ──> good
-//!                                │ ^
-//!                       200 ms   └─┘ six times, then 1 s ──> single ones answered, a position never: failing
-//!                                                        └─> hardly any answered: repeated after 10 s if packets are sent
+//!                               │ ^
+//!                               ├─┘ six times, every 200 ms
+//!                               │ after another second
+//!                               ├──> single ones answered, a position never: failing
+//!                               └──> hardly any answered: repeated after 10 s with traffic
 //! ```
+//!
+//! INVARIANT: a result applies to one session, address and MTU. If any of them changes, a new trial
+//! begins with new nonces, so that late replies don't count.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
+use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -31,25 +37,25 @@ use crate::socket::source_ports::MAX_SOURCE_PORTS;
 /// Number of rounds before a decision.
 const ROUNDS: u32 = 6;
 /// Time between two rounds.
-const GAP: Duration = Duration::from_millis(200);
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 /// Time to wait for the last replies.
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause after a trial without a result.
-const AGAIN: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Time between two searches for peers to test.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of datagrams in one run.
-const TRAIN: u64 = 4;
+const RUN_LENGTH: u64 = 4;
 /// Bits of [`Echoes`] per round: the single datagram, the run, and one datagram from each
 /// additional source port.
 const ROUND_BITS: u32 = 8;
 /// Bits of a whole run.
-const ALL: u64 = ((1 << TRAIN) - 1) << 1;
+const RUN_MASK: u64 = ((1 << RUN_LENGTH) - 1) << 1;
 /// First bit of the additional source ports.
-const FURTHER: u64 = TRAIN + 1;
-const _: () = assert!(FURTHER + MAX_SOURCE_PORTS as u64 - 1 == ROUND_BITS as u64);
+const FIRST_PORT_BIT: u64 = RUN_LENGTH + 1;
+const _: () = assert!(FIRST_PORT_BIT + MAX_SOURCE_PORTS as u64 - 1 == ROUND_BITS as u64);
 /// Number of answered single datagrams needed before missing replies to the others count.
-const ENOUGH: u32 = 3;
+const MIN_SINGLE_REPLIES: u32 = 3;
 /// Bytes of an echo before its padding: flag and nonce.
 const ECHO: usize = 9;
 
@@ -78,6 +84,7 @@ impl Echoes {
         let Some((&[flag, ref nonce @ ..], _)) = body.split_first_chunk::<ECHO>() else {
             return false;
         };
+
         let nonce = u64::from_le_bytes(*nonce);
         let ours = base != 0 && flag == ECHO_REPLY && nonce & !63 == base;
         if ours {
@@ -92,25 +99,33 @@ impl Echoes {
 
     /// Returns the additional source ports with a reply. Bit n stands for port n + 1.
     fn ports(&self) -> u8 {
-        let of = |round| (self.round(round) >> FURTHER) as u8;
-        (0..ROUNDS).fold(0, |all, round| all | of(round))
+        (0..ROUNDS).fold(0, |ports, round| {
+            ports | (self.round(round) >> FIRST_PORT_BIT) as u8
+        })
     }
 
     /// Returns the result for runs, or `None` if there is none yet.
     fn verdict(&self, is_over: bool) -> Option<OffloadState> {
         let rounds: Vec<u64> = (0..ROUNDS).map(|n| self.round(n)).collect();
-        if rounds.iter().any(|answers| answers & ALL == ALL) {
+        if rounds.iter().any(|answers| answers & RUN_MASK == RUN_MASK) {
             return Some(OffloadState::On);
         }
+
         let singles = rounds.iter().filter(|answers| *answers & 1 != 0).count();
-        let ever = rounds.iter().fold(0, |all, answers| all | answers);
-        let failing = is_over && singles as u32 >= ENOUGH && ever & ALL != ALL;
+        let answered = rounds.iter().fold(0, |all, answers| all | answers);
+        let failing =
+            is_over && singles as u32 >= MIN_SINGLE_REPLIES && answered & RUN_MASK != RUN_MASK;
         failing.then_some(OffloadState::Failing)
     }
 }
 
-/// Scope of a trial's result: session, address and MTU.
-type Subject = (u32, UnderlayAddr, usize);
+/// Scope of a trial's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Subject {
+    session: u32,
+    to: UnderlayAddr,
+    mtu: usize,
+}
 
 #[derive(Debug)]
 struct Trial {
@@ -123,7 +138,7 @@ struct Trial {
     /// Time of the next step. `None` when the trial is over.
     next: Option<Instant>,
     /// When to repeat the trial, if it ended without a result.
-    again: Option<Instant>,
+    retry_at: Option<Instant>,
 }
 
 /// Open questions of a trial.
@@ -151,10 +166,10 @@ impl Open {
 /// The trials of all peers, including finished ones.
 #[derive(Debug)]
 pub(crate) struct Trials {
-    of: BTreeMap<PeerNumber, Trial>,
+    by_peer: BTreeMap<PeerNumber, Trial>,
     hash: RandomState,
     begun: u64,
-    check_again: Instant,
+    next_search: Instant,
     /// Time of the earliest next step. It is cached because it is needed for every packet.
     next: Option<Instant>,
 }
@@ -163,61 +178,71 @@ impl Trials {
     /// Starts without trials.
     pub(crate) fn new(now: Instant) -> Self {
         Self {
-            of: BTreeMap::new(),
+            by_peer: BTreeMap::new(),
             hash: RandomState::default(),
             begun: 0,
-            check_again: now,
+            next_search: now,
             next: None,
         }
     }
 
     /// Whether a step is due, or there may be new peers to test.
     pub(crate) fn is_due_at(&self, now: Instant) -> bool {
-        now >= self.check_again || self.deadline().is_some_and(|at| now >= at)
+        now >= self.next_search || self.deadline().is_some_and(|at| now >= at)
     }
 
-    /// Returns when [`Self::go_on`] must be called next, unless the table changes before.
+    /// Returns when [`Self::advance`] must be called next, unless the table changes before.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.next
     }
 
     /// Starts trials for new sessions and paths, and continues the others.
-    pub(crate) fn go_on(&mut self, now: Instant, table: &Table, shared: &Shared, wire: &impl Wire) {
-        self.of
+    pub(crate) fn advance(
+        &mut self,
+        now: Instant,
+        table: &Table,
+        shared: &Shared,
+        wire: &impl Wire,
+    ) {
+        self.by_peer
             .retain(|number, _| table.index_of(*number).is_some());
+
         let open = Open::all(shared);
         if open.is_any() {
-            self.go_through(now, table, open, wire);
+            self.test_peers(now, table, open, wire);
         }
-        self.next = self.of.values().filter_map(|trial| trial.next).min();
-        self.check_again = now + POLL_INTERVAL;
+
+        self.next = self.by_peer.values().filter_map(|trial| trial.next).min();
+        self.next_search = now + POLL_INTERVAL;
     }
 
-    fn go_through(&mut self, now: Instant, table: &Table, open: Open, wire: &impl Wire) {
+    fn test_peers(&mut self, now: Instant, table: &Table, open: Open, wire: &impl Wire) {
         for route in table.peers.iter().filter_map(Peer::route) {
             // A peer without traffic needs no runs, and hundreds of trials on an idle cluster would
             // cost more than all gossip. Relays segment runs themselves, and TCP needs no trial.
             if route.transport.counters().tx_packets == 0 || !route.is_direct_udp() {
                 continue;
             }
-            let subject = (
-                route.transport.remote_index(),
-                route.destination.to,
-                route.peer.mtu,
-            );
-            let known = self.of.get(&route.peer.number);
+
+            let subject = Subject {
+                session: route.transport.remote_index(),
+                to: route.destination.to,
+                mtu: route.peer.mtu,
+            };
+            let known = self.by_peer.get(&route.peer.number);
             if !known.is_some_and(|trial| trial.holds_for(subject, now)) {
-                let is_elsewhere = known.is_none_or(|known| known.subject.1 != subject.1);
+                let is_new_path = known.is_none_or(|known| known.subject.to != subject.to);
                 let trial = self.begin(subject, open, now);
                 route.peer.state.echoes.begin(trial.base);
                 // For a new session on the same path, the ports remain in use until they fail.
-                if is_elsewhere {
+                if is_new_path {
                     route.peer.state.source_ports.set(0);
                 }
-                self.of.insert(route.peer.number, trial);
+                self.by_peer.insert(route.peer.number, trial);
             }
-            if let Some(trial) = self.of.get_mut(&route.peer.number) {
-                trial.go_on(now, route, wire);
+
+            if let Some(trial) = self.by_peer.get_mut(&route.peer.number) {
+                trial.advance(now, route, wire);
             }
         }
     }
@@ -232,20 +257,21 @@ impl Trials {
             rounds: 0,
             base,
             next: Some(now),
-            again: None,
+            retry_at: None,
         }
     }
 }
 
 impl Trial {
     fn holds_for(&self, subject: Subject, now: Instant) -> bool {
-        self.subject == subject && self.again.is_none_or(|at| now < at)
+        self.subject == subject && self.retry_at.is_none_or(|at| now < at)
     }
 
-    fn go_on(&mut self, now: Instant, route: Route<'_>, wire: &impl Wire) {
+    fn advance(&mut self, now: Instant, route: Route<'_>, wire: &impl Wire) {
         if self.next.is_none_or(|next| now < next) {
             return;
         }
+
         let is_over = self.rounds >= ROUNDS;
         self.take_answers(route, is_over);
         if !self.open.is_any() {
@@ -254,15 +280,21 @@ impl Trial {
         if is_over {
             // Without replies, there is no result for runs. Additional ports without a reply are
             // not used.
-            self.again = self.open.runs.then(|| now + AGAIN);
+            self.retry_at = self.open.runs.then(|| now + RETRY_DELAY);
             return self.end(route);
         }
+
         self.send_round(route, wire);
         if !self.open.is_any() {
             return self.end(route);
         }
+
         self.rounds += 1;
-        let wait = if self.rounds < ROUNDS { GAP } else { GRACE };
+        let wait = if self.rounds < ROUNDS {
+            ROUND_INTERVAL
+        } else {
+            GRACE
+        };
         self.next = Some(now + wait);
     }
 
@@ -274,8 +306,10 @@ impl Trial {
         {
             self.close_runs(route, verdict);
         }
+
         if self.open.further_ports > 0 {
-            let (proven, all) = (state.echoes.ports(), (1 << self.open.further_ports) - 1);
+            let proven = state.echoes.ports();
+            let all = (1 << self.open.further_ports) - 1;
             let former = if is_over { 0 } else { state.source_ports.get() };
             state.source_ports.set((former | proven) & all);
             if proven & all == all {
@@ -296,38 +330,33 @@ impl Trial {
 
     /// Sends the requests of one round. Losses don't matter, because there are more rounds.
     fn send_round(&mut self, route: Route<'_>, wire: &impl Wire) {
-        let stride = route.peer.mtu + OVERHEAD;
-        let ask = |bytes: &[u8], source| {
-            let run = Run {
-                bytes,
-                stride,
-                tos: 0,
-            };
-            wire.send(route.leaving_by(source).destination, run)
-        };
-        if let Some(single) = self.questions(route, 0..1) {
-            let _ = ask(&single, 0);
+        if let Some(single) = self.seal_requests(route, 0..1) {
+            let _ = send_requests(route, wire, 0, &single);
         }
+
         if self.open.runs
-            && let Some(train) = self.questions(route, 1..FURTHER)
-            && let Ok(Sent::OneByOne) = ask(&train, 0)
+            && let Some(run) = self.seal_requests(route, 1..FIRST_PORT_BIT)
         {
-            self.close_runs(route, OffloadState::Refused);
+            let sent = send_requests(route, wire, 0, &run);
+            if let Ok(Sent::OneByOne) = sent {
+                self.close_runs(route, OffloadState::Refused);
+            }
         }
+
         for port in 0..self.open.further_ports {
-            let position = FURTHER + u64::from(port);
-            if let Some(single) = self.questions(route, position..position + 1) {
-                let _ = ask(&single, port + 1);
+            let position = FIRST_PORT_BIT + u64::from(port);
+            if let Some(single) = self.seal_requests(route, position..position + 1) {
+                let _ = send_requests(route, wire, port + 1, &single);
             }
         }
     }
 
     /// Seals echo requests for these positions in the current round. Returns `None` if the
     /// session's key is used up.
-    fn questions(&self, route: Route<'_>, places: Range<u64>) -> Option<Vec<u8>> {
+    fn seal_requests(&self, route: Route<'_>, positions: Range<u64>) -> Option<Vec<u8>> {
         let stride = route.peer.mtu + OVERHEAD;
         let mut bytes = Vec::new();
-        for position in places {
+        for position in positions {
             let start = bytes.len();
             let nonce = self.base | (u64::from(self.rounds * ROUND_BITS) + position);
             bytes.resize(start + stride, 0);
@@ -335,6 +364,7 @@ impl Trial {
             frame[0] = FrameKind::Probe as u8;
             frame[1] = ECHO_REQUEST;
             frame[2..].copy_from_slice(&nonce.to_le_bytes());
+
             let length = 1 + route.peer.mtu;
             route
                 .transport
@@ -343,6 +373,16 @@ impl Trial {
         }
         Some(bytes)
     }
+}
+
+/// Sends sealed echo requests as one run, from the source port with this number.
+fn send_requests(route: Route<'_>, wire: &impl Wire, source: u8, bytes: &[u8]) -> io::Result<Sent> {
+    let run = Run {
+        bytes,
+        stride: route.peer.mtu + OVERHEAD,
+        tos: 0,
+    };
+    wire.send(route.leaving_by(source).destination, run)
 }
 
 #[cfg(test)]

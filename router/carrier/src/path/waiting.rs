@@ -33,6 +33,7 @@ impl Waiting {
         if queue.len() >= MAX_FRAMES {
             return false;
         }
+
         queue.push_back((now, frame.to_vec()));
         self.bytes += frame.len();
         true
@@ -54,17 +55,18 @@ impl Waiting {
     pub(crate) fn expire(&mut self, now: Instant) -> Vec<(PeerNumber, u64)> {
         let mut dropped = Vec::new();
         for (peer, queue) in &mut self.queues {
-            let fresh =
-                |(since, _): &(Instant, Vec<u8>)| now.saturating_duration_since(*since) < TIMEOUT;
-            let old = queue.iter().position(fresh).unwrap_or(queue.len());
-            self.bytes -= queue
-                .drain(..old)
-                .map(|(_, frame)| frame.len())
-                .sum::<usize>();
-            if old > 0 {
-                dropped.push((*peer, old as u64));
+            let expired = queue
+                .iter()
+                .take_while(|(since, _)| now.saturating_duration_since(*since) >= TIMEOUT)
+                .count();
+            for (_, frame) in queue.drain(..expired) {
+                self.bytes -= frame.len();
+            }
+            if expired > 0 {
+                dropped.push((*peer, expired as u64));
             }
         }
+
         self.queues.retain(|_, queue| !queue.is_empty());
         dropped
     }

@@ -51,12 +51,13 @@ impl SocketId {
     }
 }
 
-/// The sockets that one thread reads: every `of`-th one of an IP version, beginning with `nth`.
+/// The sockets that one thread reads. The readers of an IP version take its sockets in turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) family: Family,
-    pub(crate) nth: u32,
-    pub(crate) of: u32,
+    /// Position of this thread among the readers.
+    pub(crate) index: u32,
+    pub(crate) readers: u32,
 }
 
 impl Share {
@@ -64,12 +65,12 @@ impl Share {
     pub(crate) fn whole(family: Family) -> Self {
         Self {
             family,
-            nth: 0,
-            of: 1,
+            index: 0,
+            readers: 1,
         }
     }
 
     pub(crate) fn has(self, id: SocketId) -> bool {
-        id.family == self.family && id.number % self.of == self.nth
+        id.family == self.family && id.number % self.readers == self.index
     }
 }

@@ -55,27 +55,27 @@ impl Deref for PeerSocket {
 #[derive(Debug, Default)]
 pub(crate) struct PeerSockets {
     sockets: RwLock<Vec<Arc<PeerSocket>>>,
-    keeper: Mutex<Keeper>,
-    /// Whether GRO is off.
-    parts: AtomicBool,
+    registry: Mutex<Registry>,
+    is_gro_off: AtomicBool,
 }
 
+/// Numbers the sockets and registers them with their readers. Its lock serialises all changes.
 #[derive(Debug, Default)]
-struct Keeper {
+struct Registry {
     /// Number of the last opened socket.
     last: u32,
     /// The threads that read the sockets.
     readers: Vec<(Share, Arc<Readiness>)>,
 }
 
-impl Keeper {
+impl Registry {
     fn readers(&self, id: SocketId) -> impl Iterator<Item = &Readiness> {
         let readers = self.readers.iter().filter(move |(share, _)| share.has(id));
         readers.map(|(_, readiness)| &**readiness)
     }
 
     /// Returns a new ID. IDs repeat after 2^32 sockets, long after the first ones are closed.
-    fn next(&mut self, family: Family) -> SocketId {
+    fn next_id(&mut self, family: Family) -> SocketId {
         self.last = self.last.checked_add(1).unwrap_or(1);
         SocketId {
             family,
@@ -84,12 +84,12 @@ impl Keeper {
     }
 
     /// Registers a socket with the threads that read it.
-    fn present(&self, socket: &PeerSocket) -> io::Result<()> {
+    fn register(&self, socket: &PeerSocket) -> io::Result<()> {
         self.readers(socket.id)
             .try_for_each(|reader| reader.add(socket.as_fd(), Source::Socket(socket.id)))
     }
 
-    fn forget(&self, socket: &PeerSocket) {
+    fn deregister(&self, socket: &PeerSocket) {
         for reader in self.readers(socket.id) {
             reader.remove(socket.as_fd());
         }
@@ -100,7 +100,7 @@ impl PeerSockets {
     /// Adds a thread that reads the sockets of `share`. Must be called before the first socket is
     /// opened.
     pub(crate) fn add_reader(&self, share: Share, readiness: Arc<Readiness>) {
-        self.keeper().readers.push((share, readiness));
+        self.registry().readers.push((share, readiness));
     }
 
     /// Returns the socket for an address.
@@ -113,18 +113,21 @@ impl PeerSockets {
         self.find(|socket| socket.id == id)
     }
 
-    fn find(&self, is_it: impl Fn(&PeerSocket) -> bool) -> Option<Arc<PeerSocket>> {
+    fn find(&self, matches: impl Fn(&PeerSocket) -> bool) -> Option<Arc<PeerSocket>> {
         let sockets = self.sockets();
-        sockets.iter().find(|socket| is_it(socket)).cloned()
+        sockets.iter().find(|socket| matches(socket)).cloned()
     }
 
     /// Switches GRO on or off for all connected sockets.
-    pub(crate) fn set_gro(&self, joins: bool) -> io::Result<()> {
-        // New sockets read `parts` under this lock.
-        let _keeper = self.keeper();
-        self.parts.store(!joins, Ordering::Relaxed);
+    pub(crate) fn set_gro(&self, enabled: bool) -> io::Result<()> {
+        // New sockets read `is_gro_off` under this lock.
+        let _registry = self.registry();
+        self.is_gro_off.store(!enabled, Ordering::Relaxed);
+
         let sockets = self.sockets();
-        sockets.iter().try_for_each(|s| s.set_gro(joins))
+        sockets
+            .iter()
+            .try_for_each(|socket| socket.set_gro(enabled))
     }
 
     /// Opens and closes sockets so that there is one for each of these addresses, up to [`MAX`].
@@ -138,45 +141,53 @@ impl PeerSockets {
         ask_routes: bool,
     ) {
         let wanted = &wanted[..wanted.len().min(MAX)];
-        let is_right = |socket: &PeerSocket| !ask_routes || source(socket.peer) == socket.source;
-        let stays = |socket: &PeerSocket| wanted.contains(&socket.peer) && is_right(socket);
-        let mut keeper = self.keeper();
+        let mut registry = self.registry();
         let before = self.sockets().clone();
-        let is_drained = |socket: &Arc<PeerSocket>| socket.is_retired() && !socket.has_input();
-        let (gone, mut sockets): (Vec<_>, Vec<_>) = before.into_iter().partition(is_drained);
-        for socket in sockets.iter().filter(|s| !s.is_retired() && !stays(s)) {
-            socket.is_retired.store(true, Ordering::Relaxed);
-            socket.port.retire();
-        }
-        for &peer in wanted {
-            let has_one = sockets.iter().any(|s| s.peer == peer && !s.is_retired());
-            if let Some(main_socket) = main_socket(peer.to).filter(|_| !has_one) {
-                // If no connected socket can be opened, the main one is used.
-                sockets.extend(self.open(&mut keeper, main_socket, (peer, source(peer))));
+        let (drained, mut sockets): (Vec<_>, Vec<_>) = before
+            .into_iter()
+            .partition(|socket| socket.is_retired() && !socket.has_input());
+
+        for socket in sockets.iter().filter(|socket| !socket.is_retired()) {
+            let is_obsolete = !wanted.contains(&socket.peer)
+                || (ask_routes && source(socket.peer) != socket.source);
+            if is_obsolete {
+                socket.is_retired.store(true, Ordering::Relaxed);
+                socket.port.retire();
             }
         }
+
+        for &peer in wanted {
+            let has_socket = sockets.iter().any(|s| s.peer == peer && !s.is_retired());
+            if !has_socket && let Some(main_socket) = main_socket(peer.to) {
+                // If no connected socket can be opened, the main one is used.
+                sockets.extend(self.open(&mut registry, main_socket, peer, source(peer)));
+            }
+        }
+
         *self.sockets.write().unwrap_or_else(PoisonError::into_inner) = sockets;
-        for socket in gone {
-            keeper.forget(&socket);
+        for socket in drained {
+            registry.deregister(&socket);
         }
     }
 
     fn open(
         &self,
-        keeper: &mut Keeper,
+        registry: &mut Registry,
         main_socket: &UdpPort,
-        (peer, source): (UdpEnds, Option<IpAddr>),
+        peer: UdpEnds,
+        source: Option<IpAddr>,
     ) -> io::Result<Arc<PeerSocket>> {
         let port = main_socket.connected_to(peer)?;
-        port.set_gro(!self.parts.load(Ordering::Relaxed))?;
+        port.set_gro(!self.is_gro_off.load(Ordering::Relaxed))?;
+
         let socket = PeerSocket {
-            id: keeper.next(Family::of(peer.to)),
+            id: registry.next_id(Family::of(peer.to)),
             peer,
             source,
             port,
             is_retired: AtomicBool::new(false),
         };
-        keeper.present(&socket)?;
+        registry.register(&socket)?;
         Ok(Arc::new(socket))
     }
 
@@ -184,8 +195,8 @@ impl PeerSockets {
         self.sockets.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn keeper(&self) -> MutexGuard<'_, Keeper> {
-        self.keeper.lock().unwrap_or_else(PoisonError::into_inner)
+    fn registry(&self) -> MutexGuard<'_, Registry> {
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -198,6 +209,7 @@ mod tests {
     use nix::sched::{CloneFlags, unshare};
     use weft_model::underlay::UnderlayAddr;
 
+    use crate::socket::BindAddresses;
     use crate::socket::underlay::Underlay;
     use crate::socket::underlay::tests::{any, any_on, received, run_of};
 
@@ -222,7 +234,7 @@ mod tests {
         let [id] = ids[..] else {
             panic!("{ids:?}");
         };
-        (id.number, received(&underlay.guard(id).unwrap()).0)
+        (id.number, received(&underlay.socket_by_id(id).unwrap()).0)
     }
 
     fn address(of: &Underlay, family: Family) -> SocketAddr {
@@ -352,7 +364,10 @@ mod tests {
             ip("addr add 192.0.2.1/32 dev lo");
             ip("addr add 192.0.2.2/32 dev lo");
             ip("route add local 192.0.2.9 dev lo src 192.0.2.1");
-            let everywhere = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED);
+            let everywhere = BindAddresses {
+                v4: Ipv4Addr::UNSPECIFIED,
+                v6: Ipv6Addr::UNSPECIFIED,
+            };
             let (me, peer) = (any_on(everywhere).unwrap(), any_on(everywhere).unwrap());
             let its = SocketAddr::from(([192, 0, 2, 9], peer.port()));
             let seen_from = || {
@@ -404,7 +419,10 @@ mod tests {
         let scene = || {
             unshare(CloneFlags::CLONE_NEWNET).expect("needs root");
             ip("link set lo up");
-            let everywhere = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED);
+            let everywhere = BindAddresses {
+                v4: Ipv4Addr::UNSPECIFIED,
+                v6: Ipv6Addr::UNSPECIFIED,
+            };
             let all = [
                 (Family::V4, ["192.0.2.1", "192.0.2.2", "192.0.2.9"]),
                 (Family::V6, ["2001:db8::1", "2001:db8::2", "2001:db8::9"]),

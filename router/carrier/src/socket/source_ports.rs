@@ -5,12 +5,12 @@
 //! (`path/trial.rs`), because a NAT or firewall may block it.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use crate::socket::udp::UdpPort;
 
-/// The main port and three more. More would bring nothing.
+/// Maximum number of source ports, including the main port. More would not increase throughput.
 pub const MAX_SOURCE_PORTS: u8 = 4;
 
 /// Additional ports that reach a peer. Bit n stands for port n + 1.
@@ -37,6 +37,7 @@ impl ProvenPorts {
         if proven == 0 {
             return 0;
         }
+
         let choices = u64::from(self.count());
         let nth = ((u64::from(hash()) * choices) >> 32) as usize;
         let mut further = (0..8).filter(|bit| proven >> bit & 1 == 1);
@@ -55,11 +56,12 @@ pub(crate) struct SourcePort {
 
 impl SourcePort {
     /// Opens any free port on these addresses.
-    pub(crate) fn open((v4, v6): (Ipv4Addr, Option<Ipv6Addr>)) -> io::Result<Self> {
-        let open = |address: SocketAddr| UdpPort::bind(address, None);
+    pub(crate) fn open(v4: Ipv4Addr, v6: Option<Ipv6Addr>) -> io::Result<Self> {
         Ok(Self {
-            v4: open((v4, 0).into())?,
-            v6: v6.map(|v6| open((v6, 0).into())).transpose()?,
+            v4: UdpPort::bind((v4, 0).into(), None)?,
+            v6: v6
+                .map(|v6| UdpPort::bind((v6, 0).into(), None))
+                .transpose()?,
         })
     }
 }

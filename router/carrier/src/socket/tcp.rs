@@ -21,7 +21,7 @@ mod sockets;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
@@ -33,11 +33,12 @@ use self::connection::{Connection, Origin};
 use self::lifetime::{Lifetime, MAX_CONNECTIONS};
 use crate::error::CarrierError;
 use crate::packet::run::{Run, Sent};
+use crate::socket::BindAddresses;
 
 /// Maximum number of connections that are being established.
 const MAX_DIALLED: usize = 64;
 /// Pause before connecting again to an address that failed.
-const DIAL_AGAIN: Duration = Duration::from_secs(1);
+const REDIAL_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of failed addresses to remember.
 const MAX_FAILED: usize = 256;
 /// Tokens below this one belong to the listeners and the waker, those above to connections.
@@ -67,15 +68,16 @@ impl Streams {
     /// returned poll.
     pub(crate) fn open(
         port: Option<u16>,
-        (v4, v6): (Ipv4Addr, Ipv6Addr),
+        addresses: BindAddresses,
         given: Vec<OwnedFd>,
     ) -> Result<(Self, Poll), CarrierError> {
         let poll = Poll::new().map_err(CarrierError::Threads)?;
         let registry = poll.registry().try_clone().map_err(CarrierError::Threads)?;
         let listeners = match port {
-            Some(port) => sockets::listen(port, [IpAddr::V4(v4), IpAddr::V6(v6)], given)?,
+            Some(port) => sockets::listen(port, addresses, given)?,
             None => Vec::new(),
         };
+
         let streams = Self {
             start: Instant::now(),
             registry,
@@ -87,8 +89,10 @@ impl Streams {
 
     /// Duplicates the descriptors of the listeners.
     pub(crate) fn listeners(&self) -> io::Result<Vec<OwnedFd>> {
-        let again = |listener: &Socket| listener.as_fd().try_clone_to_owned();
-        self.listeners.iter().map(again).collect()
+        self.listeners
+            .iter()
+            .map(|listener| listener.as_fd().try_clone_to_owned())
+            .collect()
     }
 
     /// Returns the milliseconds since this value was created.
@@ -99,16 +103,17 @@ impl Streams {
     /// Sends a run through the connection with `to`. The run is lost if there is no connection or
     /// its queue is full.
     pub(crate) fn send(&self, to: SocketAddr, run: Run<'_>) -> io::Result<Sent> {
-        let connection = self.with(to).ok_or(io::ErrorKind::NotConnected)?;
+        let connection = self.by_address(to).ok_or(io::ErrorKind::NotConnected)?;
         connection.send(run).map(|()| Sent::Whole)
     }
 
     /// Sends a datagram of the core. Establishes the connection if there is none.
     pub(crate) fn send_or_dial(&self, to: SocketAddr, run: Run<'_>) -> io::Result<()> {
-        let connection = match self.with(to) {
+        let connection = match self.by_address(to) {
             Some(connection) => connection,
             None => self.dial(to)?,
         };
+
         // The core only replies to nodes that have proven a secret.
         connection.lifetime.on_answered(self.now_ms());
         connection.send(run)
@@ -117,7 +122,7 @@ impl Streams {
     /// Whether the connection's queue is too long. Returns true once for each packet that should be
     /// marked or dropped.
     pub(crate) fn take_congestion(&self, to: SocketAddr) -> bool {
-        self.with(to)
+        self.by_address(to)
             .is_some_and(|connection| connection.take_congestion())
     }
 
@@ -126,12 +131,12 @@ impl Streams {
         open.by_token.is_empty()
     }
 
-    fn with(&self, far: SocketAddr) -> Option<Arc<Connection>> {
+    fn by_address(&self, far: SocketAddr) -> Option<Arc<Connection>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         open.by_far.get(&far).cloned()
     }
 
-    pub(crate) fn of(&self, token: usize) -> Option<Arc<Connection>> {
+    pub(crate) fn by_token(&self, token: usize) -> Option<Arc<Connection>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         open.by_token.get(&token).cloned()
     }
@@ -143,16 +148,20 @@ impl Streams {
 
     fn dial(&self, to: SocketAddr) -> io::Result<Arc<Connection>> {
         let mut open = self.open.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(there) = open.by_far.get(&to) {
-            return Ok(there.clone());
+        if let Some(existing) = open.by_far.get(&to) {
+            return Ok(existing.clone());
         }
-        let made = |c: &&Arc<Connection>| c.lifetime.origin == Origin::Dialled && !c.is_connected();
-        let is_full = open.by_far.len() >= MAX_CONNECTIONS
-            || open.by_far.values().filter(made).count() >= MAX_DIALLED;
-        let failed = open.failed.get(&to);
-        if is_full || failed.is_some_and(|at| at.elapsed() < DIAL_AGAIN) {
+
+        let connecting = open
+            .by_far
+            .values()
+            .filter(|c| c.lifetime.origin == Origin::Dialled && !c.is_connected());
+        let is_full = open.by_far.len() >= MAX_CONNECTIONS || connecting.count() >= MAX_DIALLED;
+        let failed_at = open.failed.get(&to);
+        if is_full || failed_at.is_some_and(|at| at.elapsed() < REDIAL_DELAY) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         match sockets::dial(to) {
             Ok(stream) => open.add(&self.registry, stream, to, Lifetime::dialled(self.now_ms())),
             Err(error) => {
@@ -173,6 +182,7 @@ impl Streams {
         if open.by_far.len() >= MAX_CONNECTIONS || open.by_far.contains_key(&far) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         sockets::tune(&stream)?;
         let lifetime = Lifetime::accepted(self.now_ms());
         open.add(&self.registry, stream, far, lifetime).map(drop)
@@ -199,9 +209,11 @@ impl Open {
     ) -> io::Result<Arc<Connection>> {
         let token = self.last_token.max(FIRST_TOKEN) + 1;
         self.last_token = token;
+
         // The reader may be notified immediately, and waits for the lock then.
         let both = Interest::READABLE | Interest::WRITABLE;
         registry.register(&mut stream, Token(token), both)?;
+
         let connection = Arc::new(Connection::new(token, far, stream, lifetime));
         self.by_far.insert(far, connection.clone());
         self.by_token.insert(token, connection.clone());
@@ -216,7 +228,7 @@ impl Open {
     }
 
     fn remember_failure(&mut self, to: SocketAddr) {
-        self.failed.retain(|_, at| at.elapsed() < DIAL_AGAIN);
+        self.failed.retain(|_, at| at.elapsed() < REDIAL_DELAY);
         if self.failed.len() < MAX_FAILED {
             self.failed.insert(to, Instant::now());
         }

@@ -2,7 +2,7 @@
 //! port, connected ones for peers, and additional source ports.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Deref;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,6 +20,7 @@ use crate::socket::route_sources::RouteSources;
 use crate::socket::source_ports::SourcePort;
 use crate::socket::tcp::Streams;
 use crate::socket::udp::UdpPort;
+use crate::socket::{BindAddresses, has_no_ipv6};
 use crate::system::sys;
 
 /// A socket that is in use.
@@ -40,6 +41,19 @@ impl Deref for SocketGuard<'_> {
     }
 }
 
+/// Sockets that only look up routes.
+#[derive(Debug)]
+struct RouteProbes {
+    v4: Socket,
+    v6: Option<Socket>,
+}
+
+/// Properties of the kernel's route to an address.
+struct KernelRoute {
+    mtu: u16,
+    source: Option<IpAddr>,
+}
+
 /// All sockets of the underlay.
 #[derive(Debug)]
 pub(crate) struct Underlay {
@@ -52,35 +66,43 @@ pub(crate) struct Underlay {
     /// Additional source ports.
     further: Vec<SourcePort>,
     pub(crate) streams: Streams,
-    probes: Mutex<(Socket, Option<Socket>)>,
+    probes: Mutex<RouteProbes>,
     pub(crate) route_sources: RouteSources,
 }
 
 impl Underlay {
-    /// Opens `port` for both IP versions in the calling thread's namespace, or adopts matching
-    /// sockets from `given`.
+    /// Opens `port` for both IP versions in the calling thread's namespace, or adopts the given
+    /// sockets if they match.
     pub(crate) fn bind(
         port: u16,
-        (v4, v6): (Ipv4Addr, Ipv6Addr),
-        given: (Option<OwnedFd>, Option<OwnedFd>),
+        addresses: BindAddresses,
+        given_v4: Option<OwnedFd>,
+        given_v6: Option<OwnedFd>,
         streams: Streams,
     ) -> Result<Self, CarrierError> {
         let failed = |source: io::Error| match source.kind() {
             io::ErrorKind::AddrInUse => CarrierError::PortTaken { port },
             _ => CarrierError::Bind { port, source },
         };
-        let v4 = UdpPort::bind((v4, port).into(), given.0).map_err(failed)?;
+
+        let v4 = UdpPort::bind((addresses.v4, port).into(), given_v4).map_err(failed)?;
         // Port 0 means any free port, but the same one for both IP versions.
         let port = v4.local_addr().map(|addr| addr.port()).map_err(failed)?;
-        let v6 = match UdpPort::bind((v6, port).into(), given.1) {
+        let v6 = match UdpPort::bind((addresses.v6, port).into(), given_v6) {
             Ok(v6) => Some(v6),
             Err(err) if has_no_ipv6(&err) => None,
             Err(err) => return Err(failed(err)),
         };
-        let probes = (
-            probe(Domain::IPV4).map_err(failed)?,
-            v6.as_ref().and_then(|_| probe(Domain::IPV6).ok()),
-        );
+
+        let probes = RouteProbes {
+            v4: probe(Domain::IPV4).map_err(failed)?,
+            v6: if v6.is_some() {
+                probe(Domain::IPV6).ok()
+            } else {
+                None
+            },
+        };
+
         Ok(Self {
             v4,
             v6,
@@ -97,11 +119,12 @@ impl Underlay {
     pub(crate) fn open_source_ports(
         &mut self,
         count: u8,
-        (v4, v6): (Ipv4Addr, Ipv6Addr),
+        addresses: BindAddresses,
     ) -> Result<(), CarrierError> {
-        let addresses = (v4, self.v6.is_some().then_some(v6));
-        let further = (1..count).map(|_| SourcePort::open(addresses));
-        let further: io::Result<Vec<_>> = further.collect();
+        let v6 = self.v6.is_some().then_some(addresses.v6);
+        let further: io::Result<Vec<_>> = (1..count)
+            .map(|_| SourcePort::open(addresses.v4, v6))
+            .collect();
         self.further = further.map_err(|source| CarrierError::Bind { port: 0, source })?;
         Ok(())
     }
@@ -128,18 +151,25 @@ impl Underlay {
     }
 
     pub(crate) fn set_gro(&self, offloads: &Offloads) {
-        let joins = offloads.is_on(Offload::Gro);
-        let refused = self.ports().any(|port| port.set_gro(joins).is_err())
-            || self.peers.set_gro(joins).is_err();
-        if joins && refused {
+        let enabled = offloads.is_on(Offload::Gro);
+        let result = self.try_set_gro(enabled);
+        if enabled && result.is_err() {
             offloads.step_down(Offload::Gro, OffloadState::Absent);
         }
     }
 
+    fn try_set_gro(&self, enabled: bool) -> io::Result<()> {
+        for port in self.ports() {
+            port.set_gro(enabled)?;
+        }
+        self.peers.set_gro(enabled)
+    }
+
     /// Duplicates the descriptors of both main sockets.
     pub(crate) fn sockets(&self) -> io::Result<(OwnedFd, Option<OwnedFd>)> {
-        let again = |port: &UdpPort| port.as_fd().try_clone_to_owned();
-        Ok((again(&self.v4)?, self.v6.as_ref().map(again).transpose()?))
+        let v4 = self.v4.as_fd().try_clone_to_owned()?;
+        let v6 = self.v6.as_ref().map(|v6| v6.as_fd().try_clone_to_owned());
+        Ok((v4, v6.transpose()?))
     }
 
     /// Sends a run from this source port. Waits if the socket's buffer is full.
@@ -150,21 +180,25 @@ impl Underlay {
         run: Run<'_>,
     ) -> io::Result<Sent> {
         let to = to.into();
-        match self.peers_own(to, source).map(|own| own.send(to, run)) {
-            Some(Ok(sent)) => Ok(sent),
-            // The call has already waited long enough.
-            Some(Err(full)) if full.kind() == io::ErrorKind::WouldBlock => Err(full),
-            // Other errors may only concern the connected socket, such as an old ICMP message or a
-            // source address that no longer exists.
-            Some(Err(_)) | None => self.leaving(to.to, source)?.send(to, run),
+        if let Some(socket) = self.connected_socket(to, source) {
+            match socket.send(to, run) {
+                Ok(sent) => return Ok(sent),
+                // The call has already waited long enough.
+                Err(full) if full.kind() == io::ErrorKind::WouldBlock => return Err(full),
+                // Other errors may only concern the connected socket, such as an old ICMP message
+                // or a source address that no longer exists.
+                Err(_) => {}
+            }
         }
+
+        self.leaving(to.to, source)?.send(to, run)
     }
 
     /// Whether the queue to `to` was too long. Returns true once for each packet that should be
     /// marked or dropped.
     pub(crate) fn was_congested(&self, to: UdpEnds, source: u8) -> bool {
-        let own = self.peers_own(to, source);
-        own.is_some_and(|own| own.take_congestion())
+        let connected = self.connected_socket(to, source);
+        connected.is_some_and(|socket| socket.take_congestion())
             || self
                 .leaving(to.to, source)
                 .is_ok_and(UdpPort::take_congestion)
@@ -172,8 +206,8 @@ impl Underlay {
 
     /// How far the queue to `to` exceeds its limit.
     pub(crate) fn fill_towards(&self, to: UdpEnds, source: u8) -> Fill {
-        match self.peers_own(to, source) {
-            Some(own) => own.fill(),
+        match self.connected_socket(to, source) {
+            Some(socket) => socket.fill(),
             None => self
                 .leaving(to.to, source)
                 .map_or(Fill::Normal, UdpPort::fill),
@@ -181,8 +215,12 @@ impl Underlay {
     }
 
     /// Returns the peer's connected socket. These only exist for the main port.
-    fn peers_own(&self, to: UdpEnds, source: u8) -> Option<Arc<PeerSocket>> {
-        (source == 0).then(|| self.peers.towards(to)).flatten()
+    fn connected_socket(&self, to: UdpEnds, source: u8) -> Option<Arc<PeerSocket>> {
+        if source == 0 {
+            self.peers.towards(to)
+        } else {
+            None
+        }
     }
 
     /// Keeps connected sockets for exactly these addresses. With `ask_routes`, sockets with an
@@ -191,14 +229,17 @@ impl Underlay {
         if ask_routes {
             self.route_sources.forget();
         }
-        let main_socket = |to| self.socket(Family::of(to), 0);
-        let source = |to| self.path_source(to);
-        self.peers
-            .reconcile(wanted, main_socket, source, ask_routes);
+
+        self.peers.reconcile(
+            wanted,
+            |to| self.socket(Family::of(to), 0),
+            |to| self.path_source(to),
+            ask_routes,
+        );
     }
 
     /// Returns the socket with this ID, if it still exists.
-    pub(crate) fn guard(&self, id: SocketId) -> Option<SocketGuard<'_>> {
+    pub(crate) fn socket_by_id(&self, id: SocketId) -> Option<SocketGuard<'_>> {
         match id.number {
             0 => self.socket(id.family, 0).map(SocketGuard::Main),
             _ => self.peers.get(id).map(SocketGuard::Peer),
@@ -236,26 +277,27 @@ impl Underlay {
     pub(crate) fn path_mtu(&self, to: impl Into<UdpEnds>) -> Option<u16> {
         let UdpEnds { to, from } = to.into();
         let Some(from) = from else {
-            return self.look_up(to).map(|(mtu, _)| mtu);
+            return self.look_up(to).map(|route| route.mtu);
         };
+
         let socket = probe(Domain::for_address(to)).ok()?;
         socket.bind(&SocketAddr::new(from, 0).into()).ok()?;
-        ask_route(&socket, to).map(|(mtu, _)| mtu)
+        ask_route(&socket, to).map(|route| route.mtu)
     }
 
     /// Returns the local address from which datagrams between these ends are sent.
     pub(crate) fn path_source(&self, to: impl Into<UdpEnds>) -> Option<IpAddr> {
         let UdpEnds { to, from } = to.into();
-        from.or_else(|| self.look_up(to)?.1)
+        from.or_else(|| self.look_up(to)?.source)
     }
 
-    /// Returns the route's MTU and source address.
-    fn look_up(&self, to: SocketAddr) -> Option<(u16, Option<IpAddr>)> {
+    fn look_up(&self, to: SocketAddr) -> Option<KernelRoute> {
         let probes = self.probes.lock().unwrap_or_else(PoisonError::into_inner);
         let socket = match to.ip() {
-            IpAddr::V4(_) => &probes.0,
-            IpAddr::V6(_) => probes.1.as_ref()?,
+            IpAddr::V4(_) => &probes.v4,
+            IpAddr::V6(_) => probes.v6.as_ref()?,
         };
+
         // Otherwise the socket would keep its first source address.
         sys::disconnect(socket.as_fd()).ok()?;
         ask_route(socket, to)
@@ -264,39 +306,39 @@ impl Underlay {
 
 /// Returns MTU and source address of the route from `socket` to `to`. Connecting a datagram socket
 /// sends nothing but looks up the route.
-fn ask_route(socket: &Socket, to: SocketAddr) -> Option<(u16, Option<IpAddr>)> {
+fn ask_route(socket: &Socket, to: SocketAddr) -> Option<KernelRoute> {
     let (level, option) = match to.ip() {
         IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_MTU),
         IpAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_MTU),
     };
     socket.connect(&SockAddr::from(to)).ok()?;
+
     let mtu = sys::option(socket.as_fd(), level, option).ok()?;
     let source = socket.local_addr().ok().and_then(|addr| addr.as_socket());
-    Some((
-        u16::try_from(mtu).unwrap_or(u16::MAX),
-        source.map(|addr| addr.ip()),
-    ))
+    Some(KernelRoute {
+        mtu: u16::try_from(mtu).unwrap_or(u16::MAX),
+        source: source.map(|addr| addr.ip()),
+    })
 }
 
 fn probe(domain: Domain) -> io::Result<Socket> {
     Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))
 }
 
-fn has_no_ipv6(err: &io::Error) -> bool {
-    let errno = err.raw_os_error();
-    errno == Some(libc::EAFNOSUPPORT) || errno == Some(libc::EADDRNOTAVAIL)
-}
-
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
     use std::io::IoSliceMut;
+    use std::net::{Ipv4Addr, Ipv6Addr};
 
     use quinn_udp::RecvMeta;
 
     use crate::socket::unused_port::{unused_port, wait_until_unused};
 
-    const LOOPBACK: (Ipv4Addr, Ipv6Addr) = (Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
+    const LOOPBACK: BindAddresses = BindAddresses {
+        v4: Ipv4Addr::LOCALHOST,
+        v6: Ipv6Addr::LOCALHOST,
+    };
 
     fn streams() -> Streams {
         Streams::open(None, LOOPBACK, Vec::new()).unwrap().0
@@ -306,8 +348,8 @@ pub(crate) mod tests {
         any_on(LOOPBACK)
     }
 
-    pub(crate) fn any_on(addresses: (Ipv4Addr, Ipv6Addr)) -> Result<Underlay, CarrierError> {
-        Underlay::bind(unused_port(), addresses, (None, None), streams())
+    pub(crate) fn any_on(addresses: BindAddresses) -> Result<Underlay, CarrierError> {
+        Underlay::bind(unused_port(), addresses, None, None, streams())
     }
 
     pub(crate) fn run_of(bytes: &[u8], stride: usize) -> Run<'_> {
@@ -333,7 +375,7 @@ pub(crate) mod tests {
     #[test]
     fn a_port_in_use_is_reported() {
         let first = any().unwrap();
-        let again = Underlay::bind(first.port(), LOOPBACK, (None, None), streams());
+        let again = Underlay::bind(first.port(), LOOPBACK, None, None, streams());
         assert!(matches!(again, Err(CarrierError::PortTaken { port }) if port == first.port()));
     }
 
@@ -346,7 +388,7 @@ pub(crate) mod tests {
         sender.v4.send_now(to, b"waits").unwrap();
         let (v4, v6) = first.sockets().unwrap();
         drop(first);
-        let next = Underlay::bind(port, LOOPBACK, (Some(v4), v6), streams()).unwrap();
+        let next = Underlay::bind(port, LOOPBACK, Some(v4), v6, streams()).unwrap();
         assert_eq!(next.port(), port);
         let (mut buffer, mut meta) = (vec![0; 100], [RecvMeta::default()]);
         let mut buffers = [IoSliceMut::new(&mut buffer)];
@@ -369,7 +411,7 @@ pub(crate) mod tests {
         drop((v4, v6));
         wait_until_unused(port);
         let next =
-            Underlay::bind(port, LOOPBACK, (Some(own4), Some(null.into())), streams()).unwrap();
+            Underlay::bind(port, LOOPBACK, Some(own4), Some(null.into()), streams()).unwrap();
         assert_eq!(next.port(), port);
         let bound = next.v4.local_addr().unwrap();
         assert_eq!(bound, (Ipv4Addr::LOCALHOST, port).into());

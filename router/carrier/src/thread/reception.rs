@@ -11,7 +11,7 @@ use crate::counters::Dropped;
 use crate::packet::coalesce::{Frame, Span};
 use crate::packet::ecn::NOT_ECT;
 use crate::packet::offload::GroWatch;
-use crate::path::inbound::Inbound;
+use crate::path::inbound::{DatagramCounts, Inbound, Outer};
 use crate::path::shared::Shared;
 use crate::path::table::Table;
 use crate::socket::udp::UdpPort;
@@ -59,23 +59,28 @@ impl Reception {
         underlay: &Underlay,
         socket: &UdpPort,
     ) {
-        if let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta[..self.batch]) {
-            let has_large = self.meta[..count]
-                .iter()
-                .any(|meta| meta.len > RECEIVE_BUFFER / 2);
-            self.batch = if has_large { LARGE_BATCH } else { BATCH_SIZE };
-            let joined = self.handle(shared, tap, underlay, socket, count);
-            self.watch_gro(shared, underlay, joined);
-        }
+        let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta[..self.batch]) else {
+            return;
+        };
+
+        let has_large = self.meta[..count]
+            .iter()
+            .any(|meta| meta.len > RECEIVE_BUFFER / 2);
+        self.batch = if has_large { LARGE_BATCH } else { BATCH_SIZE };
+
+        let merged = self.handle(shared, tap, underlay, socket, count);
+        self.watch_gro(shared, underlay, merged);
     }
 
-    fn watch_gro(&mut self, shared: &Shared, underlay: &Underlay, joined: (u32, u32)) {
-        if self.watch.is_broken(joined.0, joined.1) {
-            let why = OffloadState::Failing;
-            shared.offloads.step_down(Offload::Gro, why);
+    fn watch_gro(&mut self, shared: &Shared, underlay: &Underlay, merged: DatagramCounts) {
+        let is_broken = self.watch.record(merged.authentic, merged.forged);
+        if is_broken {
+            shared
+                .offloads
+                .step_down(Offload::Gro, OffloadState::Failing);
             underlay.set_gro(&shared.offloads);
-            self.watch.rest(Instant::now());
-        } else if self.watch.is_rested(Instant::now) {
+            self.watch.schedule_retry(Instant::now());
+        } else if self.watch.take_retry(Instant::now) {
             shared.offloads.step_up(Offload::Gro);
             underlay.set_gro(&shared.offloads);
         }
@@ -90,12 +95,14 @@ impl Reception {
         underlay: &Underlay,
         socket: &UdpPort,
         count: usize,
-    ) -> (u32, u32) {
-        let (inbound, bytes) = (&mut self.inbound, &mut self.bytes);
+    ) -> DatagramCounts {
+        let inbound = &mut self.inbound;
+        let bytes = &mut self.bytes;
         let table = shared.table();
-        let mut joined = (0, 0);
         inbound.set_offloads(shared.offloads.for_tap());
         inbound.set_room(BATCH_BYTES);
+
+        let mut merged = DatagramCounts::default();
         for (buffer, meta) in self.meta[..count].iter().enumerate() {
             let start = buffer * RECEIVE_BUFFER;
             let end = start + meta.len.min(RECEIVE_BUFFER);
@@ -107,17 +114,20 @@ impl Reception {
                 };
                 // The kernel only merges datagrams with equal ECN fields.
                 let ecn = meta.ecn.map_or(NOT_ECT, |ecn| ecn as u8);
-                let outer = (from, ecn);
+                let outer = Outer::new(from, ecn);
                 inbound.handle_datagram(&table, shared, underlay, bytes, span, outer);
             }
-            let (authentic, forged) = inbound.take_counts();
+
+            let counts = inbound.take_counts();
             if meta.stride < meta.len {
-                joined = (joined.0 + authentic, joined.1 + forged);
+                merged.authentic += counts.authentic;
+                merged.forged += counts.forged;
             }
         }
+
         inbound.pass_on(&table, shared, underlay);
         inbound.flush(&table, bytes, |frame| write(shared, tap, &table, &frame));
-        joined
+        merged
     }
 }
 
@@ -137,6 +147,7 @@ pub(crate) fn write(shared: &Shared, tap: &Tap, table: &Table, frame: &Frame<'_>
         _ if shared.threads.is_single() => 0,
         queues => frame.flow() as usize % queues,
     };
+
     match (tap.write(queue, frame.pieces), frame.offload) {
         (Ok(_), _) => {}
         (Err(err), Some(offload)) if err.raw_os_error() == Some(libc::EINVAL) => {

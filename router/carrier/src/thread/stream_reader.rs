@@ -1,11 +1,13 @@
 //! The thread for TCP connections. It accepts and reads them, writes queued data, and closes
 //! expired connections.
+//!
+//! INVARIANT: events are edge-triggered. So a connection stays in `ready`, and a listener in
+//! `pending_listeners`, until it has nothing more to deliver.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -19,7 +21,7 @@ use weft_model::wire::{DatagramType, MAX_STREAMED, STREAM_HEAD};
 use crate::counters::Dropped;
 use crate::packet::coalesce::Span;
 use crate::packet::ecn::NOT_ECT;
-use crate::path::inbound::Inbound;
+use crate::path::inbound::{Inbound, Outer};
 use crate::path::shared::{CarrierEvent, Shared};
 use crate::path::table::Table;
 use crate::socket::tcp::connection::Connection;
@@ -33,24 +35,24 @@ use crate::thread::tap::Tap;
 /// The last token that belongs to neither a listener nor a connection.
 const WAKER: Token = Token(FIRST_TOKEN);
 /// Bytes per read: several super-packets, so that the segments of each can be merged again.
-const READ: usize = 256 << 10;
+const READ_SIZE: usize = 256 << 10;
 /// Maximum length of an incomplete datagram.
-const REST: usize = STREAM_HEAD + MAX_STREAMED;
+const MAX_INCOMPLETE: usize = STREAM_HEAD + MAX_STREAMED;
 /// Time between two searches for expired connections.
-const SWEEP: Duration = Duration::from_millis(500);
-/// Maximum number of connections accepted at a time, and the pause when the process has no
-/// descriptors left.
-const ACCEPTED: usize = 64;
+const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of connections accepted at a time.
+const ACCEPT_BATCH: usize = 64;
+/// Pause when the process has no descriptors left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// State of a connection after reading.
-enum Left {
+enum ReadOutcome {
     /// There may be more to read.
     More,
     /// There is nothing more to read.
     Empty,
     /// The connection has ended or must be closed.
-    Over,
+    Closed,
 }
 
 struct Reader<'a> {
@@ -59,13 +61,14 @@ struct Reader<'a> {
     underlay: &'a Underlay,
     streams: &'a Streams,
     listeners: Vec<TcpListener>,
-    /// Listeners with waiting connections, and when to continue accepting.
+    /// Listeners with waiting connections.
     pending_listeners: BTreeSet<usize>,
+    /// When to continue accepting.
     accept_at: Instant,
     inbound: Inbound,
     bytes: Box<[u8]>,
     /// Incomplete datagrams by connection.
-    rests: BTreeMap<usize, Vec<u8>>,
+    incomplete: BTreeMap<usize, Vec<u8>>,
     /// Readable connections, in the order of reading.
     ready: VecDeque<usize>,
 }
@@ -82,7 +85,8 @@ pub(crate) fn stream_loop(
     let Ok(mut reader) = Reader::new(shared, tap, underlay, &poll, waker) else {
         return;
     };
-    let mut sweep_at = Instant::now() + SWEEP;
+
+    let mut sweep_at = Instant::now() + SWEEP_INTERVAL;
     while !shared.stop.load(Ordering::Relaxed) {
         match poll.poll(&mut events, reader.timeout(sweep_at)) {
             Err(error) if error.kind() != io::ErrorKind::Interrupted => return,
@@ -91,14 +95,18 @@ pub(crate) fn stream_loop(
         for event in &events {
             match event.token() {
                 WAKER => waker.reset(),
-                Token(n) if n < FIRST_TOKEN => drop(reader.pending_listeners.insert(n)),
+                Token(n) if n < FIRST_TOKEN => {
+                    reader.pending_listeners.insert(n);
+                }
                 Token(_) => reader.on_event(event),
             }
         }
+
         reader.accept();
         reader.read_round();
+
         if Instant::now() >= sweep_at {
-            sweep_at = Instant::now() + SWEEP;
+            sweep_at = Instant::now() + SWEEP_INTERVAL;
             reader.sweep();
         }
     }
@@ -116,12 +124,14 @@ impl<'a> Reader<'a> {
         let registry = poll.registry();
         let waker = waker.as_fd().as_raw_fd();
         registry.register(&mut SourceFd(&waker), WAKER, Interest::READABLE)?;
+
         let mut listeners = Vec::new();
         for (n, listener) in streams.listeners()?.into_iter().enumerate() {
             let mut listener = TcpListener::from_std(listener.into());
             registry.register(&mut listener, Token(n), Interest::READABLE)?;
             listeners.push(listener);
         }
+
         Ok(Self {
             shared,
             tap,
@@ -132,8 +142,8 @@ impl<'a> Reader<'a> {
             listeners,
             accept_at: Instant::now(),
             inbound: Inbound::new(shared.offloads.for_tap()),
-            bytes: vec![0; REST + READ].into_boxed_slice(),
-            rests: BTreeMap::new(),
+            bytes: vec![0; MAX_INCOMPLETE + READ_SIZE].into_boxed_slice(),
+            incomplete: BTreeMap::new(),
             ready: VecDeque::new(),
         })
     }
@@ -142,6 +152,7 @@ impl<'a> Reader<'a> {
         if !self.ready.is_empty() {
             return Some(Duration::ZERO);
         }
+
         let now = Instant::now();
         let accept = (!self.pending_listeners.is_empty()).then_some(self.accept_at);
         let sweep = (!self.streams.is_empty()).then_some(sweep_at);
@@ -152,12 +163,17 @@ impl<'a> Reader<'a> {
 
     fn on_event(&mut self, event: &Event) {
         let Token(token) = event.token();
-        let Some(connection) = self.streams.of(token) else {
+        let Some(connection) = self.streams.by_token(token) else {
             return;
         };
-        if (event.is_writable() || event.is_error()) && connection.on_writable().is_err() {
-            return self.close(&connection);
+
+        if event.is_writable() || event.is_error() {
+            let written = connection.on_writable();
+            if written.is_err() {
+                return self.close(&connection);
+            }
         }
+
         let is_ready = event.is_readable() || event.is_read_closed() || event.is_error();
         if is_ready && !self.ready.contains(&token) {
             self.ready.push_back(token);
@@ -168,77 +184,88 @@ impl<'a> Reader<'a> {
         if Instant::now() < self.accept_at {
             return;
         }
-        for n in std::mem::take(&mut self.pending_listeners) {
-            for left in (0..ACCEPTED).rev() {
-                match self.listeners[n].accept() {
-                    Ok((stream, far)) => drop(self.streams.accept(stream, far)),
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(error) if concerns_one_connection(&error) => {}
-                    Err(_) => {
-                        self.pending_listeners.insert(n);
-                        self.accept_at = Instant::now() + ACCEPT_PAUSE;
-                        break;
-                    }
+
+        for listener in std::mem::take(&mut self.pending_listeners) {
+            self.accept_batch(listener);
+        }
+    }
+
+    /// Accepts connections. The listener becomes pending again if it may have more.
+    fn accept_batch(&mut self, listener: usize) {
+        for _ in 0..ACCEPT_BATCH {
+            match self.listeners[listener].accept() {
+                Ok((stream, far)) => {
+                    let _ = self.streams.accept(stream, far);
                 }
-                if left == 0 {
-                    self.pending_listeners.insert(n);
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if concerns_one_connection(&error) => {}
+                Err(_) => {
+                    self.accept_at = Instant::now() + ACCEPT_PAUSE;
+                    break;
                 }
             }
         }
+
+        self.pending_listeners.insert(listener);
     }
 
     /// Reads each readable connection once, so that none delays the others.
     fn read_round(&mut self) {
         for token in std::mem::take(&mut self.ready) {
-            let Some(connection) = self.streams.of(token) else {
-                self.rests.remove(&token);
+            let Some(connection) = self.streams.by_token(token) else {
+                self.incomplete.remove(&token);
                 continue;
             };
             match self.read(&connection) {
-                Left::More => self.ready.push_back(token),
-                Left::Empty => {}
-                Left::Over => self.close(&connection),
+                ReadOutcome::More => self.ready.push_back(token),
+                ReadOutcome::Empty => {}
+                ReadOutcome::Closed => self.close(&connection),
             }
         }
     }
 
-    fn read(&mut self, connection: &Connection) -> Left {
-        let rest = self.rests.remove(&connection.token).unwrap_or_default();
+    fn read(&mut self, connection: &Connection) -> ReadOutcome {
+        let rest = self
+            .incomplete
+            .remove(&connection.token)
+            .unwrap_or_default();
         self.bytes[..rest.len()].copy_from_slice(&rest);
+
         // Until it is authenticated, a connection gets buffer space for one datagram only.
         let room = if connection.lifetime.is_stranger() {
-            REST
+            MAX_INCOMPLETE
         } else {
-            rest.len() + READ
+            rest.len() + READ_SIZE
         };
         let end = match connection.receive(&mut self.bytes[rest.len()..room]) {
-            Ok(0) => return Left::Over,
+            Ok(0) => return ReadOutcome::Closed,
             Ok(read) => rest.len() + read,
             Err(error) => {
                 self.store(connection.token, rest);
                 return match error.kind() {
-                    io::ErrorKind::WouldBlock => Left::Empty,
-                    io::ErrorKind::Interrupted => Left::More,
-                    _ => Left::Over,
+                    io::ErrorKind::WouldBlock => ReadOutcome::Empty,
+                    io::ErrorKind::Interrupted => ReadOutcome::More,
+                    _ => ReadOutcome::Closed,
                 };
             }
         };
+
         match self.handle(connection, end) {
             Ok(used) => {
                 let rest = self.bytes[used..end].to_vec();
                 self.store(connection.token, rest);
-                Left::More
+                ReadOutcome::More
             }
             Err(InvalidLength) => {
                 self.shared.drops.count(Dropped::UnknownDatagram);
-                Left::Over
+                ReadOutcome::Closed
             }
         }
     }
 
     fn store(&mut self, token: usize, rest: Vec<u8>) {
         if !rest.is_empty() {
-            self.rests.insert(token, rest);
+            self.incomplete.insert(token, rest);
         }
     }
 
@@ -246,6 +273,7 @@ impl<'a> Reader<'a> {
     fn handle(&mut self, connection: &Connection, end: usize) -> Result<usize, InvalidLength> {
         let table = self.shared.table();
         self.inbound.set_offloads(self.shared.offloads.for_tap());
+
         let mut at = 0;
         let result = loop {
             match frames::first(&self.bytes[at..end]) {
@@ -253,78 +281,82 @@ impl<'a> Reader<'a> {
                 Err(InvalidLength) => break Err(InvalidLength),
                 Ok(Some(len)) => {
                     let start = at + STREAM_HEAD;
-                    if !self.datagram(connection, &table, Span { start, len }) {
+                    let is_plausible =
+                        self.handle_datagram(connection, &table, Span { start, len });
+                    if !is_plausible {
                         break Err(InvalidLength);
                     }
                     at = start + len;
                 }
             }
         };
+
         self.inbound.pass_on(&table, self.shared, self.underlay);
-        let (shared, tap) = (self.shared, self.tap);
         self.inbound.flush(&table, &self.bytes, |frame| {
-            reception::write(shared, tap, &table, &frame)
+            reception::write(self.shared, self.tap, &table, &frame)
         });
         result
     }
 
     /// Handles one datagram. Returns false if no peer would send it.
-    fn datagram(&mut self, connection: &Connection, table: &Table, span: Span) -> bool {
+    fn handle_datagram(&mut self, connection: &Connection, table: &Table, span: Span) -> bool {
         let bytes = &self.bytes[span.start..span.start + span.len];
         if DatagramType::of(bytes).is_none() || !connection.lifetime.may_check() {
             return false;
         }
-        let from = (UnderlayAddr::Tcp(connection.far), NOT_ECT);
+
         self.inbound.handle_datagram(
             table,
             self.shared,
             self.underlay,
             &mut self.bytes,
             span,
-            from,
+            Outer::new(UnderlayAddr::Tcp(connection.far), NOT_ECT),
         );
-        let (authentic, _) = self.inbound.take_counts();
-        if authentic > 0 {
+
+        let counts = self.inbound.take_counts();
+        if counts.authentic > 0 {
             connection.lifetime.on_authentic(self.streams.now_ms());
         }
         true
     }
 
     fn close(&mut self, connection: &Connection) {
-        self.rests.remove(&connection.token);
+        self.incomplete.remove(&connection.token);
         let Some(closed) = self.streams.close(connection.token) else {
             return;
         };
-        match closed.lifetime.is_proven() {
-            true => self.shared.report(CarrierEvent::ConnectionLost(closed.far)),
-            false if closed.lifetime.is_stranger() => {
-                self.shared.drops.count(Dropped::StrangersConnection)
-            }
-            false => {}
+
+        if closed.lifetime.is_proven() {
+            self.shared.report(CarrierEvent::ConnectionLost(closed.far));
+        } else if closed.lifetime.is_stranger() {
+            self.shared.drops.count(Dropped::StrangersConnection);
         }
     }
 
     fn sweep(&mut self) {
         let now = self.streams.now_ms();
-        let over = |connection: &Arc<Connection>| connection.lifetime.is_over(now);
-        let over: Vec<_> = self.streams.all().into_iter().filter(over).collect();
-        if over.is_empty() {
+        let mut expired = self.streams.all();
+        expired.retain(|connection| connection.lifetime.is_over(now));
+        if expired.is_empty() {
             return;
         }
+
         let table = self.shared.table();
         let in_use: BTreeSet<SocketAddr> = table
             .peers
             .iter()
             .filter_map(|peer| peer.path?.tcp())
             .collect();
-        for connection in over {
+        for connection in expired {
             if connection.lifetime.is_proven() && in_use.contains(&connection.far) {
                 continue;
             }
             self.close(&connection);
         }
+
         let open: BTreeSet<usize> = self.streams.all().iter().map(|c| c.token).collect();
-        self.rests.retain(|token, _| open.contains(token));
+        self.incomplete.retain(|token, _| open.contains(token));
     }
 }
 

@@ -30,8 +30,8 @@ impl Wire for Underlay {
         MAX_RUN
     }
 
-    fn path_back(&self, came: UnderlayAddr) -> UnderlayAddr {
-        Underlay::path_back(self, came)
+    fn path_back(&self, arrival: UnderlayAddr) -> UnderlayAddr {
+        Underlay::path_back(self, arrival)
     }
 
     fn send(&self, Destination { to, source }: Destination, run: Run<'_>) -> io::Result<Sent> {
@@ -76,35 +76,41 @@ pub(crate) fn send_loop(
     tap: &Tap,
     underlay: &Underlay,
     helpers: &Helpers,
-    (readiness, waker): (&Readiness, &Waker),
+    readiness: &Readiness,
+    waker: &Waker,
 ) {
     let mut sender = Sender::new(shared, tap, underlay);
     let mut trials = Trials::new(Instant::now());
     let mut policy = ThreadPolicy::new(Instant::now());
     wait_for_table(shared, tap, waker);
+
     while !shared.stop.load(Ordering::Relaxed) {
         let timeout = timeout(&sender, &trials);
-        let Ok(came) = wait(shared, tap, (readiness, waker), timeout) else {
+        let Ok(ready) = wait(shared, tap, readiness, waker, timeout) else {
             break;
         };
+
         let woke = Instant::now();
-        receive_round(shared, tap, underlay, helpers, came.sockets());
+        receive_round(shared, tap, underlay, helpers, ready.sockets());
         // The first queue is always read: in single-thread mode it may contain the reply to a
         // packet that just arrived.
-        let further = came.queues().filter(|queue| *queue != 0);
+        let further = ready.queues().filter(|queue| *queue != 0);
         let round = sender.round(std::iter::once(0).chain(further));
+
         let now = Instant::now();
         if trials.is_due_at(now) {
-            trials.go_on(now, &shared.table(), shared, underlay);
+            trials.advance(now, &shared.table(), shared, underlay);
         }
         if round.is_err() {
             break;
         }
+
         if let Some(single) = policy.check(&shared.threads, now - woke, now) {
             sender.drain();
             set_single(shared, helpers, single);
         }
     }
+
     sender.drain();
     set_single(shared, helpers, false);
     if !shared.stop.load(Ordering::Relaxed) {
@@ -123,13 +129,14 @@ fn set_single(shared: &Shared, helpers: &Helpers, single: bool) {
 /// Moves packets from one of the TAP's other queues to the underlay. Sleeps in single-thread mode.
 pub(crate) fn send_further(
     shared: &Shared,
-    queue: (&Tap, usize),
+    tap: &Tap,
+    queue_number: usize,
     underlay: &Underlay,
     waker: &Waker,
 ) {
-    let (tap, queue_number) = queue;
     let mut sender = Sender::new(shared, tap, underlay);
     wait_for_table(shared, tap, waker);
+
     while !shared.stop.load(Ordering::Relaxed) {
         let timeout = sender.timeout().unwrap_or(-1);
         let own = (!shared.threads.is_single()).then(|| tap.queue(queue_number));
@@ -139,6 +146,7 @@ pub(crate) fn send_further(
         if woken {
             waker.reset();
         }
+
         let woke = Instant::now();
         let round = sender.round(readable.then_some(queue_number));
         shared.threads.add_work(woke.elapsed());
@@ -147,6 +155,7 @@ pub(crate) fn send_further(
             return;
         }
     }
+
     sender.drain();
 }
 
@@ -154,21 +163,23 @@ pub(crate) fn send_further(
 fn wait(
     shared: &Shared,
     tap: &Tap,
-    (readiness, waker): (&Readiness, &Waker),
+    readiness: &Readiness,
+    waker: &Waker,
     timeout: i32,
 ) -> io::Result<Ready> {
-    let (came, woken) = if shared.threads.is_single() {
-        let came = readiness.wait(timeout)?;
-        let woken = came.has(Source::Waker);
-        (came, woken)
+    let (ready, woken) = if shared.threads.is_single() {
+        let ready = readiness.wait(timeout)?;
+        let woken = ready.has(Source::Waker);
+        (ready, woken)
     } else {
         let [_, woken] = sys::wait_readable([tap.queue(0), waker.as_fd()], timeout)?;
         (Ready::nothing(), woken)
     };
+
     if woken {
         waker.reset();
     }
-    Ok(came)
+    Ok(ready)
 }
 
 /// Reads one batch from each readable socket, in place of the receivers.
@@ -182,8 +193,10 @@ fn receive_round(
     for id in sockets {
         let mut receivers = helpers.receivers.iter();
         let receiver = receivers.find(|receiver| receiver.share.has(id));
-        // A socket without a receiver was just closed.
-        if let (Some(receiver), Some(socket)) = (receiver, underlay.guard(id)) {
+        // The socket may have been closed since it became readable.
+        if let Some(receiver) = receiver
+            && let Some(socket) = underlay.socket_by_id(id)
+        {
             take_batch(shared, tap, underlay, &socket, &receiver.reception);
         }
     }
@@ -219,8 +232,7 @@ fn timeout(sender: &Sender<'_>, trials: &Trials) -> i32 {
 /// Waits for the first peer table, without which frames can't be assigned to peers. Packets wait in
 /// the TAP's queue.
 fn wait_for_table(shared: &Shared, tap: &Tap, waker: &Waker) {
-    let over = || shared.has_table.load(Ordering::Acquire) || shared.stop.load(Ordering::Relaxed);
-    while !over() {
+    while !shared.has_table.load(Ordering::Acquire) && !shared.stop.load(Ordering::Relaxed) {
         match sys::wait_woken(waker.as_fd(), tap.queue(0)) {
             Ok([_, false]) => waker.reset(),
             // The TAP is gone. The next read reports it.
@@ -235,7 +247,8 @@ pub(crate) fn receive_loop(
     tap: &Tap,
     underlay: &Underlay,
     reception: &Mutex<Reception>,
-    (readiness, waker): (&Readiness, &Waker),
+    readiness: &Readiness,
+    waker: &Waker,
 ) {
     while !shared.stop.load(Ordering::Relaxed) {
         if shared.threads.is_single() {
@@ -245,16 +258,18 @@ pub(crate) fn receive_loop(
             waker.reset();
             continue;
         }
-        let Ok(came) = readiness.wait(-1) else {
+
+        let Ok(ready) = readiness.wait(-1) else {
             return;
         };
-        if came.has(Source::Waker) {
+        if ready.has(Source::Waker) {
             waker.reset();
         }
+
         let woke = Instant::now();
-        for id in came.sockets() {
-            // If `held` returns `None`, the socket was just closed.
-            if let Some(socket) = underlay.guard(id) {
+        for id in ready.sockets() {
+            // The socket may have been closed since it became readable.
+            if let Some(socket) = underlay.socket_by_id(id) {
                 take_batch(shared, tap, underlay, &socket, reception);
             }
         }
@@ -272,16 +287,15 @@ pub(crate) fn receive_further(
     waker: &Waker,
 ) {
     while !shared.stop.load(Ordering::Relaxed) {
-        match sys::wait_readable([socket.as_fd(), waker.as_fd()], -1) {
-            Ok([readable, woken]) => {
-                if woken {
-                    waker.reset();
-                }
-                if readable {
-                    take_batch(shared, tap, underlay, socket, reception);
-                }
-            }
-            Err(_) => return,
+        let Ok([readable, woken]) = sys::wait_readable([socket.as_fd(), waker.as_fd()], -1) else {
+            return;
+        };
+
+        if woken {
+            waker.reset();
+        }
+        if readable {
+            take_batch(shared, tap, underlay, socket, reception);
         }
     }
 }

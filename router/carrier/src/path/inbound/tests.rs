@@ -103,7 +103,7 @@ impl Rig {
             &Recorder::default(),
             &mut bytes,
             span,
-            (from, ecn),
+            Outer::new(from, ecn),
         );
         let mut frames = Vec::new();
         self.inbound.flush(&self.table, &bytes, |frame| {

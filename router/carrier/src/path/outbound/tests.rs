@@ -14,6 +14,7 @@ use crate::packet::bundle::tests::items;
 use crate::packet::inner::tests::ip;
 use crate::packet::offload::Offloads;
 use crate::path::batch::tests::Recorder;
+use crate::path::shared::CarrierEvent;
 use crate::path::table::tests::{entry, session, table};
 use crate::path::table::{PeerTable, States};
 

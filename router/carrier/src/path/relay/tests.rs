@@ -16,7 +16,7 @@ use crate::packet::ecn::NOT_ECT;
 use crate::packet::offload::{Offloads, TapOffloads};
 use crate::packet::vnet::FRAME_HEAD;
 use crate::path::batch::tests::Recorder;
-use crate::path::inbound::Inbound;
+use crate::path::inbound::{Inbound, Outer};
 use crate::path::outbound::Outbound;
 use crate::path::table::{PeerEntry, PeerTable, States};
 
@@ -142,7 +142,7 @@ impl Row {
                     len: datagram.len(),
                 };
                 bytes.extend_from_slice(datagram);
-                let outer = (addr(from), NOT_ECT);
+                let outer = Outer::new(addr(from), NOT_ECT);
                 inbound.handle_datagram(table, &self.shared, &sent, &mut bytes, span, outer);
             }
         }

@@ -106,7 +106,7 @@ impl Rig {
 
     fn go_on(&mut self) {
         self.trials
-            .go_on(self.now, &self.table, &self.shared, &self.wire);
+            .advance(self.now, &self.table, &self.shared, &self.wire);
     }
 
     fn state(&self) -> &crate::path::table::PeerState {
@@ -162,7 +162,7 @@ fn a_trial_without_result_is_repeated_while_packets_are_sent() {
     let sends = rig.sends();
     rig.go_on();
     assert_eq!(rig.sends(), sends, "no new trial yet");
-    rig.now += AGAIN;
+    rig.now += RETRY_DELAY;
     let vanishes = |send: usize, _| send.is_multiple_of(2);
     assert_eq!(rig.run(vanishes), OffloadState::Failing);
 }

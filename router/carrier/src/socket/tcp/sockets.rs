@@ -9,6 +9,7 @@ use std::time::Duration;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 use crate::error::CarrierError;
+use crate::socket::{BindAddresses, has_no_ipv6};
 use crate::system::descriptors::lives_in;
 use crate::system::sys::{self, NamespaceOf};
 
@@ -32,6 +33,7 @@ pub(super) fn dial(to: SocketAddr) -> io::Result<mio::net::TcpStream> {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
         _ => {}
     }
+
     let stream = mio::net::TcpStream::from_std(socket.into());
     tune(&stream)?;
     Ok(stream)
@@ -42,11 +44,13 @@ pub(super) fn tune(stream: &mio::net::TcpStream) -> io::Result<()> {
     let socket = SockRef::from(stream);
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
+
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
         .with_interval(Duration::from_secs(5))
         .with_retries(2);
     socket.set_tcp_keepalive(&keepalive)?;
+
     sys::set_option(
         stream.as_fd(),
         libc::IPPROTO_TCP,
@@ -59,18 +63,19 @@ pub(super) fn tune(stream: &mio::net::TcpStream) -> io::Result<()> {
 /// the host, there is only one.
 pub(super) fn listen(
     port: u16,
-    addresses: [IpAddr; 2],
+    addresses: BindAddresses,
     given: Vec<OwnedFd>,
 ) -> Result<Vec<Socket>, CarrierError> {
     let mut given: Vec<Socket> = given.into_iter().map(Socket::from).collect();
     let mut listeners = Vec::new();
-    for ip in addresses {
+    for ip in [IpAddr::V4(addresses.v4), IpAddr::V6(addresses.v6)] {
         let addr = SocketAddr::new(ip, port);
         let position = given.iter().position(|socket| listens_at(socket, addr));
         let listener = match position {
             Some(position) => Ok(given.swap_remove(position)),
             None => listen_at(addr),
         };
+
         match listener {
             Ok(listener) => listeners.push(listener),
             Err(error) if ip.is_ipv6() && has_no_ipv6(&error) => {}
@@ -91,6 +96,7 @@ fn listen_at(addr: SocketAddr) -> io::Result<Socket> {
     // Allows connections in TIME_WAIT. An existing listener still causes an error.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
+
     socket.bind(&SockAddr::from(addr))?;
     socket.listen(BACKLOG)?;
     Ok(socket)
@@ -105,9 +111,4 @@ fn listens_at(socket: &Socket, addr: SocketAddr) -> bool {
             .local_addr()
             .is_ok_and(|bound| bound.as_socket() == Some(addr))
         && here.is_ok_and(|here| lives_in(socket.as_fd(), NamespaceOf::Socket, here.as_fd()))
-}
-
-fn has_no_ipv6(error: &io::Error) -> bool {
-    let errno = error.raw_os_error();
-    errno == Some(libc::EAFNOSUPPORT) || errno == Some(libc::EADDRNOTAVAIL)
 }

@@ -1,10 +1,13 @@
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{Ipv4Addr, Ipv6Addr, TcpListener, TcpStream};
 
 use super::*;
 use crate::socket::unused_port::unused_port;
 
-const LOOPBACK: (Ipv4Addr, Ipv6Addr) = (Ipv4Addr::LOCALHOST, Ipv6Addr::LOCALHOST);
+const LOOPBACK: BindAddresses = BindAddresses {
+    v4: Ipv4Addr::LOCALHOST,
+    v6: Ipv6Addr::LOCALHOST,
+};
 
 fn nobody_listens() -> Streams {
     Streams::open(None, LOOPBACK, Vec::new()).unwrap().0
@@ -28,7 +31,7 @@ fn datagrams_of_the_core_wait_for_the_connection_and_arrive_complete() {
     streams.send_or_dial(to, Run::of_one(b"hello")).unwrap();
     streams.send_or_dial(to, Run::of_one(b"again")).unwrap();
     let (mut come, _) = far.accept().unwrap();
-    let connection = streams.with(to).unwrap();
+    let connection = streams.by_address(to).unwrap();
     until(|| connection.on_writable().is_ok() && connection.is_connected());
     let mut bytes = [0; 14];
     come.read_exact(&mut bytes).unwrap();
@@ -51,7 +54,7 @@ fn a_remote_side_that_does_not_read_blocks_no_sender() {
     let streams = nobody_listens();
     streams.send_or_dial(to, Run::of_one(b"hello")).unwrap();
     let (_come, _) = far.accept().unwrap();
-    let connection = streams.with(to).unwrap();
+    let connection = streams.by_address(to).unwrap();
     until(|| connection.on_writable().is_ok() && connection.is_connected());
     let datagrams = [7; 64 * 1000];
     let run = Run {
@@ -77,7 +80,7 @@ fn an_unreachable_address_is_not_retried_immediately() {
     let streams = nobody_listens();
     let call = || streams.send_or_dial(to, Run::of_one(b"hello"));
     if call().is_ok() {
-        let connection = streams.with(to).unwrap();
+        let connection = streams.by_address(to).unwrap();
         until(|| connection.on_writable().is_err());
         streams.close(connection.token).unwrap();
     }
