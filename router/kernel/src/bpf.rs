@@ -3,7 +3,7 @@
 
 mod assembler;
 
-pub(crate) use self::assembler::{Assembler, Compare, Instruction, Label, Reg, Size};
+pub(crate) use self::assembler::{Address, Assembler, Compare, Instruction, Label, Reg, Size};
 
 /// Verdict that passes the packet on unchanged (`TC_ACT_UNSPEC` in linux/pkt_cls.h).
 pub(crate) const GO_ON: i32 = -1;

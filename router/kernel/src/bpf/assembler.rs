@@ -5,6 +5,9 @@ use super::Helper;
 /// An encoded instruction: opcode, registers, offset, immediate.
 pub(crate) type Instruction = [u8; 8];
 
+/// A memory operand: base register and offset. A pair, so that programs read like assembly.
+pub(crate) type Address = (Reg, i16);
+
 /// Registers. R0 to R5 are overwritten by calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -91,11 +94,11 @@ const PSEUDO_MAP_FD: u8 = 1;
 const PSEUDO_MAP_VALUE: u8 = 2;
 
 impl Assembler {
-    fn put(&mut self, opcode: u8, (to, from): (u8, u8), offset: i16, immediate: i32) {
-        let mut one = [opcode, registers(to, from), 0, 0, 0, 0, 0, 0];
-        one[2..4].copy_from_slice(&offset.to_ne_bytes());
-        one[4..].copy_from_slice(&immediate.to_ne_bytes());
-        self.instructions.push(one);
+    fn put(&mut self, opcode: u8, to: u8, from: u8, offset: i16, immediate: i32) {
+        let mut instruction = [opcode, registers(to, from), 0, 0, 0, 0, 0, 0];
+        instruction[2..4].copy_from_slice(&offset.to_ne_bytes());
+        instruction[4..].copy_from_slice(&immediate.to_ne_bytes());
+        self.instructions.push(instruction);
     }
 
     /// Makes a label, to be bound later.
@@ -110,145 +113,143 @@ impl Assembler {
     }
 
     pub(crate) fn set(&mut self, to: Reg, value: i32) {
-        self.put(ALU64 | MOV, (to as u8, 0), 0, value);
+        self.put(ALU64 | MOV, to as u8, 0, 0, value);
     }
 
     pub(crate) fn copy(&mut self, to: Reg, from: Reg) {
-        self.put(ALU64 | MOV | BY_REGISTER, (to as u8, from as u8), 0, 0);
+        self.put(ALU64 | MOV | BY_REGISTER, to as u8, from as u8, 0, 0);
     }
 
     pub(crate) fn add(&mut self, to: Reg, value: i32) {
-        self.put(ALU64 | ADD, (to as u8, 0), 0, value);
+        self.put(ALU64 | ADD, to as u8, 0, 0, value);
     }
 
     pub(crate) fn add_both(&mut self, to: Reg, from: Reg) {
-        self.put(ALU64 | ADD | BY_REGISTER, (to as u8, from as u8), 0, 0);
+        self.put(ALU64 | ADD | BY_REGISTER, to as u8, from as u8, 0, 0);
     }
 
     pub(crate) fn mask(&mut self, to: Reg, bits: i32) {
-        self.put(ALU64 | AND, (to as u8, 0), 0, bits);
+        self.put(ALU64 | AND, to as u8, 0, 0, bits);
     }
 
-    /// Bitwise or.
-    pub(crate) fn join(&mut self, to: Reg, from: Reg) {
-        self.put(ALU64 | OR | BY_REGISTER, (to as u8, from as u8), 0, 0);
+    pub(crate) fn or(&mut self, to: Reg, from: Reg) {
+        self.put(ALU64 | OR | BY_REGISTER, to as u8, from as u8, 0, 0);
     }
 
-    /// Bitwise exclusive or.
-    pub(crate) fn differ(&mut self, to: Reg, from: Reg) {
-        self.put(ALU64 | XOR | BY_REGISTER, (to as u8, from as u8), 0, 0);
+    pub(crate) fn xor(&mut self, to: Reg, from: Reg) {
+        self.put(ALU64 | XOR | BY_REGISTER, to as u8, from as u8, 0, 0);
     }
 
     pub(crate) fn multiply(&mut self, to: Reg, from: Reg) {
-        self.put(ALU64 | MUL | BY_REGISTER, (to as u8, from as u8), 0, 0);
+        self.put(ALU64 | MUL | BY_REGISTER, to as u8, from as u8, 0, 0);
     }
 
     pub(crate) fn shift_left(&mut self, to: Reg, bits: i32) {
-        self.put(ALU64 | LSH, (to as u8, 0), 0, bits);
+        self.put(ALU64 | LSH, to as u8, 0, 0, bits);
     }
 
     pub(crate) fn shift_right(&mut self, to: Reg, bits: i32) {
-        self.put(ALU64 | RSH, (to as u8, 0), 0, bits);
+        self.put(ALU64 | RSH, to as u8, 0, 0, bits);
     }
 
     /// Converts the lower 16 bits between host and network byte order.
     pub(crate) fn swap_half(&mut self, register: Reg) {
-        self.put(ALU | END_TO_BE, (register as u8, 0), 0, 16);
+        self.put(ALU | END_TO_BE, register as u8, 0, 0, 16);
     }
 
     /// Loads from `base + offset`.
-    pub(crate) fn load(&mut self, size: Size, to: Reg, (base, offset): (Reg, i16)) {
+    pub(crate) fn load(&mut self, size: Size, to: Reg, (base, offset): Address) {
         let opcode = LDX | MEM | size as u8;
-        self.put(opcode, (to as u8, base as u8), offset, 0);
+        self.put(opcode, to as u8, base as u8, offset, 0);
     }
 
-    pub(crate) fn store(&mut self, size: Size, (base, offset): (Reg, i16), from: Reg) {
+    pub(crate) fn store(&mut self, size: Size, (base, offset): Address, from: Reg) {
         let opcode = STX | MEM | size as u8;
-        self.put(opcode, (base as u8, from as u8), offset, 0);
+        self.put(opcode, base as u8, from as u8, offset, 0);
     }
 
     /// Stores the lowest bytes of `value`.
-    pub(crate) fn store_value(&mut self, size: Size, (base, offset): (Reg, i16), value: i32) {
-        self.put(ST | MEM | size as u8, (base as u8, 0), offset, value);
+    pub(crate) fn store_value(&mut self, size: Size, (base, offset): Address, value: i32) {
+        self.put(ST | MEM | size as u8, base as u8, 0, offset, value);
     }
 
     /// Adds atomically to a 64-bit value.
-    pub(crate) fn add_shared(&mut self, at: (Reg, i16), from: Reg) {
-        self.shared(at, from, ADD.into());
+    pub(crate) fn atomic_add(&mut self, at: Address, from: Reg) {
+        self.atomic(at, from, ADD.into());
     }
 
     /// Sets the bits of `from` atomically.
-    pub(crate) fn join_shared(&mut self, at: (Reg, i16), from: Reg) {
-        self.shared(at, from, OR.into());
+    pub(crate) fn atomic_or(&mut self, at: Address, from: Reg) {
+        self.atomic(at, from, OR.into());
     }
 
     /// Clears all bits that `from` lacks, atomically.
-    pub(crate) fn mask_shared(&mut self, at: (Reg, i16), from: Reg) {
-        self.shared(at, from, AND.into());
+    pub(crate) fn atomic_and(&mut self, at: Address, from: Reg) {
+        self.atomic(at, from, AND.into());
     }
 
     /// Atomic compare and exchange: stores `from` if the value equals R0. R0 gets the old value.
-    pub(crate) fn replace_shared(&mut self, at: (Reg, i16), from: Reg) {
-        self.shared(at, from, COMPARE_AND_EXCHANGE);
+    pub(crate) fn compare_exchange(&mut self, at: Address, from: Reg) {
+        self.atomic(at, from, COMPARE_AND_EXCHANGE);
     }
 
-    fn shared(&mut self, (base, offset): (Reg, i16), from: Reg, what: i32) {
+    fn atomic(&mut self, (base, offset): Address, from: Reg, operation: i32) {
         let opcode = STX | ATOMIC | Size::Double as u8;
-        self.put(opcode, (base as u8, from as u8), offset, what);
+        self.put(opcode, base as u8, from as u8, offset, operation);
     }
 
     /// Loads a 64-bit constant.
     pub(crate) fn set_double(&mut self, to: Reg, value: u64) {
         let opcode = LD_IMM | Size::Double as u8;
-        self.put(opcode, (to as u8, 0), 0, value as i32);
-        self.put(0, (0, 0), 0, (value >> 32) as i32);
+        self.put(opcode, to as u8, 0, 0, value as i32);
+        self.put(0, 0, 0, 0, (value >> 32) as i32);
     }
 
     /// Loads the map with this descriptor.
     pub(crate) fn map(&mut self, to: Reg, descriptor: i32) {
         let opcode = LD_IMM | Size::Double as u8;
-        self.put(opcode, (to as u8, PSEUDO_MAP_FD), 0, descriptor);
+        self.put(opcode, to as u8, PSEUDO_MAP_FD, 0, descriptor);
         // Upper half of the constant.
-        self.put(0, (0, 0), 0, 0);
+        self.put(0, 0, 0, 0, 0);
     }
 
     /// Loads a pointer into the only value of an array. Since Linux 5.2.
     pub(crate) fn map_value(&mut self, to: Reg, descriptor: i32, offset: i32) {
         let opcode = LD_IMM | Size::Double as u8;
-        self.put(opcode, (to as u8, PSEUDO_MAP_VALUE), 0, descriptor);
-        self.put(0, (0, 0), 0, offset);
+        self.put(opcode, to as u8, PSEUDO_MAP_VALUE, 0, descriptor);
+        self.put(0, 0, 0, 0, offset);
     }
 
     pub(crate) fn call(&mut self, helper: Helper) {
-        self.put(JMP | CALL, (0, 0), 0, helper as i32);
+        self.put(JMP | CALL, 0, 0, 0, helper as i32);
     }
 
     pub(crate) fn exit(&mut self) {
-        self.put(JMP | EXIT, (0, 0), 0, 0);
+        self.put(JMP | EXIT, 0, 0, 0, 0);
     }
 
     pub(crate) fn go_to(&mut self, label: Label) {
         self.jumps.push((self.instructions.len(), label));
-        self.put(JMP | ALWAYS, (0, 0), 0, 0);
+        self.put(JMP | ALWAYS, 0, 0, 0, 0);
     }
 
     /// Jumps to `label` if the whole register matches. Pointers may be compared with 0.
     pub(crate) fn jump_if(&mut self, left: Reg, is: Compare, right: i32, label: Label) {
         self.jumps.push((self.instructions.len(), label));
-        self.put(JMP | is as u8, (left as u8, 0), 0, right);
+        self.put(JMP | is as u8, left as u8, 0, 0, right);
     }
 
-    /// The same for the lower 32 bits.
+    /// Jumps to `label` if the lower 32 bits of the register match.
     pub(crate) fn jump_if_word(&mut self, left: Reg, is: Compare, right: i32, label: Label) {
         self.jumps.push((self.instructions.len(), label));
-        self.put(JMP32 | is as u8, (left as u8, 0), 0, right);
+        self.put(JMP32 | is as u8, left as u8, 0, 0, right);
     }
 
-    /// The same for two registers.
+    /// Jumps to `label` if the comparison of two registers holds.
     pub(crate) fn jump_if_both(&mut self, left: Reg, is: Compare, right: Reg, label: Label) {
         self.jumps.push((self.instructions.len(), label));
         let opcode = JMP | is as u8 | BY_REGISTER;
-        self.put(opcode, (left as u8, right as u8), 0, 0);
+        self.put(opcode, left as u8, right as u8, 0, 0);
     }
 
     /// Returns the program. The kernel refuses jumps to labels that were never bound.
@@ -288,12 +289,12 @@ mod tests {
         program.map(Reg::R1, 5);
         program.map_value(Reg::R0, 6, 32);
         program.call(Helper::MapLookup);
-        program.add_shared((Reg::R0, 8), Reg::R1);
+        program.atomic_add((Reg::R0, 8), Reg::R1);
         program.add_both(Reg::R1, Reg::R2);
         program.mask(Reg::R1, 0xf0);
         program.shift_right(Reg::R1, 2);
         program.set_double(Reg::R2, 0x0102_0304_8506_0708);
-        program.replace_shared((Reg::R3, 16), Reg::R4);
+        program.compare_exchange((Reg::R3, 16), Reg::R4);
         program.bind(out);
         program.set(Reg::R0, -1);
         program.exit();

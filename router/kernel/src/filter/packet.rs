@@ -3,14 +3,14 @@
 
 use crate::bpf::Reg::{self, Frame, R0, R1, R2, R6, R7, R8};
 use crate::bpf::Size::{self, Byte, Half, Word};
-use crate::bpf::{Assembler, Compare, Context, GO_ON, Helper, Instruction, Label};
+use crate::bpf::{Address, Assembler, Compare, Context, GO_ON, Helper, Instruction, Label};
 
 /// Length of an Ethernet header in bytes.
 pub(super) const ETHERNET: i16 = 14;
 pub(super) const TCP: i32 = 6;
 /// Length of a TCP header without options.
 pub(super) const TCP_HEADER: i16 = 20;
-/// Offset of the flags, and one of them (RFC 9293 §3.1).
+/// Offset of the TCP flags, and two of them (RFC 9293 §3.1).
 pub(super) const FLAGS: i16 = 13;
 pub(super) const SYN: i32 = 0x02;
 pub(super) const ACK: i32 = 0x10;
@@ -29,7 +29,9 @@ pub(super) struct IpVersion {
     pub(super) destination: i16,
     pub(super) address_len: i16,
     /// ICMP's protocol number, and the types of echo request and reply.
-    pub(super) icmp: (i32, i32, i32),
+    pub(super) icmp: i32,
+    pub(super) echo_request: i32,
+    pub(super) echo_reply: i32,
     /// Common prefix of the cluster's IPv6 addresses.
     pub(super) ula: Option<[u8; 6]>,
 }
@@ -43,7 +45,9 @@ const V4: IpVersion = IpVersion {
     source: 12,
     destination: 16,
     address_len: 4,
-    icmp: (1, 8, 0),
+    icmp: 1,
+    echo_request: 8,
+    echo_reply: 0,
     ula: None,
 };
 
@@ -56,7 +60,9 @@ const V6: IpVersion = IpVersion {
     source: 8,
     destination: 24,
     address_len: 16,
-    icmp: (58, 128, 129),
+    icmp: 58,
+    echo_request: 128,
+    echo_reply: 129,
     ula: None,
 };
 
@@ -100,13 +106,7 @@ impl IpVersion {
     }
 
     /// Passes on packets unless the address there has this block number.
-    pub(super) fn in_block(
-        &self,
-        program: &mut Assembler,
-        at: i16,
-        block: (Reg, i16),
-        pass: Label,
-    ) {
+    pub(super) fn in_block(&self, program: &mut Assembler, at: i16, block: Address, pass: Label) {
         if let Some(at) = self.block(at) {
             same(program, Half, (R7, at), block, pass);
         }
@@ -125,6 +125,7 @@ impl IpVersion {
             program.bind(whole);
             program.store(Half, (R7, ETHERNET + 10), R0);
         }
+
         program.load(Byte, R0, (R7, ETHERNET + self.hops));
         program.add(R0, -1);
         program.store(Byte, (R7, ETHERNET + self.hops), R0);
@@ -132,23 +133,26 @@ impl IpVersion {
 }
 
 /// Generates a program that handles unfragmented packets to this device, without IP options and
-/// with a TTL of at least
-/// 2. `rest` generates the code for each IP version. All IP headers and this many bytes after them
-///    are readable in R7.
-/// Other packets continue as if there were no program.
+/// with a TTL above one. Other packets continue as if there were no program.
+///
+/// `rest` generates the code for each IP version. The IP header and `behind` bytes after it are
+/// readable in R7.
 pub(super) fn program(
     ula: Option<[u8; 6]>,
     behind: i16,
     rest: impl Fn(&mut Assembler, &IpVersion, Label),
 ) -> Vec<Instruction> {
     let mut program = Assembler::default();
-    let (pass, v6) = (program.label(), program.label());
+    let pass = program.label();
+    let v6 = program.label();
+
     program.copy(R6, R1);
     program.load(Word, R0, (R6, Context::PacketType as i16));
     program.jump_if(R0, Compare::Unequal, 0, pass);
-    inspect_container(&mut program, ETHERNET + V4.header + behind, pass);
+    load_packet(&mut program, ETHERNET + V4.header + behind, pass);
     program.load(Half, R0, (R7, 12));
     program.jump_if(R0, Compare::Unequal, half(V4.ether_type), v6);
+
     for version in [V4, IpVersion { ula, ..V6 }] {
         if version.version == 6 {
             program.bind(v6);
@@ -158,11 +162,13 @@ pub(super) fn program(
             program.jump_if(R0, Compare::Unequal, half(version.ether_type), pass);
             readable(&mut program, ETHERNET + version.header + behind, pass);
         }
+
         version.plain_header(&mut program, pass);
         program.load(Byte, R0, (R7, ETHERNET + version.hops));
         program.jump_if(R0, Compare::Below, 2, pass);
         rest(&mut program, &version, pass);
     }
+
     program.bind(pass);
     program.set(R0, GO_ON);
     program.exit();
@@ -175,7 +181,7 @@ pub(super) fn half(value: u16) -> i32 {
 }
 
 /// Reloads R7 and R8, and passes on packets shorter than this.
-pub(super) fn inspect_container(program: &mut Assembler, bytes: i16, pass: Label) {
+pub(super) fn load_packet(program: &mut Assembler, bytes: i16, pass: Label) {
     program.load(Word, R7, (R6, Context::Data as i16));
     program.load(Word, R8, (R6, Context::DataEnd as i16));
     readable(program, bytes, pass);
@@ -197,33 +203,28 @@ pub(super) fn look_up(program: &mut Assembler, map: i32, key: i16, absent: Label
     program.jump_if(R0, Compare::Equal, 0, absent);
 }
 
-pub(super) fn same(
-    program: &mut Assembler,
-    size: Size,
-    one: (Reg, i16),
-    other: (Reg, i16),
-    pass: Label,
-) {
+/// Passes on packets unless the two values are equal.
+pub(super) fn same(program: &mut Assembler, size: Size, one: Address, other: Address, pass: Label) {
     program.load(size, R1, one);
     program.load(size, R2, other);
     program.jump_if_both(R1, Compare::Unequal, R2, pass);
 }
 
 /// Passes on packets unless the MAC there equals the one at the start of a value.
-pub(super) fn same_mac(program: &mut Assembler, (packet, at): (Reg, i16), value: Reg, pass: Label) {
+pub(super) fn same_mac(program: &mut Assembler, (packet, at): Address, value: Reg, pass: Label) {
     for (size, offset) in [(Word, 0), (Half, 4)] {
         same(program, size, (packet, at + offset), (value, offset), pass);
     }
 }
 
-pub(super) fn copy_mac(program: &mut Assembler, (to, at): (Reg, i16), (from, there): (Reg, i16)) {
+pub(super) fn copy_mac(program: &mut Assembler, (to, at): Address, (from, there): Address) {
     for (size, offset) in [(Word, 0), (Half, 4)] {
         program.load(size, R1, (from, there + offset));
         program.store(size, (to, at + offset), R1);
     }
 }
 
-pub(super) fn set_mac(program: &mut Assembler, (to, at): (Reg, i16), mac: [u8; 6]) {
+pub(super) fn set_mac(program: &mut Assembler, (to, at): Address, mac: [u8; 6]) {
     let (first, rest) = word_and_half(mac);
     program.store_value(Word, (to, at), first);
     program.store_value(Half, (to, at + 4), rest);

@@ -22,7 +22,7 @@ use std::net::Ipv4Addr;
 use weft_model::layout::{GATEWAY_MAC, HOST_VETH_MAC, TWIN_MARK, TWIN_PORTS, container_mac};
 use weft_model::{AddressPlan, Proto};
 
-use self::memory::{DEVICE, IS_LONG, Memory};
+use self::memory::{BY_CARRIER, DEVICE, Memory};
 use super::fastpath::Backend;
 use super::fastpath::program::{self, BACKEND_LEN};
 use super::packet::{
@@ -76,7 +76,7 @@ pub(crate) fn target(ip: Ipv4Addr, port: u16) -> Vec<u8> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting {
     pub(crate) plan: AddressPlan,
-    /// Does this host have IPv6?
+    /// Whether this host has IPv6.
     pub(crate) ipv6: bool,
     pub(crate) memory: Memory,
     /// Map from published ports of containers to [`PortTarget`], by its descriptor.
@@ -85,25 +85,28 @@ pub(crate) struct Setting {
 
 /// Program for the host's interface: sends packets into the container.
 pub(crate) fn from_host(setting: &Setting) -> Vec<Instruction> {
-    programmed(setting, |program, version, pass| {
-        let (unknown, go, twin) = (program.label(), program.label(), program.label());
+    tcp_program(setting, |program, version, pass| {
+        let unknown = program.label();
+        let deliver = program.label();
+        let twin = program.label();
+
         INWARD.hash(program, version, setting, pass);
         let memory = setting.memory;
         memory.recall(program, unknown, pass);
-        program.jump_if(R8, Compare::Common, IS_LONG, twin);
-        Memory::store(program);
+        program.jump_if(R8, Compare::Common, BY_CARRIER, twin);
+        Memory::mark_in_use(program);
         program.mask(R8, DEVICE);
-        program.go_to(go);
+        program.go_to(deliver);
 
         program.bind(unknown);
         begins_connection(program, version, pass);
         is_foreign(program, version, setting, pass);
         published(program, version, setting, pass);
-        memory.note(program, pass);
+        memory.insert(program, pass);
 
-        program.bind(go);
+        program.bind(deliver);
         version.hop(program);
-        program.store_value(Half, (R7, 0), mac_begins());
+        program.store_value(Half, (R7, 0), mac_prefix());
         program.load(Word, R1, (R7, version.last_word(version.destination)));
         program.store(Word, (R7, 2), R1);
         set_mac(program, (R7, 6), GATEWAY_MAC);
@@ -118,20 +121,22 @@ pub(crate) fn from_host(setting: &Setting) -> Vec<Instruction> {
 /// Program for container interfaces: returns packets to the host through its interface with this
 /// index.
 pub(crate) fn from_containers(setting: &Setting, host_veth: u32) -> Vec<Instruction> {
-    programmed(setting, |program, version, pass| {
+    tcp_program(setting, |program, version, pass| {
         OUTWARD.hash(program, version, setting, pass);
         let memory = setting.memory;
         memory.recall(program, pass, pass);
+
         // Only the container itself may reply, and connections that arrived by a carrier have no
         // device.
         program.load(Word, R1, (R6, Context::Device as i16));
-        program.mask(R8, IS_LONG | DEVICE);
+        program.mask(R8, BY_CARRIER | DEVICE);
         program.jump_if_both(R1, Compare::Unequal, R8, pass);
         program.load(Half, R1, (R7, 6));
-        program.jump_if(R1, Compare::Unequal, mac_begins(), pass);
+        program.jump_if(R1, Compare::Unequal, mac_prefix(), pass);
         program.load(Word, R1, (R7, 8));
         program.load(Word, R2, (R7, version.last_word(version.source)));
         program.jump_if_both(R1, Compare::Unequal, R2, pass);
+
         version.hop(program);
         set_mac(program, (R7, 0), HOST_VETH_MAC);
         set_mac(program, (R7, 6), GATEWAY_MAC);
@@ -143,23 +148,28 @@ pub(crate) fn from_containers(setting: &Setting, host_veth: u32) -> Vec<Instruct
 /// Program for carriers: redirects no packet, but stores through which host a client first used a
 /// source port.
 pub(crate) fn from_peers(setting: &Setting) -> Vec<Instruction> {
-    programmed(setting, |program, version, pass| {
-        let (unknown, twin) = (program.label(), program.label());
+    tcp_program(setting, |program, version, pass| {
+        let unknown = program.label();
+        let twin = program.label();
+
         begins_connection(program, version, pass);
         is_foreign(program, version, setting, pass);
         published(program, version, setting, pass);
+
         INWARD.hash(program, version, setting, pass);
         let memory = setting.memory;
         memory.recall(program, unknown, pass);
-        program.mask(R8, IS_LONG | DEVICE);
+        program.mask(R8, BY_CARRIER | DEVICE);
         peer(program);
         program.jump_if_both(R1, Compare::Unequal, R8, twin);
         program.go_to(pass);
+
         program.bind(unknown);
         peer(program);
         program.copy(R8, R1);
-        memory.note(program, pass);
+        memory.insert(program, pass);
         program.go_to(pass);
+
         program.bind(twin);
         mark_twin(program, pass);
     })
@@ -171,7 +181,7 @@ pub(crate) fn from_peers(setting: &Setting) -> Vec<Instruction> {
 fn peer(program: &mut Assembler) {
     program.load(Word, R1, (R7, 8));
     program.shift_right(R1, 12);
-    program.add(R1, IS_LONG);
+    program.add(R1, BY_CARRIER);
 }
 
 /// Marks the packet, so that nftables rules replace its source port.
@@ -182,13 +192,13 @@ fn mark_twin(program: &mut Assembler, pass: Label) {
 }
 
 /// First two bytes of each container's MAC; the others are its IPv4 address.
-fn mac_begins() -> i32 {
+fn mac_prefix() -> i32 {
     let [a, b, ..] = container_mac(Ipv4Addr::UNSPECIFIED);
     u16::from_ne_bytes([a, b]).into()
 }
 
 /// Generates `rest` for TCP packets.
-fn programmed(
+fn tcp_program(
     setting: &Setting,
     rest: impl Fn(&mut Assembler, &IpVersion, Label),
 ) -> Vec<Instruction> {
@@ -228,8 +238,10 @@ const OUTWARD: Ends = Ends {
 impl Ends {
     /// Leaves the hash of the connection in R9.
     fn hash(&self, program: &mut Assembler, version: &IpVersion, setting: &Setting, pass: Label) {
-        let (client, container) = ((self.client)(version), (self.container)(version));
+        let client = (self.client)(version);
+        let container = (self.container)(version);
         version.own_address(program, container, pass);
+
         let words = (0..version.address_len).step_by(4);
         let mut parts: Vec<(Size, i16)> = words.map(|at| (Word, ETHERNET + client + at)).collect();
         parts.push((Word, version.last_word(container)));
@@ -243,7 +255,8 @@ impl Ends {
 
 /// Bits of a port's upper byte that identify [`TWIN_PORTS`], and their value.
 const TWIN_BITS: (i32, i32) = {
-    let (first, last) = (*TWIN_PORTS.start(), *TWIN_PORTS.end());
+    let first = *TWIN_PORTS.start();
+    let last = *TWIN_PORTS.end();
     let bits = !(first ^ last);
     assert!(first & !bits == 0 && last == first | !bits && bits & 0xff == 0);
     ((bits >> 8) as i32, (first >> 8) as i32)
@@ -254,6 +267,7 @@ fn begins_connection(program: &mut Assembler, version: &IpVersion, pass: Label) 
     program.load(Byte, R0, (R7, ETHERNET + version.header + FLAGS));
     program.mask(R0, SYN_AND_ACK);
     program.jump_if(R0, Compare::Unequal, SYN, pass);
+
     let (bits, value) = TWIN_BITS;
     program.load(Byte, R0, (R7, ETHERNET + version.header));
     program.mask(R0, bits);
@@ -266,10 +280,13 @@ fn is_foreign(program: &mut Assembler, version: &IpVersion, setting: &Setting, p
     program.load(Word, R1, (R7, at));
     if version.version == 4 {
         let range = setting.plan.range;
-        let word = |ip: Ipv4Addr| u32::from_ne_bytes(ip.octets()) as i32;
-        program.mask(R1, word(range.netmask()));
-        return program.jump_if_word(R1, Compare::Equal, word(range.network()), pass);
+        let mask = i32::from_ne_bytes(range.netmask().octets());
+        let network = i32::from_ne_bytes(range.network().octets());
+        program.mask(R1, mask);
+        program.jump_if_word(R1, Compare::Equal, network, pass);
+        return;
     }
+
     let (first, rest) = word_and_half(setting.plan.ula);
     let foreign = program.label();
     program.jump_if_word(R1, Compare::Unequal, first, foreign);
@@ -285,6 +302,7 @@ fn published(program: &mut Assembler, version: &IpVersion, setting: &Setting, pa
     program.store_value(Half, (Frame, TARGET + 4), half(TCP as u16));
     program.load(Half, R1, (R7, ETHERNET + version.header + 2));
     program.store(Half, (Frame, TARGET + 6), R1);
+
     look_up(program, setting.targets, TARGET, pass);
     version.in_block(program, version.destination, (R0, PortTarget::BLOCK), pass);
     program.load(Word, R8, (R0, 0));

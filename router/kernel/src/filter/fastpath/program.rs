@@ -10,17 +10,17 @@ use weft_model::objects::PolicyMode;
 
 use crate::bpf::Reg::{self, Frame, R0, R1, R2, R3, R4, R5, R6, R7, R8, R9};
 use crate::bpf::Size::{Byte, Half, Word};
-use crate::bpf::{Assembler, Compare, Context, GO_ON, Helper, Instruction, Label};
+use crate::bpf::{Address, Assembler, Compare, Context, GO_ON, Helper, Instruction, Label};
 
 use super::{Allowed, Backend};
 use crate::filter::packet::{
-    self, ACK, ETHERNET, FLAGS, IpVersion, SYN, TCP, TCP_HEADER, copy_mac, half, inspect_container,
+    self, ACK, ETHERNET, FLAGS, IpVersion, SYN, TCP, TCP_HEADER, copy_mac, half, load_packet,
     look_up, readable, same, same_mac, send, set_mac,
 };
 use crate::filter::vxlan::CarrierTraffic;
 
 /// Length of an ICMP header, and the minimum for any protocol.
-const MIN: i16 = 8;
+const MIN_HEADER: i16 = 8;
 const UDP_HEADER: i16 = 8;
 const UDP: i32 = 17;
 /// Offsets of the header length (in words, upper half of the byte) and the checksum (RFC 9293
@@ -188,7 +188,7 @@ const OPEN: i32 = 0;
 const WATCHED: i32 = 1;
 const ENFORCED: i32 = 2;
 
-/// The part of a network's number that says which policy it has.
+/// Returns the bits of a network's number that encode its policy.
 pub(crate) fn policy_bits(mode: PolicyMode) -> u32 {
     let policy = match mode {
         PolicyMode::Off => OPEN,
@@ -278,13 +278,13 @@ pub(crate) struct Setting {
     pub(crate) ula: Option<[u8; 6]>,
     /// Set of translated virtual IPs, if there are any.
     pub(crate) translated: Option<i32>,
-    /// Some of them stand for all ports of their address.
+    /// Whether an element of `translated` stands for all ports of its address.
     pub(crate) any_port: bool,
     /// Array of traffic [`counter`]s by the peer's index.
     pub(crate) traffic: i32,
     /// Set of connections that policy rules allow, if any network has a policy.
     pub(crate) allowed: Option<i32>,
-    /// Some of them stand for all ports of the server.
+    /// Whether an element of `allowed` stands for all ports of the server.
     pub(crate) any_allowed: bool,
 }
 
@@ -292,22 +292,32 @@ pub(crate) struct Setting {
 /// [`RouteValue`] by the longest prefix.
 pub(crate) fn from_veths(setting: &Setting, veths: &Known, routes: &Known) -> Vec<Instruction> {
     program(setting, |program, version, pass| {
+        // The source must be the container behind this device.
         program.load(Word, R0, (R6, Context::Device as i16));
         program.store(Word, (Frame, stack::INDEX), R0);
         find(program, veths, stack::INDEX, pass);
         program.copy(R8, R0);
         same_mac(program, (R7, 6), R8, pass);
-        let (source, own) = ((Frame, stack::SOURCE), (R8, VethValue::IP));
-        same(program, Word, source, own, pass);
+        same(
+            program,
+            Word,
+            (Frame, stack::SOURCE),
+            (R8, VethValue::IP),
+            pass,
+        );
         version.in_block(program, version.source, (R8, VethValue::BLOCK), pass);
+
+        // The destination must be on a peer, in the same network.
         find_prefix(program, routes, stack::DESTINATION, pass);
         too_long(program, R0, pass);
         program.copy(R9, R0);
-        let (own, its) = ((R8, VethValue::NETWORK), (R9, OwnerValue::NETWORK));
-        same(program, Word, own, its, pass);
+        let network = (R8, VethValue::NETWORK);
+        same(program, Word, network, (R9, OwnerValue::NETWORK), pass);
         version.in_block(program, version.destination, (R9, OwnerValue::BLOCK), pass);
-        obey_policy(program, setting, own, pass);
+
+        obey_policy(program, setting, network, pass);
         not_translated(program, setting, pass);
+
         version.clamp(program, R9, pass);
         version.hop(program);
         copy_mac(program, (R7, 0), (R9, 0));
@@ -322,18 +332,23 @@ pub(crate) fn from_veths(setting: &Setting, veths: &Known, routes: &Known) -> Ve
 /// the longest prefix.
 pub(crate) fn from_peers(setting: &Setting, homes: &Known, owners: &Known) -> Vec<Instruction> {
     program(setting, |program, version, pass| {
+        // The source must belong to the peer that sent the packet.
         find_prefix(program, owners, stack::SOURCE, pass);
         program.copy(R8, R0);
         same_mac(program, (R7, 6), R8, pass);
         version.in_block(program, version.source, (R8, OwnerValue::BLOCK), pass);
+
+        // The destination must be a container of this host, in the same network.
         find(program, homes, stack::DESTINATION, pass);
         program.copy(R9, R0);
-        let its = (R9, HomeValue::VETH + VethValue::NETWORK);
-        same(program, Word, (R8, OwnerValue::NETWORK), its, pass);
+        let network = (R9, HomeValue::VETH + VethValue::NETWORK);
+        same(program, Word, (R8, OwnerValue::NETWORK), network, pass);
         let block = (R9, HomeValue::VETH + VethValue::BLOCK);
         version.in_block(program, version.destination, block, pass);
-        obey_policy(program, setting, its, pass);
+
+        obey_policy(program, setting, network, pass);
         not_translated(program, setting, pass);
+
         version.hop(program);
         copy_mac(program, (R7, 0), (R9, HomeValue::VETH));
         set_mac(program, (R7, 6), GATEWAY_MAC);
@@ -358,7 +373,7 @@ fn program(
     setting: &Setting,
     rest: impl Fn(&mut Assembler, &IpVersion, Label),
 ) -> Vec<Instruction> {
-    packet::program(setting.ula, MIN, |program, version, pass| {
+    packet::program(setting.ula, MIN_HEADER, |program, version, pass| {
         version.parse(program, pass);
         rest(program, version, pass);
     })
@@ -375,6 +390,7 @@ impl IpVersion {
             program.load(Word, R0, (R7, ETHERNET + at + self.address_len - 4));
             program.store(Word, (Frame, key), R0);
         }
+
         program.load(Byte, R9, (R7, ETHERNET + self.protocol));
         self.transport(program, pass);
     }
@@ -382,14 +398,17 @@ impl IpVersion {
     /// Writes the ports to the keys, for protocols with ports.
     fn transport(&self, program: &mut Assembler, pass: Label) {
         let at = ETHERNET + self.header;
-        let (icmp, ports, known) = (program.label(), program.label(), program.label());
-        let (number, request, reply) = self.icmp;
+        let icmp = program.label();
+        let ports = program.label();
+        let known = program.label();
+
         program.store_value(Word, (Frame, stack::HEADERS), i32::from(at + UDP_HEADER));
         program.store_value(Word, (Frame, stack::BEGINS), 0);
         program.store_value(Word, (Frame, stack::FLAGS), 0);
-        program.jump_if(R9, Compare::Equal, number, icmp);
+        program.jump_if(R9, Compare::Equal, self.icmp, icmp);
         program.jump_if(R9, Compare::Equal, UDP, ports);
         program.jump_if(R9, Compare::Unequal, TCP, pass);
+
         readable(program, at + TCP_HEADER, pass);
         program.load(Byte, R0, (R7, at + FLAGS));
         program.mask(R0, SYN | ACK);
@@ -401,6 +420,7 @@ impl IpVersion {
         program.shift_right(R0, 2);
         program.add(R0, at.into());
         program.store(Word, (Frame, stack::HEADERS), R0);
+
         program.bind(ports);
         for (port, key) in [(at, stack::SOURCE), (at + 2, stack::DESTINATION)] {
             program.store_value(Byte, (Frame, key + 4), 0);
@@ -409,11 +429,12 @@ impl IpVersion {
             program.store(Half, (Frame, key + 6), R0);
         }
         program.go_to(known);
+
         program.bind(icmp);
         program.load(Byte, R0, (R7, at));
         let echo = program.label();
-        program.jump_if(R0, Compare::Equal, request, echo);
-        program.jump_if(R0, Compare::Unequal, reply, pass);
+        program.jump_if(R0, Compare::Equal, self.echo_request, echo);
+        program.jump_if(R0, Compare::Unequal, self.echo_reply, pass);
         program.bind(echo);
         for key in [stack::SOURCE, stack::DESTINATION] {
             program.store_value(Word, (Frame, key + 4), 0);
@@ -425,11 +446,13 @@ impl IpVersion {
     /// option, the packet takes the slow path. Afterwards R8 has changed, and only the headers up
     /// to the ports are readable.
     fn clamp(&self, program: &mut Assembler, route: Reg, pass: Label) {
-        let (at, done) = (ETHERNET + self.header, program.label());
+        let done = program.label();
+        let at = ETHERNET + self.header;
         let size = at + TCP_HEADER + 2;
         program.load(Word, R0, (Frame, stack::BEGINS));
         program.jump_if(R0, Compare::Equal, 0, done);
-        inspect_container(program, at + TCP_HEADER + OPTION, pass);
+
+        load_packet(program, at + TCP_HEADER + OPTION, pass);
         program.load(Byte, R0, (R7, at + WORDS));
         program.jump_if(
             R0,
@@ -439,12 +462,15 @@ impl IpVersion {
         );
         program.load(Half, R0, (R7, at + TCP_HEADER));
         program.jump_if(R0, Compare::Unequal, half(MAXIMUM_SEGMENT_SIZE), pass);
+
+        // R3 is the announced size, R4 the largest that fits the path.
         program.load(Half, R3, (R7, size));
         program.copy(R0, R3);
         program.swap_half(R0);
         program.load(Word, R4, (route, RouteValue::LONGEST));
         program.add(R4, -i32::from(at + TCP_HEADER));
         program.jump_if_both(R4, Compare::Above, R0, done);
+
         program.swap_half(R4);
         program.store(Half, (Frame, stack::SEGMENT), R4);
         program.copy(R1, R6);
@@ -452,6 +478,7 @@ impl IpVersion {
         program.set(R5, 2);
         program.call(Helper::ReplaceInChecksum);
         program.jump_if(R0, Compare::Unequal, 0, pass);
+
         program.copy(R1, R6);
         program.set(R2, i32::from(size));
         program.copy(R3, Frame);
@@ -459,7 +486,7 @@ impl IpVersion {
         program.set(R4, 2);
         program.set(R5, 0);
         program.call(Helper::StoreBytes);
-        inspect_container(program, at + MIN, pass);
+        load_packet(program, at + MIN_HEADER, pass);
         program.bind(done);
     }
 }
@@ -470,6 +497,7 @@ fn find(program: &mut Assembler, known: &Known, key: i16, absent: Label) {
         Known::Map(map) => return look_up(program, *map, key, absent),
         Known::Few { map, length, keys } => (*map, *length, keys),
     };
+
     let found = program.label();
     program.load(Word, R1, (Frame, key));
     for (n, key) in keys.iter().enumerate() {
@@ -490,6 +518,7 @@ fn find_prefix(program: &mut Assembler, known: &Known, key: i16, absent: Label) 
     let Known::Map(map) = known else {
         return find(program, known, key, absent);
     };
+
     program.store_value(Word, (Frame, stack::PREFIX), 32);
     program.load(Word, R0, (Frame, key));
     program.store(Word, (Frame, stack::PREFIX + 4), R0);
@@ -512,21 +541,25 @@ fn too_long(program: &mut Assembler, route: Reg, pass: Label) {
 
 /// Passes on packets that the policy of their network may refuse or record. `network` is the place
 /// of the network's number.
-fn obey_policy(program: &mut Assembler, setting: &Setting, network: (Reg, i16), pass: Label) {
+fn obey_policy(program: &mut Assembler, setting: &Setting, network: Address, pass: Label) {
     let Some(map) = setting.allowed else {
         return;
     };
-    let (enforced, done) = (program.label(), program.label());
+
+    let enforced = program.label();
+    let done = program.label();
     program.load(Word, R1, network);
     program.shift_right(R1, POLICY);
     program.jump_if(R1, Compare::Equal, OPEN, done);
-    // Others are tracked.
+
+    // Other protocols than TCP need connection tracking.
     program.load(Byte, R2, (Frame, stack::SOURCE + 5));
     program.jump_if(R2, Compare::Unequal, TCP, pass);
     program.jump_if(R1, Compare::Equal, ENFORCED, enforced);
     program.load(Word, R1, (Frame, stack::BEGINS));
     program.jump_if(R1, Compare::Unequal, 0, pass);
     program.go_to(done);
+
     program.bind(enforced);
     let ends = [stack::SOURCE, stack::DESTINATION];
     for (client, server) in [(ends[0], ends[1]), (ends[1], ends[0])] {
@@ -534,10 +567,12 @@ fn obey_policy(program: &mut Assembler, setting: &Setting, network: (Reg, i16), 
             program.load(Word, R1, (Frame, from));
             program.store(Word, (Frame, stack::ALLOWED + 4 * word as i16), R1);
         }
+
         let absent = program.label();
         look_up(program, map, stack::ALLOWED, absent);
         program.go_to(done);
         program.bind(absent);
+
         if setting.any_allowed {
             let absent = program.label();
             program.store_value(Half, (Frame, stack::ALLOWED + 10), 0);
@@ -545,6 +580,7 @@ fn obey_policy(program: &mut Assembler, setting: &Setting, network: (Reg, i16), 
             program.go_to(done);
             program.bind(absent);
         }
+
         // Only later segments may come from the server.
         program.load(Word, R1, (Frame, stack::FLAGS));
         program.jump_if(R1, Compare::Equal, SYN, pass);
@@ -558,11 +594,13 @@ fn not_translated(program: &mut Assembler, setting: &Setting, pass: Label) {
     let Some(map) = setting.translated else {
         return;
     };
+
     for key in [stack::SOURCE, stack::DESTINATION] {
         let absent = program.label();
         look_up(program, map, key, absent);
         program.go_to(pass);
         program.bind(absent);
+
         if setting.any_port {
             let absent = program.label();
             // The port is not needed after this.
@@ -576,15 +614,16 @@ fn not_translated(program: &mut Assembler, setting: &Setting, pass: Label) {
 
 /// Counts the packet for the peer of an [`OwnerValue`], which is also the start of each
 /// [`RouteValue`].
-fn count(program: &mut Assembler, setting: &Setting, owner: Reg, route: i16) {
+fn count(program: &mut Assembler, setting: &Setting, owner: Reg, direction: i16) {
     let unknown = program.label();
     program.load(Word, R1, (owner, OwnerValue::COUNTER));
     program.store(Word, (Frame, stack::INDEX), R1);
     look_up(program, setting.traffic, stack::INDEX, unknown);
+
     program.set(R1, 1);
-    program.add_shared((R0, route), R1);
+    program.atomic_add((R0, direction), R1);
     program.load(Word, R1, (R6, Context::Length as i16));
     program.add(R1, -i32::from(ETHERNET));
-    program.add_shared((R0, route + 8), R1);
+    program.atomic_add((R0, direction + 8), R1);
     program.bind(unknown);
 }

@@ -20,8 +20,8 @@ use crate::filter::packet::look_up;
 /// Offset on the stack of the line's number.
 const KEY: i16 = -4;
 /// Size of an entry in bytes.
-const PLACE: i16 = 8;
-const PLACES: i16 = LINE as i16 / PLACE;
+const SLOT_LEN: i16 = 8;
+const SLOTS: i16 = LINE as i16 / SLOT_LEN;
 
 /// Bits for the container's device.
 pub(super) const DEVICE: i32 = (1 << 20) - 1;
@@ -29,7 +29,7 @@ pub(super) const DEVICE: i32 = (1 << 20) - 1;
 /// so that a flood of first packets does not evict connections in use.
 const IN_USE: i32 = 1 << 20;
 /// Flag: the connection arrived by a carrier.
-pub(super) const IS_LONG: i32 = 1 << 21;
+pub(super) const BY_CARRIER: i32 = 1 << 21;
 /// Number of bits that are not part of the hash.
 const KNOWN_BITS: i32 = 22;
 
@@ -74,8 +74,8 @@ pub(crate) fn without(line: &[u8], devices: &BTreeSet<u32>) -> Option<Vec<u8>> {
     let (entries, _) = line.as_chunks();
     let left = entries.iter().map(|entry| {
         let known = u64::from_ne_bytes(*entry) as i32;
-        let leads_there = known & IS_LONG == 0 && devices.contains(&((known & DEVICE) as u32));
-        if leads_there { [0; 8] } else { *entry }
+        let is_removed = known & BY_CARRIER == 0 && devices.contains(&((known & DEVICE) as u32));
+        if is_removed { [0; 8] } else { *entry }
     });
     let left: Vec<u8> = left.flatten().collect();
     (left != line).then_some(left)
@@ -98,12 +98,12 @@ impl Memory {
         program.set_double(R2, self.secret.factor);
         for (size, at) in parts {
             program.load(*size, R1, (R7, *at));
-            program.differ(R9, R1);
+            program.xor(R9, R1);
             program.multiply(R9, R2);
             // Multiplication carries a bit only into higher ones.
             program.copy(R1, R9);
             program.shift_right(R1, 32);
-            program.differ(R9, R1);
+            program.xor(R9, R1);
         }
     }
 
@@ -112,54 +112,57 @@ impl Memory {
     pub(super) fn recall(&self, program: &mut Assembler, unknown: Label, pass: Label) {
         let found = program.label();
         self.line(program, pass);
-        for _ in 0..PLACES {
+        for _ in 0..SLOTS {
             program.load(Double, R8, (R0, 0));
-            program.differ(R8, R4);
+            program.xor(R8, R4);
             program.jump_if(R8, Compare::Below, 1 << KNOWN_BITS, found);
-            program.add(R0, PLACE.into());
+            program.add(R0, SLOT_LEN.into());
         }
         program.go_to(unknown);
         program.bind(found);
     }
 
     /// After [`Self::recall`]: sets the flag that the client uses the connection.
-    pub(super) fn store(program: &mut Assembler) {
+    pub(super) fn mark_in_use(program: &mut Assembler) {
         let is_in_use = program.label();
         program.jump_if(R8, Compare::Common, IN_USE, is_in_use);
         program.set(R1, IN_USE);
-        program.join_shared((R0, 0), R1);
+        program.atomic_or((R0, 0), R1);
         program.bind(is_in_use);
     }
 
     /// Stores the connection with the hash in R9 and the device in R8. Passes the packet on if
     /// another CPU took the slot.
-    pub(super) fn note(&self, program: &mut Assembler, pass: Label) {
+    pub(super) fn insert(&self, program: &mut Assembler, pass: Label) {
         let free = program.label();
         self.line(program, pass);
-        program.join(R4, R8);
+        program.or(R4, R8);
+
         program.copy(R3, R0);
-        for _ in 0..PLACES {
+        for _ in 0..SLOTS {
             program.load(Double, R0, (R3, 0));
             program.copy(R1, R0);
             program.mask(R1, IN_USE);
             program.jump_if(R1, Compare::Equal, 0, free);
-            program.add(R3, PLACE.into());
+            program.add(R3, SLOT_LEN.into());
         }
+
         // Clears the flags of a full line, so that connections must be used again to stay, and
         // overwrites a random slot.
         program.set(R1, !IN_USE);
-        for place in 1..=PLACES {
-            program.mask_shared((R3, -place * PLACE), R1);
+        for slot in 1..=SLOTS {
+            program.atomic_and((R3, -slot * SLOT_LEN), R1);
         }
         program.copy(R1, R9);
         program.shift_right(R1, KNOWN_BITS);
-        program.mask(R1, (PLACES as i32 - 1) * i32::from(PLACE));
+        program.mask(R1, (SLOTS as i32 - 1) * i32::from(SLOT_LEN));
         program.add(R3, -(LINE as i32));
         program.add_both(R3, R1);
         program.load(Double, R0, (R3, 0));
+
         program.bind(free);
         program.copy(R1, R0);
-        program.replace_shared((R3, 0), R4);
+        program.compare_exchange((R3, 0), R4);
         program.jump_if_both(R0, Compare::Unequal, R1, pass);
     }
 
@@ -170,6 +173,7 @@ impl Memory {
         program.mask(R1, self.lines as i32 - 1);
         program.store(Word, (Frame, KEY), R1);
         look_up(program, self.map, KEY, pass);
+
         program.copy(R4, R9);
         program.shift_right(R4, KNOWN_BITS);
         program.shift_left(R4, KNOWN_BITS);
@@ -184,7 +188,7 @@ mod tests {
     fn only_connections_to_the_devices_are_removed_from_a_line() {
         let hash = 5_u64 << KNOWN_BITS;
         let used = hash | 7 | IN_USE as u64;
-        let by_carrier = hash | 7 | IS_LONG as u64;
+        let by_carrier = hash | 7 | BY_CARRIER as u64;
         let line = |entries: [u64; 4]| entries.map(u64::to_ne_bytes).concat();
         let before = line([used, by_carrier, 0, hash | 8]);
         let left = without(&before, &BTreeSet::from([7]));
