@@ -31,16 +31,19 @@ pub(crate) const CROWDED: [&str; 2] = ["base_crowded4", "base_crowded6"];
 pub fn connection_limit_filter(max: u32) -> Table {
     let mut table = Table::default();
     let limit = (max / LISTS * 9 / 8).max(1);
+
     let mut rules = rules!["meta mark set numgen inc mod {LISTS}"];
     for (Family { ip, version, addr }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
         let open = format!("base_open{version}");
         table.dynamic_set(&open, SetKind::Dynamic(SET_SIZE), &format!("{addr} . mark"));
         table.dynamic_set(crowded, SetKind::Expiring(SET_SIZE, None), addr);
         rules.push(format!(
-            "add @{open} {{ {ip} saddr . meta mark ct count over {limit} }} update @{crowded} {{ {ip} saddr timeout {REPORTED} counter }} drop"
+            "add @{open} {{ {ip} saddr . meta mark ct count over {limit} }} update @{crowded} {{ \
+             {ip} saddr timeout {REPORTED} counter }} drop"
         ));
     }
     table.chain("base_opening", rules![rules, "meta mark set 0"]);
+
     let hook = "nat hook prerouting priority dstnat - 20";
     let rules = rules!["iifname \"{VETH_PREFIX}*\" jump base_opening"];
     table.base_chain("base_crowd", hook, Policy::Accept, rules);

@@ -62,14 +62,18 @@ impl Guard {
 /// address alone. It must also come from the overlay, go there, or have been translated.
 pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     let mut table = Table::default();
-    let (range, range6, near) = (view.plan.range, view.plan.range6(), near());
     vxlan::host(&mut table, view);
     host_claims(&mut table, &local.routed_networks(view));
+
     let [vxlan_in, vxlan_sent] = vxlan::host_first(view);
     if let Some(rule) = vxlan_in {
         let hook = "filter hook prerouting priority raw";
         table.base_chain("base_raw", hook, Policy::Accept, vec![rule]);
     }
+
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
+    let near = near();
     let rules = rules![
         vxlan_sent,
         // The host would advise pods to bypass it.
@@ -81,6 +85,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     ];
     let hook = "filter hook output priority raw";
     table.base_chain("base_leak", hook, Policy::Accept, rules);
+
     if guard.by_rules && !local.in_user_namespace {
         host_answers(&mut table);
     }
@@ -100,9 +105,10 @@ fn near() -> String {
 
 /// Adds the chains that drop packets from and to the addresses that this host routes to the
 /// cluster.
-fn host_claims(table: &mut Table, led: &[Ipv4Net]) {
+fn host_claims(table: &mut Table, routed: &[Ipv4Net]) {
     for (chain, end) in [("base_from_cluster", "saddr"), ("base_to_cluster", "daddr")] {
-        let rule = (!led.is_empty()).then(|| format!("ip {end} {} counter drop", anonymous(led)));
+        let rule =
+            (!routed.is_empty()).then(|| format!("ip {end} {} counter drop", anonymous(routed)));
         table.chain(chain, rules![rule]);
     }
 }
@@ -118,6 +124,7 @@ fn host_answers(table: &mut Table) {
     let hook = "filter hook prerouting priority mangle";
     let rules = rules!["iifname \"{HOST_VETH}\" jump base_answer"];
     table.base_chain("base_answers", hook, Policy::Accept, rules);
+
     let rules = rules![
         "ct direction reply ct status dnat ip saddr set ct original ip daddr accept",
         "ct direction reply ct status dnat ip6 saddr set ct original ip6 daddr accept",
@@ -134,11 +141,14 @@ fn host_answers(table: &mut Table) {
 /// source port for both. The masquerading rule lets the kernel choose another source port for the
 /// second connection.
 fn host_egress(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard) {
-    let (range, masquerade) = (view.plan.range, format!("oifname != {} masquerade", near()));
-    let inward =
-        |ip| format!("ip saddr {range} ip saddr != {ip} oifname \"{HOST_VETH}\" masquerade");
+    let range = view.plan.range;
+    let masquerade = format!("oifname != {} masquerade", near());
+    let inward = local
+        .host_ip
+        .map(|ip| format!("ip saddr {range} ip saddr != {ip} oifname \"{HOST_VETH}\" masquerade"));
+
     let rules = rules![
-        local.host_ip.map(inward),
+        inward,
         // All connections to published ports pass this chain and end at this rule.
         "oifname \"{HOST_VETH}\" accept",
         "iifname \"{HOST_VETH}\" {masquerade}",
@@ -155,30 +165,40 @@ fn host_open(table: &mut Table, view: &View, local: &LocalFacts) {
     if local.host_ports.is_empty() {
         return table.chain("base_open", Vec::new());
     }
-    let to = |guest: Guest, from: &'static str| {
-        [Proto::Tcp, Proto::Udp]
-            .into_iter()
-            .filter_map(move |proto| {
-                let ports = local.host_ports.iter();
-                let ports = ports.filter(|open| (open.guest, open.proto) == (guest, proto));
-                let ports: Vec<u16> = ports.map(|open| open.port).collect();
-                (!ports.is_empty())
-                    .then(|| format!("{from}{proto} dport {} accept", anonymous(ports)))
-            })
-    };
+
     host_sets(table, view);
     let rules = rules![
-        to(Guest::Hosts, "ip saddr @base_hosts4 "),
-        to(Guest::Hosts, "ip6 saddr @base_hosts6 "),
+        open_ports(local, Guest::Hosts, "ip saddr @base_hosts4 "),
+        open_ports(local, Guest::Hosts, "ip6 saddr @base_hosts6 "),
         "ip saddr @base_hosts4 return",
         "ip6 saddr @base_hosts6 return",
-        to(Guest::Containers, ""),
+        open_ports(local, Guest::Containers, ""),
     ];
     table.chain("base_open", rules);
 }
 
+/// Returns the rules that accept the ports that are open to `guest`. Each begins with `from`.
+fn open_ports(local: &LocalFacts, guest: Guest, from: &str) -> Vec<String> {
+    let mut rules = Vec::new();
+    for proto in [Proto::Tcp, Proto::Udp] {
+        let ports: Vec<u16> = local
+            .host_ports
+            .iter()
+            .filter(|open| open.guest == guest && open.proto == proto)
+            .map(|open| open.port)
+            .collect();
+        if !ports.is_empty() {
+            rules.push(format!("{from}{proto} dport {} accept", anonymous(ports)));
+        }
+    }
+    rules
+}
+
 fn host_input(table: &mut Table, view: &View) {
-    let (range, range6, near) = (view.plan.range, view.plan.range6(), near());
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
+    let near = near();
+
     let rules = rules![
         "ip saddr {range} iifname != {near} jump base_from_cluster",
         "ip daddr {range} iifname != {near} jump base_to_cluster",
@@ -188,6 +208,7 @@ fn host_input(table: &mut Table, view: &View) {
     ];
     let hook = "filter hook input priority filter";
     table.base_chain("base_input", hook, Policy::Accept, rules);
+
     let rules = rules![
         "ct state established,related accept",
         "icmp type echo-request accept",
@@ -206,14 +227,16 @@ fn host_input(table: &mut Table, view: &View) {
 /// seen in both directions) and `IPS_DST_NAT` (the destination was translated). All but the first
 /// packets to published ports have both. The first ones pass all rules, which also clamp the
 /// segment size.
-const LED_ON: u32 = 1 << 2 | 1 << 5;
+const ASSURED_DNAT: u32 = 1 << 2 | 1 << 5;
 
 /// Adds the forwarding chains. A packet that neither comes from `weft0` nor goes there may still be
 /// translated to an address that the cluster claims.
 fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard) {
-    let (range, range6) = (view.plan.range, view.plan.range6());
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
+
     let rules = rules![
-        "ct status and {LED_ON:#x} == {LED_ON:#x} accept",
+        "ct status and {ASSURED_DNAT:#x} == {ASSURED_DNAT:#x} accept",
         "oifname \"{HOST_VETH}\" goto base_to_overlay",
         "iifname \"{HOST_VETH}\" goto base_out_of_overlay",
         "ip daddr {range} ct status dnat jump base_to_cluster",
@@ -222,15 +245,21 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
     ];
     let hook = "filter hook forward priority filter";
     table.base_chain("base_forward", hook, Policy::Accept, rules);
+
     // weft's namespace is one more router than a bridge has. Metadata services send replies with a
     // TTL that is just enough for a bridge. A user namespace may not change packets.
-    let second_hop =
-        ["ip ttl", "ip6 hoplimit"].map(|ttl| format!("{ttl} 1 ct direction reply {ttl} set 2"));
+    let mut second_hop = Vec::new();
+    if !local.in_user_namespace {
+        for ttl in ["ip ttl", "ip6 hoplimit"] {
+            second_hop.push(format!("{ttl} 1 ct direction reply {ttl} set 2"));
+        }
+    }
+
     // The segment size is clamped in both directions, to the smaller MTU of the routes there and
     // back.
     let rules = rules![
         "{CLAMP} rt mtu",
-        second_hop.into_iter().filter(|_| !local.in_user_namespace),
+        second_hop,
         lan::host_rules(table, view),
         "ct state established,related accept",
         kube_proxy::from_local(
@@ -244,6 +273,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
         "counter drop",
     ];
     table.chain("base_to_overlay", rules);
+
     let rules = rules![
         "{CLAMP} rt mtu",
         "ip daddr {range} jump base_to_cluster",

@@ -17,16 +17,25 @@ use weft_model::view::View;
 /// about to be removed from the service, and their next attempt then reaches another one.
 pub(super) fn icmp_errors(table: &mut Table, view: &View, local: &LocalFacts) {
     let rules = rules![
-        "ct status dnat ip saddr @base_hosts4 icmp type destination-unreachable icmp code host-unreachable counter drop",
-        "ct status dnat ip6 saddr @base_hosts6 icmpv6 type destination-unreachable icmpv6 code no-route counter drop",
+        "ct status dnat ip saddr @base_hosts4 icmp type destination-unreachable icmp code \
+         host-unreachable counter drop",
+        "ct status dnat ip6 saddr @base_hosts6 icmpv6 type destination-unreachable icmpv6 code \
+         no-route counter drop",
         "accept",
     ];
     table.chain("base_related", rules);
+
     // Rules in a user namespace may not change packets.
-    let Some(ip) = local.host_ip.filter(|_| !local.in_user_namespace) else {
+    if local.in_user_namespace {
+        return;
+    }
+    let Some(ip) = local.host_ip else {
         return;
     };
-    let (dns4, dns6, ip6) = (view.plan.dns4(), view.plan.dns6(), view.plan.v6(ip));
+
+    let dns4 = view.plan.dns4();
+    let dns6 = view.plan.dns6();
+    let ip6 = view.plan.v6(ip);
     let carriers = carriers_text(view.vxlan.is_some());
     let rules = rules![
         "oifname {carriers} ip saddr {dns4} meta l4proto 1 ip saddr set {ip}",

@@ -1,7 +1,8 @@
 //! Rules for hosts on which kube-proxy translates the addresses of Kubernetes services.
 //!
 //! ```text
-//! pod A --A to ClusterIP--> weft's namespace --> host: kube-proxy --A to B--> weft's namespace --> pod B, on any host
+//! pod A --A to ClusterIP--> weft's namespace --> host: kube-proxy
+//!       --A to B----------> weft's namespace --> pod B, on any host
 //! ```
 //! The connection passes weft's namespace twice, and keeps its source. So B sees A's address, and
 //! the second pass gets the same verdict as a direct connection. Its replies must return through
@@ -19,10 +20,14 @@ use super::{address_sets, both};
 /// Returns rules for packets from this host's containers, in either namespace. Without kube-proxy
 /// there are none.
 pub(super) fn from_local(local: &LocalFacts, before: &str, verdict: &str) -> Vec<String> {
+    if !local.kube_proxy {
+        return Vec::new();
+    }
+
     let rules = both(|Family { ip, version, .. }| {
         format!("{before}{ip} saddr @base_local{version} {verdict}")
     });
-    rules.into_iter().filter(|_| local.kube_proxy).collect()
+    rules.into()
 }
 
 /// Adds the chains that route replies through the host. Returns the rules that accept the second
@@ -39,6 +44,7 @@ pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> 
             Policy::Accept,
             rules,
         );
+
         // This namespace's own errors, such as "packet too big", mean nothing to the client without
         // the translation.
         table.base_chain(
@@ -48,39 +54,39 @@ pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> 
             vec![mark],
         );
     }
+
     from_local(local, "", &format!("ct original zone set {number} accept"))
 }
 
 /// Returns the rules that accept outside clients of a NodePort with `externalTrafficPolicy: Local`.
 /// The host forwards only translated connections.
 pub(super) fn node_ports(table: &mut Table, view: &View, local: &LocalFacts) -> Vec<String> {
-    let pods = view
+    let pods: Vec<_> = view
         .own_pods()
-        .filter(|ip| local.kube_proxy && view.internal_network(*ip).is_none());
-    match Vec::from_iter(pods)[..] {
-        [] => Vec::new(),
-        ref pods => {
-            address_sets(table, view, "base_pods", pods);
-            rules![
-                "ip daddr @base_pods4 accept",
-                "ip6 daddr @base_pods6 accept"
-            ]
-        }
+        .filter(|ip| view.internal_network(*ip).is_none())
+        .collect();
+    if !local.kube_proxy || pods.is_empty() {
+        return Vec::new();
     }
+
+    address_sets(table, view, "base_pods", &pods);
+    rules![
+        "ip daddr @base_pods4 accept",
+        "ip6 daddr @base_pods6 accept"
+    ]
 }
 
 /// Returns the rules that let pods reach the programs of their own node. Its overlay address stays
 /// closed, because policies don't apply to it.
 pub(super) fn pods_to_node(table: &mut Table, view: &View) -> Vec<String> {
-    let (pods, range, range6) = (
-        Vec::from_iter(view.own_pods()),
-        view.plan.range,
-        view.plan.range6(),
-    );
+    let pods: Vec<_> = view.own_pods().collect();
     if pods.is_empty() {
         return Vec::new();
     }
+
     address_sets(table, view, "base_pods", &pods);
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
     rules![
         "ip saddr @base_pods4 ip daddr != {range} accept",
         "ip6 saddr @base_pods6 ip6 daddr != {range6} accept"
@@ -94,8 +100,10 @@ pub(super) fn host_sources(table: &mut Table, view: &View, local: &LocalFacts) {
     if !local.kube_proxy {
         return;
     }
-    let ips = Vec::from_iter(local.veths.iter().map(|veth| veth.ip));
+
+    let ips: Vec<_> = local.veths.iter().map(|veth| veth.ip).collect();
     address_sets(table, view, "base_local", &ips);
+
     let mut rules = rules!["oifname != \"{HOST_VETH}\" return"];
     for family @ Family { ip, version, addr } in Family::BOTH {
         let pairs = ips
@@ -113,6 +121,7 @@ pub(super) fn host_sources(table: &mut Table, view: &View, local: &LocalFacts) {
         ]);
     }
     rules.push("ct status dnat fib saddr type local masquerade".to_owned());
+
     table.base_chain(
         "base_kube_sources",
         "nat hook postrouting priority srcnat - 10",

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use ipnet::IpNet;
-use weft_model::admissions::{Admission, Admissions, admissions, admissions_of};
+use ipnet::{IpNet, Ipv4Net};
+use weft_model::admissions::{Admissions, admissions, admissions_of};
 use weft_model::layout::{HOST_VETH_FAR, PEER_MARK_MASK};
 use weft_model::nftables::{Family, Table, anonymous};
 use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, PolicyMode, Service, Span};
@@ -48,15 +48,12 @@ pub(super) fn from_peers(view: &View) -> Vec<String> {
 /// Adds a chain for each of this host's LANs to weft's namespace. Returns the rules that jump to
 /// them.
 pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
-    let (mut jumps, mut all) = (Vec::new(), None);
+    let mut jumps = Vec::new();
+    let mut cached_admissions = None;
     for lan in own_lans(view) {
         let chain = format!("base_lan_{}", lan.id);
-        let rules = policy(
-            table,
-            view,
-            lan,
-            all.get_or_insert_with(|| admissions(view)),
-        );
+        let admissions = cached_admissions.get_or_insert_with(|| admissions(view));
+        let rules = policy(table, view, lan, admissions);
         table.chain(&chain, rules);
         jumps.extend(
             lan.subnets()
@@ -67,31 +64,39 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
     jumps
 }
 
-/// The rules of `base_policy` select clients by their cluster addresses, which the machines don't
-/// have.
-fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admissions) -> Vec<String> {
+/// Returns the rules that accept connections to the servers that admit the LAN, and adds their
+/// sets.
+fn admitted(
+    table: &mut Table,
+    view: &View,
+    lan: &Endpoint,
+    admissions: &Admissions,
+) -> Vec<String> {
     let mut servers: BTreeMap<Option<Span>, Vec<Ipv4Addr>> = BTreeMap::new();
     for (ip, admissions) in admissions {
         for admission in admissions.iter().filter(|one| view.selects(&one.from, lan)) {
             servers.entry(admission.ports).or_default().push(*ip);
         }
     }
-    let refuse = "counter reject with icmpx type admin-prohibited";
-    let mut rules = rules![
-        "ip daddr @base_hosts4 {refuse}",
-        "ip6 daddr @base_hosts6 {refuse}"
-    ];
+
+    let mut rules = Vec::new();
     for (number, (span, mut ips)) in servers.into_iter().enumerate() {
-        let (set, ports) = (
-            format!("base_lan_{}_{number}_", lan.id),
-            ports(span, "dport"),
-        );
+        let set = format!("base_lan_{}_{number}_", lan.id);
+        let ports = ports(span, "dport");
         ips.dedup();
         address_sets(table, view, &set, &ips);
         rules.extend(both(|Family { ip, version, .. }| {
             format!("{ports}{ip} daddr @{set}{version} accept")
         }));
     }
+    rules
+}
+
+/// Returns the rules that apply the policy to a LAN. `base_policy` can't do that: it selects
+/// clients by their cluster addresses, which the machines don't have.
+fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admissions) -> Vec<String> {
+    let refuse = "counter reject with icmpx type admin-prohibited";
+    let admitted = admitted(table, view, lan, admissions);
     let networks = networks_apart(view);
     let Some((own, _)) = networks
         .iter()
@@ -99,51 +104,40 @@ fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admission
     else {
         return rules!["{refuse}"];
     };
-    let to = |is_meant: &dyn Fn(&NetworkView) -> bool, rest: &str| {
-        let blocks = Vec::from_iter(
-            networks
-                .iter()
-                .filter(|(network, _)| is_meant(network))
-                .flat_map(|(_, blocks)| blocks),
-        );
-        let rules = both(|family| {
-            format!(
-                "{} daddr {} {rest}",
-                family.ip,
-                anonymous(blocks.iter().map(|net| family.block(&view.plan, **net)))
-            )
-        });
-        Vec::from_iter(rules.into_iter().filter(|_| !blocks.is_empty()))
-    };
-    let is_watched = |network: &NetworkView| network.policy == PolicyMode::Watch;
-    let services = format!("base_lan_{}_services", lan.id);
-    let allowed = rules![
-        to(
-            &|network| is_watched(own) || is_watched(network),
-            "jump base_lan_unmatched"
-        ),
-        "accept",
-    ];
+
     let accept = format!("base_lan_{}_accept", lan.id);
-    table.chain(&accept, allowed);
-    table.chain(
-        &services,
-        to(
-            &|network| !own.is_closed() && !network.is_closed(),
-            &format!("goto {accept}"),
-        ),
-    );
+    let watched = to_networks(view, &networks, "jump base_lan_unmatched", |network| {
+        own.policy == PolicyMode::Watch || network.policy == PolicyMode::Watch
+    });
+    table.chain(&accept, rules![watched, "accept"]);
+
+    let goto_accept = format!("goto {accept}");
+    let services = format!("base_lan_{}_services", lan.id);
+    let open = to_networks(view, &networks, &goto_accept, |network| {
+        !own.is_closed() && !network.is_closed()
+    });
+    table.chain(&services, open);
     table.chain("base_lan_unmatched", record(view));
+
+    let own_network = to_networks(view, &networks, &goto_accept, |network| {
+        network.name == own.name && !own.enforces()
+    });
     // Only the host knows whether the machine has used a published port or its virtual IP.
     let published = published(view).flat_map(|(vip, Span { proto, first, last })| {
-        both(|family| format!("meta l4proto {proto} ct original {} daddr {} ct original proto-dst {first}-{last} accept", family.ip, family.address(&view.plan, vip)))
+        both(|family @ Family { ip, .. }| {
+            let vip = family.address(&view.plan, vip);
+            format!(
+                "meta l4proto {proto} ct original {ip} daddr {vip} \
+                 ct original proto-dst {first}-{last} accept"
+            )
+        })
     });
+
     rules![
-        rules,
-        to(
-            &|network| network.name == own.name && !own.enforces(),
-            &format!("goto {accept}")
-        ),
+        "ip daddr @base_hosts4 {refuse}",
+        "ip6 daddr @base_hosts6 {refuse}",
+        admitted,
+        own_network,
         outside::through_service(view, &format!("jump {services}")),
         published,
         "jump base_lan_unmatched",
@@ -152,14 +146,41 @@ fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admission
     ]
 }
 
+/// Returns the rules that give a verdict to packets for the selected networks, if there are any.
+fn to_networks(
+    view: &View,
+    networks: &[(&NetworkView, Vec<Ipv4Net>)],
+    verdict: &str,
+    is_selected: impl Fn(&NetworkView) -> bool,
+) -> Vec<String> {
+    let blocks: Vec<_> = networks
+        .iter()
+        .filter(|(network, _)| is_selected(network))
+        .flat_map(|(_, blocks)| blocks)
+        .collect();
+    if blocks.is_empty() {
+        return Vec::new();
+    }
+
+    let rules = both(|family| {
+        let blocks = anonymous(blocks.iter().map(|net| family.block(&view.plan, **net)));
+        format!("{} daddr {blocks} {verdict}", family.ip)
+    });
+    rules.into()
+}
+
 /// Returns the rules that record a connection for `weft policy suggest`.
 fn record(view: &View) -> Vec<String> {
-    let sets = Family::BOTH
-        .into_iter()
-        .zip(UNMATCHED)
-        .filter(|_| view.has_policy());
+    if !view.has_policy() {
+        return Vec::new();
+    }
+
+    let sets = Family::BOTH.into_iter().zip(UNMATCHED);
     sets.map(|(Family { ip, .. }, set)| {
-        format!("meta l4proto {{ tcp, udp }} update @{set} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}")
+        format!(
+            "meta l4proto {{ tcp, udp }} \
+             update @{set} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}"
+        )
     })
     .collect()
 }
@@ -182,6 +203,7 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
                     )
                 })
             });
+
         let chain = format!("base_lan_{}", lan.id);
         // A packet from another interface than the subnet's has a forged source.
         table.chain(
@@ -194,6 +216,7 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
                 "accept"
             ],
         );
+
         jumps.extend(
             lan.subnets()
                 .into_iter()
@@ -210,15 +233,15 @@ fn reaches_all(view: &View, lan: &Endpoint, service: &Service, ports: &Forwarded
     reach::published_backends(view, service)
         .into_iter()
         .all(|to| {
-            let admits = |one: &Admission| {
-                view.selects(&one.from, lan)
-                    && one
+            if view.closed_network(lan.ip).is_none() && view.closed_network(to.ip).is_none() {
+                return true;
+            }
+
+            admissions_of(view, to).iter().any(|admission| {
+                view.selects(&admission.from, lan)
+                    && admission
                         .ports
                         .is_none_or(|span| span.has(proto, first) && span.has(proto, last))
-            };
-            [lan, to]
-                .iter()
-                .all(|end| view.closed_network(end.ip).is_none())
-                || admissions_of(view, to).iter().any(admits)
+            })
         })
 }

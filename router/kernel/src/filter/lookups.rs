@@ -16,10 +16,10 @@ use weft_model::rules;
 use weft_model::view::View;
 
 /// How long a query is remembered: longer than any client waits for the reply.
-const ANSWER: &str = "10s";
+const QUERY_TIMEOUT: &str = "10s";
 /// Maximum number of remembered queries per set. A container has 65,535 ports, so a single one
 /// can't fill the set.
-const QUERIES: u32 = 131_072;
+const MAX_QUERIES: u32 = 131_072;
 
 /// Adds the chains and sets for weft's namespace.
 pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
@@ -32,11 +32,15 @@ pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
         untracked(table, view, local);
         "tcp"
     };
+
     let mut rules = Vec::new();
     for family @ Family { ip, .. } in Family::BOTH {
         let server = server(view, family);
         rules.extend(resolvers(local, family).iter().map(|resolver| {
-            format!("iifname \"{VETH_PREFIX}*\" {ip} daddr {resolver} {tracked} dport 53 dnat {ip} to {server}")
+            format!(
+                "iifname \"{VETH_PREFIX}*\" {ip} daddr {resolver} {tracked} dport 53 \
+                 dnat {ip} to {server}"
+            )
         }));
     }
     let hook = "nat hook prerouting priority dstnat - 10";
@@ -49,36 +53,49 @@ fn server(view: &View, family: Family) -> IpAddr {
 }
 
 fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> {
-    let usable = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
-    let usable = local.resolvers.iter().copied().filter(usable);
-    usable.filter(|ip| Family::of(*ip) == family).collect()
+    local
+        .resolvers
+        .iter()
+        .copied()
+        .filter(|ip| !ip.is_loopback() && !ip.is_unspecified())
+        .filter(|ip| Family::of(*ip) == family)
+        .collect()
 }
 
 /// Adds the chains and sets that redirect UDP without connection tracking.
 fn untracked(table: &mut Table, view: &View, local: &LocalFacts) {
-    let [mut queries, mut direct, mut redirected, mut answers] = [const { Vec::new() }; 4];
+    let mut queries = Vec::new();
+    let mut direct = Vec::new();
+    let mut redirected = Vec::new();
+    let mut answers = Vec::new();
+
     for family @ Family { ip, addr, .. } in Family::BOTH {
-        let (server, query) = (server(view, family), format!("{ip} saddr . udp sport"));
+        let server = server(view, family);
+        let query = format!("{ip} saddr . udp sport");
         let mut sources = rules!["notrack"];
         for (number, resolver) in resolvers(local, family).iter().enumerate() {
             let set = format!("base_asked_{ip}_{number}");
             let types = format!("{addr} . inet_service");
-            table.dynamic_set(&set, SetKind::Expiring(QUERIES, None), &types);
+            table.dynamic_set(&set, SetKind::Expiring(MAX_QUERIES, None), &types);
+
             // Only the last resolver that a client port used counts.
             queries.push(format!("delete @{set} {{ {query} }}"));
             redirected.push(format!(
-                "{ip} daddr {resolver} update @{set} {{ {query} timeout {ANSWER} }} {ip} daddr set {server} notrack"
+                "{ip} daddr {resolver} update @{set} {{ {query} timeout {QUERY_TIMEOUT} }} \
+                 {ip} daddr set {server} notrack"
             ));
             sources.push(format!(
                 "{ip} daddr . udp dport @{set} {ip} saddr set {resolver} accept"
             ));
         }
+
         table.chain(format!("base_answers_{ip}"), sources);
         direct.push(format!("{ip} daddr {server} notrack return"));
         answers.push(format!(
             "udp sport 53 {ip} saddr {server} goto base_answers_{ip}"
         ));
     }
+
     let others = format!("iifname != \"{VETH_PREFIX}*\" return");
     table.chain(
         "base_lookups",

@@ -30,10 +30,13 @@ const IPV6_AND_TCP_HEADER: u16 = 40 + 20;
 /// Returns the base filter of weft's namespace. `memory` contains the present and former backends
 /// of virtual IPs, if known.
 pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>) -> Table {
+    // kube-proxy needs connection tracking for all packets.
+    let memory = if local.kube_proxy { None } else { memory };
+
     let mut table = Table::default();
     sets(&mut table, view, local);
     lookups(&mut table, view, local);
-    tracking_exemptions(&mut table, view, memory.filter(|_| !local.kube_proxy));
+    tracking_exemptions(&mut table, view, memory);
     raw_chains(&mut table, view, local);
     mss_chain(&mut table, view, local);
     icmp_errors(&mut table, view, local);
@@ -59,14 +62,19 @@ fn mss_chain(table: &mut Table, view: &View, local: &LocalFacts) {
 
 /// Returns the IPv6 prefixes of peers whose path has less than IPv6's minimum MTU, by path MTU.
 fn narrow(view: &View, local: &LocalFacts) -> BTreeMap<u16, Vec<Ipv6Net>> {
+    if !local.ipv6 {
+        return BTreeMap::new();
+    }
+
     let mut narrow: BTreeMap<u16, Vec<Ipv6Net>> = BTreeMap::new();
-    for member in view.members.iter().filter(|_| local.ipv6) {
+    for member in view.members.iter() {
         let (_, mtu) = path(member, view.vxlan_peer(&member.id));
         if let Some(mtu) = mtu.filter(|mtu| *mtu < IPV6_MIN_MTU) {
             let nets = member.prefixes.iter().map(|net| view.plan.v6_cover(*net));
             narrow.entry(mtu).or_default().extend(nets);
         }
     }
+
     // The kernel refuses overlapping elements.
     for nets in narrow.values_mut() {
         *nets = Ipv6Net::aggregate(nets);
@@ -77,7 +85,8 @@ fn narrow(view: &View, local: &LocalFacts) -> BTreeMap<u16, Vec<Ipv6Net>> {
 fn sets(table: &mut Table, view: &View, local: &LocalFacts) {
     for family @ Family { version, addr, .. } in Family::BOTH {
         let veths = local.veths.iter().map(|veth| {
-            let (name, mac) = (veth_name(&veth.id), mac_text(container_mac(veth.ip)));
+            let name = veth_name(&veth.id);
+            let mac = mac_text(container_mac(veth.ip));
             format!(
                 "\"{name}\" . {} . {mac}",
                 family.address(&view.plan, veth.ip)
@@ -86,18 +95,21 @@ fn sets(table: &mut Table, view: &View, local: &LocalFacts) {
         let types = format!("ifname . {addr} . ether_addr");
         table.set(format!("base_legs{version}"), SetKind::Plain, types, veths);
     }
+
     let targets = view
         .own_externals()
         .filter(|e| e.is_outside())
         .map(|e| e.ip);
-    let own = local
+    let own: Vec<_> = local
         .veths
         .iter()
         .map(|veth| veth.ip)
         .chain(local.host_ip)
-        .chain(targets);
-    address_sets(table, view, "base_local", &Vec::from_iter(own));
+        .chain(targets)
+        .collect();
+    address_sets(table, view, "base_local", &own);
     vxlan::netns_sets(table, view);
+
     // These define reachability: the address blocks of each network, and the hosts, which all
     // containers may reach.
     pair_sets(table, view, "base_nets", |_| true);
@@ -115,23 +127,27 @@ const ND: &str =
 fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemory>) {
     let backends = memory.into_iter().flat_map(|memory| &memory.translated);
     let tcp = backends.filter(|backend| backend.proto == Proto::Tcp);
-    let (at_any, at_one): (Vec<&Backend>, Vec<&Backend>) = tcp.partition(|b| b.port == 0);
+    let (all_ports, one_port): (Vec<&Backend>, Vec<&Backend>) = tcp.partition(|b| b.port == 0);
     for family @ Family { version, addr, .. } in Family::BOTH {
-        let element = |b: &&Backend| format!("{} . {}", family.address(&view.plan, b.ip), b.port);
-        let (name, types) = (
-            format!("base_translated{version}"),
-            format!("{addr} . inet_service"),
-        );
-        table.set(name, SetKind::Plain, types, at_one.iter().map(element));
+        let name = format!("base_translated{version}");
+        let types = format!("{addr} . inet_service");
+        let elements = one_port
+            .iter()
+            .map(|b| format!("{} . {}", family.address(&view.plan, b.ip), b.port));
+        table.set(name, SetKind::Plain, types, elements);
     }
-    let at_any = Vec::from_iter(at_any.iter().map(|backend| backend.ip));
-    address_sets(table, view, "base_tracked", &at_any);
-    let ends = ["saddr", "daddr"]
-        .into_iter()
-        .filter(|_| !at_any.is_empty());
-    let at_any = ends.flat_map(|end| {
-        both(|Family { ip, version, .. }| format!("{ip} {end} @base_tracked{version} return"))
-    });
+
+    let tracked_ips: Vec<_> = all_ports.iter().map(|backend| backend.ip).collect();
+    address_sets(table, view, "base_tracked", &tracked_ips);
+    let mut tracked = Vec::new();
+    if !tracked_ips.is_empty() {
+        for end in ["saddr", "daddr"] {
+            tracked.extend(both(|Family { ip, version, .. }| {
+                format!("{ip} {end} @base_tracked{version} return")
+            }));
+        }
+    }
+
     let mut rules = rules!["meta l4proto != tcp goto base_datagrams"];
     if memory.is_some() {
         rules.extend(rules![
@@ -139,7 +155,7 @@ fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemor
             "ip daddr . tcp dport @base_translated4 return",
             "ip6 saddr . tcp sport @base_translated6 return",
             "ip6 daddr . tcp dport @base_translated6 return",
-            at_any,
+            tracked,
             "ip saddr . ip daddr @base_nets4 notrack",
             "ip6 saddr . ip6 daddr @base_nets6 notrack",
         ]);
@@ -152,8 +168,11 @@ fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemor
 /// so nothing needs it, and forged advertisements or redirects (RFC 4861) could divert other
 /// containers' traffic.
 fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
-    let (range, range6, claimed) = (view.plan.range, view.plan.range6(), claimed(view));
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
+    let claimed = claimed(view);
     vxlan::netns_chains(table, view);
+
     let mut devices = vec![(UDP_CARRIER, "base_carrier"), (HOST_VETH_FAR, "base_host")];
     if view.vxlan.is_some() {
         devices.extend(VXLAN_CARRIERS.map(|device| (device, "base_vxlan")));
@@ -169,6 +188,7 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     ];
     let hook = "filter hook prerouting priority -310";
     table.base_chain("base_raw", hook, Policy::Accept, rules);
+
     let rules = rules![
         "iifname . ip saddr . ether saddr @base_legs4 goto base_plain",
         "icmpv6 type {ND} drop",
@@ -176,6 +196,7 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "counter drop",
     ];
     table.chain("base_legs", rules);
+
     let rules = rules![
         "ip saddr {range} goto base_plain",
         "ip saddr {{ 0.0.0.0/8, 127.0.0.0/8, 169.254.0.0/16, 224.0.0.0/3 }} counter drop",
@@ -184,6 +205,7 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "ip6 saddr {range6} goto base_plain",
     ];
     table.chain("base_carrier", rules);
+
     let rules = rules![
         "icmpv6 type {ND} drop",
         for_host(view, local.host_ip, "saddr", "goto base_plain"),
@@ -196,7 +218,6 @@ fn raw_chains(table: &mut Table, view: &View, local: &LocalFacts) {
 }
 
 fn input_chains(table: &mut Table, view: &View) {
-    let (dns4, dns6) = (view.plan.dns4(), view.plan.dns6());
     let rules = rules![
         "iifname \"lo\" accept",
         "ct state established,related accept",
@@ -208,6 +229,9 @@ fn input_chains(table: &mut Table, view: &View) {
     ];
     let hook = "filter hook input priority filter";
     table.base_chain("base_input", hook, Policy::Drop, rules);
+
+    let dns4 = view.plan.dns4();
+    let dns6 = view.plan.dns6();
     let rules = rules![
         "ip daddr {dns4} meta l4proto {{ tcp, udp }} th dport 53 accept",
         "ip6 daddr {dns6} meta l4proto {{ tcp, udp }} th dport 53 accept",
@@ -225,6 +249,7 @@ fn claimed(view: &View) -> String {
 fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     let carriers = carriers_text(view.vxlan.is_some());
     let policy = PolicyRules::new(table, view, local);
+
     // weft ends TCP connections and UDP flows that policies no longer allow. Of other protocols,
     // such as ICMP, each packet of the client is checked again.
     let rules = rules![
@@ -243,6 +268,7 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     ];
     let hook = "filter hook forward priority filter";
     table.base_chain("base_forward", hook, Policy::Drop, rules);
+
     let rules = rules![
         outside::through_service(view, "accept"),
         "ip saddr . ip daddr @base_nets4 accept",
@@ -253,28 +279,40 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "counter reject with icmpx type admin-prohibited",
     ];
     table.chain("base_within", rules);
+
     chains_by_source(table, view, local);
 }
 
 /// Returns the rules that keep WireGuard devices from the networks around their gateway, whatever
 /// routes their users add.
 fn devices(table: &mut Table, view: &View) -> Vec<String> {
-    let devices = Vec::from_iter(view.own_externals().filter(|e| e.is_device()).map(|e| e.ip));
+    let devices: Vec<_> = view
+        .own_externals()
+        .filter(|e| e.is_device())
+        .map(|e| e.ip)
+        .collect();
     if devices.is_empty() {
         return Vec::new();
     }
+
     address_sets(table, view, "base_devices", &devices);
-    let (claimed, range6) = (claimed(view), view.plan.range6());
+    let claimed = claimed(view);
+    let range6 = view.plan.range6();
     rules![
-        "ip saddr @base_devices4 ip daddr != {claimed} counter reject with icmpx type admin-prohibited",
-        "ip6 saddr @base_devices6 ip6 daddr != {range6} counter reject with icmpx type admin-prohibited",
+        "ip saddr @base_devices4 ip daddr != {claimed} counter reject with icmpx type \
+         admin-prohibited",
+        "ip6 saddr @base_devices6 ip6 daddr != {range6} counter reject with icmpx type \
+         admin-prohibited",
     ]
 }
 
 /// Adds the chains for packets that are forwarded from containers, from peers and from the host.
 fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
-    let (range, range6, claimed) = (view.plan.range, view.plan.range6(), claimed(view));
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
+    let claimed = claimed(view);
     let carriers = carriers_text(view.vxlan.is_some());
+
     let rules = rules![
         "oifname \"{VETH_PREFIX}*\" jump base_within",
         "oifname {carriers} jump base_within",
@@ -285,6 +323,7 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
         "counter drop",
     ];
     table.chain("base_from_leg", rules);
+
     let published = rules![
         "ip saddr != {range} ip daddr . meta l4proto . th dport @published4 accept",
         "ip6 saddr != {range6} ip6 daddr . meta l4proto . th dport @published6 accept",
@@ -300,6 +339,7 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
         "counter drop",
     ];
     table.chain("base_from_peer", rules);
+
     let rules = rules![
         outside::for_own(view, "daddr", "jump base_host_to_target"),
         "oifname \"{HOST_VETH_FAR}\" counter drop",
@@ -307,8 +347,10 @@ fn chains_by_source(table: &mut Table, view: &View, local: &LocalFacts) {
         kube_proxy::node_ports(table, view, local),
         "ct status dnat accept",
         published,
-        "ip daddr @base_local4 icmp type {{ destination-unreachable, time-exceeded, parameter-problem }} accept",
-        "ip6 daddr @base_local6 icmpv6 type {{ destination-unreachable, packet-too-big, time-exceeded, parameter-problem }} accept",
+        "ip daddr @base_local4 icmp type {{ destination-unreachable, time-exceeded, \
+         parameter-problem }} accept",
+        "ip6 daddr @base_local6 icmpv6 type {{ destination-unreachable, packet-too-big, \
+         time-exceeded, parameter-problem }} accept",
         for_host(view, local.host_ip, "saddr", "accept"),
         "counter drop",
     ];

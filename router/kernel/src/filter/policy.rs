@@ -1,13 +1,18 @@
 //! Rules for containers of networks with a policy, and for traffic that policy rules allow.
 //!
-//! | chain | purpose |
-//! |---|---|
-//! | `base_policy` | accepts or refuses new connections to and from these containers, on the hosts of both. Packets that policies don't concern return to the other rules |
-//! | `base_to_…` | the rules for one group of containers: accepts connections from their clients. `base_servers4` and `base_servers6` map each container to its group |
-//! | `base_midway` | accepts further TCP segments of a server (`base_by_…`), because connection tracking does not know connections that began before the policy was enforced. Only the first segment can open a connection |
-//! | `base_outside` | accepts connections to addresses outside of the cluster that rules name (`policy/outside.rs`) |
-//! | `base_ports_…` | applies the backends' rules to connections through the published ports of other hosts (`policy/published.rs`) |
-//! | `base_unruled` | records connections that no rule allows ([`UNMATCHED`]), and refuses them where the policy is enforced |
+//! * `base_policy` accepts or refuses new connections to and from these containers, on the hosts
+//!   of both. Packets that policies don't concern return to the other rules.
+//! * `base_to_…` has the rules for one group of containers, and accepts connections from their
+//!   clients. `base_servers4` and `base_servers6` map each container to its group.
+//! * `base_midway` accepts further TCP segments of a server (`base_by_…`), because connection
+//!   tracking does not know connections that began before the policy was enforced. Only the first
+//!   segment can open a connection.
+//! * `base_outside` accepts connections to addresses outside of the cluster that rules name
+//!   (`policy/outside.rs`).
+//! * `base_ports_…` applies the backends' rules to connections through the published ports of
+//!   other hosts (`policy/published.rs`).
+//! * `base_unruled` records connections that no rule allows ([`UNMATCHED`]), and refuses them
+//!   where the policy is enforced.
 //!
 //! Names of chains and sets are hashes, because users choose the names of containers. They depend
 //! on the rules alone, so a container that starts only adds elements.
@@ -35,9 +40,9 @@ use super::{address_sets, both, for_host, pair_sets};
 /// Sets of client, server, protocol and port of recent connections that no rule allows, with
 /// counters, for IPv4 and IPv6.
 pub(crate) const UNMATCHED: [&str; 2] = ["base_unruled4", "base_unruled6"];
-/// Most elements of each set, and how long one is kept.
+/// Maximum number of elements of each set.
 pub const MAX_UNMATCHED: u32 = 4096;
-const KEPT: &str = "1d";
+const UNMATCHED_TIMEOUT: &str = "1d";
 
 /// A direction of connections, with the words of its rules.
 #[derive(Clone, Copy)]
@@ -70,18 +75,18 @@ impl Direction {
     /// Returns the rules that jump to the chain of a packet's server. Without admissions there are
     /// none.
     fn look_up(self, admissions: &Admissions) -> Vec<String> {
+        if admissions.is_empty() {
+            return Vec::new();
+        }
+
         let Self { map, server, .. } = self;
-        let rules =
-            both(|Family { ip, version, .. }| format!("{ip} {server} vmap @{map}{version}"));
-        rules
-            .into_iter()
-            .filter(|_| !admissions.is_empty())
-            .collect()
+        both(|Family { ip, version, .. }| format!("{ip} {server} vmap @{map}{version}")).into()
     }
 
     /// Returns the conditions for a server's ports and its clients.
     fn matching(self, family: Family, span: Option<Span>, clients: &Selector) -> String {
-        let (ports, set) = (ports(span, self.server_port), client_set(clients));
+        let ports = ports(span, self.server_port);
+        let set = client_set(clients);
         format!(
             "{ports}{} {} @{set}{}",
             family.ip, self.client, family.version
@@ -95,7 +100,7 @@ impl Direction {
 pub(super) struct PolicyRules {
     /// Sends traffic of networks with a policy to `base_policy`.
     pub(super) guarded: Vec<String>,
-    /// Accepts what rules allow between other networks.
+    /// Accepts the traffic that rules allow between other networks.
     pub(super) within: Vec<String>,
 }
 
@@ -109,14 +114,18 @@ impl PolicyRules {
             servers(table, view, &admissions);
             rules.within = TO_SERVER.look_up(&admissions);
         }
-        if !network_set(table, view, "base_guarded", |network| network.has_policy()) {
+
+        let has_policy = network_set(table, view, "base_guarded", |network| network.has_policy());
+        if !has_policy {
             return rules;
         }
+
         network_set(table, view, "base_closed", |network| network.is_closed());
         pair_sets(table, view, "base_free", |n| n.policy == PolicyMode::Off);
         pair_sets(table, view, "base_watched", |n| {
             n.policy == PolicyMode::Watch
         });
+
         policy_chain(table, view, local, &admissions);
         unmatched_chain(table, local);
         rules.guarded = rules![
@@ -151,9 +160,11 @@ fn network_set(
 /// it may not know the client yet, whose next attempt then succeeds. An end of a connection that is
 /// no longer allowed gets a reset.
 fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: &Admissions) {
-    let (range, range6) = (view.plan.range, view.plan.range6());
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
     let carriers = carriers_text(view.vxlan.is_some());
     outside::add(table, view, &local.outside);
+
     let rules = rules![
         "iifname {carriers} oifname {carriers} counter drop",
         "ip saddr . ip daddr @base_free4 return",
@@ -175,12 +186,14 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
         "goto base_unruled",
     ];
     table.chain("base_policy", rules);
+
     let rules = rules![
         FROM_SERVER.look_up(admissions),
         "ip daddr @base_hosts4 accept",
         "ip6 daddr @base_hosts6 accept",
     ];
     table.chain("base_midway", rules);
+
     let rules = rules![
         "iifname {carriers} counter drop",
         "tcp flags & (syn | ack) != syn counter reject with tcp reset",
@@ -194,17 +207,24 @@ fn unmatched_chain(table: &mut Table, local: &LocalFacts) {
         true => format!("!= {}", carriers_text(true)),
         false => format!("\"{VETH_PREFIX}*\""),
     };
+
     let mut record = Vec::new();
     for (Family { ip, addr, .. }, seen) in Family::BOTH.into_iter().zip(UNMATCHED) {
         let types = format!("{addr} . {addr} . inet_proto . inet_service");
-        table.dynamic_set(seen, SetKind::Expiring(MAX_UNMATCHED, Some(KEPT)), &types);
+        table.dynamic_set(
+            seen,
+            SetKind::Expiring(MAX_UNMATCHED, Some(UNMATCHED_TIMEOUT)),
+            &types,
+        );
         // Each connection is recorded by the client's host.
         for first in ["tcp flags & (syn | ack) == syn", "meta l4proto udp"] {
             record.push(format!(
-                "iifname {source} {first} update @{seen} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}"
+                "iifname {source} {first} update @{seen} {{ {ip} saddr . {ip} daddr . meta \
+                 l4proto . th dport counter }}"
             ));
         }
     }
+
     // An internal network may be watched, too. Hosts have addresses of `default`, but its policy
     // does not cover them.
     let rules = rules![
@@ -226,8 +246,12 @@ fn clients(table: &mut Table, view: &View, admissions: &Admissions) {
     let admitted = admissions.values().flatten().map(|one| &one.from);
     let ruled = view.rules.iter().map(|rule| &rule.from);
     for selector in admitted.chain(ruled).collect::<BTreeSet<&Selector>>() {
-        let ips = view.containers_of(selector).into_iter().map(|e| e.ip);
-        address_sets(table, view, &client_set(selector), &Vec::from_iter(ips));
+        let ips: Vec<_> = view
+            .containers_of(selector)
+            .into_iter()
+            .map(|e| e.ip)
+            .collect();
+        address_sets(table, view, &client_set(selector), &ips);
     }
 }
 
@@ -242,6 +266,7 @@ fn servers(table: &mut Table, view: &View, admissions: &Admissions) {
     for (ip, admissions) in admissions {
         groups.entry(admissions).or_default().push(*ip);
     }
+
     for direction in [TO_SERVER, FROM_SERVER] {
         let mut jumps = Vec::new();
         for (admissions, ips) in &groups {
@@ -251,6 +276,7 @@ fn servers(table: &mut Table, view: &View, admissions: &Admissions) {
             let chain = hashed_chain(table, direction.chain, sorted(rules));
             jumps.extend(ips.iter().map(|ip| (*ip, chain.clone())));
         }
+
         for family in Family::BOTH {
             let jumps = jumps
                 .iter()
@@ -262,7 +288,8 @@ fn servers(table: &mut Table, view: &View, admissions: &Admissions) {
 
 /// Sorts pairs of rules and removes duplicates, so that equal rules give the same chain.
 fn sorted(rules: impl Iterator<Item = [String; 2]>) -> Vec<String> {
-    BTreeSet::from_iter(rules).into_iter().flatten().collect()
+    let pairs: BTreeSet<_> = rules.collect();
+    pairs.into_iter().flatten().collect()
 }
 
 /// Adds a chain that is named after its rules, and returns the name. The hashed text determines the

@@ -67,6 +67,7 @@ pub(crate) fn counting(devices: &BTreeSet<&str>, macs: &[[u8; 6]]) -> String {
             out,
             "add set netdev {NFT_TABLE} {set} {{ type ether_addr; counter; }}"
         );
+
         for device in devices {
             // The device of a chain can't be changed.
             let chain = match *device {
@@ -75,11 +76,13 @@ pub(crate) fn counting(devices: &BTreeSet<&str>, macs: &[[u8; 6]]) -> String {
             };
             let _ = writeln!(
                 out,
-                "add chain netdev {NFT_TABLE} {chain} {{ type filter hook {hook} device \"{device}\" priority 0; policy accept; }}
+                "add chain netdev {NFT_TABLE} {chain} {{ type filter hook {hook} device \
+                 \"{device}\" priority 0; policy accept; }}
 flush chain netdev {NFT_TABLE} {chain}
 add rule netdev {NFT_TABLE} {chain} ether {end} @{set}"
             );
         }
+
         if !macs.is_empty() {
             let _ = writeln!(
                 out,
@@ -106,7 +109,9 @@ pub(super) fn host_first(view: &View) -> [Option<String>; 2] {
 /// drop out of the processor's cache, and loading them again costs more than the rest of the chain.
 pub(super) fn host(table: &mut Table, view: &View) {
     let Some(vxlan) = &view.vxlan else { return };
-    let (mut received, mut sent) = (Vec::new(), rules!["meta skuid >= 0 counter drop"]);
+
+    let mut received = Vec::new();
+    let mut sent = rules!["meta skuid >= 0 counter drop"];
     for family @ Family { ip, .. } in Family::BOTH {
         for (seal, from_esp, to_esp) in [
             (Seal::Plain, "", ""),
@@ -121,6 +126,7 @@ pub(super) fn host(table: &mut Table, view: &View) {
     }
     table.chain("base_vxlan_in", rules![received, "counter drop"]);
     table.chain("base_vxlan_sent", rules![sent, "counter drop"]);
+
     let hook = "filter hook forward priority filter - 10";
     let rules = rules!["udp dport {VXLAN_PORT} counter drop"];
     table.base_chain("base_vxlan_through", hook, Policy::Accept, rules);
@@ -130,10 +136,14 @@ pub(super) fn host(table: &mut Table, view: &View) {
 /// The MAC follows the UDP header (64 bits), the VXLAN header (64) and the inner destination MAC
 /// (48).
 fn listed(vxlan: &VxlanView, seal: Seal, family: Family) -> (String, String) {
-    let is_among = |peer: &&VxlanPeer| peer.seal == seal && Family::of(peer.addr) == family;
-    let peers = || vxlan.peers.iter().filter(is_among);
+    let peers: Vec<&VxlanPeer> = vxlan
+        .peers
+        .iter()
+        .filter(|peer| peer.seal == seal && Family::of(peer.addr) == family)
+        .collect();
+
     // nft refuses an empty anonymous set. No packet has this address.
-    if peers().next().is_none() {
+    if peers.is_empty() {
         let nobody = if family == Family::V4 {
             "0.0.0.0"
         } else {
@@ -141,11 +151,12 @@ fn listed(vxlan: &VxlanView, seal: Seal, family: Family) -> (String, String) {
         };
         return (format!("{{ {nobody} . 0x0 }}"), anonymous([nobody]));
     }
-    let senders = peers().map(|peer| {
+
+    let senders = peers.iter().map(|peer| {
         let mac: String = peer.mac.map(|octet| format!("{octet:02x}")).concat();
         format!("{} . 0x{mac}", peer.addr)
     });
-    let addresses: BTreeSet<String> = peers().map(|peer| peer.addr.to_string()).collect();
+    let addresses: BTreeSet<String> = peers.iter().map(|peer| peer.addr.to_string()).collect();
     (anonymous(senders), anonymous(addresses))
 }
 
@@ -155,16 +166,16 @@ pub(super) fn netns_sets(table: &mut Table, view: &View) {
     let Some(vxlan) = &view.vxlan else { return };
     let macs = vxlan.peers.iter().map(|peer| mac_text(peer.mac));
     table.set(PEERS, SetKind::Counted, "ether_addr", macs);
+
     for family @ Family { version, addr, .. } in Family::BOTH {
         let sources = vxlan.peers.iter().flat_map(|peer| {
-            let (member, mac) = (view.member(&peer.id), mac_text(peer.mac));
+            let member = view.member(&peer.id);
+            let mac = mac_text(peer.mac);
             let prefixes = member.into_iter().flat_map(|member| &member.prefixes);
             prefixes.map(move |net| format!("{mac} . {}", family.block(&view.plan, *net)))
         });
-        let (name, types) = (
-            format!("base_vxlan_sources{version}"),
-            format!("ether_addr . {addr}"),
-        );
+        let name = format!("base_vxlan_sources{version}");
+        let types = format!("ether_addr . {addr}");
         table.set(name, SetKind::Interval, types, sources);
     }
 }
@@ -176,15 +187,19 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) {
     if view.vxlan.is_none() {
         return;
     }
-    let (range, range6) = (view.plan.range, view.plan.range6());
+
     let rules = rules!["ether saddr @{PEERS} goto base_vxlan_peer", "counter drop"];
     table.chain("base_vxlan", rules);
+
+    let range = view.plan.range;
+    let range6 = view.plan.range6();
     let rules = rules![
         "ip saddr {range} ether saddr . ip saddr != @base_vxlan_sources4 counter drop",
         "ip6 saddr {range6} ether saddr . ip6 saddr != @base_vxlan_sources6 counter drop",
         "goto base_carrier",
     ];
     table.chain("base_vxlan_peer", rules);
+
     let carriers = format!("{{ \"{VXLAN_CARRIER}\", \"{VXLAN_CARRIER6}\" }}");
     let rules = rules!["meta mark != 0 oifname {carriers} meta mark set 0"];
     let hook = "filter hook postrouting priority mangle";

@@ -19,10 +19,13 @@ pub(super) fn add(table: &mut Table, view: &View, outside: &Outside) {
     for (name, ips) in &outside.names {
         address_sets(table, &name_set(name), ips.iter());
     }
-    let (mut named, mut others) = (Vec::new(), Vec::new());
+
+    let mut named = Vec::new();
+    let mut others = Vec::new();
     for rule in &view.rules {
         let addresses = named_addresses(view, &rule.to.at).into_iter();
         named.extend(addresses.map(|ip| accept(rule, ip.into())));
+
         match (&rule.to.at, rule.to.at.domain()) {
             (Selector::Outside(net), _) if net.prefix_len() < net.max_prefix_len() => {
                 others.push(accept(rule, *net));
@@ -40,6 +43,7 @@ pub(super) fn add(table: &mut Table, view: &View, outside: &Outside) {
             _ => {}
         }
     }
+
     let rules = rules![
         named,
         "ip daddr @base_members4 return",

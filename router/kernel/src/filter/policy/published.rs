@@ -2,7 +2,8 @@
 //! address of the client's host, so the client's host applies the rules of all backends.
 //!
 //! ```text
-//! address of a member --> its ports (base_ports_…) --> a check for each kind of backend (base_backend_…) --> accept
+//! address of a member --> its ports (base_ports_…)
+//!                     --> a check for each kind of backend (base_backend_…) --> accept
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,28 +23,34 @@ use crate::filter::both;
 /// concerns a published port.
 pub(super) fn add(table: &mut Table, view: &View, admissions: &Admissions) -> Vec<String> {
     let mut chains = Table::default();
-    let mut chain_of = |places: Places<'_>| ports_chain(&mut chains, view, admissions, &places);
-    let common = (!has_rivals(view)).then(|| chain_of(published(view)));
+    // Unless services compete for a port, all hosts publish the same ports.
+    let common = if has_rivals(view) {
+        None
+    } else {
+        Some(ports_chain(&mut chains, view, admissions, &published(view)))
+    };
+
     let mut by_node = BTreeMap::new();
     let mut jumps = Vec::new();
     for (ip, node) in view.member_addresses() {
-        let own = || {
-            common
-                .clone()
-                .unwrap_or_else(|| chain_of(published_on(view, &node)))
-        };
-        if let Some(chain) = by_node.entry(node).or_insert_with(own) {
+        let chain = by_node.entry(node).or_insert_with(|| match &common {
+            Some(chain) => chain.clone(),
+            None => ports_chain(&mut chains, view, admissions, &published_on(view, &node)),
+        });
+        if let Some(chain) = chain {
             jumps.push((ip, chain.clone()));
         }
     }
     if jumps.is_empty() {
         return Vec::new();
     }
+
     table.add(chains);
     for family in Family::BOTH {
         let jumps = jumps.iter().filter(|(ip, _)| Family::of(*ip) == family);
         jump_map(table, "base_ports", family, jumps.map(|(ip, to)| (*ip, to)));
     }
+
     let devices = format!("oifname \"{HOST_VETH_FAR}\" iifname \"{VETH_PREFIX}*\"");
     both(|Family { ip, version, .. }| format!("{devices} {ip} daddr vmap @base_ports{version}"))
         .into()
@@ -56,33 +63,39 @@ fn ports_chain(
     admissions: &Admissions,
     places: &Places<'_>,
 ) -> Option<String> {
-    let mut places = Vec::from_iter(places);
+    let mut places: Vec<_> = places.iter().collect();
     // Ports at one address come first, and among them single ports.
     places.sort_by_key(|(place, _)| place.addr.is_none());
-    let (mut rules, mut is_concerned) = (Vec::new(), false);
+
+    let mut rules = Vec::new();
+    let mut is_concerned = false;
     for (place, (service, forwarded)) in places {
         let backends = published_backends(view, service).into_iter();
         let checks = backends.map(|backend| check(view, admissions, backend, forwarded));
         let checks: BTreeSet<Option<Vec<String>>> = checks.collect();
-        let verdict = match checks.iter().any(Option::is_some) {
-            false => "return".to_owned(),
-            true => {
-                is_concerned = true;
-                let jumps = checks.into_iter().map(|check| {
-                    let check = check.unwrap_or_else(|| backend_rules(false, false, Vec::new()));
-                    format!("jump {}", hashed_chain(chains, "base_backend", check))
-                });
-                let jumps = rules![jumps, "accept"];
-                format!("goto {}", hashed_chain(chains, "base_port", jumps))
-            }
+        let verdict = if checks.iter().all(Option::is_none) {
+            "return".to_owned()
+        } else {
+            is_concerned = true;
+            let jumps = checks.into_iter().map(|check| {
+                let check = check.unwrap_or_else(|| backend_rules(false, false, Vec::new()));
+                format!("jump {}", hashed_chain(chains, "base_backend", check))
+            });
+            let jumps = rules![jumps, "accept"];
+            format!("goto {}", hashed_chain(chains, "base_port", jumps))
         };
+
         let address = place
             .addr
             .map(|ip| format!("{} daddr {ip} ", Family::of(ip).ip));
         let ports = ports(Some(place.span()), "dport");
         rules.push(format!("{}{ports}{verdict}", address.unwrap_or_default()));
     }
-    is_concerned.then(|| hashed_chain(chains, "base_ports", rules))
+
+    if !is_concerned {
+        return None;
+    }
+    Some(hashed_chain(chains, "base_ports", rules))
 }
 
 /// Returns the rules that let only the backend's clients return. `None` if it has neither a policy
@@ -98,9 +111,14 @@ fn check(
     let own = own.filter(|one| one.ports.is_none_or(|ports| ports.meets(&target).is_some()));
     let admitted = sorted(own.map(|admission| {
         // A range keeps its numbers. A single port may have another one on the host.
-        let ports = admission.ports.filter(|_| forwarded.count > 1);
+        let ports = if forwarded.count > 1 {
+            admission.ports
+        } else {
+            None
+        };
         both(|family| TO_SERVER.matching(family, ports, &admission.from) + " return")
     }));
+
     let mut networks = view.networks.iter();
     let has_policy = networks.any(|network| network.has_policy() && network.contains(backend.ip));
     let is_closed = view.closed_network(backend.ip).is_some();
@@ -108,12 +126,16 @@ fn check(
 }
 
 fn backend_rules(has_policy: bool, is_closed: bool, admitted: Vec<String>) -> Vec<String> {
-    let free =
-        both(|Family { ip, version, .. }| format!("{ip} saddr != @base_guarded{version} return"));
-    rules![
-        free.into_iter().filter(|_| !has_policy),
-        admitted,
-        "jump base_unruled",
-        is_closed.then(|| "goto base_refused".to_owned()),
-    ]
+    let mut rules = Vec::new();
+    if !has_policy {
+        rules.extend(both(|Family { ip, version, .. }| {
+            format!("{ip} saddr != @base_guarded{version} return")
+        }));
+    }
+    rules.extend(admitted);
+    rules.push("jump base_unruled".to_owned());
+    if is_closed {
+        rules.push("goto base_refused".to_owned());
+    }
+    rules
 }
