@@ -121,7 +121,7 @@ pub(crate) enum Comparison {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Verdict {
-    /// Includes packets that are queued to a program that is_verdict_map.
+    /// Includes packets that are queued to a program, which decides about them.
     Accept,
     /// Includes packets that are rejected.
     Drop,
@@ -146,37 +146,35 @@ impl Packet {
     /// Returns the packets that weft needs the host to forward: from containers to each uplink, and
     /// from each uplink to published ports.
     pub(crate) fn forwarded(uplinks: &BTreeSet<String>, is_v6: bool) -> Vec<Self> {
-        let known = uplinks.iter().cloned().map(Some);
-        let uplinks: Vec<_> = known.chain(uplinks.is_empty().then_some(None)).collect();
-        let weft0 = || Some(HOST_VETH.to_owned());
-        let both = |uplink: Option<String>| {
+        let mut uplinks: Vec<_> = uplinks.iter().cloned().map(Some).collect();
+        if uplinks.is_empty() {
+            uplinks.push(None);
+        }
+
+        let mut packets = Vec::new();
+        for uplink in uplinks {
             let out = Self {
-                from: weft0(),
+                from: Some(HOST_VETH.to_owned()),
                 to: uplink.clone(),
                 is_v6,
                 ..Self::default()
             };
             let published = Self {
                 from: uplink,
-                to: weft0(),
+                to: Some(HOST_VETH.to_owned()),
                 is_v6,
                 is_translated: true,
                 ..Self::default()
             };
-            [out, published]
-        };
-        uplinks.into_iter().flat_map(both).collect()
+            packets.extend([out, published]);
+        }
+        packets
     }
 
     fn value(&self, field: Field) -> Option<Vec<u8>> {
-        let name = |name: &Option<String>| {
-            let mut bytes = name.clone()?.into_bytes();
-            bytes.resize(IFNAMSIZ, 0);
-            Some(bytes)
-        };
         match field {
-            Field::In => name(&self.from),
-            Field::Out => name(&self.to),
+            Field::In => self.from.as_deref().map(padded_name),
+            Field::Out => self.to.as_deref().map(padded_name),
             Field::Version => Some(vec![if self.is_v6 { 10 } else { 2 }]),
             Field::Protocol => self.port.map(|(protocol, _)| vec![protocol]),
             Field::Port => self.port.map(|(_, port)| port.to_be_bytes().to_vec()),
@@ -197,6 +195,13 @@ impl Packet {
             _ => false,
         }
     }
+}
+
+/// Returns a device name as a register holds it.
+fn padded_name(name: &str) -> Vec<u8> {
+    let mut bytes = name.as_bytes().to_vec();
+    bytes.resize(IFNAMSIZ, 0);
+    bytes
 }
 
 /// Result of evaluating a chain for a packet.
@@ -250,6 +255,23 @@ struct Register {
     value: Option<Vec<u8>>,
 }
 
+/// The registers that a rule has written so far.
+#[derive(Default)]
+struct Registers(BTreeMap<u32, Register>);
+
+impl Registers {
+    fn get(&self, number: u32) -> Register {
+        self.0.get(&number).cloned().unwrap_or(Register {
+            field: Field::Unknown,
+            value: None,
+        })
+    }
+
+    fn set(&mut self, number: u32, field: Field, value: Option<Vec<u8>>) {
+        self.0.insert(number, Register { field, value });
+    }
+}
+
 impl Chains {
     /// Returns where a base chain drops all of these packets. `None` if some may pass, or if
     /// another rule explicitly accepts them. `drops` is the chain's policy. `include_ours` includes
@@ -282,6 +304,7 @@ impl Chains {
         if depth > MAX_DEPTH {
             return Outcome::Returned;
         }
+
         let mut some_returned = false;
         let rules = self.chains.get(chain).into_iter().flatten();
         for rule in rules.filter(|rule| include_ours || !rule.is_ours()) {
@@ -293,7 +316,7 @@ impl Chains {
             else {
                 continue;
             };
-            let target = |to: &str| self.evaluate_chain(to, packet, include_ours, depth + 1);
+
             let end = match verdict {
                 Verdict::Accept if matches_all || is_specific => Outcome::Accepted { is_specific },
                 // A return from a base chain ends at its policy.
@@ -307,13 +330,16 @@ impl Chains {
                     rule: Some(rule.handle),
                     is_specific,
                 }),
-                Verdict::Jump(to) => match target(&to) {
-                    Outcome::Returned => continue,
-                    end => end,
-                },
-                Verdict::Goto(to) => target(&to),
+                Verdict::Jump(to) => {
+                    match self.evaluate_chain(&to, packet, include_ours, depth + 1) {
+                        Outcome::Returned => continue,
+                        end => end,
+                    }
+                }
+                Verdict::Goto(to) => self.evaluate_chain(&to, packet, include_ours, depth + 1),
                 Verdict::Accept | Verdict::Return => Outcome::Returned,
             };
+
             return if some_returned {
                 end.after_returns()
             } else {
@@ -325,20 +351,15 @@ impl Chains {
 
     /// Returns `None` if the rule matches none of these packets or has no verdict.
     fn evaluate_rule(&self, rule: &Rule, packet: &Packet) -> Option<RuleResult> {
-        let mut registers: BTreeMap<u32, Register> = BTreeMap::new();
-        let (mut matches_all, mut is_specific) = (true, false);
+        let mut registers = Registers::default();
+        let mut matches_all = true;
+        let mut is_specific = false;
+
         for expression in &rule.expressions {
-            let stored = |register: &u32| {
-                let stored = registers.get(register).cloned();
-                stored.unwrap_or(Register {
-                    field: Field::Unknown,
-                    value: None,
-                })
-            };
+            // `passes` is `None` if the result depends on an unknown property of the packet.
             let (passes, identifies) = match expression {
                 Expression::Load { to, field } => {
-                    let (field, value) = (*field, packet.value(*field));
-                    registers.insert(*to, Register { field, value });
+                    registers.set(*to, *field, packet.value(*field));
                     continue;
                 }
                 Expression::Mask {
@@ -347,9 +368,9 @@ impl Chains {
                     mask,
                     xor,
                 } => {
-                    let Register { field, value } = stored(from);
+                    let Register { field, value } = registers.get(*from);
                     let value = value.map(|value| masked(&value, mask, xor));
-                    registers.insert(*to, Register { field, value });
+                    registers.set(*to, field, value);
                     continue;
                 }
                 Expression::Verdict(verdict) => {
@@ -361,16 +382,17 @@ impl Chains {
                 }
                 Expression::Unknown => (None, false),
                 Expression::Ports(ports) => {
-                    let is_among =
-                        |port| ports.iter().any(|(from, to)| (*from..=*to).contains(&port));
-                    (packet.port.map(|(_, port)| is_among(port)), true)
+                    let passes = packet.port.map(|(_, port)| {
+                        ports.iter().any(|(from, to)| (*from..=*to).contains(&port))
+                    });
+                    (passes, true)
                 }
                 Expression::Compare {
                     register,
                     is,
                     value,
                 } => {
-                    let Register { field, value: own } = stored(register);
+                    let Register { field, value: own } = registers.get(*register);
                     let identifies =
                         *is != Comparison::Unequal && packet.is_identified_by(field, value);
                     (own.map(|own| compare(&own, *is, value)), identifies)
@@ -381,16 +403,14 @@ impl Chains {
                     from,
                     to,
                 } => {
-                    let Register { field, value } = stored(register);
+                    let Register { field, value } = registers.get(*register);
                     let is_within = value.map(|own| {
                         compare(&own, Comparison::AtLeast, from)
                             && compare(&own, Comparison::AtMost, to)
                     });
                     let identifies = !is_negated && packet.is_identified_by(field, from);
-                    (
-                        is_within.map(|is_within| is_within != *is_negated),
-                        identifies,
-                    )
+                    let passes = is_within.map(|is_within| is_within != *is_negated);
+                    (passes, identifies)
                 }
                 Expression::LookUp {
                     register,
@@ -398,7 +418,7 @@ impl Chains {
                     is_negated,
                     is_verdict_map,
                 } => {
-                    let Register { field, value } = stored(register);
+                    let Register { field, value } = registers.get(*register);
                     let found = value
                         .as_ref()
                         .and_then(|value| find(self.sets.get(set)?, value));
@@ -411,14 +431,14 @@ impl Chains {
                             is_specific,
                         });
                     }
+
                     let identifies = !is_negated
                         && value.is_some_and(|value| packet.is_identified_by(field, &value));
-                    (
-                        found.map(|found| found.is_some() != *is_negated),
-                        identifies,
-                    )
+                    let passes = found.map(|found| found.is_some() != *is_negated);
+                    (passes, identifies)
                 }
             };
+
             match passes {
                 Some(false) => return None,
                 Some(true) => is_specific |= identifies,
@@ -455,24 +475,34 @@ pub(crate) const RULES_PER_POSITION: usize = 2;
 impl Chains {
     /// Computes the accept rules that the base chains of this table need.
     pub(crate) fn openings(&self, bases: &[Base<'_>], packets: &[Packet]) -> Openings {
-        let ends = |include_ours| {
-            let of = move |base: &Base<'_>| {
-                let (name, drops) = (base.name.to_owned(), base.drops);
-                let end = move |packet| self.drops_all(&name, drops, packet, include_ours);
-                packets.iter().filter_map(end).collect::<Vec<_>>()
-            };
-            bases.iter().flat_map(of)
-        };
-        let (deliberate, positions): (BTreeSet<_>, BTreeSet<_>) =
-            ends(false).partition(|position| position.is_specific);
+        let (deliberate, positions): (BTreeSet<_>, BTreeSet<_>) = self
+            .drop_positions(bases, packets, false)
+            .partition(|position| position.is_specific);
+
         let ours = self.chains.values().flatten().filter(|rule| rule.is_ours());
         let is_complete = ours.count() == RULES_PER_POSITION * positions.len()
-            && ends(true).all(|position| position.is_specific);
+            && self
+                .drop_positions(bases, packets, true)
+                .all(|position| position.is_specific);
         Openings {
             positions,
             deliberate,
             is_complete,
         }
+    }
+
+    /// Returns where each base chain drops each kind of packet.
+    fn drop_positions(
+        &self,
+        bases: &[Base<'_>],
+        packets: &[Packet],
+        include_ours: bool,
+    ) -> impl Iterator<Item = Position> {
+        bases.iter().flat_map(move |base| {
+            packets.iter().filter_map(move |packet| {
+                self.drops_all(base.name, base.drops, packet, include_ours)
+            })
+        })
     }
 }
 
@@ -502,6 +532,7 @@ fn find<'a>(elements: &'a [Element], value: &[u8]) -> Option<Option<&'a Element>
     if elements.iter().any(|e| e.key.len() != value.len()) {
         return None;
     }
+
     let has_ranges = elements.iter().any(|element| element.is_end);
     let found = if has_ranges {
         let before = elements.iter().filter(|element| *element.key <= *value);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Chains, Comparison, Expression, Field, IFNAMSIZ, Packet, Rule, Verdict};
+use super::{Chains, Comparison, Expression, Field, Packet, Rule, Verdict, padded_name};
 
 /// The rules of one table.
 #[derive(Debug, Default)]
@@ -52,13 +52,18 @@ impl Saved {
 /// Splits a line into words. Comments and the like are in quotes.
 fn words(line: &str) -> Vec<String> {
     let mut words = vec![String::new()];
-    let (mut is_quoted, mut characters) = (false, line.chars());
+    let mut is_quoted = false;
+    let mut characters = line.chars();
     while let Some(character) = characters.next() {
         match character {
             '"' => is_quoted = !is_quoted,
             ' ' if !is_quoted => words.push(String::new()),
             _ => {
-                let escaped = (character == '\\').then(|| characters.next()).flatten();
+                let escaped = if character == '\\' {
+                    characters.next()
+                } else {
+                    None
+                };
                 let last = words.last_mut().expect("there is always one");
                 last.push(escaped.unwrap_or(character));
             }
@@ -72,6 +77,7 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
     let mut expressions = Vec::new();
     let mut rest = words.iter().copied();
     let mut is_not = false;
+
     while let Some(word) = rest.next() {
         let mut value = || rest.next().unwrap_or_default();
         match word {
@@ -103,6 +109,7 @@ fn compare(field: Field, is_not: bool, value: Vec<u8>) -> [Expression; 2] {
     } else {
         Comparison::Equal
     };
+
     let register = 8;
     let load = Expression::Load {
         to: register,
@@ -120,11 +127,7 @@ fn compare(field: Field, is_not: bool, value: Vec<u8>) -> [Expression; 2] {
 fn device(name: &str) -> Vec<u8> {
     match name.strip_suffix('+') {
         Some(start) => start.as_bytes().to_vec(),
-        None => {
-            let mut bytes = name.as_bytes().to_vec();
-            bytes.resize(IFNAMSIZ, 0);
-            bytes
-        }
+        None => padded_name(name),
     }
 }
 
@@ -139,12 +142,13 @@ fn protocol(name: &str) -> Vec<u8> {
     vec![number]
 }
 
+fn port_range(range: &str) -> Option<(u16, u16)> {
+    let (from, to) = range.split_once(':').unwrap_or((range, range));
+    Some((from.parse().ok()?, to.parse().ok()?))
+}
+
 fn ports(list: &str) -> Expression {
-    let range = |range: &str| {
-        let (from, to) = range.split_once(':').unwrap_or((range, range));
-        Some((from.parse().ok()?, to.parse().ok()?))
-    };
-    let ports: Option<Vec<_>> = list.split(',').map(range).collect();
+    let ports: Option<Vec<_>> = list.split(',').map(port_range).collect();
     ports.map_or(Expression::Unknown, Expression::Ports)
 }
 
