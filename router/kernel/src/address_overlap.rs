@@ -5,14 +5,13 @@ use std::fmt;
 use ipnet::Ipv4Net;
 use serde::Serialize;
 use weft_model::NetworkName;
+use weft_model::in_use::{InUse, overlap, widest};
 use weft_model::objects::default_network;
 use weft_model::view::View;
 use weft_model::warning::Remedy;
 
-use weft_model::in_use::{InUse, overlap, widest};
-
 /// Maximum number of overlaps to report. A host with more has them for one common reason.
-const MAX_TOLD: usize = 8;
+const MAX_REPORTED: usize = 8;
 
 /// A network of the host that overlaps with addresses of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -33,7 +32,11 @@ pub fn address_overlaps(view: &View, in_use: &[InUse]) -> Vec<AddressOverlap> {
     let networks = view.networks.iter();
     let networks = networks.flat_map(|n| n.blocks().map(|block| (block, Some(&n.name))));
     let parts: Vec<_> = networks.chain([(view.plan.vips(), None)]).collect();
-    let clash = |used: &InUse| {
+
+    let in_range = in_use
+        .iter()
+        .filter(|used| overlap(&view.plan.range, &used.net));
+    let overlaps = widest(in_range).into_iter().filter_map(|used| {
         let (cluster, network) = parts.iter().find(|(part, _)| overlap(part, &used.net))?;
         Some(AddressOverlap {
             net: used.net,
@@ -41,12 +44,8 @@ pub fn address_overlaps(view: &View, in_use: &[InUse]) -> Vec<AddressOverlap> {
             cluster: *cluster,
             network: network.cloned(),
         })
-    };
-    let near = in_use
-        .iter()
-        .filter(|used| overlap(&view.plan.range, &used.net));
-    let found = widest(near).into_iter().filter_map(clash);
-    found.take(MAX_TOLD).collect()
+    });
+    overlaps.take(MAX_REPORTED).collect()
 }
 
 impl Remedy for AddressOverlap {
@@ -60,23 +59,27 @@ impl Remedy for AddressOverlap {
 
 impl fmt::Display for AddressOverlap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (net, why, cluster) = (&self.net, &self.why, &self.cluster);
+        let Self {
+            net, why, cluster, ..
+        } = self;
         write!(f, "{net} ({why}) and ")?;
         match &self.network {
             Some(name) => write!(f, "the network \"{name}\", {cluster}, ")?,
             None => write!(f, "the cluster's virtual IPs, {cluster}, ")?,
         }
         f.write_str(
-            "overlap: an address that exists in both can be reached in only one of them from this host and its containers. Renumber \
-            the host's network, or ",
+            "overlap: an address that exists in both can be reached in only one of them from this \
+             host and its containers. Renumber the host's network, or ",
         )?;
+
         match self.remedy() {
             Some(command) => write!(
                 f,
                 "recreate the cluster's network on this host, which picks free addresses: {command}"
             ),
             None => f.write_str(
-                "recreate the cluster: run `weft reset` on all hosts, then `weft up` on this one first, which picks a free range",
+                "recreate the cluster: run `weft reset` on all hosts, then `weft up` on this one \
+                 first, which picks a free range",
             ),
         }
     }
@@ -130,6 +133,6 @@ mod tests {
     fn overlaps_of_a_host_with_many_networks_are_truncated() {
         let nets: Vec<String> = (0..200).map(|n| format!("10.32.{n}.0/24")).collect();
         let nets: Vec<&str> = nets.iter().map(String::as_str).collect();
-        assert_eq!(found(&nets).len(), MAX_TOLD);
+        assert_eq!(found(&nets).len(), MAX_REPORTED);
     }
 }

@@ -67,6 +67,7 @@ impl Defect {
                     Via::Gateway(gateway, device) => format!("via {gateway} dev {device} onlink"),
                     _ => return None,
                 };
+
                 let mut repair = format!("ip route replace {} {via}", key.to);
                 if key.metric != 0 {
                     repair += &format!(" metric {}", key.metric);
@@ -84,12 +85,14 @@ impl Defect {
                 else {
                     return None;
                 };
+
                 let priority = rule.priority;
                 let repair = format!("ip rule add from {from} lookup {table} priority {priority}");
                 (DefectKind::Rule, from.addr().is_ipv6(), repair)
             }
             _ => return None,
         };
+
         let repair = if is_ipv6 {
             repair.replacen("ip ", "ip -6 ", 1)
         } else {

@@ -24,13 +24,16 @@ pub enum KernelError {
     NetnsIsHost(String),
     /// Another program owns an interface named `weft0`.
     #[error(
-        "an interface named {0} exists, but it belongs to another program or another weft instance on this host; to free the name, run `weft down` for that instance, or: ip link del {0}"
+        "an interface named {0} exists, but it belongs to another program or another weft \
+         instance on this host; to free the name, run `weft down` for that instance, or: ip link \
+         del {0}"
     )]
     HostVethTaken(&'static str),
     /// Another device or program uses the network identifier or port of the `vxlan` carrier.
     #[error(
-        "VXLAN network 6783 or UDP port 6784 is in use on this host by another program or a leftover of another weft instance; \
-        to find it: ip -all netns exec ip -d link show type vxlan"
+        "VXLAN network 6783 or UDP port 6784 is in use on this host by another program or a \
+         leftover of another weft instance; to find it: \
+         ip -all netns exec ip -d link show type vxlan"
     )]
     VxlanTaken,
     /// The network namespace can't be attached.
@@ -57,7 +60,8 @@ pub enum KernelError {
     #[error("interfaces still exist {0} s after they were deleted: {1}")]
     StillThere(u64, String),
     #[error(
-        "the kernel has no module {0}, which bandwidth limits need; install the module, or remove the container's limits"
+        "the kernel has no module {0}, which bandwidth limits need; install the module, or remove \
+         the container's limits"
     )]
     NoModule(&'static str),
     #[error(transparent)]

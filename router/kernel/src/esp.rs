@@ -101,35 +101,31 @@ pub(crate) struct Observed {
 /// Keys that this process has installed and that are still wanted.
 #[derive(Debug, Default)]
 pub struct InstalledEspKeys {
-    put: BTreeSet<SaKey>,
+    keys: BTreeSet<SaKey>,
 }
 
 pub fn plan_esp(view: &View) -> EspPlan {
     let mut plan = EspPlan::default();
     for esp in view.vxlan.iter().flat_map(|vxlan| &vxlan.esp) {
-        let (peer, mine, theirs) = (esp.number, esp.mine, esp.theirs);
+        let peer = esp.number;
         let last_packet = if esp.large {
             STOP_AFTER_DATAGRAMS / LARGE_SHARE
         } else {
             STOP_AFTER_DATAGRAMS
         };
-        for outbound in [false, true] {
-            let (from, to) = if outbound {
-                (mine, theirs)
-            } else {
-                (theirs, mine)
-            };
+
+        let directions = [
+            (false, esp.theirs, esp.mine, &esp.inbound),
+            (true, esp.mine, esp.theirs, &esp.outbound),
+        ];
+        for (outbound, from, to, keys) in directions {
             plan.policies.insert(Policy {
                 peer,
                 from,
                 to,
                 outbound,
             });
-            let keys = if outbound {
-                &esp.outbound
-            } else {
-                &esp.inbound
-            };
+
             for sa in keys {
                 let spi = sa.spi;
                 let key = SaKey {
@@ -151,13 +147,18 @@ pub fn plan_esp(view: &View) -> EspPlan {
     plan
 }
 
-fn ports(outbound: bool, peers: u16) -> Ports {
-    let (from, to) = if outbound {
-        (ESP_UDP_PORT, peers)
+fn ports(outbound: bool, peer_port: u16) -> Ports {
+    if outbound {
+        Ports {
+            from: ESP_UDP_PORT,
+            to: peer_port,
+        }
     } else {
-        (peers, ESP_UDP_PORT)
-    };
-    Ports { from, to }
+        Ports {
+            from: peer_port,
+            to: ESP_UDP_PORT,
+        }
+    }
 }
 
 impl EspPlan {
@@ -178,11 +179,10 @@ impl EspPlan {
         memory: &InstalledEspKeys,
     ) -> (Vec<Policy>, Vec<(SaKey, Sa)>) {
         let policies = self.policies.difference(&observed.policies);
-        let absent = |key: &SaKey| !observed.keys.contains_key(key) && !memory.put.contains(key);
         let mut keys: Vec<(SaKey, Sa)> = self
             .keys
             .iter()
-            .filter(|(key, _)| absent(key))
+            .filter(|(key, _)| !observed.keys.contains_key(key) && !memory.keys.contains(key))
             .map(|(key, sa)| (*key, sa.clone()))
             .collect();
         keys.sort_by_key(|(_, sa)| sa.outbound);
@@ -195,12 +195,11 @@ impl EspPlan {
         observed: &Observed,
         memory: &InstalledEspKeys,
     ) -> Vec<(SaKey, Sa)> {
-        let is_elsewhere = |(key, sa): &(&SaKey, &Sa)| {
+        let keys = self.keys.iter().filter(|(key, sa)| {
             let port = observed.keys.get(key).and_then(|installed| installed.udp);
             let is_redirected = port.is_some() && sa.udp.is_some() && port != sa.udp;
-            is_redirected && memory.put.contains(key)
-        };
-        let keys = self.keys.iter().filter(is_elsewhere);
+            is_redirected && memory.keys.contains(key)
+        });
         keys.map(|(key, sa)| (*key, sa.clone())).collect()
     }
 
@@ -216,29 +215,32 @@ impl EspPlan {
     pub(crate) fn state(&self, observed: &Observed, memory: &InstalledEspKeys) -> EspState {
         let mut state = EspState::default();
         for (key, sa) in &self.keys {
+            // A key with the same identifiers that this process did not install is not weft's.
+            if !memory.keys.contains(key) {
+                continue;
+            }
+
             let id = SaId {
                 peer: key.peer,
                 outbound: sa.outbound,
                 spi: key.spi,
             };
+            let Some(installed) = observed.keys.get(key) else {
+                state.lost.insert(id);
+                continue;
+            };
+
             let policy = Policy {
                 peer: key.peer,
                 from: key.from,
                 to: key.to,
                 outbound: sa.outbound,
             };
-            match observed.keys.get(key) {
-                // A key with the same identifiers that this process did not install is not weft's.
-                Some(installed) if memory.put.contains(key) => {
-                    if observed.policies.contains(&policy) {
-                        state.installed.insert(id);
-                    }
-                    if sa.is_nearly_used_up(installed.packets) {
-                        state.near_limit.insert(id);
-                    }
-                }
-                None if memory.put.contains(key) => drop(state.lost.insert(id)),
-                _ => {}
+            if observed.policies.contains(&policy) {
+                state.installed.insert(id);
+            }
+            if sa.is_nearly_used_up(installed.packets) {
+                state.near_limit.insert(id);
             }
         }
         state
@@ -248,17 +250,17 @@ impl EspPlan {
 impl InstalledEspKeys {
     /// Must be called before a key is installed. The key counts as installed even if that fails.
     pub(crate) fn on_install(&mut self, key: SaKey) {
-        self.put.insert(key);
+        self.keys.insert(key);
     }
 
     /// The kernel refused the key completely, so it may be installed later.
     pub(crate) fn on_refused(&mut self, key: &SaKey) {
-        self.put.remove(key);
+        self.keys.remove(key);
     }
 
     /// Forgets keys that are no longer wanted. The core never wants such a key again.
     pub(crate) fn forget_unwanted(&mut self, plan: &EspPlan) {
-        self.put.retain(|key| plan.keys.contains_key(key));
+        self.keys.retain(|key| plan.keys.contains_key(key));
     }
 }
 

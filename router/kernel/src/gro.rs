@@ -18,7 +18,7 @@ const QUIET_RATE: u64 = 5_000;
 const QUIET_TIME: Duration = Duration::from_millis(50);
 /// Interval at which the counters are read.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// The same while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender
+/// Interval while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender
 /// continues.
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
 const BUSY_TIME: Duration = Duration::from_secs(2);
@@ -69,6 +69,7 @@ impl Gro {
         now: &BTreeMap<String, Received>,
     ) -> Vec<Change> {
         self.veths.retain(|name, _| now.contains_key(name));
+
         let mut changes = Vec::new();
         for (name, received) in now {
             let Some(veth) = self.veths.get_mut(name) else {
@@ -82,6 +83,7 @@ impl Gro {
                 changes.push(Change::Thread(name.clone(), wants));
             }
         }
+
         self.busy_for = match self.veths.values().any(|veth| veth.has_thread) {
             true => BUSY_TIME,
             false => self.busy_for.saturating_sub(elapsed),
@@ -112,6 +114,7 @@ impl Veth {
         let packets = received.packets.saturating_sub(self.before.packets);
         let bytes = received.bytes.saturating_sub(self.before.bytes);
         self.before = received;
+
         let millis = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         let rate = packets.saturating_mul(1000) / millis.max(1);
         let small = bytes < packets.saturating_mul(MERGED_LENGTH);
@@ -119,6 +122,7 @@ impl Veth {
             self.quiet = Duration::ZERO;
             return true;
         }
+
         if rate >= QUIET_RATE && small {
             self.quiet = Duration::ZERO;
         } else {
@@ -130,14 +134,15 @@ impl Veth {
 
 /// Parses `/proc/net/dev` and returns the devices whose names `is_veth` accepts.
 pub(crate) fn read(text: &str, is_veth: impl Fn(&str) -> bool) -> BTreeMap<String, Received> {
-    let device = |line: &str| {
+    let devices = text.lines().filter_map(|line| {
         let (name, numbers) = line.split_once(':')?;
         let name = name.trim();
         let mut numbers = numbers.split_ascii_whitespace().map(str::parse);
-        let (bytes, packets) = (numbers.next()?.ok()?, numbers.next()?.ok()?);
+        let bytes = numbers.next()?.ok()?;
+        let packets = numbers.next()?.ok()?;
         is_veth(name).then(|| (name.to_owned(), Received { packets, bytes }))
-    };
-    text.lines().filter_map(device).collect()
+    });
+    devices.collect()
 }
 
 #[cfg(test)]

@@ -16,10 +16,12 @@
 //! WeftNetns::open_or_create(name)       adopts or creates /run/netns/weft-<id>
 //! netns.ensure_host_veth(&host)         weft0 <-> wh0
 //! netns.reconcile(&plan_netns(&view, &local))
-//! host.guard(..) -> rules.keep(Where::Host(&host), [&host_filter(..), lb]) -> host.reconcile(&plan_host(..), ..)
-//! rules.keep(Where::Netns(&netns), [&netns_filter(..), lb])      before a container can send anything
+//! host.guard(..)                        devices from which the host must not forward
+//! rules.reconcile(Where::Host(&host), [&host_filter(..), lb])
+//! host.reconcile(&plan_host(..), ..)    after the host's filter
+//! rules.reconcile(Where::Netns(&netns), [&netns_filter(..), lb])   before containers can send
 //! netns.attach(&VethSpec) / detach / check / veths / forget_connections
-//! netns.keep_limits(..)                 bandwidth limits of containers
+//! netns.reconcile_limits(..)            bandwidth limits of containers
 //! apply_container_routes(netns, ..)     after a container joined or left a network
 //! host.teardown(name, &mut state)       removes everything again
 //! ```

@@ -6,7 +6,7 @@ use weft_model::objects::Rate;
 /// Time for which a packet can wait. Longer queues only add latency: TCP fills any queue. With this
 /// one, both one and eight TCP connections reach at least 47 Mbit/s with a limit of 50, and a ping
 /// beside them takes 8 to 12 ms.
-const LONGEST_WAIT_MS: u64 = 15;
+const MAX_WAIT_MS: u64 = 15;
 /// Time for which unused bandwidth is saved. It makes up for late timers of a busy kernel.
 const BURST_MS: u64 = 5;
 /// Longest frame: a packet with its Ethernet header and a VLAN tag. The kernel splits longer ones
@@ -14,7 +14,7 @@ const BURST_MS: u64 = 5;
 const FRAME: u32 = DEVICE_MTU + 18;
 /// Number of longest frames for which every queue has room. With the burst, that is all fragments
 /// of the largest datagram.
-const FEWEST: u32 = 7;
+const MIN_FRAMES: u32 = 7;
 
 /// A token bucket filter (tc-tbf(8)).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,15 +30,19 @@ pub(crate) struct Queue {
 impl From<Rate> for Queue {
     fn from(limit: Rate) -> Self {
         let rate = limit.bits() / 8;
-        let within = |ms: u64| u32::try_from(rate * ms / 1000).unwrap_or(u32::MAX);
-        let frames = (within(LONGEST_WAIT_MS) / FRAME).max(FEWEST);
+        let frames = (bytes_within(rate, MAX_WAIT_MS) / FRAME).max(MIN_FRAMES);
         Self {
             rate,
-            burst: within(BURST_MS).max(FRAME),
+            burst: bytes_within(rate, BURST_MS).max(FRAME),
             // A queue that is full of long packets still has room for short ones.
             length: frames * FRAME + FRAME / 2,
         }
     }
+}
+
+/// Returns how many bytes pass in this time at `rate` bytes per second.
+fn bytes_within(rate: u64, millis: u64) -> u32 {
+    u32::try_from(rate * millis / 1000).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

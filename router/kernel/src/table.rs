@@ -21,16 +21,18 @@ pub(crate) fn commands(old: &Table, new: &Table) -> Option<String> {
             (old.kind, &old.types) == (new.kind, &new.types)
                 && (new.kind != SetKind::Interval || sorted(old) == sorted(new))
         });
-    is_possible.then(|| {
-        let mut out = String::new();
-        // Objects are created before their references and deleted after them.
-        declare_new(old, new, &mut out);
-        fill_chains(old, new, &mut out);
-        put_elements(old, new, &mut out);
-        delete_strays(old, new, &mut out);
-        shrink_new(old, new, &mut out);
-        out
-    })
+    if !is_possible {
+        return None;
+    }
+
+    let mut out = String::new();
+    // Objects are created before their references and deleted after them.
+    declare_new(old, new, &mut out);
+    fill_chains(old, new, &mut out);
+    put_elements(old, new, &mut out);
+    delete_strays(old, new, &mut out);
+    shrink_new(old, new, &mut out);
+    Some(out)
 }
 
 /// Whether packets add elements to the set.
@@ -56,9 +58,11 @@ pub(crate) fn shrink_new(old: &Table, new: &Table, out: &mut String) {
 
 fn declare_new(old: &Table, new: &Table, out: &mut String) {
     for (name, set) in missing(&new.sets, &old.sets) {
-        let (kind, head) = (set.keyword(), set.declaration());
+        let kind = set.keyword();
+        let head = set.declaration();
         let _ = writeln!(out, "add {kind} inet {NFT_TABLE} {name} {{ {head} }}");
     }
+
     for (name, chain) in missing(&new.chains, &old.chains) {
         let _ = match &chain.base {
             Some(base) => writeln!(out, "add chain inet {NFT_TABLE} {name} {{ {base} }}"),
@@ -73,6 +77,7 @@ fn fill_chains(old: &Table, new: &Table, out: &mut String) {
         if rules == Some(&chain.rules) {
             continue;
         }
+
         if rules.is_some() {
             let _ = writeln!(out, "flush chain inet {NFT_TABLE} {name}");
         }
@@ -88,7 +93,9 @@ fn put_elements(old: &Table, new: &Table, out: &mut String) {
         if before == Some(set) {
             continue;
         }
-        let (before, now) = (before.map(sorted).unwrap_or_default(), sorted(set));
+
+        let before = before.map(sorted).unwrap_or_default();
+        let now = sorted(set);
         // Deletions come first, because an element of a map may have a new value.
         change(out, "delete", name, before.difference(&now));
         change(out, "add", name, now.difference(&before));
@@ -133,10 +140,11 @@ fn change<'a>(
     out: &mut String,
     verb: &str,
     name: &str,
-    all: impl IntoIterator<Item = &'a &'a str>,
+    elements: impl IntoIterator<Item = &'a &'a str>,
 ) {
-    for some in Vec::from_iter(all).chunks(MAX_PER_COMMAND) {
-        let elements = anonymous(some);
+    let elements: Vec<_> = elements.into_iter().collect();
+    for chunk in elements.chunks(MAX_PER_COMMAND) {
+        let elements = anonymous(chunk);
         let _ = writeln!(out, "{verb} element inet {NFT_TABLE} {name} {elements}");
     }
 }

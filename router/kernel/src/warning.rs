@@ -84,8 +84,11 @@ pub struct Refused {
 
 impl Refused {
     pub fn at(part: Part, error: &KernelError) -> Self {
-        let (error, why) = (error.code(), error.to_string());
-        Self { part, error, why }
+        Self {
+            part,
+            error: error.code(),
+            why: error.to_string(),
+        }
     }
 }
 
@@ -151,13 +154,16 @@ impl Remedy for KernelWarning {
 
 pub(crate) fn trusting() -> String {
     format!(
-        "firewall-cmd --permanent --zone=trusted --add-interface={HOST_VETH} && firewall-cmd --reload"
+        "firewall-cmd --permanent --zone=trusted --add-interface={HOST_VETH} && firewall-cmd \
+         --reload"
     )
 }
 
 fn accepting(program: &str) -> String {
-    let accept = |side| format!("{program} -I FORWARD {side} {HOST_VETH} -j ACCEPT");
-    format!("{} && {}", accept("-i"), accept("-o"))
+    format!(
+        "{program} -I FORWARD -i {HOST_VETH} -j ACCEPT && \
+         {program} -I FORWARD -o {HOST_VETH} -j ACCEPT"
+    )
 }
 
 fn deleting(chain: &str, handle: u64) -> String {
@@ -185,7 +191,8 @@ impl fmt::Display for KernelWarning {
             KernelWarning::ForwardsDropped { chain, rule } => {
                 write!(
                     f,
-                    "the host's firewall drops outgoing traffic of containers or traffic to published ports: nft chain {chain} "
+                    "the host's firewall drops outgoing traffic of containers or traffic to \
+                     published ports: nft chain {chain} "
                 )?;
                 match rule {
                     Some(handle) => write!(
@@ -195,19 +202,21 @@ impl fmt::Display for KernelWarning {
                     ),
                     None => write!(
                         f,
-                        "drops by default, and weft can't add a rule; accept traffic from and to {HOST_VETH} there"
+                        "drops by default, and weft can't add a rule; accept traffic from and to \
+                         {HOST_VETH} there"
                     ),
                 }
             }
             KernelWarning::PortDropped { proto, port, allow } => write!(
                 f,
-                "the host's firewall drops traffic to weft's own port {port}/{proto}, so other nodes or devices reach it only after \
-                 this host has contacted them; to allow it: {allow}"
+                "the host's firewall drops traffic to weft's own port {port}/{proto}, so other \
+                 nodes or devices reach it only after this host has contacted them; \
+                 to allow it: {allow}"
             ),
             KernelWarning::HostPortDropped { proto, port, allow } => write!(
                 f,
-                "the host's firewall drops traffic from containers to port {port}/{proto}, which --allow-host opens; to allow \
-                 it: {allow}"
+                "the host's firewall drops traffic from containers to port {port}/{proto}, which \
+                 --allow-host opens; to allow it: {allow}"
             ),
             KernelWarning::ContainerUnlimited { container, ip, why } => write!(
                 f,
@@ -220,14 +229,16 @@ impl fmt::Display for KernelWarning {
                 refused,
             } => write!(
                 f,
-                "{container} ({ip}) has reached the limit of {max} open connections per container; {refused} attempts to \
-                 open more were dropped. `weft flows` shows them; container-connections in weft.toml raises the limit"
+                "{container} ({ip}) has reached the limit of {max} open connections per container; \
+                 {refused} attempts to open more were dropped. `weft flows` shows them; \
+                 container-connections in weft.toml raises the limit"
             ),
             KernelWarning::LegacyIptables { program, is_known } => {
                 let drops = if *is_known { "drop" } else { "may drop" };
                 write!(
                     f,
-                    "{program} rules {drops} outgoing traffic of containers or traffic to published ports; to allow it: {}",
+                    "{program} rules {drops} outgoing traffic of containers or traffic to \
+                     published ports; to allow it: {}",
                     accepting(program)
                 )
             }
