@@ -78,6 +78,29 @@ struct Source {
 }
 
 impl Source {
+    /// Subscribes to rtnetlink groups of the calling thread's namespace.
+    fn routing(
+        groups: u32,
+        event: KernelEvent,
+        besides: fn(&Message) -> Option<KernelEvent>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            socket: RawSocket::subscribe(SockProtocol::NetlinkRoute, groups)?,
+            subject: Subject::Changes { event, besides },
+        })
+    }
+
+    /// Subscribes to changes of nftables in the calling thread's namespace.
+    fn rules(event: KernelEvent) -> io::Result<Self> {
+        Ok(Self {
+            socket: RawSocket::subscribe(SockProtocol::NetlinkNetFilter, NFTABLES)?,
+            subject: Subject::Changes {
+                event,
+                besides: |_| None,
+            },
+        })
+    }
+
     fn is_about_rules(&self) -> bool {
         let events = [KernelEvent::NetnsRules, KernelEvent::HostRules];
         matches!(&self.subject, Subject::Changes { event, .. } if events.contains(event))
@@ -104,45 +127,20 @@ pub fn watch(
     on_event: impl Fn(KernelEvent) + Send + 'static,
 ) -> Result<Watch> {
     let doing = || "watch the kernel's notifications".to_owned();
-    let netns_groups =
-        LINK | NEIGHBOUR | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | NEXT_HOP;
-    let host_groups = LINK | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | SYSCTLS;
-    let subscribe = |groups, event, besides, protocol| -> io::Result<Source> {
-        let socket = RawSocket::subscribe(protocol, groups)?;
-        let subject = Subject::Changes { event, besides };
-        Ok(Source { socket, subject })
-    };
-    let nothing: fn(&Message) -> Option<KernelEvent> = |_| None;
-    let route = SockProtocol::NetlinkRoute;
-    let filter = SockProtocol::NetlinkNetFilter;
-    let mut sources = netns
-        .run(|| {
-            Ok(vec![
-                subscribe(netns_groups, KernelEvent::Netns, veth_gone, route)?,
-                subscribe(NFTABLES, KernelEvent::NetnsRules, nothing, filter)?,
-            ])
-        })?
-        .map_err(|e: io::Error| e)
-        .doing(doing)?;
-    let on_host = host
-        .run(|| {
-            Ok(vec![
-                subscribe(host_groups, KernelEvent::Host, address_changed, route)?,
-                subscribe(NFTABLES, KernelEvent::HostRules, nothing, filter)?,
-            ])
-        })?
-        .map_err(|e: io::Error| e)
-        .doing(doing)?;
-    sources.extend(on_host);
+    let mut sources = netns.run(netns_sources)?.doing(doing)?;
+    sources.extend(host.run(host_sources)?.doing(doing)?);
+
     let rules = sources.iter().filter(|source| source.is_about_rules());
     let rules = rules.map(|source| source.socket.as_fd());
     let listening = netns.subscription.register(rules, NFTABLES).doing(doing)?;
+
     // A kernel without IPsec has no such notifications.
     let ports = host.run(xfrm::mappings)?.map(|socket| Source {
         socket,
         subject: Subject::EspPorts,
     });
     sources.extend(ports);
+
     let (stop, stopped) = UnixStream::pair().doing(doing)?;
     let thread = std::thread::Builder::new()
         .name("weft-watch".into())
@@ -157,9 +155,27 @@ pub fn watch(
     })
 }
 
+fn netns_sources() -> io::Result<Vec<Source>> {
+    let groups =
+        LINK | NEIGHBOUR | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | NEXT_HOP;
+    Ok(vec![
+        Source::routing(groups, KernelEvent::Netns, veth_gone)?,
+        Source::rules(KernelEvent::NetnsRules)?,
+    ])
+}
+
+fn host_sources() -> io::Result<Vec<Source>> {
+    let groups = LINK | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | SYSCTLS;
+    Ok(vec![
+        Source::routing(groups, KernelEvent::Host, address_changed)?,
+        Source::rules(KernelEvent::HostRules)?,
+    ])
+}
+
 fn listen(sources: &[Source], stopped: &UnixStream, on_event: &impl Fn(KernelEvent)) {
     let mut fds = vec![stopped.as_fd()];
     fds.extend(sources.iter().map(|s| s.socket.as_fd()));
+
     loop {
         let Ok(ready) = sys::readable(&fds, None) else {
             return;
@@ -178,11 +194,14 @@ fn report(source: &Source, on_event: &impl Fn(KernelEvent)) {
         Ok(notified) => notified,
         Err(error) => return tracing::warn!(%error, "can't read netlink notifications"),
     };
+
     match (&source.subject, notified) {
         (Subject::Changes { event, besides }, Notifications::Messages(messages)) => {
-            let mut more: Vec<_> = messages.iter().filter_map(besides).collect();
-            more.dedup();
-            more.into_iter().for_each(on_event);
+            let mut specific: Vec<_> = messages.iter().filter_map(besides).collect();
+            specific.dedup();
+            for event in specific {
+                on_event(event);
+            }
             if !messages.is_empty() {
                 on_event(event.clone());
             }
@@ -191,8 +210,9 @@ fn report(source: &Source, on_event: &impl Fn(KernelEvent)) {
         (Subject::EspPorts, Notifications::Messages(messages)) => {
             // There is one notification per packet. The last one is current.
             let ports: BTreeMap<_, _> = messages.iter().filter_map(xfrm::read_mapping).collect();
-            let ports = ports.into_iter();
-            ports.for_each(|(peer, from)| on_event(KernelEvent::EspPort(peer, from)));
+            for (peer, from) in ports {
+                on_event(KernelEvent::EspPort(peer, from));
+            }
         }
         // The next packet causes another notification.
         (Subject::EspPorts, Notifications::Overflow) => {}

@@ -6,7 +6,8 @@ use std::io;
 use nix::sys::socket::SockProtocol;
 
 use crate::linux::netlink::raw::{
-    ACK, DUMP, Message, RawSocket, Request, attribute, attributes, be32, push, terminated, text,
+    ACK, DUMP, Message, RawSocket, Request, attribute, attributes, be32, be64, push, terminated,
+    text,
 };
 
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
@@ -122,10 +123,10 @@ impl Batch {
         }
     }
 
-    /// Adds a message. `lay` appends its attributes.
-    pub(crate) fn add(&mut self, kind: u16, flags: u16, lay: impl FnOnce(&mut Vec<u8>)) {
+    /// Adds a message. `write` appends its attributes.
+    pub(crate) fn add(&mut self, kind: u16, flags: u16, write: impl FnOnce(&mut Vec<u8>)) {
         let mut body = vec![self.family.number(), 0, 0, 0];
-        lay(&mut body);
+        write(&mut body);
         self.requests.push(Request { kind, flags, body });
     }
 
@@ -165,10 +166,9 @@ pub(crate) fn kind(message: u16) -> u16 {
 /// namespace change.
 pub(crate) fn generation() -> io::Result<u32> {
     let answers = open()?.request(kind(NFT_MSG_GETGEN), ACK, &[0; HEADER])?;
-    let number = |message: &Message| be32(attribute(message.body.get(HEADER..)?, NFTA_GEN_ID)?);
     answers
         .iter()
-        .find_map(number)
+        .find_map(|message| be32(attribute(message.body.get(HEADER..)?, NFTA_GEN_ID)?))
         .ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))
 }
 
@@ -181,20 +181,21 @@ pub(crate) fn chains() -> io::Result<Vec<Chain>> {
 fn read_chain(body: &[u8]) -> Option<Chain> {
     let family = TableFamily::from_number(*body.first()?);
     let attributes = body.get(HEADER..)?;
-    let word = |kind| attribute(attributes, kind).map(text);
-    let nat = word(NFTA_CHAIN_TYPE).as_deref() == Some("nat");
+
+    let is_nat = attribute(attributes, NFTA_CHAIN_TYPE).is_some_and(|kind| text(kind) == "nat");
     let number = attribute(attributes, NFTA_CHAIN_HOOK)
         .map(|hook| attribute(hook, NFTA_HOOK_HOOKNUM).and_then(be32));
     let hook = number.map(|number| match number {
         Some(NF_INET_LOCAL_IN) => Hook::Input,
         Some(NF_INET_FORWARD) => Hook::Forward,
-        Some(NF_INET_POST_ROUTING) if nat => Hook::NatPostrouting,
+        Some(NF_INET_POST_ROUTING) if is_nat => Hook::NatPostrouting,
         _ => Hook::Elsewhere,
     });
+
     Some(Chain {
         family,
-        table: word(NFTA_CHAIN_TABLE)?,
-        name: word(NFTA_CHAIN_NAME)?,
+        table: text(attribute(attributes, NFTA_CHAIN_TABLE)?),
+        name: text(attribute(attributes, NFTA_CHAIN_NAME)?),
         hook,
         drops: attribute(attributes, NFTA_CHAIN_POLICY).and_then(be32) == Some(NF_DROP),
     })
@@ -211,6 +212,7 @@ pub(crate) fn list_rules(
     if let Some(chain) = chain {
         push(&mut body, NFTA_RULE_CHAIN, &terminated(chain));
     }
+
     match open()?.request(kind(NFT_MSG_GETRULE), DUMP, &body) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other,
@@ -253,14 +255,14 @@ pub(crate) fn counted(
 /// Returns the elements of a set or map without their counters, or none if it does not exist.
 pub(crate) fn elements(family: TableFamily, table: &str, set: &str) -> io::Result<Vec<Vec<u8>>> {
     let answers = list_elements(family, table, set)?;
-    let lasting = |element| {
-        let is_lasting = |(kind, _): &(u16, &[u8])| NFTA_SET_ELEM_LASTING.contains(kind);
-        let parts = attributes(element).filter(is_lasting);
-        parts
-            .flat_map(|(kind, value)| [&kind.to_ne_bytes(), value].concat())
-            .collect()
-    };
-    Ok(each_element(&answers).map(lasting).collect())
+    Ok(each_element(&answers).map(lasting_attributes).collect())
+}
+
+fn lasting_attributes(element: &[u8]) -> Vec<u8> {
+    attributes(element)
+        .filter(|(kind, _)| NFTA_SET_ELEM_LASTING.contains(kind))
+        .flat_map(|(kind, value)| [&kind.to_ne_bytes(), value].concat())
+        .collect()
 }
 
 /// Returns the keys of a set, or none if the set does not exist.
@@ -284,6 +286,7 @@ pub(crate) fn list_elements(
     let mut body = vec![family.number(), 0, 0, 0];
     push(&mut body, NFTA_SET_ELEM_LIST_TABLE, &terminated(table));
     push(&mut body, NFTA_SET_ELEM_LIST_SET, &terminated(set));
+
     match open()?.request(kind(NFT_MSG_GETSETELEM), DUMP, &body) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         other => other,
@@ -300,22 +303,16 @@ pub(crate) fn each_element(answers: &[Message]) -> impl Iterator<Item = &[u8]> {
 fn read_element(element: &[u8]) -> Option<(Vec<u8>, Counted)> {
     let key = key_of(element)?;
     let counter = attribute(attribute(element, NFTA_SET_ELEM_EXPR)?, NFTA_EXPR_DATA)?;
-    let number = |kind| {
-        Some(u64::from_be_bytes(
-            attribute(counter, kind)?.try_into().ok()?,
-        ))
-    };
     let counted = Counted {
-        packets: number(NFTA_COUNTER_PACKETS)?,
-        bytes: number(NFTA_COUNTER_BYTES)?,
+        packets: be64(attribute(counter, NFTA_COUNTER_PACKETS)?)?,
+        bytes: be64(attribute(counter, NFTA_COUNTER_BYTES)?)?,
     };
     Some((key.to_vec(), counted))
 }
 
 /// Returns the handle of the rule with these attributes.
 pub(crate) fn handle_of(rule: &[u8]) -> Option<u64> {
-    let handle = attribute(rule, NFTA_RULE_HANDLE)?;
-    Some(u64::from_be_bytes(handle.try_into().ok()?))
+    be64(attribute(rule, NFTA_RULE_HANDLE)?)
 }
 
 /// Returns the comment of the rule with these attributes.
@@ -326,7 +323,8 @@ pub(crate) fn comment_of(rule: &[u8]) -> Option<String> {
 /// Finds the comment in userdata, a sequence of (type, length, value).
 fn comment(mut data: &[u8]) -> Option<String> {
     loop {
-        let (kind, length) = (*data.first()?, usize::from(*data.get(1)?));
+        let kind = *data.first()?;
+        let length = usize::from(*data.get(1)?);
         let value = data.get(2..2 + length)?;
         if kind == COMMENT {
             return Some(text(value));

@@ -62,7 +62,11 @@ pub(crate) struct PausedSubscription(Arc<Subscribers>);
 impl Drop for PausedSubscription {
     fn drop(&mut self) {
         if let Err(error) = self.0.set_groups(self.0.groups) {
-            tracing::warn!(%error, "nftables notifications can't be resumed; changes by other programs are now noticed some seconds later");
+            tracing::warn!(
+                %error,
+                "nftables notifications can't be resumed; changes by other programs are now \
+                 noticed some seconds later"
+            );
         }
     }
 }

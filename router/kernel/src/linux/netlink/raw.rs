@@ -139,9 +139,11 @@ impl RawSocket {
                 waits_for = Some(sequence);
             }
         }
+
         // A transaction must be sent as one datagram.
         self.enlarge_send_buffer(bytes.len())?;
         send(self.fd.as_raw_fd(), &bytes, MsgFlags::empty())?;
+
         let mut buffer = vec![0; BUFFER];
         let first = self.sequence.get().wrapping_sub(requests.len() as u32);
         while waits_for.is_some() {
@@ -163,11 +165,13 @@ impl RawSocket {
         if wanted <= MIN_SEND_BUFFER {
             return Ok(MIN_SEND_BUFFER);
         }
+
         let size = 2 * wanted;
         match setsockopt(&self.fd, sockopt::SndBufForce, &size) {
             Err(nix::errno::Errno::EPERM) => setsockopt(&self.fd, sockopt::SndBuf, &size)?,
             other => other?,
         }
+
         // Half of the buffer is for the kernel's own overhead.
         Ok(getsockopt(&self.fd, sockopt::SndBuf)? / 2)
     }
@@ -176,6 +180,7 @@ impl RawSocket {
     fn append(&self, bytes: &mut Vec<u8>, kind: u16, flags: u16, body: &[u8]) -> io::Result<u32> {
         let sequence = self.sequence.get().wrapping_add(1);
         self.sequence.set(sequence);
+
         let length = u32::try_from(HEADER + body.len())
             .map_err(|_| io::Error::from_raw_os_error(libc::EMSGSIZE))?;
         bytes.extend_from_slice(&length.to_ne_bytes());
@@ -241,9 +246,7 @@ pub(crate) enum Notifications {
 }
 
 fn code(body: &[u8]) -> io::Result<()> {
-    let code = body.get(..4).map_or(-libc::EBADMSG, |b| {
-        i32::from_ne_bytes([b[0], b[1], b[2], b[3]])
-    });
+    let code = bytes_at(body, 0).map_or(-libc::EBADMSG, i32::from_ne_bytes);
     if code == 0 {
         Ok(())
     } else {
@@ -254,11 +257,10 @@ fn code(body: &[u8]) -> io::Result<()> {
 fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, Answer<'_>)> {
     std::iter::from_fn(move || {
         let header = bytes.get(..HEADER)?;
-        let word = |at: usize| {
-            u32::from_ne_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
-        };
-        let (length, sequence) = (word(0) as usize, word(8));
-        let kind = u16::from_ne_bytes([header[4], header[5]]);
+        let length = u32::from_ne_bytes(bytes_at(header, 0)?) as usize;
+        let kind = u16::from_ne_bytes(bytes_at(header, 4)?);
+        let sequence = u32::from_ne_bytes(bytes_at(header, 8)?);
+
         let body = bytes.get(HEADER..length)?;
         bytes = bytes.get(aligned(length)..).unwrap_or_default();
         Some((sequence, Answer { kind, body }))
@@ -275,6 +277,7 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])>
         let header = bytes.get(..4)?;
         let length = usize::from(u16::from_ne_bytes([header[0], header[1]]));
         let kind = u16::from_ne_bytes([header[2], header[3]]) & 0x3fff;
+
         let value = bytes.get(4..length)?;
         bytes = bytes.get(aligned(length)..).unwrap_or_default();
         Some((kind, value))
@@ -300,6 +303,16 @@ pub(crate) fn text(value: &[u8]) -> String {
 /// Parses a 32-bit number in network byte order.
 pub(crate) fn be32(value: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(value.try_into().ok()?))
+}
+
+/// Parses a 64-bit number in network byte order.
+pub(crate) fn be64(value: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(value.try_into().ok()?))
+}
+
+/// Returns the field at an offset of a structure, or `None` if the structure is too short.
+pub(crate) fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
 }
 
 /// Parses an address of either IP version.

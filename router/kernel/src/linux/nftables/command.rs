@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::error::NftError;
 
-/// Fixed paths, because `PATH` is controlled by whoever started the daemon.
+/// Fixed paths, because the process that starts the daemon controls `PATH`.
 const BINARIES: [&str; 4] = [
     "/usr/sbin/nft",
     "/sbin/nft",
@@ -50,8 +50,8 @@ pub fn feed(text: &str) -> Result<(), NftError> {
     } else {
         binary().ok_or(NftError::Missing)?
     };
+
     let Output { status, stderr, .. } = run(path, text)?;
-    let has_host_binary = || run(HOST_BINARY, "").is_ok_and(|output| output.status.success());
     match status.signal() {
         None if status.success() => Ok(()),
         None => Err(NftError::Refused(first_lines(&stderr))),
@@ -60,10 +60,16 @@ pub fn feed(text: &str) -> Result<(), NftError> {
             feed(text)
         }
         Some(libc::SIGSEGV) => Err(NftError::Refused(
-            "it crashed, perhaps on another program's rules from a newer nft; install a newer nftables on the host".to_owned(),
+            "it crashed, perhaps on another program's rules from a newer nft; install a newer \
+             nftables on the host"
+                .to_owned(),
         )),
         Some(_) => Err(NftError::Refused(format!("it was ended by {status}"))),
     }
+}
+
+fn has_host_binary() -> bool {
+    run(HOST_BINARY, "").is_ok_and(|output| output.status.success())
 }
 
 fn run(path: &'static str, text: &str) -> Result<Output, NftError> {
@@ -76,6 +82,7 @@ fn run(path: &'static str, text: &str) -> Result<Output, NftError> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(failed)?;
+
     if let Some(mut input) = child.stdin.take() {
         // A broken pipe means that nft gave up. Its error message says why.
         match input.write_all(text.as_bytes()) {

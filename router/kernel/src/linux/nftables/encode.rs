@@ -72,13 +72,11 @@ pub(crate) fn new_table(batch: &mut Batch, table: &str) {
 }
 
 pub(crate) fn new_chain(batch: &mut Batch, table: &str, chain: Chain) {
-    let mut place = Vec::new();
-    push(&mut place, 1, &chain.hook.to_be_bytes());
-    push(&mut place, 2, &chain.priority.to_be_bytes());
+    let hook = numbers(&[(1, chain.hook), (2, chain.priority.cast_unsigned())]);
     batch.add(kind(NFT_MSG_NEWCHAIN), CREATE, |body| {
         push(body, 1, &terminated(table));
         push(body, 3, &terminated(chain.name));
-        push(body, 4, &place);
+        push(body, 4, &hook);
         push(body, 5, &ACCEPT.to_be_bytes());
         push(body, 7, &terminated(chain.kind));
     });
@@ -147,8 +145,10 @@ pub(crate) fn is_marked(bits: u32) -> Vec<u8> {
     let mut mask = numbers(&[(1, REG), (2, REG), (3, 4)]);
     push(&mut mask, 4, &nested(VALUE, &bits.to_ne_bytes()));
     push(&mut mask, 5, &nested(VALUE, &[0; 4]));
+
     let mut differs = numbers(&[(1, REG), (2, 1)]);
     push(&mut differs, 3, &nested(VALUE, &[0; 4]));
+
     [
         meta(META_MARK),
         expression("bitwise", &mask),
@@ -184,7 +184,7 @@ pub(crate) fn goto(chain: &str) -> Vec<u8> {
 
 /// Looks up the key that begins in register `key` and stores the result from register `to` on.
 /// Register 0 takes a verdict. If the map has no such key, the packet continues with the next rule.
-pub(crate) fn look_up((name, id): (&str, u32), key: u32, to: u32) -> Vec<u8> {
+pub(crate) fn look_up(name: &str, id: u32, key: u32, to: u32) -> Vec<u8> {
     let mut data = nested(1, &terminated(name));
     data.extend(numbers(&[(2, key), (3, to), (4, id)]));
     expression("lookup", &data)

@@ -1,5 +1,5 @@
 //! Reads the rules of iptables-legacy, which are separate from those of nftables. weft does not
-//! change them, but identifies the administrator what to allow.
+//! change them, but tells the administrator what to allow.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -38,21 +38,21 @@ impl IptablesLegacy {
     /// Returns a problem for each table that drops outgoing traffic of containers by these uplinks,
     /// or traffic to published ports.
     pub(crate) fn forwards_dropped(&mut self, uplinks: &BTreeSet<String>) -> Vec<KernelWarning> {
-        let dropping = self.tables().iter().filter_map(|table| {
-            let ends = |saved: &Saved| {
-                let packets = Packet::forwarded(uplinks, table.is_v6);
-                packets
+        let mut warnings = Vec::new();
+        for table in self.tables() {
+            let may_drop = table.saved.as_ref().is_none_or(|saved| {
+                Packet::forwarded(uplinks, table.is_v6)
                     .iter()
                     .any(|packet| saved.drops_all("FORWARD", packet))
-            };
-            let is_known = table.saved.is_some();
-            let problem = KernelWarning::LegacyIptables {
-                program: table.program,
-                is_known,
-            };
-            table.saved.as_ref().is_none_or(ends).then_some(problem)
-        });
-        dropping.collect()
+            });
+            if may_drop {
+                warnings.push(KernelWarning::LegacyIptables {
+                    program: table.program,
+                    is_known: table.saved.is_some(),
+                });
+            }
+        }
+        warnings
     }
 
     /// Returns a problem for each of these ports that the rules block.
@@ -61,20 +61,17 @@ impl IptablesLegacy {
         at: HostPort,
         ports: &BTreeSet<(Proto, u16)>,
     ) -> Vec<KernelWarning> {
-        let known = self.tables().iter();
-        let known = known.filter_map(|table| Some((table, table.saved.as_ref()?)));
-        let closed = known.flat_map(|(table, saved)| {
-            let program = table.program;
-            let is_closed = |(proto, port): &&(Proto, u16)| {
-                saved.drops_all("INPUT", &at.packet(*proto, *port, table.is_v6))
-            };
-            let closed = ports.iter().filter(is_closed);
-            closed.map(move |(proto, port)| {
-                let allow = at.iptables_accept(program, *proto, *port);
-                at.warning(*proto, *port, allow)
-            })
-        });
-        closed.collect()
+        let mut warnings = Vec::new();
+        for table in self.tables() {
+            let Some(saved) = &table.saved else { continue };
+            for &(proto, port) in ports {
+                if saved.drops_all("INPUT", &at.packet(proto, port, table.is_v6)) {
+                    let allow = at.iptables_accept(table.program, proto, port);
+                    warnings.push(at.warning(proto, port, allow));
+                }
+            }
+        }
+        warnings
     }
 
     fn tables(&mut self) -> &[Table] {
@@ -91,30 +88,30 @@ fn read() -> Vec<Table> {
         (false, "ip_tables_names", "iptables-legacy"),
         (true, "ip6_tables_names", "ip6tables-legacy"),
     ];
-    let there = kinds.into_iter().filter(|(_, names, _)| {
-        let names = std::fs::read_to_string(format!("/proc/thread-self/net/{names}"));
-        names
-            .unwrap_or_default()
-            .lines()
-            .any(|name| name == "filter")
-    });
-    let table = |(is_v6, _, program)| Table {
-        is_v6,
-        program,
-        saved: save(program),
-    };
-    there.map(table).collect()
+
+    let mut tables = Vec::new();
+    for (is_v6, file, program) in kinds {
+        let names =
+            std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
+        if names.lines().any(|name| name == "filter") {
+            tables.push(Table {
+                is_v6,
+                program,
+                saved: save(program),
+            });
+        }
+    }
+    tables
 }
 
 fn save(program: &str) -> Option<Saved> {
     let paths = DIRECTORIES.map(|directory| format!("{directory}/{program}-save"));
     let path = paths.into_iter().find(|path| Path::new(path).exists())?;
-    let mut command = Command::new(path);
-    let command = command
+
+    let output = Command::new(path)
         .args(["-t", "filter"])
         .env_clear()
-        .stdin(Stdio::null());
-    let output = command
+        .stdin(Stdio::null())
         .output()
         .ok()
         .filter(|output| output.status.success())?;

@@ -29,6 +29,7 @@ impl NatKeepalive {
     pub(crate) fn create() -> io::Result<Self> {
         let socket = open()?;
         let table = format!("weft_nat_{}", socket.port()?);
+
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
         new_chain(
@@ -37,6 +38,7 @@ impl NatKeepalive {
             chain(CHAIN, "nat", PRE_ROUTING, AFTER_CONNTRACK),
         );
         new_rule(&mut batch, &table, CHAIN, &tracked());
+
         socket.transact(&batch.finish())?;
         Ok(Self { _socket: socket })
     }

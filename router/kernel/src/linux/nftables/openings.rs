@@ -58,11 +58,11 @@ impl FirewallOpenings {
         ports: &HostPorts,
         open: &HostPorts,
     ) -> Result<OpeningsReport> {
-        let read = || "read the host's firewall".to_owned();
+        let doing = || "read the host's firewall".to_owned();
         let inputs = Inputs {
-            generation: nfnetlink::generation().doing(read)?,
+            generation: nfnetlink::generation().doing(doing)?,
             wanted,
-            uplinks: uplink_names(rtnl).doing(read)?,
+            uplinks: uplink_names(rtnl).doing(doing)?,
             ports: ports.clone(),
             open: open.clone(),
         };
@@ -70,11 +70,13 @@ impl FirewallOpenings {
             Some((_, report)) => report.clone(),
             None => update_tables(&inputs)?,
         };
+
         let mut from_legacy = self.legacy.ports_dropped(HostPort::Weft, ports);
         from_legacy.extend(self.legacy.ports_dropped(HostPort::Program, open));
         if wanted {
             from_legacy.extend(self.legacy.forwards_dropped(&inputs.uplinks));
         }
+
         self.last = Some((inputs, report.clone()));
         report.warnings.extend(from_legacy);
         Ok(report)
@@ -137,7 +139,7 @@ struct Table {
 impl Table {
     fn foreign() -> Result<Vec<Self>> {
         let chains = nfnetlink::chains().doing(|| "read the host's nft chains".into())?;
-        let read = |((family, name), bases): ((TableFamily, String), Vec<Chain>)| {
+        let tables = tables(chains).into_iter().map(|((family, name), bases)| {
             let rules = ruleset::read(family, &name);
             let rules = rules.doing(|| format!("read the nft table {} {name}", family.word()))?;
             Ok(Self {
@@ -146,8 +148,8 @@ impl Table {
                 rules,
                 bases,
             })
-        };
-        tables(chains).into_iter().map(read).collect()
+        });
+        tables.collect()
     }
 
     fn bases(&self, hook: Hook) -> Vec<Base<'_>> {
@@ -171,12 +173,13 @@ impl Table {
             let closed = ports.iter().filter(|(proto, port)| {
                 let versions = versions(self.family).iter();
                 let mut packets = versions.map(|is_v6| at.packet(*proto, *port, *is_v6));
-                let ends = |packet| {
-                    let end = self.rules.drops_all(base.name, base.drops, &packet, true);
-                    end.is_some()
-                };
-                packets.all(ends)
+                packets.all(|packet| {
+                    self.rules
+                        .drops_all(base.name, base.drops, &packet, true)
+                        .is_some()
+                })
             });
+
             for (proto, port) in closed {
                 let chain = self.full_name(base.name);
                 let allow = Owner::of(self).allow_port(&chain, at, *proto, *port);
@@ -191,25 +194,26 @@ impl Table {
 
     /// Adds missing accept rules and removes those that are no longer needed.
     fn open(&self, inputs: &Inputs, report: &mut OpeningsReport) -> Result<()> {
-        let packets = versions(self.family).iter().filter(|_| inputs.wanted);
-        let packets = packets.flat_map(|is_v6| Packet::forwarded(&inputs.uplinks, *is_v6));
-        let packets: Vec<Packet> = packets.collect();
+        let mut packets = Vec::new();
+        if inputs.wanted {
+            for is_v6 in versions(self.family) {
+                packets.extend(Packet::forwarded(&inputs.uplinks, *is_v6));
+            }
+        }
+
         let Openings {
             positions,
             deliberate,
             is_complete,
         } = self.rules.openings(&self.bases(Hook::Forward), &packets);
-        let dropped = |position: &Position| KernelWarning::ForwardsDropped {
-            chain: self.full_name(&position.chain),
-            rule: position.rule.filter(|_| position.is_specific),
-        };
-        report.warnings.extend(deliberate.iter().map(dropped));
-        let put = if is_complete {
+        self.report_dropped(&deliberate, &mut report.warnings);
+
+        let applied = if is_complete {
             Ok(())
         } else {
             command::feed(&self.replacement(&positions))
         };
-        match put {
+        match applied {
             Ok(()) => report.lines.extend(positions.iter().map(|position| {
                 let chain = self.full_name(&position.chain);
                 format!(
@@ -221,9 +225,23 @@ impl Table {
             Err(_) if Owner::of(self) == Owner::Firewalld => {
                 report.warnings.push(KernelWarning::FirewalldActive);
             }
-            Err(_) => report.warnings.extend(positions.iter().map(dropped)),
+            Err(_) => self.report_dropped(&positions, &mut report.warnings),
         }
         Ok(())
+    }
+
+    /// Reports that the table drops forwarded packets at these positions.
+    fn report_dropped(&self, positions: &BTreeSet<Position>, warnings: &mut Vec<KernelWarning>) {
+        for position in positions {
+            warnings.push(KernelWarning::ForwardsDropped {
+                chain: self.full_name(&position.chain),
+                rule: if position.is_specific {
+                    position.rule
+                } else {
+                    None
+                },
+            });
+        }
     }
 
     /// Returns the commands that leave weft's rules at exactly these positions.
@@ -231,10 +249,12 @@ impl Table {
         let mut text = String::new();
         for (chain, rules) in &self.rules.chains {
             for rule in rules.iter().filter(|rule| rule.is_ours()) {
-                let (chain, handle) = (self.full_name(chain), rule.handle);
+                let chain = self.full_name(chain);
+                let handle = rule.handle;
                 text.push_str(&format!("delete rule {chain} handle {handle}\n"));
             }
         }
+
         for Position { chain, rule, .. } in positions {
             let chain = self.full_name(chain);
             let at = match rule {
@@ -287,10 +307,10 @@ enum Owner {
 impl Owner {
     fn of(table: &Table) -> Self {
         let mut chains = table.rules.chains.keys();
-        let mut is_ufw = || chains.any(|chain| chain.starts_with("ufw"));
+        let is_ufw = chains.any(|chain| chain.starts_with("ufw"));
         match (table.family, table.name.as_str()) {
             (_, "firewalld") => Owner::Firewalld,
-            (TableFamily::Ip | TableFamily::Ip6, "filter") if is_ufw() => Owner::Ufw,
+            (TableFamily::Ip | TableFamily::Ip6, "filter") if is_ufw => Owner::Ufw,
             (TableFamily::Ip, "filter") => Owner::Iptables("iptables"),
             (TableFamily::Ip6, "filter") => Owner::Iptables("ip6tables"),
             _ => Owner::Nftables,

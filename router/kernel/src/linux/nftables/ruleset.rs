@@ -5,7 +5,7 @@ use std::io;
 
 use crate::firewall::{Chains, Comparison, Element, Expression, Field, Rule, Verdict};
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
-use crate::linux::netlink::raw::{attribute, attributes, be32, text};
+use crate::linux::netlink::raw::{attribute, attributes, be32, bytes_at, text};
 
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
@@ -35,9 +35,10 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
             found.chains.entry(text(chain)).or_default().push(rule);
         }
     }
+
     let rules = found.chains.values().flatten();
     let requested: BTreeSet<String> = rules
-        .flat_map(|rule| sets_asked(&rule.expressions))
+        .flat_map(|rule| relevant_sets(&rule.expressions))
         .collect();
     for set in requested {
         let answers = nfnetlink::list_elements(family, table, &set)?;
@@ -51,7 +52,7 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
 
 /// Returns the sets that rules look up with a known packet property. Others, such as sets of
 /// addresses, may be long and are not read.
-fn sets_asked(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
+fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
     expressions
         .iter()
         .enumerate()
@@ -66,9 +67,7 @@ fn sets_asked(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
                     Expression::Load { to, field } if to == register => Some(*field),
                     _ => None,
                 });
-            loaded
-                .filter(|field| *field != Field::Unknown)
-                .map(|_| set.clone())
+            (loaded? != Field::Unknown).then(|| set.clone())
         })
 }
 
@@ -88,31 +87,31 @@ fn rule(attributes_of_rule: &[u8]) -> Option<Rule> {
         handle: nfnetlink::handle_of(attributes_of_rule)?,
         comment: nfnetlink::comment_of(attributes_of_rule),
         expressions: attributes(list)
-            .flat_map(|(_, expression)| parse_expression(expression))
+            .filter_map(|(_, expression)| parse_expression(expression))
             .collect(),
     })
 }
 
-/// Parses an expression. Returns nothing if it only counts, logs or modifies the packet.
-fn parse_expression(expression: &[u8]) -> Vec<Expression> {
+/// Parses an expression. Returns `None` if it only counts, logs or modifies the packet.
+fn parse_expression(expression: &[u8]) -> Option<Expression> {
     let name = attribute(expression, NFTA_EXPR_NAME)
         .map(text)
         .unwrap_or_default();
     let data = attribute(expression, NFTA_EXPR_DATA).unwrap_or_default();
-    let one = |expression: Option<Expression>| vec![expression.unwrap_or(Expression::Unknown)];
+
     match name.as_str() {
-        "counter" | "log" | "notrack" | "last" => Vec::new(),
-        "immediate" => decision(data).into_iter().collect(),
-        "reject" => vec![Expression::Verdict(Verdict::Drop)],
-        "queue" => vec![Expression::Verdict(Verdict::Accept)],
-        "meta" | "ct" | "payload" => load(&name, data).into_iter().collect(),
-        "bitwise" => one(mask(data)),
-        "cmp" => one(compare(data)),
-        "range" => one(range(data)),
-        "lookup" => one(look_up(data)),
-        "match" => xt_match(data).into_iter().collect(),
-        "target" => xt_target(data).into_iter().collect(),
-        _ => vec![Expression::Unknown],
+        "counter" | "log" | "notrack" | "last" => None,
+        "immediate" => decision(data),
+        "reject" => Some(Expression::Verdict(Verdict::Drop)),
+        "queue" => Some(Expression::Verdict(Verdict::Accept)),
+        "meta" | "ct" | "payload" => load(&name, data),
+        "bitwise" => mask(data).or(Some(Expression::Unknown)),
+        "cmp" => compare(data).or(Some(Expression::Unknown)),
+        "range" => range(data).or(Some(Expression::Unknown)),
+        "lookup" => look_up(data).or(Some(Expression::Unknown)),
+        "match" => xt_match(data),
+        "target" => xt_target(data),
+        _ => Some(Expression::Unknown),
     }
 }
 
@@ -135,20 +134,21 @@ fn value(data: &[u8], kind: u16) -> Option<Vec<u8>> {
 }
 
 fn decision(data: &[u8]) -> Option<Expression> {
-    let is_verdict = number(data, 1)? == NFT_REG_VERDICT;
-    let verdict = verdict(attribute(data, 2)?);
-    verdict.filter(|_| is_verdict).map(Expression::Verdict)
+    if number(data, 1)? != NFT_REG_VERDICT {
+        return None;
+    }
+    verdict(attribute(data, 2)?).map(Expression::Verdict)
 }
 
 fn verdict(data: &[u8]) -> Option<Verdict> {
     let verdict = attribute(data, NFTA_DATA_VERDICT)?;
-    let chain = || attribute(verdict, NFTA_VERDICT_CHAIN).map(text);
+    let chain = attribute(verdict, NFTA_VERDICT_CHAIN).map(text);
     match number(verdict, NFTA_VERDICT_CODE)?.cast_signed() {
         0 => Some(Verdict::Drop),
         // Accepted, stolen or queued.
         1..=3 => Some(Verdict::Accept),
-        -3 => chain().map(Verdict::Jump),
-        -4 => chain().map(Verdict::Goto),
+        -3 => chain.map(Verdict::Jump),
+        -4 => chain.map(Verdict::Goto),
         -5 => Some(Verdict::Return),
         // NFT_CONTINUE: the next rule follows.
         _ => None,
@@ -158,38 +158,36 @@ fn verdict(data: &[u8]) -> Option<Verdict> {
 /// Parses an expression that loads a packet property. Returns `None` if it modifies the packet
 /// instead.
 fn load(name: &str, data: &[u8]) -> Option<Expression> {
-    let (target, field) = match name {
-        "meta" => (
-            1,
-            match number(data, 2)? {
-                6 => Field::In,
-                7 => Field::Out,
-                15 => Field::Version,
-                16 => Field::Protocol,
-                _ => Field::Unknown,
-            },
-        ),
-        "ct" => (
-            1,
-            match number(data, 2)? {
-                0 => Field::State,
-                2 => Field::Status,
-                _ => Field::Unknown,
-            },
-        ),
+    let field = match name {
+        "meta" => match number(data, 2)? {
+            6 => Field::In,
+            7 => Field::Out,
+            15 => Field::Version,
+            16 => Field::Protocol,
+            _ => Field::Unknown,
+        },
+        "ct" => match number(data, 2)? {
+            0 => Field::State,
+            2 => Field::Status,
+            _ => Field::Unknown,
+        },
         _ => {
             let position = (number(data, 3)?, number(data, 4)?);
             let is_port = number(data, 2)? == TRANSPORT_HEADER && position == DESTINATION_PORT;
-            (1, if is_port { Field::Port } else { Field::Unknown })
+            if is_port { Field::Port } else { Field::Unknown }
         }
     };
-    let to = register(data, target)?;
+
+    let to = register(data, 1)?;
     Some(Expression::Load { to, field })
 }
 
 fn mask(data: &[u8]) -> Option<Expression> {
     let is_shift = number(data, 6).is_some_and(|operation| operation != 0);
-    (!is_shift).then_some(())?;
+    if is_shift {
+        return None;
+    }
+
     Some(Expression::Mask {
         from: register(data, 1)?,
         to: register(data, 2)?,
@@ -237,33 +235,50 @@ fn look_up(data: &[u8]) -> Option<Expression> {
 /// and `xt_multiport_v1`.
 fn xt_match(data: &[u8]) -> Option<Expression> {
     let info = attribute(data, 3).unwrap_or_default();
-    let word = |at: usize| Some(u16::from_ne_bytes(info.get(at..at + 2)?.try_into().ok()?));
-    let to_port = |inverted_at: usize| {
-        let from_any = (word(0)?, word(2)?) == (0, u16::MAX) && *info.get(inverted_at)? == 0;
-        from_any.then_some(Expression::Ports(vec![(word(4)?, word(6)?)]))
-    };
-    let to_ports = || {
-        let is_plain = *info.first()? == 1 && *info.get(47)? == 0;
-        let (count, continued) = (usize::from(*info.get(1)?), info.get(32..47)?);
-        let mut ports: Vec<(u16, u16)> = Vec::new();
-        for at in 0..count.min(continued.len()) {
-            let port = word(2 + 2 * at)?;
-            // A flag on each port but a range's last one says that the next port ends the range.
-            match ports.last_mut() {
-                Some(last) if continued[at - 1] != 0 => last.1 = port,
-                _ => ports.push((port, port)),
-            }
-        }
-        is_plain.then_some(Expression::Ports(ports))
-    };
     let expression = match attribute(data, 1).map(text)?.as_str() {
         "comment" => return None,
-        "tcp" => to_port(11),
-        "udp" => to_port(8),
-        "multiport" => to_ports(),
+        "tcp" => xt_port_range(info, 11),
+        "udp" => xt_port_range(info, 8),
+        "multiport" => xt_multiport(info),
         _ => None,
     };
     Some(expression.unwrap_or(Expression::Unknown))
+}
+
+/// Parses `struct xt_tcp` or `xt_udp`, whose flags for negation are at `inverted_at`. Returns
+/// `None` if it restricts the source port or is negated.
+fn xt_port_range(info: &[u8], inverted_at: usize) -> Option<Expression> {
+    let source = (port_at(info, 0)?, port_at(info, 2)?);
+    if source != (0, u16::MAX) || *info.get(inverted_at)? != 0 {
+        return None;
+    }
+
+    let destination = (port_at(info, 4)?, port_at(info, 6)?);
+    Some(Expression::Ports(vec![destination]))
+}
+
+/// Parses `struct xt_multiport_v1`. Returns `None` if it concerns source ports or is negated.
+fn xt_multiport(info: &[u8]) -> Option<Expression> {
+    if *info.first()? != 1 || *info.get(47)? != 0 {
+        return None;
+    }
+
+    let count = usize::from(*info.get(1)?);
+    // A flag for each port: whether it begins a range that the next port ends.
+    let begins_range = info.get(32..47)?;
+    let mut ports: Vec<(u16, u16)> = Vec::new();
+    for at in 0..count.min(begins_range.len()) {
+        let port = port_at(info, 2 + 2 * at)?;
+        match ports.last_mut() {
+            Some((_, end)) if begins_range[at - 1] != 0 => *end = port,
+            _ => ports.push((port, port)),
+        }
+    }
+    Some(Expression::Ports(ports))
+}
+
+fn port_at(info: &[u8], offset: usize) -> Option<u16> {
+    bytes_at(info, offset).map(u16::from_ne_bytes)
 }
 
 fn xt_target(data: &[u8]) -> Option<Expression> {

@@ -36,6 +36,7 @@ pub(crate) fn put(closed: &str, wanted: &Table) -> Result<(), NftError> {
         "{}table {CLOSED} {{\n{closed}\n}}\n{old}add table inet {NFT_TABLE}\n",
         reopening()
     ))?;
+
     for part in parts(&commands) {
         feed(part)?;
     }
@@ -73,6 +74,7 @@ fn parts(mut commands: &str) -> impl Iterator<Item = &str> {
             .enumerate()
             .take_while(|(n, end)| *n == 0 || *end <= PART);
         let (_, end) = fits.last()?;
+
         let (part, rest) = commands.split_at(end);
         commands = rest;
         Some(part)

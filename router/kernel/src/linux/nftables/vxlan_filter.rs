@@ -10,11 +10,12 @@
 //! The table is created with netlink messages, because nft(8) has its own socket and the table
 //! would disappear with it.
 //!
-//! | chain | type, hook, priority | rules |
-//! |---|---|---|
-//! | `in` | nat, prerouting, conntrack + 10 | accept VXLAN from a peer's address and inner MAC, if agreed only out of ESP; drop other VXLAN |
-//! | `out` | nat, output, conntrack + 10 | drop VXLAN from sockets of the host |
-//! | `through` | filter, forward, filter - 9 | drop VXLAN |
+//! Its chains, with type, hook and priority:
+//!
+//! * `in` (nat, prerouting, conntrack + 10) accepts VXLAN from a peer's address and inner MAC, and
+//!   drops other VXLAN. Packets of a peer that agreed to ESP must have been encrypted.
+//! * `out` (nat, output, conntrack + 10) drops VXLAN from sockets of the host.
+//! * `through` (filter, forward, filter - 9) drops VXLAN.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -104,23 +105,38 @@ const fn set(name: &'static str, id: u32, seal: Seal, version: Version) -> Set {
     }
 }
 
-/// Peers that may send VXLAN: whether they use ESP, their outer address and their MAC.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Sender {
+    uses_esp: bool,
+    /// Source address of the outer packets.
+    address: IpAddr,
+    mac: [u8; 6],
+}
+
+/// Peers that may send VXLAN.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Senders(BTreeSet<(bool, IpAddr, [u8; 6])>);
+pub(crate) struct Senders(BTreeSet<Sender>);
 
 impl Senders {
     /// Returns the peers that have agreed to use VXLAN.
     pub(crate) fn of(vxlan: &VxlanView) -> Self {
         let peers = vxlan.peers.iter();
-        let senders = peers.map(|peer| (peer.seal == Seal::Esp, peer.addr, peer.mac));
+        let senders = peers.map(|peer| Sender {
+            uses_esp: peer.seal == Seal::Esp,
+            address: peer.addr,
+            mac: peer.mac,
+        });
         Self(senders.collect())
     }
 
     /// Returns the keys of one set.
     fn keys(&self, set: Set) -> impl Iterator<Item = Vec<u8>> {
         let is_sealed = set.seal == Seal::Esp;
-        let own = self.0.iter().filter(move |sender| sender.0 == is_sealed);
-        own.filter_map(move |(_, address, mac)| {
+        let own = self
+            .0
+            .iter()
+            .filter(move |sender| sender.uses_esp == is_sealed);
+        own.filter_map(move |Sender { address, mac, .. }| {
             let mut key = match address {
                 IpAddr::V4(address) => address.octets().to_vec(),
                 IpAddr::V6(address) => address.octets().to_vec(),
@@ -148,6 +164,7 @@ impl VxlanFilter {
         // Each table has a unique name, because the old and the new daemon may both have one during
         // a handover.
         let table = format!("weft_vxlan_{}", socket.port()?);
+
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
         for set in SETS {
@@ -156,12 +173,14 @@ impl VxlanFilter {
             });
         }
         fill(&mut batch, &table, senders);
+
         for chain in CHAINS {
             new_chain(&mut batch, &table, chain);
         }
         for (chain, rule) in rules() {
             new_rule(&mut batch, &table, chain, &rule);
         }
+
         socket.transact(&batch.finish())?;
         Ok(Self {
             socket,
@@ -180,6 +199,7 @@ impl VxlanFilter {
         if self.senders == *senders {
             return Ok(());
         }
+
         let mut batch = Batch::new(TableFamily::Inet);
         for set in SETS {
             batch.add(kind(NFT_MSG_DELSETELEM), 0, |body| {
@@ -188,6 +208,7 @@ impl VxlanFilter {
             });
         }
         fill(&mut batch, &self.table, senders);
+
         self.socket.transact(&batch.finish())?;
         self.senders.clone_from(senders);
         Ok(())
@@ -233,8 +254,6 @@ const CHAINS: [Chain; 3] = [
 /// before the inner header, so the last one drops it. The remaining fragments are useless without
 /// it.
 fn rules() -> Vec<(&'static str, Vec<u8>)> {
-    let vxlan = || [is_meta(META_L4PROTO, &[17]), is_to_port()].concat();
-    let drop = || [expression("counter", &[]), verdict(DROP)].concat();
     let accepting = SETS.map(|set| {
         let out_of_esp = match set.seal {
             Seal::Plain => Vec::new(),
@@ -247,7 +266,7 @@ fn rules() -> Vec<(&'static str, Vec<u8>)> {
             ..
         } = set.version;
         let rule = [
-            vxlan(),
+            is_vxlan(),
             out_of_esp,
             is_meta(META_NFPROTO, &[nfproto]),
             payload(NETWORK_HEADER, source, length as u32, REG32),
@@ -258,18 +277,30 @@ fn rules() -> Vec<(&'static str, Vec<u8>)> {
         ];
         ("in", rule.concat())
     });
+
     let others = [
-        ("in", [vxlan(), tracked(), drop()].concat()),
+        ("in", [is_vxlan(), tracked(), count_and_drop()].concat()),
         // Packets without a socket have no user and don't match.
-        ("out", [vxlan(), meta(META_SKUID), drop()].concat()),
-        ("through", [vxlan(), drop()].concat()),
+        (
+            "out",
+            [is_vxlan(), meta(META_SKUID), count_and_drop()].concat(),
+        ),
+        ("through", [is_vxlan(), count_and_drop()].concat()),
     ];
     accepting.into_iter().chain(others).collect()
 }
 
-fn is_to_port() -> Vec<u8> {
-    let port = payload(TRANSPORT_HEADER, 2, 2, REG);
-    [port, is_equal(&VXLAN_PORT.to_be_bytes())].concat()
+fn is_vxlan() -> Vec<u8> {
+    [
+        is_meta(META_L4PROTO, &[17]),
+        payload(TRANSPORT_HEADER, 2, 2, REG),
+        is_equal(&VXLAN_PORT.to_be_bytes()),
+    ]
+    .concat()
+}
+
+fn count_and_drop() -> Vec<u8> {
+    [expression("counter", &[]), verdict(DROP)].concat()
 }
 
 fn is_listed(register: u32, set: Set) -> Vec<u8> {

@@ -15,7 +15,7 @@ use crate::linux::netlink::conntrack::{
     CTA_TUPLE_REPLY, HEADER, IPCTNL_MSG_CT_GET, addresses, kind,
 };
 use crate::linux::netlink::nfnetlink;
-use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, be32};
+use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, be32, be64};
 use crate::linux::nftables::command::{feed, removing, replacing};
 use crate::linux::system::sysctl;
 
@@ -137,16 +137,8 @@ impl WeftNetns {
     /// # Errors
     /// The netlink sockets can't be opened.
     pub fn accounts(&self) -> Result<ConnectionCounters> {
-        let open = || -> io::Result<ConnectionCounters> {
-            let events = RawSocket::subscribe(SockProtocol::NetlinkNetFilter, ENDED)?;
-            setsockopt(&events, sockopt::RcvBufForce, &BUFFER)?;
-            Ok(ConnectionCounters {
-                requests: RawSocket::open(SockProtocol::NetlinkNetFilter)?,
-                events,
-                timeouts: Timeouts::read()?,
-            })
-        };
-        self.run(open)?.doing(|| "follow connections".into())
+        self.run(ConnectionCounters::open)?
+            .doing(|| "follow connections".into())
     }
 }
 
@@ -163,7 +155,8 @@ fn switch(value: &str) -> Result<()> {
 /// connections within a network from tracking (`notrack`), but this has no effect on packets that
 /// already have a conntrack zone. So this chain assigns the default zone before.
 fn tracking(plan: &AddressPlan) -> String {
-    let (range, range6) = (plan.range, plan.range6());
+    let range = plan.range;
+    let range6 = plan.range6();
     format!(
         "chain track {{
   type filter hook prerouting priority -320; policy accept;
@@ -174,6 +167,17 @@ fn tracking(plan: &AddressPlan) -> String {
 }
 
 impl ConnectionCounters {
+    /// Opens the sockets in the calling thread's namespace.
+    fn open() -> io::Result<Self> {
+        let events = RawSocket::subscribe(SockProtocol::NetlinkNetFilter, ENDED)?;
+        setsockopt(&events, sockopt::RcvBufForce, &BUFFER)?;
+        Ok(Self {
+            requests: RawSocket::open(SockProtocol::NetlinkNetFilter)?,
+            events,
+            timeouts: Timeouts::read()?,
+        })
+    }
+
     /// Passes all connections to `take`.
     ///
     /// # Errors
@@ -183,10 +187,12 @@ impl ConnectionCounters {
         let all = self
             .requests
             .request(kind(IPCTNL_MSG_CT_GET), DUMP, &[0; HEADER])?;
-        let counted = all.iter();
-        counted
-            .filter_map(|message| read(&message.body, now, &self.timeouts))
-            .for_each(&mut take);
+
+        for message in &all {
+            if let Some(connection) = read(&message.body, now, &self.timeouts) {
+                take(connection);
+            }
+        }
         Ok(())
     }
 
@@ -196,22 +202,18 @@ impl ConnectionCounters {
     /// # Errors
     /// The kernel's notifications can't be read.
     pub fn ended(&self, mut take: impl FnMut(CountedConnection)) -> io::Result<bool> {
-        match self.events.notifications()? {
-            Notifications::Overflow => Ok(false),
-            Notifications::Messages(messages) => {
-                let now = now();
-                let ended = messages.iter();
-                ended
-                    .filter_map(|message| read(&message.body, now, &self.timeouts))
-                    .for_each(|counted| {
-                        take(CountedConnection {
-                            is_over: true,
-                            ..counted
-                        })
-                    });
-                Ok(true)
+        let Notifications::Messages(messages) = self.events.notifications()? else {
+            return Ok(false);
+        };
+
+        let now = now();
+        for message in &messages {
+            if let Some(mut connection) = read(&message.body, now, &self.timeouts) {
+                connection.is_over = true;
+                take(connection);
             }
         }
+        Ok(true)
     }
 }
 
@@ -234,20 +236,16 @@ struct Timeouts {
 impl Timeouts {
     /// Reads the values of the calling thread's namespace.
     fn read() -> io::Result<Self> {
-        let of = |switch: &str| -> io::Result<Duration> {
-            let value = sysctl::read(&format!("net/netfilter/nf_conntrack_{switch}"))?;
-            let seconds = value.and_then(|text| text.parse().ok());
-            Ok(Duration::from_secs(seconds.unwrap_or_default()))
-        };
         let mut tcp = [Duration::ZERO; TCP_STATES.len()];
-        for (state, switch) in TCP_STATES.iter().enumerate().skip(1) {
-            tcp[state] = of(switch)?;
+        for (state, name) in TCP_STATES.iter().enumerate().skip(1) {
+            tcp[state] = read_timeout(name)?;
         }
+
         Ok(Self {
             tcp,
-            udp: of("udp_timeout")?,
-            udp_stream: of("udp_timeout_stream")?,
-            others: of("icmp_timeout")?,
+            udp: read_timeout("udp_timeout")?,
+            udp_stream: read_timeout("udp_timeout_stream")?,
+            others: read_timeout("icmp_timeout")?,
         })
     }
 
@@ -265,13 +263,17 @@ impl Timeouts {
     }
 }
 
+fn read_timeout(name: &str) -> io::Result<Duration> {
+    let value = sysctl::read(&format!("net/netfilter/nf_conntrack_{name}"))?;
+    let seconds = value.and_then(|text| text.parse().ok());
+    Ok(Duration::from_secs(seconds.unwrap_or_default()))
+}
+
 /// Parses a connection. Returns `None` if the kernel has not counted it from its beginning.
 fn read(body: &[u8], now: Duration, timeouts: &Timeouts) -> Option<CountedConnection> {
     let all = body.get(HEADER..)?;
-    let (original, reply) = (
-        attribute(all, CTA_TUPLE_ORIG)?,
-        attribute(all, CTA_TUPLE_REPLY)?,
-    );
+    let original = attribute(all, CTA_TUPLE_ORIG)?;
+    let reply = attribute(all, CTA_TUPLE_REPLY)?;
     let transport = attribute(original, CTA_TUPLE_PROTO)?;
     let proto = *attribute(transport, CTA_PROTO_NUM)?.first()?;
     let [from, to] = addresses(original)[..] else {
@@ -280,10 +282,11 @@ fn read(body: &[u8], now: Duration, timeouts: &Timeouts) -> Option<CountedConnec
     let [translated_to, _] = addresses(reply)[..] else {
         return None;
     };
+
     let times = attribute(all, CTA_TIMESTAMP)?;
-    let time = |which| Some(Duration::from_nanos(be64(attribute(times, which)?)?));
-    let began = time(CTA_TIMESTAMP_START)?;
-    let ended = time(CTA_TIMESTAMP_STOP);
+    let began = timestamp(times, CTA_TIMESTAMP_START)?;
+    let ended = timestamp(times, CTA_TIMESTAMP_STOP);
+
     let state = attribute(all, CTA_PROTOINFO)
         .and_then(|info| attribute(info, CTA_PROTOINFO_TCP))
         .and_then(|tcp| attribute(tcp, CTA_PROTOINFO_TCP_STATE)?.first().copied())
@@ -294,12 +297,13 @@ fn read(body: &[u8], now: Duration, timeouts: &Timeouts) -> Option<CountedConnec
         .with(proto, state, is_assured)
         .saturating_sub(Duration::from_secs(left.into()));
     let until = ended.unwrap_or(now);
+
     Some(CountedConnection {
         id: be32(attribute(all, CTA_ID)?)?,
         proto,
         from: SocketAddr::new(from, port(transport, CTA_PROTO_SRC_PORT)),
         to: SocketAddr::new(to, port_or_type(transport)),
-        translated_to: SocketAddr::new(translated_to, led_to_port(reply, transport)),
+        translated_to: SocketAddr::new(translated_to, translated_port(reply, transport)),
         sent: volume(attribute(all, CTA_COUNTERS_ORIG)?)?,
         received: volume(attribute(all, CTA_COUNTERS_REPLY)?)?,
         began,
@@ -315,16 +319,16 @@ fn port(transport: &[u8], which: u16) -> u16 {
 }
 
 fn port_or_type(transport: &[u8]) -> u16 {
-    let of = |kind| Some(u16::from(*attribute(transport, kind)?.first()?));
+    let byte = |kind| Some(u16::from(*attribute(transport, kind)?.first()?));
     [CTA_PROTO_ICMP_TYPE, CTA_PROTO_ICMPV6_TYPE]
         .into_iter()
         // The attribute for the code has the next number.
-        .find_map(|kind| Some(of(kind)? << 8 | of(kind + 1)?))
+        .find_map(|kind| Some(byte(kind)? << 8 | byte(kind + 1)?))
         .unwrap_or_else(|| port(transport, CTA_PROTO_DST_PORT))
 }
 
 /// Returns the source port of the replies. For ICMP, this is the type and code of the request.
-fn led_to_port(reply: &[u8], transport: &[u8]) -> u16 {
+fn translated_port(reply: &[u8], transport: &[u8]) -> u16 {
     let answers =
         attribute(reply, CTA_TUPLE_PROTO).filter(|t| attribute(t, CTA_PROTO_SRC_PORT).is_some());
     answers.map_or_else(|| port_or_type(transport), |t| port(t, CTA_PROTO_SRC_PORT))
@@ -337,6 +341,6 @@ fn volume(counters: &[u8]) -> Option<Volume> {
     })
 }
 
-fn be64(value: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(value.try_into().ok()?))
+fn timestamp(times: &[u8], which: u16) -> Option<Duration> {
+    be64(attribute(times, which)?).map(Duration::from_nanos)
 }

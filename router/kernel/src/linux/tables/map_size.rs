@@ -13,10 +13,12 @@ const MIN_SIZE: usize = 350_000;
 pub(crate) struct MapSizes<const N: usize>([Option<u32>; N]);
 
 impl<const N: usize> MapSizes<N> {
-    /// Chooses sizes for maps with these numbers of elements, with size for as many again.
+    /// Chooses sizes for maps with these numbers of elements, with room for as many again.
     pub(crate) fn for_elements(counts: [usize; N]) -> Self {
-        let size = |count: usize| u32::try_from((count * 2).max(MIN_SIZE)).unwrap_or(u32::MAX);
-        Self(counts.map(|count| (count > MAX_UNSIZED).then(|| size(count))))
+        Self(counts.map(|count| {
+            let size = u32::try_from((count * 2).max(MIN_SIZE)).unwrap_or(u32::MAX);
+            (count > MAX_UNSIZED).then_some(size)
+        }))
     }
 
     /// Whether these numbers of elements fit without slow growth.

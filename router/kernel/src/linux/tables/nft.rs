@@ -45,6 +45,7 @@ pub fn apply(place: Where<'_>, wanted: &Table) -> Result<()> {
     let mut commands = split_table::reopening();
     commands += &replacing(&format!("inet {NFT_TABLE}"), wanted);
     table::shrink_new(&Table::default(), wanted, &mut commands);
+
     let closed = match place {
         Where::Host(_) => split_table::closed_host,
         Where::Netns(_) => split_table::closed_netns,
@@ -79,12 +80,11 @@ pub fn vxlan_available() -> io::Result<()> {
 pub fn guards_vxlan(host: &Host) -> Result<bool> {
     // While the table is being replaced, the list may lack rules that exist before and after. So a
     // second attempt decides.
-    host.run(|| Ok(vxlan_chains_stand()? || vxlan_chains_stand()?))?
-        .map_err(|error: io::Error| error)
+    host.run(|| io::Result::Ok(has_vxlan_chains()? || has_vxlan_chains()?))?
         .doing(|| "read the filter for VXLAN".into())
 }
 
-fn vxlan_chains_stand() -> io::Result<bool> {
+fn has_vxlan_chains() -> io::Result<bool> {
     for (chain, count) in vxlan::HOST_CHAINS {
         let rules = nfnetlink::handles(TableFamily::Inet, NFT_TABLE, Some(chain))?;
         if rules.len() != count {
@@ -107,11 +107,12 @@ pub fn vxlan_received(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], u64>> {
         }
     })?;
     let counted = counted.doing(|| "read the packet counters for VXLAN".into())?;
+
     let fast = netns.fast_traffic();
-    let by_mac = counted.into_iter().filter_map(|(key, packets)| {
+    let by_mac = counted.into_iter().filter_map(|(key, slow)| {
         let mac: [u8; 6] = *key.first_chunk()?;
         let fast = fast.get(&mac).map_or(0, |fast| fast.rx_packets);
-        Some((mac, packets.packets + fast))
+        Some((mac, slow.packets + fast))
     });
     Ok(by_mac.collect())
 }
@@ -129,32 +130,36 @@ pub fn count_vxlan(
 
 /// Returns the traffic counted since [`count_vxlan`]. Empty if it was not called.
 pub fn vxlan_traffic(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], CarrierTraffic>> {
-    let read = |set| nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, set);
-    let counted = netns.run(|| Ok((read(vxlan::SENT)?, read(vxlan::RECEIVED)?)))?;
-    let (sent, received) = counted
-        .map_err(|error: io::Error| error)
-        .doing(|| "read the traffic counters for VXLAN".into())?;
+    let counted = netns.run(|| -> io::Result<_> {
+        let sent = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::SENT)?;
+        let received = nfnetlink::counted(TableFamily::Netdev, NFT_TABLE, vxlan::RECEIVED)?;
+        Ok((sent, received))
+    })?;
+    let (sent, received) = counted.doing(|| "read the traffic counters for VXLAN".into())?;
+
     let mut traffic: BTreeMap<[u8; 6], CarrierTraffic> = BTreeMap::new();
     for (key, Counted { packets, bytes }) in sent {
         if let Some(mac) = key.first_chunk() {
-            let of = traffic.entry(*mac).or_default();
-            of.tx_packets = packets;
-            of.tx_bytes = bytes.saturating_sub(packets * ETHERNET);
+            let peer = traffic.entry(*mac).or_default();
+            peer.tx_packets = packets;
+            peer.tx_bytes = bytes.saturating_sub(packets * ETHERNET);
         }
     }
     for (key, Counted { packets, bytes }) in received {
         if let Some(mac) = key.first_chunk() {
-            let of = traffic.entry(*mac).or_default();
-            (of.rx_packets, of.rx_bytes) = (packets, bytes);
+            let peer = traffic.entry(*mac).or_default();
+            peer.rx_packets = packets;
+            peer.rx_bytes = bytes;
         }
     }
+
     // Packets on the fast path use the same device but bypass the nftables hooks.
     for (mac, fast) in netns.fast_traffic() {
-        let of = traffic.entry(mac).or_default();
-        of.rx_packets += fast.rx_packets;
-        of.rx_bytes += fast.rx_bytes;
-        of.tx_packets += fast.tx_packets;
-        of.tx_bytes += fast.tx_bytes;
+        let peer = traffic.entry(mac).or_default();
+        peer.rx_packets += fast.rx_packets;
+        peer.rx_bytes += fast.rx_bytes;
+        peer.tx_packets += fast.tx_packets;
+        peer.tx_bytes += fast.tx_bytes;
     }
     Ok(traffic)
 }
@@ -162,13 +167,24 @@ pub fn vxlan_traffic(netns: &WeftNetns) -> Result<BTreeMap<[u8; 6], CarrierTraff
 /// Returns the containers that recently exceeded the limit of connections, with the number of
 /// packets dropped since.
 pub fn over_connection_limit(netns: &WeftNetns) -> Result<Vec<(IpAddr, u64)>> {
-    let read = |set: &&str| nfnetlink::counted(TableFamily::Inet, NFT_TABLE, set);
-    let counted = netns.run(|| CROWDED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
+    let counted = netns.run(|| read_sets(&CROWDED, nfnetlink::counted))?;
     let counted = counted.doing(|| "read which containers have too many connections".into())?;
-    let all = counted.into_iter().flatten();
-    Ok(all
+    Ok(counted
+        .into_iter()
         .filter_map(|(key, counted)| Some((ip_address(&key)?, counted.packets)))
         .collect())
+}
+
+/// Returns the elements of several sets of `inet weft` in the calling thread's namespace.
+pub(super) fn read_sets<T>(
+    sets: &[impl AsRef<str>],
+    read: fn(TableFamily, &str, &str) -> io::Result<Vec<T>>,
+) -> io::Result<Vec<T>> {
+    let mut elements = Vec::new();
+    for set in sets {
+        elements.extend(read(TableFamily::Inet, NFT_TABLE, set.as_ref())?);
+    }
+    Ok(elements)
 }
 
 /// Deletes the table. Succeeds if it no longer exists.

@@ -1,7 +1,6 @@
 //! Reads sets of the policy's rules ([`crate::filter`]).
 
 use std::collections::BTreeSet;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_model::Proto;
@@ -12,9 +11,10 @@ use crate::error::{Doing, Result};
 use crate::filter::outside::REQUESTED;
 use crate::filter::{UNMATCHED, name_set};
 use crate::linux::namespace::weft_netns::WeftNetns;
-use crate::linux::netlink::nfnetlink::{self, TableFamily};
+use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::raw::{ip_address, protocol};
 use crate::linux::nftables::command::feed;
+use crate::linux::tables::nft::read_sets;
 
 /// Client, server and port of connections that no rule allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,14 +26,13 @@ pub struct UnmatchedFlow {
 }
 
 impl WeftNetns {
-    /// Returns these connections of this host's containers, with the number of their first packets.
-    /// The numbers restart when the table is replaced.
+    /// Returns the unmatched flows of this host's containers, with the number of their first
+    /// packets. The numbers restart when the table is replaced.
     pub fn unmatched(&self) -> Result<Vec<(UnmatchedFlow, u64)>> {
-        let read = |set: &&str| nfnetlink::counted(TableFamily::Inet, NFT_TABLE, set);
-        let counted = self.run(|| UNMATCHED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
+        let counted = self.run(|| read_sets(&UNMATCHED, nfnetlink::counted))?;
         let counted = counted.doing(|| "read which connections no policy rule allows".into())?;
-        let all = counted.into_iter().flatten();
-        Ok(all
+        Ok(counted
+            .into_iter()
             .filter_map(|(key, counted)| Some((parse(&key)?, counted.packets)))
             .collect())
     }
@@ -62,32 +61,29 @@ impl WeftNetns {
     /// Returns the cluster addresses and TCP ports of recent connections to this host's outside
     /// targets.
     pub fn requested_ports(&self) -> Result<Vec<SocketAddr>> {
-        let read = |set: &&str| nfnetlink::keys(TableFamily::Inet, NFT_TABLE, set);
-        let keys = self.run(|| REQUESTED.iter().map(read).collect::<io::Result<Vec<_>>>())?;
+        let keys = self.run(|| read_sets(&REQUESTED, nfnetlink::keys))?;
         let keys = keys.doing(|| "read the ports of outside targets".into())?;
-        let parse = |key: Vec<u8>| {
-            let (ip, [high, low, _, _]) = key.split_last_chunk()?;
-            Some(SocketAddr::new(
-                ip_address(ip)?,
-                u16::from_be_bytes([*high, *low]),
-            ))
-        };
-        Ok(keys.into_iter().flatten().filter_map(parse).collect())
+        Ok(keys.iter().filter_map(|key| socket_address(key)).collect())
     }
 
     /// Returns the addresses to which containers may connect by this name outside of the cluster.
     /// An earlier daemon left them.
     pub fn addresses_of(&self, name: &Domain) -> Result<BTreeSet<IpAddr>> {
         let sets = [4, 6].map(|version| format!("{}{version}", name_set(name)));
-        let read = |set: &String| nfnetlink::keys(TableFamily::Inet, NFT_TABLE, set);
-        let keys = self.run(|| sets.iter().map(read).collect::<io::Result<Vec<_>>>())?;
+        let keys = self.run(|| read_sets(&sets, nfnetlink::keys))?;
         let keys = keys.doing(|| format!("read the addresses of {name}"))?;
         Ok(keys
             .into_iter()
-            .flatten()
             .filter_map(|key| ip_address(&key))
             .collect())
     }
+}
+
+/// Parses a key that consists of an address and a port, which is padded to four bytes.
+fn socket_address(key: &[u8]) -> Option<SocketAddr> {
+    let (ip, [high, low, _, _]) = key.split_last_chunk()?;
+    let port = u16::from_be_bytes([*high, *low]);
+    Some(SocketAddr::new(ip_address(ip)?, port))
 }
 
 /// Parses the concatenated key. Each part is padded to a multiple of four bytes.

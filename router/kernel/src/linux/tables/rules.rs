@@ -6,7 +6,7 @@ use std::io;
 use weft_model::layout::NFT_TABLE;
 use weft_model::nftables::Table;
 
-use crate::error::{Doing, KernelError, Result};
+use crate::error::{Doing, Result};
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
 use crate::linux::tables::nft::{Where, apply, feed};
 use crate::table;
@@ -52,15 +52,27 @@ impl Rules {
             .as_ref()
             .is_none_or(|last| last.is_intact(place, generation));
         self.was_changed = !is_intact;
-        let mut last = last.filter(|_| is_intact);
-        if let Some(last) = last.take_if(|last| last.parts.iter().eq(parts.iter().copied())) {
-            self.last = Some(Applied { generation, ..last });
-            return Ok(());
-        }
+
+        let old_parts = match last {
+            Some(last) if is_intact => {
+                if last.parts.iter().eq(parts.iter().copied()) {
+                    self.last = Some(Applied { generation, ..last });
+                    return Ok(());
+                }
+                Some(last.parts)
+            }
+            _ => None,
+        };
+
         let wanted = Table::merged(parts.iter().copied());
-        if !last.map_or(Ok(false), |last| change(place, last.parts, &wanted))? {
+        let is_updated = match old_parts {
+            Some(old_parts) => change(place, old_parts, &wanted)?,
+            None => false,
+        };
+        if !is_updated {
             apply(place, &wanted)?;
         }
+
         let generation = self::generation(place)?;
         let sets = wanted
             .sets
@@ -83,11 +95,10 @@ impl Rules {
 
     /// Whether the table is as last applied. False after the ruleset was flushed, for example.
     pub fn is_intact(&self, place: Where<'_>) -> bool {
-        let is_intact =
-            |last: &Applied| Ok::<_, KernelError>(last.is_intact(place, generation(place)?));
-        self.last
-            .as_ref()
-            .is_some_and(|last| is_intact(last).unwrap_or(false))
+        let Some(last) = &self.last else {
+            return false;
+        };
+        generation(place).is_ok_and(|generation| last.is_intact(place, generation))
     }
 }
 
@@ -98,23 +109,26 @@ impl Applied {
         if self.fingerprint.handles.is_empty() {
             return false;
         }
+
         // The table is only read if something has changed since. With a thousand services, reading
         // takes tens of milliseconds.
         if generation == self.generation {
             return true;
         }
+
         // During a change by others, the list may lack rules that exist before and after. So a
         // second attempt decides.
+        self.matches_kernel(place) || self.matches_kernel(place)
+    }
+
+    fn matches_kernel(&self, place: Where<'_>) -> bool {
         let sets: Vec<&str> = self
             .fingerprint
             .sets
             .iter()
             .map(|(name, _)| &**name)
             .collect();
-        let matches = || {
-            Fingerprint::take(place, &sets).is_ok_and(|fingerprint| fingerprint == self.fingerprint)
-        };
-        matches() || matches()
+        Fingerprint::take(place, &sets).is_ok_and(|fingerprint| fingerprint == self.fingerprint)
     }
 }
 
@@ -127,18 +141,19 @@ fn generation(place: Where<'_>) -> Result<u32> {
 impl Fingerprint {
     /// Reads the rules' handles and the elements of these sets.
     fn take(place: Where<'_>, sets: &[&str]) -> Result<Self> {
-        let read = || -> io::Result<Self> {
-            let handles = nfnetlink::handles(TableFamily::Inet, NFT_TABLE, None)?;
-            let sets = sets.iter().map(|name| {
-                let elements = nfnetlink::elements(TableFamily::Inet, NFT_TABLE, name)?;
-                Ok(((*name).to_owned(), hash(elements)))
-            });
-            let sets = sets.collect::<io::Result<_>>()?;
-            Ok(Self { handles, sets })
-        };
         place
-            .run(read)?
+            .run(|| Self::read(sets))?
             .doing(|| "read the nft table inet weft".into())
+    }
+
+    fn read(sets: &[&str]) -> io::Result<Self> {
+        let handles = nfnetlink::handles(TableFamily::Inet, NFT_TABLE, None)?;
+        let sets = sets.iter().map(|name| {
+            let elements = nfnetlink::elements(TableFamily::Inet, NFT_TABLE, name)?;
+            Ok(((*name).to_owned(), hash(elements)))
+        });
+        let sets = sets.collect::<io::Result<_>>()?;
+        Ok(Self { handles, sets })
     }
 }
 
@@ -154,7 +169,10 @@ fn hash(mut elements: Vec<Vec<u8>>) -> u64 {
 /// because a set has changed.
 fn change(place: Where<'_>, parts: Vec<Table>, wanted: &Table) -> Result<bool> {
     let mut old = Table::default();
-    parts.into_iter().for_each(|part| old.add(part));
+    for part in parts {
+        old.add(part);
+    }
+
     let Some(commands) = table::commands(&old, wanted) else {
         return Ok(false);
     };

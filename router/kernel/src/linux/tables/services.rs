@@ -10,14 +10,15 @@
 //! |---|---|---|
 //! | `fronts` | virtual IP, protocol, port | verdict: the chain for the service's number of slots |
 //! | `slots` | the same and a slot number | address and port of the backend |
-//! | `own` | address of this host, protocol, published port | verdict: the chain that looks up `own_fronts` |
+//! | `own` | this host's address, protocol, published port | verdict: the chain `own_of_N` |
 //! | `own_fronts` | the same | virtual IP, protocol, port |
 //!
-//! | chain | purpose |
-//! |---|---|
-//! | `services` (prerouting, dstnat + 10) | looks up the chain for a connection. Runs after `lb_nat`, which handles all other services |
-//! | `of_N` | hashes the client's address and port to one of N slots, and translates the destination |
-//! | `own_of_N` | the same for published ports |
+//! The table has these chains:
+//!
+//! * `services` (prerouting, dstnat + 10) looks up the chain for a connection. It runs after
+//!   `lb_nat`, which handles all other services.
+//! * `of_N` hashes the client's address and port to one of N slots, and translates the destination.
+//! * `own_of_N` does the same for published ports.
 
 mod change;
 
@@ -95,9 +96,10 @@ struct Map {
 }
 
 impl Map {
-    /// Returns name and ID. Rules of the same transaction refer to the map by both.
-    fn called(&self) -> (&'static str, u32) {
-        (self.name, self.id)
+    /// Builds the expression that looks up the registers from `key` on, and stores the value from
+    /// register `to` on.
+    fn look_up(&self, key: u32, to: u32) -> Vec<u8> {
+        look_up(self.name, self.id, key, to)
     }
 }
 
@@ -129,6 +131,8 @@ const OWN_FRONTS: Map = Map {
     key_length: 24,
     data: &[MARK, IPV4, PROTOCOL, SERVICE],
 };
+/// All maps, in the order of their IDs.
+const MAPS: [Map; 4] = [FRONTS, SLOTS, OWN, OWN_FRONTS];
 
 /// Port of the backends, and the backend of each slot. There is at least one slot.
 pub type Slots = (u16, Arc<[Ipv4Addr]>);
@@ -176,8 +180,26 @@ impl ServiceMap {
     /// Returns the number of elements of each map.
     fn counts(&self) -> [usize; 4] {
         let slots = self.fronts.values().map(|(_, slots)| slots.len());
-        let [fronts, own] = [self.fronts.len(), self.published.len()];
-        [fronts, slots.sum(), own, own]
+        let own = self.published.len();
+        [self.fronts.len(), slots.sum(), own, own]
+    }
+
+    /// Whether both need the same rules, so that only elements differ.
+    fn has_same_rules(&self, other: &Self) -> bool {
+        self.plan == other.plan
+            && self.ipv6 == other.ipv6
+            && self.seed == other.seed
+            && self.asks_vip == other.asks_vip
+            && self.asks_host == other.asks_host
+    }
+
+    /// Returns netfilter's numbers of the IP versions that services have.
+    fn families(&self) -> &'static [u8] {
+        if self.ipv6 {
+            &[NFPROTO_IPV4, NFPROTO_IPV6]
+        } else {
+            &[NFPROTO_IPV4]
+        }
     }
 }
 
@@ -197,6 +219,7 @@ impl ServiceTable {
             Where::Netns(netns) => Some(&netns.subscription),
             Where::Host(_) => None,
         };
+
         let done = place.run(|| -> io::Result<(Applied, bool)> {
             let generation = nfnetlink::generation()?;
             let last = match last {
@@ -204,11 +227,10 @@ impl ServiceTable {
                 _ => None,
             };
             let was_intact = last.is_some();
-            Ok((
-                apply(last, generation, service_map, subscription)?,
-                was_intact,
-            ))
+            let applied = apply(last, generation, service_map, subscription)?;
+            Ok((applied, was_intact))
         })?;
+
         let (applied, was_intact) = done.doing(|| "update the table of services".into())?;
         self.was_changed = was_applied && !was_intact;
         self.last = Some(applied);
@@ -237,14 +259,17 @@ impl Applied {
         if handles()? != self.rules {
             return Ok(false);
         }
-        let keys = |map: &Map| nfnetlink::keys(TableFamily::Inet, TABLE, map.name);
+
         let fronts = self.service_map.fronts.keys().map(|front| key(*front));
         let own = self.service_map.published.keys().map(own_key);
-        let same = |found: Vec<Vec<u8>>, wanted: BTreeSet<Vec<u8>>| {
-            found.len() == wanted.len() && found.iter().all(|key| wanted.contains(key))
-        };
-        Ok(same(keys(&FRONTS)?, fronts.collect()) && same(keys(&OWN)?, own.collect()))
+        Ok(has_keys(&FRONTS, &fronts.collect())? && has_keys(&OWN, &own.collect())?)
     }
+}
+
+/// Whether the kernel's map has exactly these keys.
+fn has_keys(map: &Map, wanted: &BTreeSet<Vec<u8>>) -> io::Result<bool> {
+    let found = nfnetlink::keys(TableFamily::Inet, TABLE, map.name)?;
+    Ok(found.len() == wanted.len() && found.iter().all(|key| wanted.contains(key)))
 }
 
 fn handles() -> io::Result<Vec<u64>> {
@@ -254,33 +279,39 @@ fn handles() -> io::Result<Vec<u64>> {
 /// Updates the table in the calling thread's namespace, starting from `last` if that state is known
 /// to be intact.
 fn apply(
-    mut last: Option<Applied>,
+    last: Option<Applied>,
     generation: u32,
     service_map: &Arc<ServiceMap>,
     subscription: Option<&Subscription>,
 ) -> io::Result<Applied> {
-    // Fast path for the periodic call with an unchanged plan.
-    if let Some(last) = last.take_if(|last| Arc::ptr_eq(&last.service_map, service_map)) {
-        return Ok(Applied { generation, ..last });
-    }
-    let mut last = last.filter(|last| {
-        let rules = |of: &ServiceMap| (of.plan, of.ipv6, of.seed, of.asks_vip, of.asks_host);
-        rules(&last.service_map) == rules(service_map) && last.map_sizes.fits(service_map.counts())
-    });
-    let none = ServiceMap {
+    let last = match last {
+        // Fast path for the periodic call with an unchanged plan.
+        Some(last) if Arc::ptr_eq(&last.service_map, service_map) => {
+            return Ok(Applied { generation, ..last });
+        }
+        other => other.filter(|last| {
+            last.service_map.has_same_rules(service_map)
+                && last.map_sizes.fits(service_map.counts())
+        }),
+    };
+
+    let empty = ServiceMap {
         fronts: BTreeMap::new(),
         published: BTreeMap::new(),
         ..**service_map
     };
-    let old = last.as_ref().map_or(&none, |last| &*last.service_map);
+    let old = last.as_ref().map_or(&empty, |last| &*last.service_map);
     let change = Change::between(old, service_map);
-    if let Some(last) = last.take_if(|_| change.is_empty()) {
+    if change.is_empty()
+        && let Some(last) = last
+    {
         return Ok(Applied {
             service_map: service_map.clone(),
             generation,
             ..last
         });
     }
+
     let mut batch = Batch::new(TableFamily::Inet);
     let (mut slot_counts, map_sizes) = match &last {
         Some(last) => (last.slot_counts.clone(), last.map_sizes),
@@ -290,25 +321,20 @@ fn apply(
             (BTreeSet::new(), map_sizes)
         }
     };
-    let known = slot_counts.len();
+    let mut has_new_chains = false;
     for (_, slots) in service_map.fronts.values() {
-        if slot_counts.insert(slots.len()) {
+        let is_new = slot_counts.insert(slots.len());
+        if is_new {
+            has_new_chains = true;
             new_slot_chains(&mut batch, service_map, slots.len());
         }
     }
-    let paused = subscription.filter(|_| change.len() > QUIET_CHANGE);
-    let paused = paused.and_then(Subscription::pause);
-    let socket = open()?;
-    let max = socket.enlarge_send_buffer(batch.bytes() + change.bytes())?;
-    for part in change.in_parts(max.saturating_sub(batch.bytes())) {
-        part.put(&mut batch);
-        let whole = std::mem::replace(&mut batch, Batch::new(TableFamily::Inet));
-        socket.transact(&whole.finish())?;
-    }
-    drop(paused);
-    let rules = match last.filter(|_| known == slot_counts.len()) {
-        Some(last) => last.rules,
-        None => handles()?,
+
+    send(batch, change, subscription)?;
+
+    let rules = match last {
+        Some(last) if !has_new_chains => last.rules,
+        _ => handles()?,
     };
     Ok(Applied {
         service_map: service_map.clone(),
@@ -317,6 +343,26 @@ fn apply(
         map_sizes,
         generation: nfnetlink::generation()?,
     })
+}
+
+/// Sends `batch` and then the changed elements, in as few transactions as the socket allows.
+fn send(mut batch: Batch, change: Change, subscription: Option<&Subscription>) -> io::Result<()> {
+    let paused = if change.len() > QUIET_CHANGE {
+        subscription.and_then(Subscription::pause)
+    } else {
+        None
+    };
+
+    let socket = open()?;
+    let max = socket.enlarge_send_buffer(batch.bytes() + change.bytes())?;
+    for part in change.in_parts(max.saturating_sub(batch.bytes())) {
+        part.put(&mut batch);
+        socket.transact(&batch.finish())?;
+        batch = Batch::new(TableFamily::Inet);
+    }
+
+    drop(paused);
+    Ok(())
 }
 
 /// Builds a key of `fronts` as it is laid out in registers: each part begins at a 4-byte word.
@@ -348,11 +394,11 @@ fn own_key(at: &PublishedAt) -> Vec<u8> {
 }
 
 /// Returns the name of the chain for a number of slots.
-fn of(slots: usize) -> String {
+fn slot_chain(slots: usize) -> String {
     format!("of_{slots}")
 }
 
-fn own_of(slots: usize) -> String {
+fn own_slot_chain(slots: usize) -> String {
     format!("own_of_{slots}")
 }
 
@@ -363,7 +409,8 @@ fn new_table(batch: &mut Batch, service_map: &ServiceMap, map_sizes: MapSizes<4>
             push(body, 1, &terminated(TABLE));
         });
     }
-    for map in [FRONTS, SLOTS, OWN, OWN_FRONTS] {
+
+    for map in MAPS {
         batch.add(kind(NFT_MSG_NEWSET), CREATE, |body| {
             new_map(body, &map);
             if let Some(max) = map_sizes.size(map.id as usize - 1) {
@@ -371,23 +418,27 @@ fn new_table(batch: &mut Batch, service_map: &ServiceMap, map_sizes: MapSizes<4>
             }
         });
     }
+
     let base = chain("services", "nat", PRE_ROUTING, BEHIND_LB_NAT);
     new_chain(batch, TABLE, base);
-    let families = &[NFPROTO_IPV4, NFPROTO_IPV6][..if service_map.ipv6 { 2 } else { 1 }];
-    for rule in families
-        .iter()
-        .flat_map(|family| entries(service_map, *family))
-    {
-        new_rule(batch, TABLE, "services", &rule);
+    for family in service_map.families() {
+        for rule in entries(service_map, *family) {
+            new_rule(batch, TABLE, "services", &rule);
+        }
     }
 }
 
+/// Returns nft(8)'s number for a concatenation of types.
+fn shown_as(types: &[u32]) -> u32 {
+    types.iter().fold(0, |all, one| all << 6 | one)
+}
+
 fn new_map(body: &mut Vec<u8>, map: &Map) {
-    let shown_as = |types: &[u32]| types.iter().fold(0, |all, one| all << 6 | one);
     let (data, length) = match map.data {
         [] => (NFT_DATA_VERDICT, 0),
         some => (shown_as(some), 4 * some.len() as u32),
     };
+
     push(body, 1, &terminated(TABLE));
     push(body, 2, &terminated(map.name));
     let words = [
@@ -407,10 +458,7 @@ fn new_map(body: &mut Vec<u8>, map: &Map) {
 fn entries(service_map: &ServiceMap, family: u8) -> [Vec<u8>; 2] {
     let is_v4 = family == NFPROTO_IPV4;
     let is_family = is_meta(META_NFPROTO, &[family]);
-    let port = |at: u32| {
-        let port = payload(TRANSPORT_HEADER, 2, 2, at + 1);
-        [meta_to(META_L4PROTO, at), port].concat()
-    };
+
     // All virtual IPv6 addresses share a prefix, and the name server has it, too.
     let vips = if is_v4 {
         Vec::new()
@@ -423,17 +471,24 @@ fn entries(service_map: &ServiceMap, family: u8) -> [Vec<u8>; 2] {
         is_family.clone(),
         vips,
         payload(NETWORK_HEADER, if is_v4 { 16 } else { 36 }, 4, KEY),
-        port(KEY + 1),
-        look_up(FRONTS.called(), KEY, 0),
+        protocol_and_port(KEY + 1),
+        FRONTS.look_up(KEY, 0),
     ];
+
     let to_host = [
         is_marked(service_map.asks_host),
         is_family,
         own_address(is_v4),
-        port(OWN_KEY + 4),
-        look_up(OWN.called(), OWN_KEY, 0),
+        protocol_and_port(OWN_KEY + 4),
+        OWN.look_up(OWN_KEY, 0),
     ];
     [to_vip.concat(), to_host.concat()]
+}
+
+/// Loads the protocol into register `to`, and the destination port into the next one.
+fn protocol_and_port(to: u32) -> Vec<u8> {
+    let port = payload(TRANSPORT_HEADER, 2, 2, to + 1);
+    [meta_to(META_L4PROTO, to), port].concat()
 }
 
 /// Loads the destination address as an IPv6 address.
@@ -449,25 +504,25 @@ fn own_address(is_v4: bool) -> Vec<u8> {
 
 /// Creates the chains for services with this number of slots.
 fn new_slot_chains(batch: &mut Batch, service_map: &ServiceMap, slots: usize) {
-    for chain in [of(slots), own_of(slots)] {
+    for chain in [slot_chain(slots), own_slot_chain(slots)] {
         new_chain_without_hook(batch, TABLE, &chain);
     }
-    let families = &[true, false][..if service_map.ipv6 { 2 } else { 1 }];
-    for is_v4 in families {
-        let front = payload(NETWORK_HEADER, if *is_v4 { 16 } else { 36 }, 4, KEY);
-        let port = payload(TRANSPORT_HEADER, 2, 2, KEY + 2);
-        let front = [front, meta_to(META_L4PROTO, KEY + 1), port].concat();
-        let rule = translation(service_map, *is_v4, slots, &front);
-        new_rule(batch, TABLE, &of(slots), &rule);
+
+    for family in service_map.families() {
+        let is_v4 = *family == NFPROTO_IPV4;
+        let vip = payload(NETWORK_HEADER, if is_v4 { 16 } else { 36 }, 4, KEY);
+        let front = [vip, protocol_and_port(KEY + 1)].concat();
+        let rule = translation(service_map, is_v4, slots, &front);
+        new_rule(batch, TABLE, &slot_chain(slots), &rule);
+
         let own = [
             filled_by_maps(&[KEY, KEY + 1, KEY + 2]),
-            own_address(*is_v4),
-            meta_to(META_L4PROTO, OWN_KEY + 4),
-            payload(TRANSPORT_HEADER, 2, 2, OWN_KEY + 5),
-            look_up(OWN_FRONTS.called(), OWN_KEY, BEFORE_KEY),
+            own_address(is_v4),
+            protocol_and_port(OWN_KEY + 4),
+            OWN_FRONTS.look_up(OWN_KEY, BEFORE_KEY),
         ];
-        let rule = translation(service_map, *is_v4, slots, &own.concat());
-        new_rule(batch, TABLE, &own_of(slots), &rule);
+        let rule = translation(service_map, is_v4, slots, &own.concat());
+        new_rule(batch, TABLE, &own_slot_chain(slots), &rule);
     }
 }
 
@@ -497,6 +552,7 @@ fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]
     let first = service_map.plan.v6(Ipv4Addr::UNSPECIFIED).octets();
     let address = if is_v4 { BACKEND4 } else { BACKEND6 };
     let dnat = numbers(&[(1, 1), (2, family.into()), (3, address), (5, BACKEND_PORT)]);
+
     [
         is_meta(META_NFPROTO, &[family]),
         front.to_vec(),
@@ -506,7 +562,7 @@ fn translation(service_map: &ServiceMap, is_v4: bool, slots: usize, front: &[u8]
         shifted(KEY + 3, SHIFT),
         load_to(&first[..4], BACKEND6),
         filled_by_maps(&[BACKEND4, BACKEND_PORT]),
-        look_up(SLOTS.called(), KEY, BACKEND6 + 1),
+        SLOTS.look_up(KEY, BACKEND6 + 1),
         expression("nat", &dnat),
     ]
     .concat()

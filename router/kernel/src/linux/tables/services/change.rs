@@ -2,13 +2,14 @@
 //! process may send.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use weft_model::objects::ServiceKey;
 use weft_model::sorted_diff::differing;
 
 use super::{
-    FRONTS, Map, OWN, OWN_FRONTS, SLOTS, ServiceMap, Slots, TABLE, key, of, own_key, own_of,
-    slot_key,
+    FRONTS, MAPS, Map, OWN, OWN_FRONTS, SLOTS, ServiceMap, Slots, TABLE, key, own_key,
+    own_slot_chain, slot_chain, slot_key,
 };
 use crate::linux::netlink::nfnetlink::{Batch, kind};
 use crate::linux::netlink::raw::{CREATE, push, terminated};
@@ -63,6 +64,7 @@ impl Change {
                 parts.push(Elements::default());
                 filled = 0;
             }
+
             filled += more;
             if let Some(part) = parts.last_mut() {
                 part.append(elements);
@@ -84,8 +86,9 @@ impl Change {
                 (Some((front, (_, slots))), None) => {
                     let elements = self.0.entry(*front).or_default();
                     elements.remove(&FRONTS, &key(*front));
-                    let slots = 0..slots.len();
-                    slots.for_each(|slot| elements.remove(&SLOTS, &slot_key(*front, slot)));
+                    for slot in 0..slots.len() {
+                        elements.remove(&SLOTS, &slot_key(*front, slot));
+                    }
                 }
                 (None, None) => {}
             }
@@ -93,13 +96,9 @@ impl Change {
     }
 
     fn published(&mut self, old: &ServiceMap, new: &ServiceMap) {
-        let chain = |service_map: &ServiceMap, front| {
-            let slots = service_map.fronts.get(front);
-            slots.map(|(_, slots)| own_of(slots.len()))
-        };
         for (place, front) in &old.published {
             let stays = new.published.get(place) == Some(front);
-            if !stays || chain(old, front) != chain(new, front) {
+            if !stays || published_chain(old, front) != published_chain(new, front) {
                 // If another service takes over the published port, both changes belong together.
                 let elements = self.0.entry(*new.published.get(place).unwrap_or(front));
                 let elements = elements.or_default();
@@ -107,10 +106,11 @@ impl Change {
                 elements.remove(&OWN_FRONTS, &own_key(place));
             }
         }
+
         for (place, front) in &new.published {
-            let stood = old.published.get(place) == Some(front);
-            if let Some(to) = chain(new, front)
-                && !(stood && chain(old, front).as_ref() == Some(&to))
+            let existed = old.published.get(place) == Some(front);
+            if let Some(to) = published_chain(new, front)
+                && !(existed && published_chain(old, front).as_ref() == Some(&to))
             {
                 let elements = self.0.entry(*front).or_default();
                 elements.add(&OWN, &own_key(place), &goto(&to));
@@ -119,6 +119,18 @@ impl Change {
             }
         }
     }
+}
+
+/// Returns the chain for the published ports of a service.
+fn published_chain(service_map: &ServiceMap, front: &ServiceKey) -> Option<String> {
+    let (_, slots) = service_map.fronts.get(front)?;
+    Some(own_slot_chain(slots.len()))
+}
+
+/// Returns the address and port of a slot's backend.
+fn backend_at(slots: &Slots, slot: usize) -> Option<(Ipv4Addr, u16)> {
+    let (port, backends) = slots;
+    Some((*backends.get(slot)?, *port))
 }
 
 impl Elements {
@@ -131,9 +143,9 @@ impl Elements {
     }
 
     fn append(&mut self, other: Self) {
-        let (gone, new) = (other.gone.into_iter(), other.new.into_iter());
+        let others = other.gone.into_iter().chain(other.new);
         let own = self.gone.iter_mut().chain(&mut self.new);
-        for (own, mut more) in own.zip(gone.chain(new)) {
+        for (own, mut more) in own.zip(others) {
             own.append(&mut more);
         }
     }
@@ -156,25 +168,28 @@ impl Elements {
         before: Option<&Slots>,
         now: &Slots,
     ) {
-        let (had, has) = (before.map_or(0, |before| before.1.len()), now.1.len());
-        if had != has {
+        let (_, backends) = now;
+        let new_count = backends.len();
+        let old_count = before.map_or(0, |(_, backends)| backends.len());
+        if old_count != new_count {
             if before.is_some() {
                 self.remove(&FRONTS, &key(front));
             }
-            self.add(&FRONTS, &key(front), &goto(&of(has)));
+            self.add(&FRONTS, &key(front), &goto(&slot_chain(new_count)));
         }
-        let at = |(port, backends): &Slots, slot: usize| Some((*backends.get(slot)?, *port));
-        for slot in 0..had.max(has) {
-            let was = before.and_then(|before| at(before, slot));
-            let is = at(now, slot);
-            if was == is {
+
+        for slot in 0..old_count.max(new_count) {
+            let old = before.and_then(|before| backend_at(before, slot));
+            let new = backend_at(now, slot);
+            if old == new {
                 continue;
             }
+
             let key = slot_key(front, slot);
-            if was.is_some() {
+            if old.is_some() {
                 self.remove(&SLOTS, &key);
             }
-            if let Some((backend, port)) = is {
+            if let Some((backend, port)) = new {
                 // All but the first word of the IPv6 address, which ends with the IPv4 address.
                 let mut data = service_map.plan.v6(backend).octets()[4..].to_vec();
                 data.extend(port.to_be_bytes());
@@ -185,12 +200,11 @@ impl Elements {
     }
 
     pub(super) fn put(&self, batch: &mut Batch) {
-        let maps = || [FRONTS, SLOTS, OWN, OWN_FRONTS];
         // Removals come first, because an element may return with another value.
-        for (map, gone) in maps().iter().zip(&self.gone) {
+        for (map, gone) in MAPS.iter().zip(&self.gone) {
             elements(batch, NFT_MSG_DELSETELEM, 0, map, gone);
         }
-        for (map, new) in maps().iter().zip(&self.new) {
+        for (map, new) in MAPS.iter().zip(&self.new) {
             elements(batch, NFT_MSG_NEWSETELEM, CREATE, map, new);
         }
     }
