@@ -62,9 +62,11 @@ struct ProgramConfig {
 }
 
 impl ProgramConfig {
-    /// Are there a container interface and a carrier?
+    /// Whether a container interface and a carrier exist.
     fn leads_anywhere(&self) -> bool {
-        let (veths, carriers) = (&self.plan.veths, &self.plan.carriers);
+        let FastPath {
+            veths, carriers, ..
+        } = &self.plan;
         veths.keys().any(|veth| self.devices.contains_key(veth))
             && carriers.keys().any(|c| self.devices.contains_key(*c))
     }
@@ -72,8 +74,8 @@ impl ProgramConfig {
     /// MACs of the peers that packets can be sent to.
     fn peers(&self) -> BTreeSet<[u8; 6]> {
         let routes = self.plan.routes.iter().map(|(_, route)| route);
-        let there = routes.filter(|route| self.devices.contains_key(route.carrier));
-        there.map(|route| route.owner.mac).collect()
+        let usable = routes.filter(|route| self.devices.contains_key(route.carrier));
+        usable.map(|route| route.owner.mac).collect()
     }
 }
 
@@ -82,7 +84,7 @@ struct Installed {
     config: ProgramConfig,
     programs: Programs,
     /// Time of the last check of all devices.
-    looked: Instant,
+    last_check: Instant,
 }
 
 impl WeftNetns {
@@ -93,7 +95,7 @@ impl WeftNetns {
 
     /// MACs of peers that containers' packets reach by the fast path.
     pub fn fast_peers(&self) -> BTreeSet<[u8; 6]> {
-        self.fast.translated_to().clone()
+        self.fast.reached_peers().clone()
     }
 
     /// Restores the state that an earlier process saved in the kernel.
@@ -170,24 +172,27 @@ impl FastTable {
             };
             let next = Contents::of(&next, &weft_netns.fast);
             let common = installed.programs.contents.common(&next);
+
             let reduced = installed.programs.update(common);
             let reduced = reduced.doing(|| "change the fast path".into());
-            if let Err(error) = reduced.and_then(|()| self.put(weft_netns, &installed)) {
+            if let Err(error) = reduced.and_then(|()| self.attach(weft_netns, &installed)) {
                 tracing::debug!(%error, "the fast path is made anew");
                 return self.withdraw(weft_netns);
             }
         }
+
         self.state = State::Installed(installed);
         Ok(())
     }
 
     /// Replaces every program on the devices by the idle one, including those of earlier processes.
     fn withdraw(&mut self, weft_netns: &WeftNetns) -> Result<()> {
-        weft_netns.fast.translated_to().clear();
+        weft_netns.fast.reached_peers().clear();
+
         let doing = || "take the fast path off its devices".into();
         let placed = weft_netns.with(|ns| {
             remove_rules()?;
-            Ok(programs_there(&ns.rtnl))
+            Ok(attached_programs(&ns.rtnl))
         })?;
         self.placed = match placed {
             Err(error) if is_forbidden(&error) => {
@@ -196,18 +201,20 @@ impl FastTable {
             }
             placed => placed.doing(doing)?,
         };
+
         if !self.placed.is_empty() {
             // The idle program passes every packet on. The devices keep it from here on.
             let idle = Classifier::load("weft_idle", &program::idle()).doing(doing)?;
             let placed = &mut self.placed;
             weft_netns.with(|ns| {
-                for (device, there) in placed {
-                    ingress::set(&ns.rtnl, *device, "idle", &idle, Some(*there)).doing(doing)?;
-                    *there = idle.id();
+                for (device, program) in placed {
+                    ingress::set(&ns.rtnl, *device, "idle", &idle, Some(*program)).doing(doing)?;
+                    *program = idle.id();
                 }
                 Ok(())
             })?;
         }
+
         self.state = State::Absent;
         Ok(())
     }
@@ -227,13 +234,15 @@ impl FastTable {
         if weft_netns.fast.is_off.load(Ordering::Relaxed) {
             return self.withdraw_unless(weft_netns, None);
         }
+
         self.withdraw_unless(weft_netns, Some(wanted))?;
         let indices: BTreeSet<u32> = devices.values().copied().collect();
         self.placed.retain(|device, _| indices.contains(device));
-        let of_it = devices.iter().filter(|(name, _)| wanted.has_device(name));
+
+        let used = devices.iter().filter(|(name, _)| wanted.has_device(name));
         let config = ProgramConfig {
             plan: wanted.clone(),
-            devices: of_it.map(|(name, index)| (name.clone(), *index)).collect(),
+            devices: used.map(|(name, index)| (name.clone(), *index)).collect(),
         };
         match &self.state {
             State::Forbidden => return Err(forbidden()),
@@ -241,18 +250,10 @@ impl FastTable {
             _ if !config.leads_anywhere() => return self.withdraw_unless(weft_netns, None),
             _ => {}
         }
-        let installed = match std::mem::take(&mut self.state) {
-            State::Installed(installed) => installed.update(config.clone(), &weft_netns.fast),
-            _ => Installed::load(config.clone(), &weft_netns.fast),
-        };
-        let installed = installed.doing(|| "load the fast path".into());
-        let installed = installed.and_then(|mut installed| {
-            self.check(weft_netns, &mut installed)?;
-            self.put(weft_netns, &installed).map(|()| installed)
-        });
-        match installed {
+
+        match self.install(weft_netns, config.clone()) {
             Ok(installed) => {
-                *weft_netns.fast.translated_to() = config.peers();
+                *weft_netns.fast.reached_peers() = config.peers();
                 self.state = State::Installed(installed);
                 Ok(())
             }
@@ -264,34 +265,48 @@ impl FastTable {
         }
     }
 
+    /// Loads or updates the programs, and attaches them. The caller must set the new state.
+    fn install(&mut self, weft_netns: &WeftNetns, config: ProgramConfig) -> Result<Box<Installed>> {
+        let loaded = match std::mem::take(&mut self.state) {
+            State::Installed(installed) => installed.update(config, &weft_netns.fast),
+            _ => Installed::load(config, &weft_netns.fast),
+        };
+        let mut installed = loaded.doing(|| "load the fast path".into())?;
+
+        self.check(weft_netns, &mut installed)?;
+        self.attach(weft_netns, &installed)?;
+        Ok(installed)
+    }
+
     /// Forgets programs that other software detached from their devices.
     fn check(&mut self, weft_netns: &WeftNetns, installed: &mut Installed) -> Result<()> {
-        if installed.looked.elapsed() >= POLL_INTERVAL {
+        if installed.last_check.elapsed() >= POLL_INTERVAL {
             let placed = &mut self.placed;
             weft_netns.with(|ns| {
-                placed.retain(|device, program| ingress::is_there(&ns.rtnl, *device, *program));
+                placed.retain(|device, program| ingress::is_attached(&ns.rtnl, *device, *program));
                 Ok(())
             })?;
-            installed.looked = Instant::now();
+            installed.last_check = Instant::now();
         }
         Ok(())
     }
 
     /// Attaches the programs to devices that have another one, or none.
-    fn put(&mut self, weft_netns: &WeftNetns, installed: &Installed) -> Result<()> {
+    fn attach(&mut self, weft_netns: &WeftNetns, installed: &Installed) -> Result<()> {
         let devices = installed.config.devices.iter();
         let wanted = devices.map(|(name, device)| (*device, installed.programs.for_device(name)));
-        let mut changes: Vec<_> = wanted
+        let changes: Vec<_> = wanted
             .filter(|(device, (program, _))| self.placed.get(device) != Some(&program.id()))
             .collect();
         if changes.is_empty() {
             return Ok(());
         }
+
         let placed = &mut self.placed;
         weft_netns.with(|ns| {
-            for (device, (program, shown)) in changes.drain(..) {
-                let there = placed.get(&device).copied();
-                match ingress::set(&ns.rtnl, device, shown, program, there) {
+            for (device, (program, name)) in changes {
+                let previous = placed.get(&device).copied();
+                match ingress::set(&ns.rtnl, device, name, program, previous) {
                     // The device was removed in the meantime, as containers' interfaces are.
                     Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
                     set => {
@@ -310,7 +325,7 @@ impl Installed {
         Ok(Box::new(Self {
             programs: Programs::load(&config, counters)?,
             config,
-            looked: Instant::now(),
+            last_check: Instant::now(),
         }))
     }
 
@@ -336,14 +351,14 @@ fn remove_rules() -> Result<()> {
 }
 
 /// Ids of the attached fast-path programs, by device.
-fn programs_there(rtnl: &Rtnl) -> io::Result<BTreeMap<u32, u32>> {
-    let mut there = BTreeMap::new();
+fn attached_programs(rtnl: &Rtnl) -> io::Result<BTreeMap<u32, u32>> {
+    let mut programs = BTreeMap::new();
     for link in rtnl.links()? {
         if let Some(program) = ingress::program(rtnl, link.index)? {
-            there.insert(link.index, program);
+            programs.insert(link.index, program);
         }
     }
-    Ok(there)
+    Ok(programs)
 }
 
 fn forbidden() -> KernelError {
@@ -351,7 +366,8 @@ fn forbidden() -> KernelError {
         doing: "load BPF programs".into(),
         source: io::Error::new(
             io::ErrorKind::PermissionDenied,
-            "the kernel allows that to privileged processes only, and not in an unprivileged container",
+            "the kernel allows that to privileged processes only, and not in an unprivileged \
+             container",
         ),
     }
 }

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
+use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Instant;
@@ -57,23 +58,25 @@ impl WeftNetns {
     pub fn gather(&self) -> Result<GroThread> {
         let namespace = self.fd()?;
         let (stop, stopped) = channel();
-        let work = move || {
-            let switches = setns(namespace, CloneFlags::CLONE_NEWNET)
-                .map_err(io::Error::from)
-                .and_then(|()| Switches::open());
-            match switches {
-                Ok(switches) => switches.serve(&stopped),
-                Err(error) => tracing::debug!(%error, "datagrams are not gathered"),
-            }
-        };
+
         let thread = std::thread::Builder::new()
             .name("weft-gather".to_owned())
-            .spawn(work)
+            .spawn(move || run(namespace, &stopped))
             .doing(|| "start a thread".into())?;
         Ok(GroThread {
             stop: Some(stop),
             thread: Some(thread),
         })
+    }
+}
+
+fn run(namespace: OwnedFd, stopped: &Receiver<()>) {
+    let switches = setns(namespace, CloneFlags::CLONE_NEWNET)
+        .map_err(io::Error::from)
+        .and_then(|()| Switches::open());
+    match switches {
+        Ok(switches) => switches.serve(stopped),
+        Err(error) => tracing::debug!(%error, "datagrams are not gathered"),
     }
 }
 
@@ -104,6 +107,7 @@ impl Switches {
         forget_names()?;
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
         mount(Some("sysfs"), "/sys", Some("sysfs"), flags, none)?;
+
         let netlink = RawSocket::open(SockProtocol::NetlinkGeneric)?;
         Ok(Self {
             ethtool: family(&netlink, "ethtool")?,
@@ -119,10 +123,11 @@ impl Switches {
         loop {
             let now = Instant::now();
             let veths = self.read_counters(&mut text);
-            for order in gro.update(now.duration_since(last), &veths) {
-                self.carry_out(&order);
+            for change in gro.update(now.duration_since(last), &veths) {
+                self.apply(&change);
             }
             last = now;
+
             if stopped.recv_timeout(gro.interval()) != Err(RecvTimeoutError::Timeout) {
                 return;
             }
@@ -131,20 +136,21 @@ impl Switches {
 
     fn read_counters(&mut self, text: &mut String) -> BTreeMap<String, Received> {
         text.clear();
-        let is_veth = |name: &str| name.starts_with(VETH_PREFIX) || name == HOST_VETH_FAR;
         match self
             .counters
             .rewind()
             .and_then(|()| self.counters.read_to_string(text))
         {
-            Ok(_) => read(text, is_veth),
+            Ok(_) => read(text, |name| {
+                name.starts_with(VETH_PREFIX) || name == HOST_VETH_FAR
+            }),
             Err(_) => BTreeMap::new(),
         }
     }
 
     /// An interface may vanish at any time, and older kernels lack a switch.
-    fn carry_out(&self, order: &Change) {
-        let (veth, done) = match order {
+    fn apply(&self, change: &Change) {
+        let (veth, done) = match change {
             Change::Prepare(veth) => {
                 let ready = set_features(&self.netlink, self.ethtool, veth);
                 (veth, ready.and_then(|()| set_threaded(veth, false)))
@@ -152,7 +158,12 @@ impl Switches {
             Change::Thread(veth, on) => (veth, set_threaded(veth, *on)),
         };
         if let Err(error) = done {
-            tracing::debug!(veth, ?order, %error, "datagrams of this leg are not gathered");
+            tracing::debug!(
+                veth,
+                order = ?change,
+                %error,
+                "datagrams of this leg are not gathered"
+            );
         }
     }
 }
@@ -182,6 +193,7 @@ fn set_features(socket: &RawSocket, family: u16, veth: &str) -> io::Result<()> {
     }
     let mut wanted = Vec::new();
     push(&mut wanted, BITSET_BITS | NESTED, &bits);
+
     let mut header = Vec::new();
     push(&mut header, HEADER_DEV_NAME, &terminated(veth));
     let mut body = generic(FEATURES_SET);
@@ -195,6 +207,7 @@ fn family(socket: &RawSocket, name: &str) -> io::Result<u16> {
     let mut body = generic(CTRL_CMD_GETFAMILY);
     push(&mut body, CTRL_ATTR_FAMILY_NAME, &terminated(name));
     let answers = socket.request(CONTROL, ACK, &body)?;
+
     let attributes = answers
         .iter()
         .filter_map(|answer| answer.body.get(HEADER..));

@@ -8,22 +8,27 @@ use crate::linux::fast::published;
 use crate::linux::netlink::rtnl::Rtnl;
 use crate::linux::system::bpf::{self, Classifier, Turn};
 
-/// Attaches a program to a device's ingress, replacing `there` if given. `name` is shown by
+/// Attaches a program to a device's ingress, replacing `previous` if given. `name` is shown by
 /// `bpftool`.
 pub(crate) fn set(
     rtnl: &Rtnl,
     device: u32,
     name: &str,
     program: &Classifier,
-    there: Option<u32>,
+    previous: Option<u32>,
 ) -> io::Result<()> {
-    let replaced = there.map(|there| program.replace(device, there));
-    let set = match replaced {
-        // Other software detached the old program.
-        Some(Err(error)) if error.raw_os_error() == Some(libc::ENOENT) => None,
-        replaced => replaced,
+    let attached = match previous {
+        Some(previous) => match program.replace(device, previous) {
+            // Other software detached the old program.
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {
+                program.attach(device, Turn::First)
+            }
+            replaced => replaced,
+        },
+        None => program.attach(device, Turn::First),
     };
-    match set.unwrap_or_else(|| program.attach(device, Turn::First)) {
+
+    match attached {
         Err(error) if is_unknown(&error) => rtnl.set_classifier(device, name, program.descriptor()),
         other => other,
     }
@@ -42,13 +47,10 @@ pub(crate) fn program(rtnl: &Rtnl, device: u32) -> io::Result<Option<u32>> {
     }
 }
 
-/// Is the program with this id still attached to the device's ingress?
-pub(crate) fn is_there(rtnl: &Rtnl, device: u32, program: u32) -> bool {
-    let by_itself = bpf::attached(device).is_ok_and(|there| there.contains(&program));
-    by_itself
-        || rtnl
-            .classifier(device)
-            .is_ok_and(|there| there == Some(program))
+/// Whether the program with this id is still attached to the device's ingress.
+pub(crate) fn is_attached(rtnl: &Rtnl, device: u32, program: u32) -> bool {
+    let by_tcx = bpf::attached(device).is_ok_and(|ids| ids.contains(&program));
+    by_tcx || rtnl.classifier(device).is_ok_and(|id| id == Some(program))
 }
 
 fn attached(device: u32) -> io::Result<Vec<u32>> {
@@ -56,7 +58,7 @@ fn attached(device: u32) -> io::Result<Vec<u32>> {
         Err(error) if is_unknown(&error) => Vec::new(),
         other => other?,
     };
-    found.retain(|program| !published::is_one(*program));
+    found.retain(|program| !published::serves_ports(*program));
     Ok(found)
 }
 

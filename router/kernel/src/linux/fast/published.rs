@@ -20,21 +20,24 @@ use crate::filter::published::{
 };
 use crate::linux::fast::POLL_INTERVAL;
 use crate::linux::namespace::weft_netns::WeftNetns;
-use crate::linux::system::bpf::{self, Classifier, Map, MapKind, Turn, is_forbidden};
+use crate::linux::system::bpf::{self, Classifier, ElementSize, Map, MapKind, Turn, is_forbidden};
 
 /// Common prefix of the programs' names.
 const PROGRAMS: &str = "weft_published";
 const FLOWS: &str = "weft_flows";
 /// Number of lines with eight connections each: 1 MiB. Further connections take the slow path.
 const LINES: usize = 16_384;
-const FLOW_SIZES: (usize, usize) = (size_of::<u32>(), LINE);
+const FLOW_SIZES: ElementSize = ElementSize {
+    key: size_of::<u32>(),
+    value: LINE,
+};
 /// Maximum number of published ports of this host's containers. Further ones take the slow path.
 const MAX_TARGETS: usize = 8192;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishedPorts {
     pub plan: AddressPlan,
-    /// Does this host have IPv6?
+    /// Whether this host has IPv6.
     pub ipv6: bool,
     /// Names of containers' interfaces, and the containers' addresses.
     pub veths: BTreeMap<String, Ipv4Addr>,
@@ -60,20 +63,21 @@ struct Installed {
     known: BTreeMap<(Ipv4Addr, u16), PortTarget>,
     /// Devices to which connections may be known. `None` if an earlier process may have left some.
     reached: Option<BTreeSet<u32>>,
-    /// Programs by the index of the host's interface, which one of them contains.
+    /// Index of the host's interface, which is compiled into one of the programs.
     host_veth: u32,
     /// Configuration the programs were generated for.
-    setting: (AddressPlan, bool),
+    plan: AddressPlan,
+    ipv6: bool,
     at_host: Program,
     at_containers: Program,
     at_carriers: Program,
     /// Time of the last check of all devices.
-    looked: Instant,
+    last_check: Instant,
 }
 
 #[derive(Debug)]
 struct Program {
-    itself: Classifier,
+    classifier: Classifier,
     /// Devices that had the programs at the last check.
     placed: BTreeSet<u32>,
 }
@@ -94,6 +98,7 @@ impl PublishedPath {
         if self.is_impossible || is_idle {
             return Ok(false);
         }
+
         let result = weft_netns.run(|| self.reconcile_on(devices, wanted))?;
         let result = result.doing(|| "lay the short way of published ports".into())?;
         // With IPFIX on, new connections take the slow path, which counts them.
@@ -108,6 +113,7 @@ impl PublishedPath {
         let Some(host_veth) = devices.get(HOST_VETH_FAR).copied() else {
             return Ok(false);
         };
+
         // Before Linux 6.6, or without the right to load BPF programs.
         if self.installed.is_none()
             && let Err(error) = bpf::attached(host_veth)
@@ -117,30 +123,34 @@ impl PublishedPath {
             self.is_impossible = true;
             return Ok(false);
         }
-        let setting = (wanted.plan, wanted.ipv6);
-        let installed = self.installed.take();
-        let installed = installed
-            .filter(|installed| (installed.host_veth, installed.setting) == (host_veth, setting));
-        let mut installed = match installed {
-            Some(installed) => installed,
-            None => Installed::load(host_veth, setting)?,
+
+        let mut installed = match self.installed.take() {
+            Some(installed) if installed.is_for(host_veth, wanted) => installed,
+            outdated => {
+                drop(outdated);
+                Installed::load(host_veth, wanted.plan, wanted.ipv6)?
+            }
         };
-        installed.lead_to(devices, wanted)?;
+        installed.update_targets(devices, wanted)?;
         installed.forget_limited(devices, wanted)?;
-        installed.put(devices, wanted)?;
+        installed.attach(devices, wanted)?;
         self.installed = Some(installed);
         Ok(true)
     }
 }
 
 impl Installed {
-    fn load(host_veth: u32, (plan, ipv6): (AddressPlan, bool)) -> io::Result<Self> {
+    fn load(host_veth: u32, plan: AddressPlan, ipv6: bool) -> io::Result<Self> {
         let flows = match flows_at(host_veth)? {
             Some(flows) => flows,
             None => new_flows(FLOWS, LINES)?,
         };
-        let sizes = (TARGET_LEN, PortTarget::LEN);
+        let sizes = ElementSize {
+            key: TARGET_LEN,
+            value: PortTarget::LEN,
+        };
         let targets = Map::new(MapKind::Hash, "weft_targets", sizes, MAX_TARGETS)?;
+
         let setting = Setting {
             plan,
             ipv6,
@@ -156,31 +166,40 @@ impl Installed {
             known: BTreeMap::new(),
             reached: None,
             host_veth,
-            setting: (plan, ipv6),
-            looked: Instant::now(),
+            plan,
+            ipv6,
+            last_check: Instant::now(),
         })
     }
 
+    /// Whether the programs were generated for this configuration.
+    fn is_for(&self, host_veth: u32, wanted: &PublishedPorts) -> bool {
+        self.host_veth == host_veth && self.plan == wanted.plan && self.ipv6 == wanted.ipv6
+    }
+
     /// Removes ports that no container publishes: new connections to them take the slow path.
-    fn lead_to(
+    fn update_targets(
         &mut self,
         devices: &BTreeMap<String, u32>,
         wanted: &PublishedPorts,
     ) -> io::Result<()> {
-        let veths = wanted.veths.iter();
+        let veths = wanted
+            .veths
+            .iter()
+            .filter(|(veth, _)| !wanted.limited.contains(*veth));
         let port_targets = veths.filter_map(|(veth, ip)| {
             let port_target = PortTarget {
-                device: *devices
-                    .get(veth)
-                    .filter(|_| !wanted.limited.contains(veth))?,
+                device: *devices.get(veth)?,
                 block: wanted.plan.network_number(*ip),
             };
             (port_target.device <= PortTarget::MAX_DEVICES).then_some((*ip, port_target))
         });
         let port_targets: BTreeMap<Ipv4Addr, PortTarget> = port_targets.collect();
+
         let targets = wanted.targets.iter();
         let targets = targets.filter_map(|at| Some((*at, *port_targets.get(&at.0)?)));
         let targets: BTreeMap<_, _> = targets.take(MAX_TARGETS).collect();
+
         for (ip, port) in self.known.keys().filter(|at| !targets.contains_key(at)) {
             self.targets.remove(&target(*ip, *port))?;
         }
@@ -209,6 +228,7 @@ impl Installed {
             Some(reached) => reached & &limited,
             None => limited,
         };
+
         if !outdated.is_empty() {
             for line in (0..LINES as u32).map(u32::to_ne_bytes) {
                 if let Some(left) = without(&self.flows.get(&line)?, &outdated) {
@@ -216,6 +236,7 @@ impl Installed {
                 }
             }
         }
+
         let reached = self.reached.get_or_insert_default();
         reached.extend(self.known.values().map(|port_target| port_target.device));
         let exist: BTreeSet<u32> = devices.values().copied().collect();
@@ -223,8 +244,12 @@ impl Installed {
         Ok(())
     }
 
-    fn put(&mut self, devices: &BTreeMap<String, u32>, wanted: &PublishedPorts) -> io::Result<()> {
-        if self.looked.elapsed() >= POLL_INTERVAL {
+    fn attach(
+        &mut self,
+        devices: &BTreeMap<String, u32>,
+        wanted: &PublishedPorts,
+    ) -> io::Result<()> {
+        if self.last_check.elapsed() >= POLL_INTERVAL {
             for program in [
                 &mut self.at_host,
                 &mut self.at_containers,
@@ -232,8 +257,9 @@ impl Installed {
             ] {
                 program.placed.clear();
             }
-            self.looked = Instant::now();
+            self.last_check = Instant::now();
         }
+
         for (name, device) in devices {
             let program = match name.as_str() {
                 HOST_VETH_FAR => &mut self.at_host,
@@ -243,7 +269,7 @@ impl Installed {
                 name if wanted.veths.contains_key(name) => &mut self.at_containers,
                 _ => continue,
             };
-            match program.put(*device) {
+            match program.attach(*device) {
                 // The device was removed in the meantime, as containers' interfaces are.
                 Err(error) if error.raw_os_error() == Some(libc::ENODEV) => {}
                 other => other?,
@@ -256,27 +282,33 @@ impl Installed {
 impl Program {
     fn load(instructions: &[crate::bpf::Instruction]) -> io::Result<Self> {
         Ok(Self {
-            itself: Classifier::load(PROGRAMS, instructions)?,
+            classifier: Classifier::load(PROGRAMS, instructions)?,
             placed: BTreeSet::new(),
         })
     }
 
     /// Makes this the only program of its kind on the device, replacing one of an earlier process.
-    fn put(&mut self, device: u32) -> io::Result<()> {
+    fn attach(&mut self, device: u32) -> io::Result<()> {
         if self.placed.contains(&device) {
             return Ok(());
         }
-        let there = bpf::attached(device)?;
-        let is_there = there.contains(&self.itself.id());
-        let others = there.into_iter();
-        let mut others = others.filter(|other| *other != self.itself.id() && is_one(*other));
-        if !is_there {
+
+        let id = self.classifier.id();
+        let attached = bpf::attached(device)?;
+        let mut others = attached
+            .iter()
+            .copied()
+            .filter(|other| *other != id && serves_ports(*other));
+        if !attached.contains(&id) {
             match others.next() {
-                Some(other) => self.itself.replace(device, other)?,
-                None => self.itself.attach(device, Turn::Last)?,
+                Some(other) => self.classifier.replace(device, other)?,
+                None => self.classifier.attach(device, Turn::Last)?,
             }
         }
-        others.try_for_each(|other| bpf::detach(device, other))?;
+        for other in others {
+            bpf::detach(device, other)?;
+        }
+
         self.placed.insert(device);
         Ok(())
     }
@@ -289,7 +321,7 @@ pub(crate) fn new_flows(name: &str, lines: usize) -> io::Result<Map> {
     Ok(flows)
 }
 
-/// Parameters of the programs.
+/// Describes the table of connections for the programs.
 pub(crate) fn memory_in(flows: &Map, lines: usize) -> io::Result<Memory> {
     let secret = Secret::read(&flows.get(&(lines as u32).to_ne_bytes())?);
     Ok(Memory {
@@ -301,16 +333,15 @@ pub(crate) fn memory_in(flows: &Map, lines: usize) -> io::Result<Memory> {
 
 /// Takes over the connections of an earlier process.
 fn flows_at(host_veth: u32) -> io::Result<Option<Map>> {
-    let there = bpf::attached(host_veth)?;
-    let mut found = there.into_iter().filter(|program| is_one(*program));
-    match found.next() {
-        Some(program) => bpf::map_of(program, (MapKind::Array, FLOWS), FLOW_SIZES, LINES + 1),
+    let attached = bpf::attached(host_veth)?;
+    match attached.into_iter().find(|program| serves_ports(*program)) {
+        Some(program) => bpf::map_of(program, MapKind::Array, FLOWS, FLOW_SIZES, LINES + 1),
         None => Ok(None),
     }
 }
 
-/// Is the program with this id one of these? False if it no longer exists.
-pub(crate) fn is_one(program: u32) -> bool {
+/// Whether the program with this id belongs to this fast path. False if it no longer exists.
+pub(crate) fn serves_ports(program: u32) -> bool {
     bpf::name(program).is_ok_and(|name| name == PROGRAMS)
 }
 
@@ -330,7 +361,7 @@ mod tests {
         let devices = DEVICES.map(|(name, index)| (name.to_owned(), index)).into();
         let ip = |n| Ipv4Addr::new(10, 32, 0, n);
         let wanted = PublishedPorts {
-            plan: installed.setting.0,
+            plan: installed.plan,
             ipv6: true,
             veths: [("wv1".to_owned(), ip(1)), ("wv2".to_owned(), ip(2))].into(),
             limited: limited.iter().map(ToString::to_string).collect(),
@@ -340,7 +371,7 @@ mod tests {
         let mut entries = connections.concat();
         entries.resize(LINE, 0);
         installed.flows.put(&line, &entries).unwrap();
-        installed.lead_to(&devices, &wanted).unwrap();
+        installed.update_targets(&devices, &wanted).unwrap();
         installed.forget_limited(&devices, &wanted).unwrap();
         let left = installed.flows.get(&line).unwrap();
         [0, 8].map(|at| left[at..at + 8] != [0; 8])
@@ -351,7 +382,7 @@ mod tests {
     fn known_connections_to_a_limited_container_leave_the_fast_path() {
         let cluster = ClusterId([7; 16]);
         let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
-        let mut installed = Installed::load(HOST_VETH, (plan, true)).unwrap();
+        let mut installed = Installed::load(HOST_VETH, plan, true).unwrap();
         // An earlier process may have left connections.
         assert_eq!(known_after(&mut installed, &["wv1"]), [false, true]);
         assert!(!known_after(&mut installed, &["wv1", "wv2"])[1]);

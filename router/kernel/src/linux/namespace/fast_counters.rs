@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::filter::fastpath::program::counter;
 use crate::filter::vxlan::CarrierTraffic;
-use crate::linux::system::bpf::{Map, MapKind};
+use crate::linux::system::bpf::{ElementSize, Map, MapKind};
 
 /// Maximum number of peers whose traffic is counted.
 const MAX_PEERS: usize = 8192;
@@ -20,9 +20,9 @@ const MAX_PEERS: usize = 8192;
 pub(crate) struct FastCounters {
     map: OnceLock<Map>,
     /// Index of each peer in the map. Indices are never reused.
-    places: Mutex<BTreeMap<[u8; 6], u32>>,
+    indices: Mutex<BTreeMap<[u8; 6], u32>>,
     /// Peers that the fast path currently reaches.
-    translated_to: Mutex<BTreeSet<[u8; 6]>>,
+    reached_peers: Mutex<BTreeSet<[u8; 6]>>,
     /// IPFIX is on. Only the slow path counts packets per connection, so the fast path is off.
     pub(crate) is_off: AtomicBool,
 }
@@ -32,33 +32,33 @@ impl FastCounters {
         if let Some(map) = self.map.get() {
             return Ok(map);
         }
-        let sizes = (size_of::<u32>(), counter::LEN);
+
+        let sizes = ElementSize {
+            key: size_of::<u32>(),
+            value: counter::LEN,
+        };
         let map = Map::new(MapKind::Array, "weft_traffic", sizes, MAX_PEERS)?;
         Ok(self.map.get_or_init(|| map))
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<[u8; 6], u32>> {
-        self.places.lock()
-    }
-
-    pub(crate) fn translated_to(&self) -> MutexGuard<'_, BTreeSet<[u8; 6]>> {
-        self.translated_to.lock()
+    pub(crate) fn reached_peers(&self) -> MutexGuard<'_, BTreeSet<[u8; 6]>> {
+        self.reached_peers.lock()
     }
 
     /// Returns the index of a peer's counter. Peers beyond the last index share one that is not
     /// read.
-    pub(crate) fn place_of(&self, peer: [u8; 6]) -> u32 {
-        let mut places = self.places();
-        let next = places.len() as u32;
-        *places.entry(peer).or_insert(next)
+    pub(crate) fn index_of(&self, peer: [u8; 6]) -> u32 {
+        let mut indices = self.indices.lock();
+        let next = indices.len() as u32;
+        *indices.entry(peer).or_insert(next)
     }
 
     pub(crate) fn read(&self) -> BTreeMap<[u8; 6], CarrierTraffic> {
-        let places = self.places();
-        let traffic = |(peer, place): (&[u8; 6], &u32)| {
-            let value = self.map.get()?.get(&place.to_ne_bytes()).ok()?;
+        let indices = self.indices.lock();
+        let traffic = indices.iter().filter_map(|(peer, index)| {
+            let value = self.map.get()?.get(&index.to_ne_bytes()).ok()?;
             Some((*peer, counter::read(&value)))
-        };
-        places.iter().filter_map(traffic).collect()
+        });
+        traffic.collect()
     }
 }

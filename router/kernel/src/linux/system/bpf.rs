@@ -19,6 +19,13 @@ pub(crate) enum MapKind {
     LpmTrie = 11,
 }
 
+/// Lengths of a map's keys and values in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ElementSize {
+    pub(crate) key: usize,
+    pub(crate) value: usize,
+}
+
 /// A map, and the lengths of its keys and values in bytes.
 #[derive(Debug)]
 pub(crate) struct Map {
@@ -61,7 +68,7 @@ const SCHED_CLS: u32 = 3;
 /// `BPF_F_NO_PREALLOC`, which this map type requires.
 const NO_PREALLOC: u32 = 1;
 /// `BPF_F_MMAPABLE`: the array's values start at a page boundary.
-const FROM_A_PAGE_ON: u32 = 1 << 10;
+const MMAPABLE: u32 = 1 << 10;
 /// Size of the verifier's log in bytes.
 const LOG: usize = 1 << 16;
 /// No program calls a helper that is restricted to GPL code.
@@ -148,7 +155,7 @@ struct MapInfo {
 struct Attachment {
     device: u32,
     program: u32,
-    place: u32,
+    attach_type: u32,
     flags: u32,
     replaced: u32,
     relative: u32,
@@ -160,7 +167,7 @@ struct Attachment {
 #[repr(C)]
 struct Query {
     device: u32,
-    place: u32,
+    attach_type: u32,
     flags: u32,
     attach_flags: u32,
     programs: u64,
@@ -177,13 +184,13 @@ impl Map {
     pub(crate) fn new(
         kind: MapKind,
         name: &str,
-        (key, value): (usize, usize),
+        ElementSize { key, value }: ElementSize,
         entries: usize,
     ) -> io::Result<Self> {
         let flags = match kind {
             MapKind::LpmTrie => NO_PREALLOC,
             // Aligns each value to a cache line.
-            MapKind::Array if value == LINE => FROM_A_PAGE_ON,
+            MapKind::Array if value == LINE => MMAPABLE,
             _ => 0,
         };
         let mut wanted = CreateMap {
@@ -196,6 +203,7 @@ impl Map {
             name: named(name),
             ..CreateMap::default()
         };
+
         // SAFETY: the structure is the one of this command and contains no pointers.
         let made = unsafe { bpf(MAP_CREATE, &mut wanted) };
         Ok(Self {
@@ -214,6 +222,7 @@ impl Map {
         if (key.len(), value.len()) != (self.key, self.value) {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let mut element = self.element(key);
         element.value = value.as_ptr() as u64;
         // SAFETY: the kernel reads `self.key` bytes of the key and `self.value` bytes of the value.
@@ -226,6 +235,7 @@ impl Map {
         if key.len() != self.key {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         let mut element = self.element(key);
         // SAFETY: the kernel reads `self.key` bytes of the key, which has that length and lives
         // until the call returns.
@@ -240,10 +250,12 @@ impl Map {
         if key.len() != self.key {
             return Err(io::ErrorKind::InvalidInput.into());
         }
+
         // The kernel copies values in units of eight bytes.
         let mut value = vec![0; self.value.next_multiple_of(8)];
         let mut element = self.element(key);
         element.value = value.as_mut_ptr() as u64;
+
         // SAFETY: the kernel reads `self.key` bytes of the key and writes at most `self.value`
         // bytes, rounded up to eight. Both buffers have that length and live until the call
         // returns.
@@ -272,15 +284,17 @@ impl Classifier {
             name: named(name),
             ..LoadProgram::default()
         };
+
         // SAFETY: the kernel reads `count` instructions and a zero-terminated string; both live
         // until the call returns.
         let loaded = unsafe { bpf(PROG_LOAD, &mut program) };
         let fd = loaded.and_then(descriptor).map_err(|error| {
-            match complaint(&mut program).as_str() {
+            match verifier_log(&mut program).as_str() {
                 "" => error,
                 why => io::Error::new(error.kind(), format!("{error}: {why}")),
             }
         })?;
+
         let id = program_info(&fd, &mut [])?.id;
         Ok(Self { fd, id })
     }
@@ -311,7 +325,7 @@ impl Classifier {
         let mut wanted = Attachment {
             device,
             program: self.descriptor(),
-            place: TCX_INGRESS,
+            attach_type: TCX_INGRESS,
             flags: if turn == Turn::First { BEFORE } else { 0 },
             ..Attachment::default()
         };
@@ -326,11 +340,11 @@ impl Classifier {
     /// # Errors
     /// `ENOENT` if the other program is not attached, `EINVAL` before Linux 6.6.
     pub(crate) fn replace(&self, device: u32, other: u32) -> io::Result<()> {
-        let other = numbered(PROG_GET_FD_BY_ID, other)?;
+        let other = open_by_id(PROG_GET_FD_BY_ID, other)?;
         let mut wanted = Attachment {
             device,
             program: self.descriptor(),
-            place: TCX_INGRESS,
+            attach_type: TCX_INGRESS,
             flags: REPLACE,
             replaced: other.as_raw_fd() as u32,
             ..Attachment::default()
@@ -355,11 +369,12 @@ pub(crate) fn attached(device: u32) -> io::Result<Vec<u32>> {
     let mut ids = vec![0_u32; MAX_ATTACHED];
     let mut query = Query {
         device,
-        place: TCX_INGRESS,
+        attach_type: TCX_INGRESS,
         programs: ids.as_mut_ptr() as u64,
         count: length(ids.len())?,
         ..Query::default()
     };
+
     // SAFETY: the kernel writes at most `count` numbers to `programs`, which has that length and
     // lives until the call returns.
     unsafe { bpf(PROG_QUERY, &mut query) }?;
@@ -367,8 +382,7 @@ pub(crate) fn attached(device: u32) -> io::Result<Vec<u32>> {
     Ok(ids)
 }
 
-/// Opens the object with this id.
-fn numbered(command: libc::c_long, id: u32) -> io::Result<OwnedFd> {
+fn open_by_id(command: libc::c_long, id: u32) -> io::Result<OwnedFd> {
     // The id, and no flags.
     let mut wanted = [id, 0, 0];
     // SAFETY: the kernel reads three numbers.
@@ -405,30 +419,33 @@ unsafe fn fill<T>(object: &OwnedFd, info: &mut T) -> io::Result<()> {
 
 /// Returns the name that a program was loaded with.
 pub(crate) fn name(id: u32) -> io::Result<String> {
-    let program = numbered(PROG_GET_FD_BY_ID, id)?;
+    let program = open_by_id(PROG_GET_FD_BY_ID, id)?;
     Ok(text(&program_info(&program, &mut [])?.name))
 }
 
 /// Finds the map of a program with this name, if it has the given type and size.
 pub(crate) fn map_of(
     program: u32,
-    (kind, name): (MapKind, &str),
-    (key, value): (usize, usize),
+    kind: MapKind,
+    name: &str,
+    ElementSize { key, value }: ElementSize,
     entries: usize,
 ) -> io::Result<Option<Map>> {
-    let program = numbered(PROG_GET_FD_BY_ID, program)?;
+    let program = open_by_id(PROG_GET_FD_BY_ID, program)?;
     let mut maps = [0_u32; MAX_MAPS];
     let count = program_info(&program, &mut maps)?.map_count as usize;
+
     for id in maps.iter().take(count) {
-        let fd = numbered(MAP_GET_FD_BY_ID, *id)?;
+        let fd = open_by_id(MAP_GET_FD_BY_ID, *id)?;
         let mut info = MapInfo::default();
         // SAFETY: it is the structure for maps and contains no pointers.
         unsafe { fill(&fd, &mut info) }?;
-        let is_it = info.kind == kind as u32
+
+        let matches = info.kind == kind as u32
             && text(&info.name) == name
             && (info.key as usize, info.value as usize) == (key, value)
             && info.entries as usize == entries;
-        if is_it {
+        if matches {
             return Ok(Some(Map { fd, key, value }));
         }
     }
@@ -443,15 +460,15 @@ fn text(name: &[u8; 16]) -> String {
 
 /// Detaches a program from the device.
 pub(crate) fn detach(device: u32, id: u32) -> io::Result<()> {
-    let program = numbered(PROG_GET_FD_BY_ID, id)?;
-    let mut there = Attachment {
+    let program = open_by_id(PROG_GET_FD_BY_ID, id)?;
+    let mut attachment = Attachment {
         device,
         program: program.as_raw_fd() as u32,
-        place: TCX_INGRESS,
+        attach_type: TCX_INGRESS,
         ..Attachment::default()
     };
     // SAFETY: the structure is the one of this command and contains no pointers.
-    unsafe { bpf(PROG_DETACH, &mut there) }.map(drop)
+    unsafe { bpf(PROG_DETACH, &mut attachment) }.map(drop)
 }
 
 #[cfg(test)]
@@ -514,17 +531,19 @@ struct TestRun {
 const CONTEXT: usize = Context::SegmentSize as usize + 4;
 
 /// Returns the verifier's last messages for a program that was refused.
-fn complaint(program: &mut LoadProgram) -> String {
+fn verifier_log(program: &mut LoadProgram) -> String {
     let mut log = vec![0_u8; LOG];
     program.log_level = 1;
     program.log_len = LOG as u32;
     program.log = log.as_mut_ptr() as u64;
+
     // SAFETY: as for the first call, and the kernel writes at most `log_len` bytes to the log,
     // which has that length.
     let again = unsafe { bpf(PROG_LOAD, program) };
     if let Ok(fd) = again {
         drop(descriptor(fd));
     }
+
     let text = String::from_utf8_lossy(&log);
     let lines = text.trim_end_matches('\0').lines();
     let output: Vec<&str> = lines
@@ -545,6 +564,7 @@ unsafe fn bpf<T>(command: libc::c_long, attributes: &mut T) -> io::Result<libc::
             answer => Ok(answer),
         }
     };
+
     match call() {
         // Before Linux 5.11, maps count as locked memory, which processes may have little of.
         Err(error) if error.raw_os_error() == Some(libc::EPERM) && command != MAP_LOOKUP => {

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path};
 use std::time::Duration;
@@ -80,6 +80,7 @@ fn open_path(path: &str) -> Result<OwnedFd, Refusal> {
     if !path.is_absolute() || climbs {
         return Err(Refusal::Path);
     }
+
     // O_PATH has no side effects, even if the path is a device or a pipe.
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
     let mut found = open(path, flags, Mode::empty()).map_err(refused)?;
@@ -103,19 +104,19 @@ fn reopen(found: &OwnedFd) -> Result<OwnedFd, Refusal> {
     if fstatfs(found).map_err(refused)?.filesystem_type() != NSFS_MAGIC {
         return Err(Refusal::NotNetns);
     }
-    use std::os::fd::AsRawFd as _;
-    let again = format!("/proc/self/fd/{}", found.as_raw_fd());
+
+    let path = format!("/proc/self/fd/{}", found.as_raw_fd());
     let fd = open(
-        again.as_str(),
+        path.as_str(),
         OFlag::O_RDONLY | OFlag::O_CLOEXEC,
         Mode::empty(),
     )
     .map_err(refused)?;
-    is_netns(&fd)?;
+    check_kind(&fd)?;
     Ok(fd)
 }
 
-fn is_netns(fd: &OwnedFd) -> Result<(), Refusal> {
+fn check_kind(fd: &OwnedFd) -> Result<(), Refusal> {
     match sys::namespace_kind(fd.as_fd()) {
         Ok(libc::CLONE_NEWNET) => Ok(()),
         _ => Err(Refusal::NotNetns),
@@ -127,6 +128,7 @@ fn open_pid(pid: u32) -> Result<OwnedFd, Refusal> {
         Refusal::Open(_) => Refusal::NoProcess,
         failed => failed,
     })?;
+
     let path = format!("/proc/{pid}/ns/net");
     let fd = open(
         path.as_str(),
@@ -137,13 +139,15 @@ fn open_pid(pid: u32) -> Result<OwnedFd, Refusal> {
         Errno::ENOENT | Errno::ESRCH => Refusal::NoProcess,
         other => refused(other),
     })?;
+
     // If the process still runs, `fd` belongs to it. Otherwise its ID may have been reused in the
     // meantime.
     let ended = sys::readable(&[process.as_fd()], Some(Duration::ZERO)).map_err(refused)?;
     if ended.first() != Some(&false) {
         return Err(Refusal::NoProcess);
     }
-    is_netns(&fd)?;
+
+    check_kind(&fd)?;
     Ok(fd)
 }
 
@@ -178,14 +182,15 @@ pub(crate) fn is_own(fd: &OwnedFd) -> bool {
 }
 
 fn check_foreign(fd: &OwnedFd) -> Result<(), Refusal> {
-    let it = identity(fd)?;
-    if identity_at(OWN) == Some(it) || identity_at("/proc/1/ns/net") == Some(it) {
+    let target = identity(fd)?;
+    if identity_at(OWN) == Some(target) || identity_at("/proc/1/ns/net") == Some(target) {
         return Err(Refusal::Host);
     }
+
     let named = fs::read_dir(NETNS_DIR).into_iter().flatten().flatten();
     let is_weft = named
         .filter(|entry| is_netns_name(&entry.file_name().to_string_lossy()))
-        .any(|entry| identity_at(entry.path()) == Some(it));
+        .any(|entry| identity_at(entry.path()) == Some(target));
     if is_weft {
         return Err(Refusal::WeftNetns);
     }

@@ -25,7 +25,8 @@ pub(crate) type Page = [AtomicU64; 4096 / size_of::<u64>()];
 
 /// Maps the first page of a file read-only, for the lifetime of this process. The page must exist.
 pub(crate) fn map_page(file: BorrowedFd<'_>) -> io::Result<&'static Page> {
-    let (length, flags) = (size_of::<Page>(), libc::MAP_SHARED);
+    let length = size_of::<Page>();
+    let flags = libc::MAP_SHARED;
     // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
     let page = unsafe {
         let start = std::ptr::null_mut();
@@ -34,6 +35,7 @@ pub(crate) fn map_page(file: BorrowedFd<'_>) -> io::Result<&'static Page> {
     if page == libc::MAP_FAILED {
         return Err(io::Error::last_os_error());
     }
+
     // SAFETY: the mapping is page-aligned, as long as `Page`, and never removed. Every bit pattern
     // is a valid integer, and atomics allow concurrent changes by others. Callers only load, which
     // needs no write access.
@@ -137,6 +139,7 @@ pub(crate) fn take_dropped_frames(socket: BorrowedFd<'_>) -> io::Result<u32> {
     // `struct tpacket_stats`: received and dropped frames.
     let mut counts = [0_u32; 2];
     let mut length = size_of_val(&counts) as libc::socklen_t;
+
     // SAFETY: the descriptor is open during the call. The kernel writes at most `length` bytes, the
     // size of `counts`.
     let result = unsafe {
@@ -169,6 +172,7 @@ pub(crate) fn readable(fds: &[BorrowedFd<'_>], timeout: Option<Duration>) -> io:
     let millis = timeout.map_or(-1, |t| {
         libc::c_int::try_from(t.as_millis()).unwrap_or(libc::c_int::MAX)
     });
+
     // SAFETY: the pointer and length describe `polls`, which outlives the call.
     let ready = unsafe { libc::poll(polls.as_mut_ptr(), polls.len() as libc::nfds_t, millis) };
     if ready < 0 {

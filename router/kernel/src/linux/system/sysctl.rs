@@ -48,6 +48,7 @@ pub(crate) fn devices(family: &str) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
         Err(error) => return Err(error),
     };
+
     for entry in entries {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name != "all" && name != "default" {

@@ -24,6 +24,7 @@ pub async fn netns_unused(netns: Arc<OwnedFd>) -> io::Result<()> {
         // poll(2) reports an exceptional condition when the mounts change. The watch starts before
         // the check, so no change is missed.
         let mounts = sys::awaitable(File::open(MOUNTS)?.into(), Interest::PRIORITY)?;
+
         let netns = netns.clone();
         match tokio::task::spawn_blocking(move || keeper(netns.as_fd())).await?? {
             Some(Keeper::Process(process)) => {
@@ -50,13 +51,14 @@ fn keeper(netns: BorrowedFd<'_>) -> io::Result<Option<Keeper>> {
     if let Some(process) = process_in(netns)? {
         return Ok(Some(Keeper::Process(process)));
     }
+
     let wanted = link_text(netns)?;
     let mounts = fs::read_to_string(MOUNTS)?;
-    let is_name = |line: &str| {
+    let is_mounted = mounts.lines().any(|line| {
         // The fourth field is the root of the mount within its filesystem (proc_pid_mountinfo(5)).
         line.contains(" - nsfs ") && line.split(' ').nth(3) == Some(&wanted)
-    };
-    Ok(mounts.lines().any(is_name).then_some(Keeper::Name))
+    });
+    Ok(is_mounted.then_some(Keeper::Name))
 }
 
 /// Returns a process in the namespace other than the calling one: the first in the order of
@@ -72,6 +74,7 @@ pub(crate) fn process_in(netns: BorrowedFd<'_>) -> io::Result<Option<OwnedFd>> {
         let Some(pid) = pid.filter(|pid| *pid != own && is_in(*pid, &wanted)) else {
             continue;
         };
+
         // The process ID may have been reused in the meantime.
         match sys::pidfd_open(pid) {
             Ok(process) if is_in(pid, &wanted) => return Ok(Some(process)),

@@ -24,11 +24,11 @@ impl NetnsWorker {
     /// Starts the thread in the caller's namespace.
     pub fn start() -> io::Result<Self> {
         let home = open(OWN, OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
-        let (orders, queue) = channel();
+        let (tasks, queue) = channel();
         std::thread::Builder::new()
             .name("weft-netns".to_owned())
-            .spawn(move || travel(&home, &queue))?;
-        Ok(Self(orders))
+            .spawn(move || serve(&home, &queue))?;
+        Ok(Self(tasks))
     }
 
     /// Queues `work` to run inside a namespace. It receives an error if the namespace can't be
@@ -40,7 +40,7 @@ impl NetnsWorker {
     }
 }
 
-fn travel(home: &OwnedFd, queue: &Receiver<(Arc<OwnedFd>, Work)>) {
+fn serve(home: &OwnedFd, queue: &Receiver<(Arc<OwnedFd>, Work)>) {
     while let Ok((netns, work)) = queue.recv() {
         work(enter(netns.as_fd()));
         drop(netns);

@@ -15,7 +15,7 @@ pub(super) type Elements = BTreeMap<Ipv4Net, Vec<u8>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
-    /// The first bytes of all IPv6 addresses; without them IPv6 takes the long way.
+    /// Common prefix of all IPv6 addresses. Without it, IPv6 takes the slow path.
     pub(super) ula: Option<[u8; 6]>,
     /// [`VethValue`] by the index of the veth.
     pub(super) veths: Elements,
@@ -25,7 +25,7 @@ pub(super) struct Contents {
     pub(super) routes: Elements,
     /// By carrier, [`OwnerValue`] by the prefix of the source.
     pub(super) owners: BTreeMap<&'static str, Elements>,
-    /// Takes the long way: a virtual address was translated into it.
+    /// Targets that virtual IPs were translated to. Their packets take the slow path.
     pub(super) translated: BTreeSet<Backend>,
     /// Connections that policy rules allow, if any network has a policy.
     pub(super) allowed: Option<BTreeSet<Allowed>>,
@@ -43,15 +43,18 @@ impl Contents {
             };
             Some((*net, value.bytes()))
         });
+
         let owners = plan.carriers.iter().map(|(carrier, segment)| {
             let owners = segment.owners.iter();
             let owners = owners.map(|(net, owner)| (*net, counted(owner, counters).bytes()));
             (*carrier, owners.collect())
         });
+
         let homes = present_veths(config)
             .map(|(device, veth)| (veth.ip.into(), HomeValue { device, veth }.bytes()));
         let veths = present_veths(config)
             .map(|(device, veth)| (Ipv4Addr::from(device.to_ne_bytes()).into(), veth.bytes()));
+
         Self {
             ula: plan.ula,
             veths: veths.collect(),
@@ -71,8 +74,8 @@ impl Contents {
     /// Returns the elements that hold both before and after a change to `next`. During the change,
     /// all other packets take the slow path.
     ///
-    /// Programs let a packet pass if two elements name the same network, by numbers that each plan
-    /// gives anew. Two elements that are in both plans are in the same network in both or in
+    /// Programs accept a packet if two elements have the same network number. Each plan assigns
+    /// these numbers again, but two elements that are unchanged share a network in both plans or in
     /// neither.
     pub(super) fn common(&self, next: &Self) -> Self {
         let owners = self.owners.iter().map(|(carrier, owners)| {
@@ -82,6 +85,7 @@ impl Contents {
                 next.map_or_else(Elements::new, |next| both(owners, next)),
             )
         });
+
         Self {
             ula: self.ula.filter(|ula| next.ula == Some(*ula)),
             veths: both(&self.veths, &next.veths),
@@ -117,6 +121,6 @@ fn counted(owner: &Owner, counters: &FastCounters) -> OwnerValue {
     OwnerValue {
         mac: owner.mac,
         place: owner.place,
-        counter: counters.place_of(owner.mac),
+        counter: counters.index_of(owner.mac),
     }
 }

@@ -23,7 +23,7 @@ const HOMES: Shape = Shape {
     kind: MapKind::Hash,
     value: HomeValue::LEN,
 };
-const WAYS: Shape = Shape {
+const ROUTES: Shape = Shape {
     name: "weft_ways",
     kind: MapKind::LpmTrie,
     value: RouteValue::LEN,
@@ -57,9 +57,10 @@ impl Programs {
         let translated = KeySet::new(contents.translated())?;
         let allowed = KeySet::new(contents.allowed.as_ref())?;
         let setting = setting(&contents, &translated, &allowed, traffic);
+
         let veths = Table::new(VETHS, &contents.veths)?;
         let homes = Table::new(HOMES, &contents.homes)?;
-        let routes = Table::new(WAYS, &contents.routes)?;
+        let routes = Table::new(ROUTES, &contents.routes)?;
         let mut programs = Self {
             from_veths: from_veths(&setting, &veths, &routes)?,
             contents: Contents::default(),
@@ -72,6 +73,7 @@ impl Programs {
             owners: BTreeMap::new(),
             from_peers: BTreeMap::new(),
         };
+
         for (carrier, owners) in &contents.owners {
             programs.update_carrier(&setting, carrier, owners, true)?;
         }
@@ -89,19 +91,23 @@ impl Programs {
         if self.contents == wanted {
             return Ok(());
         }
-        let mut all = self.contents.ula != wanted.ula;
-        all |= self.translated.update(wanted.translated())?;
-        all |= self.allowed.update(wanted.allowed.as_ref())?;
+
+        let mut reload_all = self.contents.ula != wanted.ula;
+        reload_all |= self.translated.update(wanted.translated())?;
+        reload_all |= self.allowed.update(wanted.allowed.as_ref())?;
         let setting = setting(&wanted, &self.translated, &self.allowed, self.traffic);
-        let veths = self.veths.update(&wanted.veths)?;
-        let routes = self.routes.update(&wanted.routes)?;
-        if all || veths || routes {
+
+        let veths_replaced = self.veths.update(&wanted.veths)?;
+        let routes_replaced = self.routes.update(&wanted.routes)?;
+        if reload_all || veths_replaced || routes_replaced {
             self.from_veths = from_veths(&setting, &self.veths, &self.routes)?;
         }
-        let homes = self.homes.update(&wanted.homes)?;
+
+        let homes_replaced = self.homes.update(&wanted.homes)?;
         for (carrier, owners) in &wanted.owners {
-            self.update_carrier(&setting, carrier, owners, all || homes)?;
+            self.update_carrier(&setting, carrier, owners, reload_all || homes_replaced)?;
         }
+
         self.owners
             .retain(|carrier, _| wanted.owners.contains_key(carrier));
         self.from_peers
@@ -123,7 +129,8 @@ impl Programs {
             self.owners.insert(carrier, Table::new(OWNERS, wanted)?);
             is_changed = true;
         }
-        if let Some(owners) = self.owners.get(carrier).filter(|_| is_changed) {
+
+        if is_changed && let Some(owners) = self.owners.get(carrier) {
             let program = program::from_peers(setting, &self.homes.known, &owners.known);
             let program = Classifier::load("weft_from_peers", &program)?;
             self.from_peers.insert(carrier, program);

@@ -7,7 +7,7 @@ use std::io;
 use super::contents::Elements;
 use crate::filter::fastpath::program::{self, ALLOWED_LEN, BACKEND_LEN, Key, Known, PREFIX_LEN};
 use crate::filter::fastpath::{Allowed, Backend};
-use crate::linux::system::bpf::{Map, MapKind};
+use crate::linux::system::bpf::{ElementSize, Map, MapKind};
 
 /// Length of a device index, and of an address, in bytes.
 pub(super) const WORD: usize = 4;
@@ -59,6 +59,7 @@ impl Table {
             *self = Self::new(self.shape, wanted)?;
             return Ok(true);
         }
+
         for net in self.elements.keys().filter(|net| !wanted.contains_key(net)) {
             self.map.remove(&self.shape.key(*net))?;
         }
@@ -96,7 +97,12 @@ fn few(shape: Shape, elements: &Elements) -> io::Result<(Known, Map, usize)> {
         .iter()
         .flat_map(|(_, value)| value.iter().copied())
         .collect();
-    let map = Map::new(MapKind::Array, shape.name, (WORD, values.len()), 1)?;
+
+    let sizes = ElementSize {
+        key: WORD,
+        value: values.len(),
+    };
+    let map = Map::new(MapKind::Array, shape.name, sizes, 1)?;
     map.put(&0_u32.to_ne_bytes(), &values)?;
     let known = Known::Few {
         map: map.descriptor(),
@@ -112,7 +118,12 @@ fn many(shape: Shape, elements: &Elements) -> io::Result<(Known, Map, usize)> {
         MapKind::LpmTrie => PREFIX_LEN,
         MapKind::Hash | MapKind::Array => WORD,
     };
-    let map = Map::new(shape.kind, shape.name, (key, shape.value), room)?;
+    let sizes = ElementSize {
+        key,
+        value: shape.value,
+    };
+
+    let map = Map::new(shape.kind, shape.name, sizes, room)?;
     for (net, value) in elements {
         map.put(&shape.key(*net), value)?;
     }
@@ -175,14 +186,19 @@ impl<K: SetKey> KeySet<K> {
         let room = room_for(wanted.map_or(0, BTreeSet::len));
         let map = match wanted {
             None => None,
-            Some(_) => Some(Map::new(MapKind::Hash, K::NAME, (K::LEN, 1), room)?),
+            Some(keys) => {
+                let sizes = ElementSize {
+                    key: K::LEN,
+                    value: 1,
+                };
+                let map = Map::new(MapKind::Hash, K::NAME, sizes, room)?;
+                for key in keys {
+                    map.put(&key.bytes(), &[1])?;
+                }
+                Some(map)
+            }
         };
-        for (map, key) in map
-            .iter()
-            .flat_map(|map| wanted.into_iter().flatten().map(move |key| (map, key)))
-        {
-            map.put(&key.bytes(), &[1])?;
-        }
+
         Ok(Self {
             known: wanted.cloned(),
             map,
@@ -194,7 +210,7 @@ impl<K: SetKey> KeySet<K> {
         self.map.as_ref().map(Map::descriptor)
     }
 
-    /// Does an element stand for all ports of its address?
+    /// Whether an element stands for all ports of its address.
     pub(super) fn any_port(&self) -> bool {
         any_port(self.known.as_ref())
     }
@@ -204,21 +220,24 @@ impl<K: SetKey> KeySet<K> {
         if self.known.as_ref() == wanted {
             return Ok(false);
         }
-        let fits = wanted.is_some_and(|wanted| wanted.len() <= self.room);
+
         let is_same_kind = any_port(wanted) == self.any_port();
-        let map = self.map.as_ref().filter(|_| fits && is_same_kind);
-        let (Some(map), Some(known), Some(wanted)) = (map, &self.known, wanted) else {
-            *self = Self::new(wanted)?;
-            return Ok(true);
-        };
-        for key in known.difference(wanted) {
-            map.remove(&key.bytes())?;
+        if let (Some(map), Some(known), Some(wanted)) = (&self.map, &self.known, wanted)
+            && wanted.len() <= self.room
+            && is_same_kind
+        {
+            for key in known.difference(wanted) {
+                map.remove(&key.bytes())?;
+            }
+            for key in wanted.difference(known) {
+                map.put(&key.bytes(), &[1])?;
+            }
+            self.known = Some(wanted.clone());
+            return Ok(false);
         }
-        for key in wanted.difference(known) {
-            map.put(&key.bytes(), &[1])?;
-        }
-        self.known = Some(wanted.clone());
-        Ok(false)
+
+        *self = Self::new(wanted)?;
+        Ok(true)
     }
 }
 

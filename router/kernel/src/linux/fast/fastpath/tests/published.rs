@@ -7,6 +7,7 @@ use crate::filter::published::{
     PortTarget, Setting, TARGET_LEN, from_containers, from_host, from_peers, target,
 };
 use crate::linux::fast::published::{memory_in, new_flows};
+use crate::linux::system::bpf::ElementSize;
 
 const CLIENT: Ipv4Addr = Ipv4Addr::new(198, 51, 100, 7);
 const SYN: u8 = 0x02;
@@ -43,7 +44,10 @@ fn route() -> Scene {
 /// A table with this many lines of eight connections.
 fn way_with(lines: usize) -> Scene {
     let flows = new_flows("weft_test", lines).unwrap();
-    let sizes = (TARGET_LEN, PortTarget::LEN);
+    let sizes = ElementSize {
+        key: TARGET_LEN,
+        value: PortTarget::LEN,
+    };
     let targets = Map::new(MapKind::Hash, "weft_test", sizes, 100).unwrap();
     let port_target = PortTarget {
         device: VETH,
