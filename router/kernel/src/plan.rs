@@ -73,47 +73,41 @@ pub fn plan_netns(view: &View, local: &LocalFacts) -> NetnsPlan {
         ipv6: local.ipv6,
         kernel: Kernel::default(),
     };
+
     plan.fallback_routes(&claimed);
     plan.dns_addresses();
     plan.host_veth(local.host_ip);
     plan.skip_peer_rules();
     if local.kube_proxy {
-        let gateway = |family| {
-            if family == Family::V4 {
-                HOST_GATEWAY4.into()
-            } else {
-                HOST_GATEWAY6.into()
-            }
-        };
-        plan.reply_routes(
-            THROUGH_HOST,
-            |family| Some(Via::Gateway(gateway(family), HOST_VETH_FAR.into())),
-            None,
-        );
+        plan.reply_routes(THROUGH_HOST, |family| Some(via_host(family)), None);
     }
+
     for member in &view.members {
         if member.id == view.me {
             plan.own_prefixes(&claimed, member);
         } else if member.number.0 != 0 {
-            let is_up = |peer: &&VxlanPeer| local.vxlan.contains(vxlan_carrier(peer.addr));
-            let vxlan = view.vxlan_peer(&member.id).filter(is_up);
+            let vxlan = view
+                .vxlan_peer(&member.id)
+                .filter(|peer| local.vxlan.contains(vxlan_carrier(peer.addr)));
             plan.peer(&claimed, member, vxlan);
         }
     }
+
     for veth in &local.veths {
         plan.container_veth(&veth_name(&veth.id), veth.ip);
     }
     for target in view.own_externals().filter(|e| e.is_outside()) {
         plan.route_to_host(target.ip);
     }
+
     let mut sysctls = netns_sysctls(local.ipv6);
     // External endpoints have no sockets here that count their traffic.
-    let counters = ["acct", "timestamp"]
-        .into_iter()
-        .filter(|_| !local.externals.is_empty());
-    sysctls.extend(
-        counters.map(|name| (format!("net/netfilter/nf_conntrack_{name}"), "1".to_owned())),
-    );
+    if !local.externals.is_empty() {
+        for name in ["acct", "timestamp"] {
+            sysctls.push((conntrack_sysctl(name), "1".to_owned()));
+        }
+    }
+
     NetnsPlan {
         kernel: plan.kernel,
         sysctls,
@@ -130,6 +124,14 @@ pub(crate) fn plan_veth(addresses: &AddressPlan, ipv6: bool, veth: &LocalVeth) -
     };
     plan.container_veth(&veth_name(&veth.id), veth.ip);
     plan.kernel
+}
+
+fn via_host(family: Family) -> Via {
+    let gateway = match family {
+        Family::V4 => HOST_GATEWAY4.into(),
+        Family::V6 => HOST_GATEWAY6.into(),
+    };
+    Via::Gateway(gateway, HOST_VETH_FAR.into())
 }
 
 fn plain_route(via: Via) -> Route {
@@ -181,6 +183,7 @@ impl Planner<'_> {
                 plain_route(Via::Blackhole),
             );
         }
+
         if self.ipv6 {
             let range6 = self.addresses.range6();
             self.route(
@@ -246,18 +249,10 @@ impl Planner<'_> {
         );
     }
 
-    fn families(&self) -> &'static [Family] {
-        if self.ipv6 {
-            &[Family::V4, Family::V6]
-        } else {
-            &[Family::V4]
-        }
-    }
-
     /// Lets unmarked packets skip the peers' rules with one comparison. 300 rules would double the
     /// latency.
     fn skip_peer_rules(&mut self) {
-        for family in self.families() {
+        for family in Family::available(self.ipv6) {
             self.kernel.rules.insert(Rule {
                 family: *family,
                 priority: SKIP_PRIORITY,
@@ -278,27 +273,27 @@ impl Planner<'_> {
 
     fn peer(&mut self, claimed: &[Ipv4Net], member: &Member, vxlan: Option<&VxlanPeer>) {
         let number = member.number;
-        let alive = member.liveness != Liveness::Down;
         if let Some(vxlan) = vxlan {
             self.vxlan_neighbour(vxlan);
         }
-        let (carrier, mtu) = path(member, vxlan);
-        let via = if alive {
-            self.next_hop(number, carrier);
-            Via::NextHop(peer_nexthop(number))
-        } else {
-            Via::Unreachable
-        };
-        let mtu = mtu.filter(|_| alive).map(u32::from);
-        let metric = if alive {
-            METRIC_ROUTE
-        } else {
-            METRIC_UNREACHABLE
-        };
-        for net in in_use(claimed, member) {
-            self.route_both_families(net, metric, via.clone(), mtu);
+
+        if member.liveness == Liveness::Down {
+            for net in in_use(claimed, member) {
+                self.route_both_families(net, METRIC_UNREACHABLE, Via::Unreachable, None);
+            }
+            self.reply_routes(number, |_| None, None);
+            return;
         }
-        self.reply_routes(number, |_| alive.then(|| via.clone()), mtu);
+
+        let (carrier, mtu) = path(member, vxlan);
+        self.next_hop(number, carrier);
+
+        let via = Via::NextHop(peer_nexthop(number));
+        let mtu = mtu.map(u32::from);
+        for net in in_use(claimed, member) {
+            self.route_both_families(net, METRIC_ROUTE, via.clone(), mtu);
+        }
+        self.reply_routes(number, |_| Some(via.clone()), mtu);
     }
 
     /// Returns the gateway address of a peer, which is the same on both carriers.
@@ -344,7 +339,7 @@ impl Planner<'_> {
         mtu: Option<u32>,
     ) {
         let table = peer_table(number);
-        for family in self.families() {
+        for family in Family::available(self.ipv6) {
             let (any, mtu): (IpNet, _) = match family {
                 Family::V4 => (Ipv4Net::default().into(), mtu),
                 Family::V6 => (Ipv6Net::default().into(), mtu.map(|m| m.max(MIN_MTU6))),
@@ -354,6 +349,7 @@ impl Planner<'_> {
                 self.route(table, any, METRIC_ROUTE, Route { via, mtu, source });
             }
             self.route(table, any, METRIC_FALLBACK, plain_route(Via::Blackhole));
+
             self.kernel.rules.insert(Rule {
                 family: *family,
                 priority: PEER_PRIORITY + u32::from(number.0),
@@ -368,6 +364,7 @@ impl Planner<'_> {
 
     fn container_veth(&mut self, device: &str, ip: Ipv4Addr) {
         self.gateway(device, self.addresses.network_number(ip));
+
         let mut ips: Vec<IpAddr> = vec![ip.into()];
         if self.ipv6 {
             ips.push(self.addresses.v6(ip).into());
@@ -408,6 +405,10 @@ pub(crate) fn peer_link_local4(number: PeerNumber) -> Ipv4Addr {
     Ipv4Addr::new(169, 254, 16 + high, low)
 }
 
+fn conntrack_sysctl(name: &str) -> String {
+    format!("net/netfilter/nf_conntrack_{name}")
+}
+
 /// Returns all sysctls of weft's namespace. Each one is set explicitly, because the defaults of new
 /// namespaces differ between kernels and distributions.
 pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
@@ -417,18 +418,20 @@ pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
     // After a path change, late segments of a peer may be out of window. They are authentic: the
     // tunnel verified them.
     set("net/netfilter/nf_conntrack_tcp_be_liberal".into(), "1");
+
     // Ended connections must free their entries soon. By default the kernel keeps a closed
     // connection for two minutes and an answered echo request for half a minute, which fills the
     // table when programs open hundreds of connections a second.
-    let soon = |name: &str| format!("net/netfilter/nf_conntrack_{name}");
-    set(soon("tcp_timeout_time_wait"), "10");
-    set(soon("icmp_timeout"), "5");
+    set(conntrack_sysctl("tcp_timeout_time_wait"), "10");
+    set(conntrack_sysctl("icmp_timeout"), "5");
+
     // A container that a policy refuses must notice it at each attempt, not once a second.
     set("net/ipv4/icmp_ratelimit".into(), "0");
     if ipv6 {
         set("net/ipv6/icmp/ratelimit".into(), "0");
-        set(soon("icmpv6_timeout"), "5");
+        set(conntrack_sysctl("icmpv6_timeout"), "5");
     }
+
     let devices = ["all", "default", HOST_VETH_FAR, UDP_CARRIER];
     for device in devices.into_iter().chain(VXLAN_CARRIERS) {
         let v4 = |name: &str| format!("net/ipv4/conf/{device}/{name}");
@@ -446,6 +449,7 @@ pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
         if !ipv6 {
             continue;
         }
+
         let v6 = |name: &str| format!("net/ipv6/conf/{device}/{name}");
         set(v6("disable_ipv6"), "0");
         set(v6("forwarding"), "1");
@@ -457,5 +461,4 @@ pub(crate) fn netns_sysctls(ipv6: bool) -> Vec<(String, String)> {
 }
 
 #[cfg(test)]
-#[path = "plan/tests.rs"]
 mod tests;

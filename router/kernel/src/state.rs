@@ -21,6 +21,15 @@ pub enum Family {
 }
 
 impl Family {
+    /// Returns the families of a kernel with or without IPv6.
+    pub(crate) fn available(ipv6: bool) -> &'static [Self] {
+        if ipv6 {
+            &[Self::V4, Self::V6]
+        } else {
+            &[Self::V4]
+        }
+    }
+
     pub fn of(ip: &IpAddr) -> Self {
         match ip {
             IpAddr::V4(_) => Family::V4,
@@ -141,18 +150,14 @@ impl Kernel {
             .filter(|(_, hop)| present.contains(&hop.device))
             .map(|(id, hop)| (*id, hop.clone()))
             .collect();
-        let reachable = |route: &Route| match &route.via {
+        let routes = self.routes.iter().filter(|(_, route)| match &route.via {
             Via::NextHop(id) => next_hops.contains_key(id),
             Via::Device(device) | Via::Gateway(_, device) => present.contains(device),
             Via::Local | Via::Unreachable | Via::Blackhole => true,
-        };
+        });
+
         Kernel {
-            routes: self
-                .routes
-                .iter()
-                .filter(|(_, route)| reachable(route))
-                .map(|(key, route)| (*key, route.clone()))
-                .collect(),
+            routes: routes.map(|(key, route)| (*key, route.clone())).collect(),
             neighbours: self
                 .neighbours
                 .iter()

@@ -48,7 +48,7 @@ impl Attacher {
         let (id, ip) = (endpoint.id, endpoint.ip);
         let limits = Limits::valid(&endpoint.labels);
         let created = tokio::task::spawn_blocking(move || {
-            weft_netns.create_engine_veth(&host, (&id, ip), limits)
+            weft_netns.create_engine_veth(&host, &id, ip, limits)
         });
         let created = created.await.map_err(anyhow::Error::from)?;
         let interface = created.map_err(anyhow::Error::from)?;

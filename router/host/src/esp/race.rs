@@ -82,9 +82,8 @@ fn start_carriers(testbed: &Testbed, cipher: Cipher) -> Result<[Carrier; 2]> {
     let start = |end: &End, place: usize, to: &End, transport: Transport| -> Result<Carrier> {
         let carrier = start_carrier(end.namespace(), mtu)?;
         let other = 1 - place;
-        let neighbour = (OWN[other], peer_mac(NUMBERS[place]));
         let own = Ipv4Net::new(OWN[place], plan.range.prefix_len())?;
-        end.configure(UDP_CARRIER, own, neighbour)?;
+        end.configure(UDP_CARRIER, own, OWN[other], peer_mac(NUMBERS[place]))?;
         let transport = Arc::new(transport);
         carrier.set_table(PeerTable {
             me: ids[place],

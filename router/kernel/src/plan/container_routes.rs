@@ -8,7 +8,7 @@
 //! because weft drops them elsewhere. This needs ip rules, which slow down every route look-up. So
 //! they are only added if there are several interfaces to choose from.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
@@ -16,8 +16,8 @@ use weft_model::AddressPlan;
 use weft_model::layout::{GATEWAY_MAC, HOST_TABLE, gateway4, gateway6};
 use weft_model::objects::NetworkView;
 
-use super::METRIC_ROUTE;
-use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
+use super::{METRIC_ROUTE, plain_route};
+use crate::state::{Family, Kernel, MAIN_TABLE, RouteKey, Rule, RuleAction, Selector, Via};
 
 /// One of weft's interfaces in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,54 +53,52 @@ pub enum RoutedBy {
 /// network that provided it. A route to the whole cluster would make Docker refuse the container's
 /// next network.
 pub(crate) fn plan_beside_engine(
-    (addresses, networks): (&AddressPlan, &[NetworkView]),
+    addresses: &AddressPlan,
+    networks: &[NetworkView],
     interfaces: Vec<ContainerInterface>,
     others: &OtherNetworks,
 ) -> Kernel {
-    let mut routes = BTreeMap::new();
-    let mut add = |to: IpNet, metric: u32, gateway: IpAddr, interface: &ContainerInterface| {
-        let key = RouteKey {
-            table: MAIN_TABLE,
-            to,
-            metric,
-        };
-        let route = Route {
-            via: Via::Gateway(gateway, interface.name.clone()),
-            mtu: None,
-            source: None,
-        };
-        routes.insert(key, route);
-    };
+    let mut kernel = plan_container_routes(addresses, networks, interfaces.clone(), others);
+    kernel.routes.retain(|key, _| key.table != MAIN_TABLE);
+
     let vips = addresses.vips();
     let is_default = !others.routes.contains(&Ipv4Net::default().into());
     for interface in &interfaces {
-        // Several of the container's networks can reach them. The network with the lowest number is
-        // preferred, and internal ones come last, because nothing leaves them.
+        // Several of the container's networks can reach the virtual IPs. The network with the
+        // lowest number is preferred, and internal ones come last, because nothing leaves them.
         let network = addresses.network_number(interface.ip);
-        let last = if is_internal(networks, interface.ip) {
+        let penalty = if is_internal(networks, interface.ip) {
             1 << 16
         } else {
             0
         };
-        let metric = METRIC_ROUTE + u32::from(network) + last;
-        let gateway = gateway4(network).into();
-        add(vips.into(), metric, gateway, interface);
+        let metric = METRIC_ROUTE + u32::from(network) + penalty;
+
+        let via = Via::Gateway(gateway4(network).into(), interface.name.clone());
+        add_main_route(&mut kernel, vips.into(), metric, &via);
         if is_default {
             // The engine's own default route is preferred.
-            add(Ipv4Net::default().into(), metric + 1, gateway, interface);
+            add_main_route(&mut kernel, Ipv4Net::default().into(), metric + 1, &via);
         }
+
         if interface.ipv6 {
-            let gateway = gateway6(network).into();
-            add(addresses.v6_net(vips).into(), metric, gateway, interface);
+            let via = Via::Gateway(gateway6(network).into(), interface.name.clone());
+            add_main_route(&mut kernel, addresses.v6_net(vips).into(), metric, &via);
             if is_default {
-                add(Ipv6Net::default().into(), metric + 1, gateway, interface);
+                add_main_route(&mut kernel, Ipv6Net::default().into(), metric + 1, &via);
             }
         }
     }
-    let mut kernel = plan_container_routes((addresses, networks), interfaces, others);
-    kernel.routes.retain(|key, _| key.table != MAIN_TABLE);
-    kernel.routes.extend(routes);
     kernel
+}
+
+fn add_main_route(kernel: &mut Kernel, to: IpNet, metric: u32, via: &Via) {
+    let key = RouteKey {
+        table: MAIN_TABLE,
+        to,
+        metric,
+    };
+    kernel.routes.insert(key, plain_route(via.clone()));
 }
 
 fn is_internal(networks: &[NetworkView], ip: Ipv4Addr) -> bool {
@@ -110,7 +108,8 @@ fn is_internal(networks: &[NetworkView], ip: Ipv4Addr) -> bool {
 
 /// Plans the routes, rules and neighbours of a container.
 pub(crate) fn plan_container_routes(
-    (addresses, networks): (&AddressPlan, &[NetworkView]),
+    addresses: &AddressPlan,
+    networks: &[NetworkView],
     mut interfaces: Vec<ContainerInterface>,
     others: &OtherNetworks,
 ) -> Kernel {
@@ -120,6 +119,7 @@ pub(crate) fn plan_container_routes(
         let internal = is_internal(networks, interface.ip);
         (internal, interface.name.len(), interface.name.clone())
     });
+
     let mut planner = RoutePlanner {
         needs_rules: interfaces.len() > 1 || others.has_address,
         others,
@@ -130,6 +130,7 @@ pub(crate) fn plan_container_routes(
         let own = blocks.find(|blocks| blocks.iter().any(|block| block.contains(&interface.ip)));
         let own = own.unwrap_or_default();
         let network = addresses.network_number(interface.ip);
+
         planner.add_interface(
             interface,
             &InterfaceAddresses {
@@ -142,7 +143,6 @@ pub(crate) fn plan_container_routes(
             },
         );
         if interface.ipv6 {
-            let to_ipv6 = |net: &Ipv4Net| IpNet::from(addresses.v6_cover(*net));
             planner.add_interface(
                 interface,
                 &InterfaceAddresses {
@@ -150,7 +150,10 @@ pub(crate) fn plan_container_routes(
                     gateway: gateway6(network).into(),
                     any: Ipv6Net::default().into(),
                     cluster: addresses.range6().into(),
-                    own: own.iter().map(to_ipv6).collect(),
+                    own: own
+                        .iter()
+                        .map(|net| addresses.v6_cover(*net).into())
+                        .collect(),
                     is_first: position == 0,
                 },
             );
@@ -185,6 +188,7 @@ impl RoutePlanner<'_> {
             let via = Via::Device(interface.name.clone());
             self.route(MAIN_TABLE, addresses.gateway.into(), via);
         }
+
         let via = Via::Gateway(addresses.gateway, interface.name.clone());
         let destinations = match (
             addresses.is_first,
@@ -200,6 +204,7 @@ impl RoutePlanner<'_> {
                 self.route(MAIN_TABLE, to, via.clone());
             }
         }
+
         if self.needs_rules {
             let table = HOST_TABLE + interface.index;
             self.route(table, addresses.any, via);
@@ -216,12 +221,7 @@ impl RoutePlanner<'_> {
     fn route(&mut self, table: u32, to: IpNet, via: Via) {
         let metric = if to.addr().is_ipv4() { 0 } else { METRIC_ROUTE };
         let key = RouteKey { table, to, metric };
-        let route = Route {
-            via,
-            mtu: None,
-            source: None,
-        };
-        self.kernel.routes.entry(key).or_insert(route);
+        self.kernel.routes.entry(key).or_insert(plain_route(via));
     }
 }
 
@@ -230,6 +230,7 @@ mod tests {
     use weft_model::{ClusterId, Label};
 
     use super::*;
+    use crate::state::Route;
 
     fn network(name: &str, net: &str) -> NetworkView {
         NetworkView::new(Label::parse(name).unwrap(), net.parse().unwrap())
@@ -248,7 +249,7 @@ mod tests {
             ipv6: true,
         };
         let interfaces = interfaces.iter().zip(2..).map(interface).collect();
-        plan_container_routes((&addresses, &networks), interfaces, others)
+        plan_container_routes(&addresses, &networks, interfaces, others)
     }
 
     /// Returns destination and interface of the IPv4 routes in the main table, without those to

@@ -30,7 +30,8 @@ pub struct HostPlan {
     /// Ports of the host's programs that containers may reach.
     pub open: HostPorts,
     /// The cluster's IPv4 and IPv6 ranges. They contain all destinations of the routes.
-    pub(crate) ranges: (Ipv4Net, Ipv6Net),
+    range4: Ipv4Net,
+    pub(crate) range6: Ipv6Net,
 }
 
 /// Routing configuration of other programs that could send packets for the cluster elsewhere.
@@ -45,22 +46,24 @@ pub(crate) struct OtherRouting {
 /// Plans the host's namespace.
 pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     let mut kernel = Kernel::default();
-    let ranges = (view.plan.range, view.plan.range6());
+    let range6 = view.plan.range6();
     let source = local.host_ip.map(IpAddr::from);
-    let led = local.routed_networks(view);
+    let routed = local.routed_networks(view);
     add_cluster_routes(
         &mut kernel,
-        led.into_iter().map(IpNet::from),
+        routed.into_iter().map(IpNet::from),
         GATEWAY4.into(),
         source,
     );
+
     if local.ipv6 {
         let source = local.host_ip.map(|ip| IpAddr::from(view.plan.v6(ip)));
-        add_cluster_routes(&mut kernel, [ranges.1.into()], GATEWAY6.into(), source);
+        add_cluster_routes(&mut kernel, [range6.into()], GATEWAY6.into(), source);
     }
     if local.publishing.relayed {
         add_relay_routes(&mut kernel, local.ipv6);
     }
+
     HostPlan {
         kernel,
         forward: !local.publishing.ports.is_empty()
@@ -72,7 +75,8 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
             .iter()
             .map(|open| (open.proto, open.port))
             .collect(),
-        ranges,
+        range4: view.plan.range,
+        range6,
     }
 }
 
@@ -88,6 +92,7 @@ fn add_relay_routes(kernel: &mut Kernel, ipv6: bool) {
             metric: METRIC_ROUTE,
         };
         kernel.routes.insert(key, plain_route(Via::Local));
+
         kernel.rules.insert(Rule {
             family: Family::of_net(&to),
             priority: RELAY_TABLE,
@@ -112,21 +117,27 @@ fn add_cluster_routes(
     kernel
         .neighbours
         .insert((HOST_VETH.into(), gateway), GATEWAY_MAC);
+
     let route = Route {
         via: Via::Gateway(gateway, HOST_VETH.into()),
         mtu: None,
         source,
     };
     for to in nets {
-        let key = |metric| RouteKey {
+        let key = RouteKey {
             table: MAIN_TABLE,
             to,
-            metric,
+            metric: METRIC_ROUTE,
         };
-        kernel.routes.insert(key(METRIC_ROUTE), route.clone());
+        kernel.routes.insert(key, route.clone());
+
+        let fallback = RouteKey {
+            metric: METRIC_FALLBACK,
+            ..key
+        };
         kernel
             .routes
-            .insert(key(METRIC_FALLBACK), plain_route(Via::Unreachable));
+            .insert(fallback, plain_route(Via::Unreachable));
     }
 }
 
@@ -142,19 +153,18 @@ impl HostPlan {
     pub(crate) fn with_other_routing(&self, others: &OtherRouting) -> Kernel {
         let mut kernel = self.kernel.clone();
         for family in self.conflicting(others) {
-            let stays =
-                |key: &RouteKey| Family::of_net(&key.to) != family || key.table != MAIN_TABLE;
-            let (theirs, ours) = std::mem::take(&mut kernel.routes)
+            let (moved, unchanged) = std::mem::take(&mut kernel.routes)
                 .into_iter()
-                .partition(|(key, _)| stays(key));
-            kernel.routes = theirs;
-            kernel.routes.extend(ours.into_iter().map(|(key, route)| {
-                let table = HOST_TABLE;
-                (RouteKey { table, ..key }, route)
-            }));
+                .partition(|(key, _)| Family::of_net(&key.to) == family && key.table == MAIN_TABLE);
+            kernel.routes = unchanged;
+            for (mut key, route) in moved {
+                key.table = HOST_TABLE;
+                kernel.routes.insert(key, route);
+            }
+
             let range = match family {
-                Family::V4 => self.ranges.0.into(),
-                Family::V6 => self.ranges.1.into(),
+                Family::V4 => self.range4.into(),
+                Family::V6 => self.range6.into(),
             };
             kernel.rules.insert(Rule {
                 family,
@@ -175,7 +185,8 @@ impl HostPlan {
             .keys()
             .filter(|key| key.table == MAIN_TABLE);
         let ours = main.map(|key| key.to);
-        let (mut ours4, mut ours6) = (Vec::new(), Vec::new());
+        let mut ours4 = Vec::new();
+        let mut ours6 = Vec::new();
         for net in ours {
             match net {
                 IpNet::V4(net) => ours4.push(net),
@@ -183,17 +194,15 @@ impl HostPlan {
             }
         }
         ours4.dedup();
-        let is_inside = |route: &&IpNet| match route {
+
+        let routes = others.routes.iter().filter(|route| match route {
             IpNet::V4(route) => claims::cover(&ours4, route),
             IpNet::V6(route) => ours6.iter().any(|net| net.contains(route)),
-        };
-        let routes = others.routes.iter().filter(is_inside);
-        let mut conflicting: BTreeSet<Family> = routes.map(Family::of_net).collect();
-        let has_routes = |family: &&Family| match family {
+        });
+        let rules = others.rules.iter().filter(|family| match family {
             Family::V4 => !ours4.is_empty(),
             Family::V6 => !ours6.is_empty(),
-        };
-        conflicting.extend(others.rules.iter().filter(has_routes));
-        conflicting
+        });
+        routes.map(Family::of_net).chain(rules.copied()).collect()
     }
 }

@@ -9,14 +9,14 @@ use std::net::IpAddr;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_model::layout::HOST_TABLE;
 
-use super::METRIC_ROUTE;
-use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
+use super::{METRIC_ROUTE, plain_route};
+use crate::state::{Family, Kernel, MAIN_TABLE, RouteKey, Rule, RuleAction, Selector, Via};
 
 /// Directly before the kernel's rule for the main table, so that other programs' rules take
 /// precedence.
 const PRIORITY: u32 = 32_764;
 /// Maximum number of addresses that get rules.
-const MAX: usize = 16;
+const MAX_UPLINKS: usize = 16;
 
 /// An address of the host on a device with a default route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) struct Uplink {
 /// Routes datagrams from each of these addresses and `ports` by the address's own uplink. Routes
 /// more specific than a default route still take precedence.
 pub(crate) fn add_uplinks(kernel: &mut Kernel, uplinks: &[Uplink], ports: &BTreeSet<u16>) {
-    for uplink in uplinks.iter().take(MAX) {
+    for uplink in uplinks.iter().take(MAX_UPLINKS) {
         let family = Family::of(&uplink.address);
         let table = HOST_TABLE + uplink.index;
         let key = RouteKey {
@@ -45,28 +45,24 @@ pub(crate) fn add_uplinks(kernel: &mut Kernel, uplinks: &[Uplink], ports: &BTree
             Some(gateway) => Via::Gateway(gateway, uplink.device.clone()),
             None => Via::Device(uplink.device.clone()),
         };
-        kernel.routes.insert(
-            key,
-            Route {
-                via,
-                mtu: None,
-                source: None,
-            },
-        );
+        kernel.routes.insert(key, plain_route(via));
+
         for port in ports {
-            let rule = |priority, action| Rule {
+            let specific = Rule {
                 family,
-                priority,
+                priority: PRIORITY,
                 selector: Selector::Datagrams {
                     from: uplink.address,
                     port: *port,
                 },
-                action,
+                action: RuleAction::LookupNarrow(MAIN_TABLE),
             };
-            kernel.rules.extend([
-                rule(PRIORITY, RuleAction::LookupNarrow(MAIN_TABLE)),
-                rule(PRIORITY + 1, RuleAction::Lookup(table)),
-            ]);
+            let by_uplink = Rule {
+                priority: PRIORITY + 1,
+                action: RuleAction::Lookup(table),
+                ..specific
+            };
+            kernel.rules.extend([specific, by_uplink]);
         }
     }
 }

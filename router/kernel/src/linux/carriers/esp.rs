@@ -19,15 +19,17 @@ use crate::linux::tables::nft;
 /// modules if necessary.
 pub fn esp_available() -> io::Result<()> {
     nft::vxlan_available()?;
+
     alone(|| {
         unshare(CloneFlags::CLONE_NEWNET)?;
         let xfrm = Xfrm::open()?;
-        let here = IpAddr::from(Ipv4Addr::LOCALHOST);
-        let (peer, from, to) = (PeerNumber(0), here, here);
+
+        let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
+        let peer = PeerNumber(0);
         let key = SaKey {
             peer,
-            from,
-            to,
+            from: loopback,
+            to: loopback,
             spi: 0x7765,
         };
         let sa = Sa {
@@ -38,10 +40,11 @@ pub fn esp_available() -> io::Result<()> {
         };
         let policy = Policy {
             peer,
-            from,
-            to,
+            from: loopback,
+            to: loopback,
             outbound: true,
         };
+
         xfrm.add_key(&key, &sa)?;
         xfrm.put_policy(&policy)
     })
@@ -68,6 +71,7 @@ fn put(plan: &EspPlan, memory: &mut InstalledEspKeys) -> io::Result<EspState> {
     memory.forget_unwanted(plan);
     let observed = xfrm.observe()?;
     let (policies, keys) = plan.missing(&observed, memory);
+
     let mut problem = Vec::new();
     for policy in &policies {
         if let Err(error) = xfrm.put_policy(policy) {
@@ -86,6 +90,7 @@ fn put(plan: &EspPlan, memory: &mut InstalledEspKeys) -> io::Result<EspState> {
             problem.push((key.peer, error.to_string()));
         }
     }
+
     let mut state = plan.state(&xfrm.observe()?, memory);
     state.problem = problem;
     Ok(state)
@@ -97,6 +102,7 @@ fn remove_strays(plan: &EspPlan) -> io::Result<()> {
         Err(error) if error.raw_os_error() == Some(libc::EPROTONOSUPPORT) => return Ok(()),
         other => other?,
     };
+
     let (keys, policies) = plan.strays(&xfrm.observe()?);
     for key in &keys {
         xfrm.delete_key(key)?;

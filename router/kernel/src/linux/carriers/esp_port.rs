@@ -31,13 +31,11 @@ impl Host {
 
 /// Opens one socket for each IP version that the kernel supports.
 fn open_all() -> io::Result<Vec<OwnedFd>> {
-    let (v4, v6) = (Ipv4Addr::UNSPECIFIED, Ipv6Addr::UNSPECIFIED);
-    let v6 = sysctl::ipv6_available().then_some(v6.into());
-    [Some(v4.into()), v6]
-        .into_iter()
-        .flatten()
-        .map(open)
-        .collect()
+    let mut sockets = vec![open(Ipv4Addr::UNSPECIFIED.into())?];
+    if sysctl::ipv6_available() {
+        sockets.push(open(Ipv6Addr::UNSPECIFIED.into())?);
+    }
+    Ok(sockets)
 }
 
 fn open(any: IpAddr) -> io::Result<OwnedFd> {
@@ -51,6 +49,7 @@ fn open(any: IpAddr) -> io::Result<OwnedFd> {
     // Packets other than ESP are never read.
     socket.set_recv_buffer_size(0)?;
     sys::encapsulate_esp(socket.as_fd())?;
+
     socket.bind(&SockAddr::from(any))?;
     Ok(socket.into())
 }

@@ -42,19 +42,8 @@ impl UdpRoute {
         peer: PeerNumber,
         mtu: Option<u16>,
     ) -> Result<Self> {
-        let set = || -> io::Result<_> {
-            let mut route = route(to);
-            route.header.flags = RouteFlags::Onlink;
-            let device = RouteAttribute::Oif(if_nametoindex(UDP_CARRIER)?);
-            let metrics =
-                mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu.into())]));
-            route
-                .attributes
-                .extend([device, gateway(peer)].into_iter().chain(metrics));
-            Rtnl::open()?.change(RouteNetlinkMessage::NewRoute(route), SET)
-        };
         netns
-            .run(set)?
+            .run(|| set_route(to, peer, mtu))?
             .doing(|| format!("route {to} through {UDP_CARRIER}"))?;
         Ok(Self { netns, to })
     }
@@ -62,10 +51,23 @@ impl UdpRoute {
 
 impl Drop for UdpRoute {
     fn drop(&mut self) {
-        let unset = || Rtnl::open()?.change(RouteNetlinkMessage::DelRoute(route(self.to)), 0);
+        let request = RouteNetlinkMessage::DelRoute(route(self.to));
         // This fails if the namespace or the device is gone, but then the route is, too.
-        let _ = self.netns.run(unset);
+        let _ = self.netns.run(|| Rtnl::open()?.change(request, 0));
     }
+}
+
+fn set_route(to: Ipv4Addr, peer: PeerNumber, mtu: Option<u16>) -> io::Result<()> {
+    let mut route = route(to);
+    route.header.flags = RouteFlags::Onlink;
+    let device = RouteAttribute::Oif(if_nametoindex(UDP_CARRIER)?);
+    route.attributes.extend([device, gateway(peer)]);
+    if let Some(mtu) = mtu {
+        let metrics = vec![RouteMetric::Mtu(mtu.into())];
+        route.attributes.push(RouteAttribute::Metrics(metrics));
+    }
+
+    Rtnl::open()?.change(RouteNetlinkMessage::NewRoute(route), SET)
 }
 
 fn gateway(peer: PeerNumber) -> RouteAttribute {

@@ -37,16 +37,24 @@ impl WeftNetns {
             self.remove_vxlan(device)?;
             link = None;
         }
+
         if link.is_none() {
             let namespace = self.fd()?;
             let made = host.with(|ns| {
                 let rtnl = &ns.rtnl;
-                let wanted = (WANTED, outer(device));
-                Ok(rtnl.add_vxlan(device, mac, DEVICE_MTU, wanted, namespace.as_fd()))
+                Ok(rtnl.add_vxlan(
+                    device,
+                    mac,
+                    DEVICE_MTU,
+                    WANTED,
+                    outer(device),
+                    namespace.as_fd(),
+                ))
             })?;
             taken_or(made)?.doing(doing)?;
             link = self.vxlan(device)?;
         }
+
         let link = link
             .ok_or_else(|| io::Error::from(io::ErrorKind::NotFound))
             .doing(doing)?;
@@ -72,14 +80,13 @@ impl WeftNetns {
     /// Sets the devices down if none of their filters exists, so that forged packets are not
     /// accepted until the filters are restored.
     pub fn close_unguarded_vxlan(&self, host: &Host) -> Result<()> {
-        match nft::guards_vxlan(host) {
-            _ if host.has_vxlan_filter() => Ok(()),
-            Ok(true) => Ok(()),
-            Ok(false) | Err(_) => {
-                let closed = VXLAN_CARRIERS.map(|device| self.close_vxlan(device));
-                closed.into_iter().collect()
-            }
+        let has_rules = nft::guards_vxlan(host).unwrap_or(false);
+        if has_rules || host.has_vxlan_filter() {
+            return Ok(());
         }
+
+        let closed = VXLAN_CARRIERS.map(|device| self.close_vxlan(device));
+        closed.into_iter().collect()
     }
 
     /// Deletes the device. Succeeds if it no longer exists.

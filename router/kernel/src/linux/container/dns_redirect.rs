@@ -67,20 +67,28 @@ impl DnsRedirect {
         let table = format!("weft_names_{}", socket.port()?);
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
+
         new_chain(
             &mut batch,
             &table,
             chain(APART, "filter", LOCAL_OUT, BEFORE_CONNTRACK),
         );
-        new_rule(&mut batch, &table, APART, &kept_apart());
+        new_rule(&mut batch, &table, APART, &zone_rule());
+
         let out = chain(CHAIN, "nat", LOCAL_OUT, BEFORE_ENGINES);
         new_chain(&mut batch, &table, out);
-        for past in [is_meta(META_MARK, &MARK.to_ne_bytes()), is_link_local()] {
-            new_rule(&mut batch, &table, CHAIN, &[past, verdict(ACCEPT)].concat());
+        for exempt in [is_meta(META_MARK, &MARK.to_ne_bytes()), is_link_local()] {
+            new_rule(
+                &mut batch,
+                &table,
+                CHAIN,
+                &[exempt, verdict(ACCEPT)].concat(),
+            );
         }
         for listener in sockets {
-            new_rule(&mut batch, &table, CHAIN, &turning(listener));
+            new_rule(&mut batch, &table, CHAIN, &redirect_rule(listener));
         }
+
         socket.transact(&batch.finish())?;
         Ok(Self(Mutex::new(Some(socket))))
     }
@@ -124,7 +132,7 @@ impl DnsRedirect {
 /// Builds the rule that tracks weft's own queries in a separate conntrack zone. Without it,
 /// connection tracking would remember that a port's queries are not redirected, and apply that to
 /// the next program that uses the same port. Replies are still matched.
-fn kept_apart() -> Vec<u8> {
+fn zone_rule() -> Vec<u8> {
     let mut zone = numbers(&[(2, CT_ZONE), (4, REG)]);
     // Only for the original direction.
     push(&mut zone, 3, &[0]);
@@ -140,11 +148,15 @@ fn kept_apart() -> Vec<u8> {
 /// for can't be determined afterwards.
 fn is_link_local() -> Vec<u8> {
     let destination = payload(NETWORK_HEADER, 24, 2, REG);
-    let is_it = is_equal(&[0xfe, 0x80]);
-    [is_meta(META_NFPROTO, &[NFPROTO_IPV6]), destination, is_it].concat()
+    [
+        is_meta(META_NFPROTO, &[NFPROTO_IPV6]),
+        destination,
+        is_equal(&[0xfe, 0x80]),
+    ]
+    .concat()
 }
 
-fn turning(socket: &RedirectTarget) -> Vec<u8> {
+fn redirect_rule(socket: &RedirectTarget) -> Vec<u8> {
     let version = match socket.at {
         SocketAddr::V4(_) => NFPROTO_IPV4,
         SocketAddr::V6(_) => NFPROTO_IPV6,

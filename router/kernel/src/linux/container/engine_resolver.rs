@@ -15,7 +15,7 @@ use crate::linux::system::netns::inside;
 pub const ENGINE_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const TABLE: &str = "weft_resolver";
 
-/// Who may query the engine's name server.
+/// Programs that may query the engine's name server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResolverAccess {
     All,
@@ -41,27 +41,29 @@ impl ResolverAccess {
     /// # Errors
     /// The namespace can't be entered, or the kernel refuses the rules.
     pub fn apply(self, netns: BorrowedFd<'_>) -> Result<()> {
-        let work = || {
-            let chains = nfnetlink::chains().doing(|| "read the container's nft chains".into())?;
-            let present = chains.iter().find(|chain| chain.table == TABLE);
-            let wanted = self.chain();
-            if present.map(|chain| chain.name.as_str()) == wanted.as_ref().map(|(name, _)| *name) {
-                return Ok(());
-            }
-            let mut text = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
-            if let Some((name, condition)) = wanted {
-                text += &format!(
-                    "table inet {TABLE} {{
+        inside(netns, || self.apply_here()).doing(|| "enter the container's namespace".into())?
+    }
+
+    fn apply_here(self) -> Result<()> {
+        let chains = nfnetlink::chains().doing(|| "read the container's nft chains".into())?;
+        let present = chains.iter().find(|chain| chain.table == TABLE);
+        let wanted = self.chain();
+        if present.map(|chain| chain.name.as_str()) == wanted.as_ref().map(|(name, _)| *name) {
+            return Ok(());
+        }
+
+        let mut text = format!("table inet {TABLE}\ndelete table inet {TABLE}\n");
+        if let Some((name, condition)) = wanted {
+            text += &format!(
+                "table inet {TABLE} {{
   chain {name} {{
     type filter hook input priority filter; policy accept;
     ip daddr {ENGINE_RESOLVER} {condition}reject
   }}
 }}
 "
-                );
-            }
-            Ok(command::feed(&text)?)
-        };
-        inside(netns, work).doing(|| "enter the container's namespace".into())?
+            );
+        }
+        Ok(command::feed(&text)?)
     }
 }

@@ -35,10 +35,12 @@ impl WeftNetns {
     pub fn create_engine_veth(
         &self,
         host: &Host,
-        (id, ip): (&EndpointId, Ipv4Addr),
+        id: &EndpointId,
+        ip: Ipv4Addr,
         limits: Limits,
     ) -> Result<String> {
-        let (veth, waiting) = (veth_name(id), waiting_name(id));
+        let veth = veth_name(id);
+        let waiting = waiting_name(id);
         let far = VethEnd {
             name: &waiting,
             mac: container_mac(ip),
@@ -49,6 +51,7 @@ impl WeftNetns {
             mac: GATEWAY_MAC,
             namespace: None,
         };
+
         self.with(|ns| {
             let made = ns.rtnl.add_veth(&near, &far, DEVICE_MTU);
             made.doing(|| format!("create the interface {veth}"))?;
@@ -70,6 +73,7 @@ impl WeftNetns {
         let veth = veth_name(id);
         let ipv6 = sysctl::ipv6_available();
         let wanted = plan_veth(addresses, ipv6, &LocalVeth { id: *id, ip });
+
         self.with(|ns| {
             let doing = || format!("set up the interface {veth}");
             set_veth_sysctls(&veth, ipv6).doing(doing)?;
@@ -92,11 +96,11 @@ pub fn complete_engine_veth(
     inside(netns.as_fd(), || {
         let ns = Namespace::open().doing(doing)?;
         let links = ns.rtnl.links().doing(doing)?;
-        let is_it =
-            |link: &&crate::linux::netlink::rtnl::Link| link.up && link.mac == container_mac(ip);
-        let Some(link) = links.iter().find(is_it) else {
+        let mac = container_mac(ip);
+        let Some(link) = links.iter().find(|link| link.up && link.mac == mac) else {
             return Ok(None);
         };
+
         apply_routes(&ns, addresses, networks, RoutedBy::Engine)?;
         Ok(Some(link.name.clone()))
     })

@@ -40,8 +40,8 @@ const LINK_LOCAL: u32 = 0xfe80;
 const ROUTED: u32 = 0;
 
 /// Longest frame: one whose datagrams were merged, with a virtio header.
-const LONGEST: usize = 10 + 14 + (1 << 16);
-/// Most frames that are read at once, so that other tasks get their turn.
+const MAX_FRAME: usize = 10 + 14 + (1 << 16);
+/// Maximum number of frames that are read at once, so that other tasks get their turn.
 const BURST: usize = 64;
 
 /// Reads a container's frames of one IP version that are not for the gateway, and writes frames to
@@ -60,10 +60,10 @@ impl WeftNetns {
             let [v4, v6] = ETHER_TYPES.map(|ether_type| open(ether_type, device).doing(doing));
             Ok::<_, KernelError>([v4?, v6?])
         })??;
-        let awaitable = |socket: Socket| sys::awaitable(socket.into(), Interest::READABLE);
+
         Ok([
-            GroupSocket(awaitable(v4).doing(doing)?),
-            GroupSocket(awaitable(v6).doing(doing)?),
+            GroupSocket::new(v4).doing(doing)?,
+            GroupSocket::new(v6).doing(doing)?,
         ])
     }
 }
@@ -76,6 +76,7 @@ fn open(ether_type: u16, device: u32) -> io::Result<Socket> {
     sys::use_virtio_headers(socket.as_fd())?;
     // In a user namespace, the host's limit applies.
     setsockopt(&socket, RcvBufForce, &QUEUE).or_else(|_| socket.set_recv_buffer_size(QUEUE))?;
+
     socket.bind(&sys::behind_device(ether_type, device, [0; 6])?)?;
     Ok(socket)
 }
@@ -102,10 +103,14 @@ fn filter(ether_type: u16) -> Vec<SockFilter> {
 }
 
 impl GroupSocket {
+    fn new(socket: Socket) -> io::Result<Self> {
+        sys::awaitable(socket.into(), Interest::READABLE).map(Self)
+    }
+
     /// Waits for frames, and passes each to `handle`. Fails if the interface is down or gone.
     pub async fn receive(&self, mut handle: impl FnMut(&mut [u8])) -> io::Result<()> {
         let mut ready = self.0.readable().await?;
-        let mut frame = vec![0; LONGEST];
+        let mut frame = vec![0; MAX_FRAME];
         for _ in 0..BURST {
             match ready.try_io(|socket| Ok(nix::unistd::read(socket, &mut frame)?)) {
                 Ok(Ok(length)) => handle(&mut frame[..length]),

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! to the container:    wv3f.. sends through a queue (tbf)
-//! from the container:  wv3f.. receives -> wl3f.. (ifb) sends through a queue -> continues as received by wv3f..
+//! from the container:  wv3f.. receives -> wl3f.. (ifb) sends through a queue
+//!                                      -> continues as received by wv3f..
 //! ```
 
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ use crate::linux::netlink::rtnl::Link;
 use crate::linux::netlink::traffic_control as tc;
 use crate::queue::Queue;
 
-/// Prefix of the devices that delay what containers send.
+/// Prefix of the `ifb` devices, which delay the packets from containers.
 const PREFIX: &str = "wl";
 
 /// Result of [`WeftNetns::reconcile_limits`].
@@ -31,8 +32,8 @@ pub struct LimitReport {
     pub refused: BTreeMap<String, KernelError>,
 }
 
-/// Returns the name of the device that delays what a container sends.
-fn delaying(veth: &str) -> String {
+/// Returns the name of the device that delays the packets from a container.
+fn ifb_name(veth: &str) -> String {
     veth.replacen(VETH_PREFIX, PREFIX, 1)
 }
 
@@ -44,6 +45,7 @@ impl WeftNetns {
         self.with(|ns| {
             let mut shaper = Shaper::new(ns)?;
             shaper.remove_unused()?;
+
             let mut refused = BTreeMap::new();
             for (veth, limits) in wanted {
                 if let Err(error) = shaper.reconcile(veth, *limits) {
@@ -58,15 +60,15 @@ impl WeftNetns {
 
 /// Limits a new interface.
 pub(crate) fn limit(ns: &Namespace, veth: &str, limits: Limits) -> Result<()> {
-    match limits.is_none() {
-        true => Ok(()),
-        false => Shaper::new(ns)?.reconcile(veth, limits),
+    if limits.is_none() {
+        return Ok(());
     }
+    Shaper::new(ns)?.reconcile(veth, limits)
 }
 
-/// Removes what limits an interface that was deleted.
+/// Removes the `ifb` device of an interface that was deleted.
 pub(crate) fn forget(ns: &Namespace, veth: &str) -> Result<()> {
-    let name = delaying(veth);
+    let name = ifb_name(veth);
     let deleted = ns.rtnl.delete_link(&name);
     deleted.doing(|| format!("delete the interface {name}"))
 }
@@ -94,12 +96,11 @@ impl<'a> Shaper<'a> {
     /// Removes the devices of containers that have ended.
     fn remove_unused(&self) -> Result<()> {
         let ours = self.links.keys().filter(|name| name.starts_with(PREFIX));
-        let veth = |name: &str| name.replacen(PREFIX, VETH_PREFIX, 1);
-        let unused = ours.map(|name| veth(name));
-        for veth in unused.filter(|veth| !self.links.contains_key(veth)) {
+        let veths = ours.map(|name| name.replacen(PREFIX, VETH_PREFIX, 1));
+        for veth in veths.filter(|veth| !self.links.contains_key(veth)) {
             // The container may have been attached while the devices were listed.
-            let there = self.ns.rtnl.link(&veth);
-            if there.doing(|| format!("find {veth}"))?.is_none() {
+            let link = self.ns.rtnl.link(&veth).doing(|| format!("find {veth}"))?;
+            if link.is_none() {
                 forget(self.ns, &veth)?;
             }
         }
@@ -111,9 +112,10 @@ impl<'a> Shaper<'a> {
         let Some(device) = self.links.get(veth).map(|link| link.index) else {
             return Ok(());
         };
+
         let result = self
             .reconcile_queue(device, limits.ingress)
-            .and_then(|()| self.keep_delaying(veth, device, limits.egress));
+            .and_then(|()| self.reconcile_egress(veth, device, limits.egress));
         match result {
             Err(KernelError::System { source, .. })
                 if source.raw_os_error() == Some(libc::ENODEV) =>
@@ -126,10 +128,11 @@ impl<'a> Shaper<'a> {
 
     fn reconcile_queue(&mut self, device: u32, limit: Option<Rate>) -> Result<()> {
         let wanted = limit.map(Queue::from);
-        let there = self.queues.get(&device).copied();
-        if there == wanted.map(|queue| (queue.rate, queue.length)) {
+        let present = self.queues.get(&device).copied();
+        if present == wanted.map(|queue| (queue.rate, queue.length)) {
             return Ok(());
         }
+
         let socket = &self.ns.raw;
         match wanted {
             Some(queue) => needs("sch_tbf", tc::set_queue(socket, device, &queue))?,
@@ -139,8 +142,8 @@ impl<'a> Shaper<'a> {
         Ok(())
     }
 
-    fn keep_delaying(&mut self, veth: &str, device: u32, limit: Option<Rate>) -> Result<()> {
-        let name = delaying(veth);
+    fn reconcile_egress(&mut self, veth: &str, device: u32, limit: Option<Rate>) -> Result<()> {
+        let name = ifb_name(veth);
         let rtnl = &self.ns.rtnl;
         if limit.is_none() {
             if self.links.contains_key(&name) {
@@ -151,21 +154,25 @@ impl<'a> Shaper<'a> {
             }
             return Ok(());
         }
-        let through = self.delaying_device(&name)?;
-        self.reconcile_queue(through, limit)?;
-        let there = rtnl.redirected_to(device);
-        if there.doing(|| format!("read the filters of {veth}"))? != Some(through) {
+
+        let ifb = self.ensure_ifb(&name)?;
+        self.reconcile_queue(ifb, limit)?;
+
+        let target = rtnl
+            .redirected_to(device)
+            .doing(|| format!("read the filters of {veth}"))?;
+        if target != Some(ifb) {
             needs("sch_ingress", rtnl.add_clsact(device))?;
             rtnl.stop_redirection(device)
                 .doing(|| format!("change {veth}"))?;
-            needs("cls_u32 or act_mirred", rtnl.redirect(device, through))?;
+            needs("cls_u32 or act_mirred", rtnl.redirect(device, ifb))?;
             self.changes += 1;
         }
         Ok(())
     }
 
     /// Returns the index of an `ifb` device that is up, and creates it if it is missing.
-    fn delaying_device(&mut self, name: &str) -> Result<u32> {
+    fn ensure_ifb(&mut self, name: &str) -> Result<u32> {
         let rtnl = &self.ns.rtnl;
         let link = match self.links.get(name) {
             Some(link) => link.clone(),
@@ -177,6 +184,7 @@ impl<'a> Shaper<'a> {
                     .doing(|| format!("find {name}"))?
             }
         };
+
         if !link.up {
             let up = rtnl.set_up(link.index);
             up.doing(|| format!("set {name} up"))?;

@@ -51,12 +51,14 @@ pub fn container_defects(
     networks: &[NetworkView],
     by: RoutedBy,
 ) -> Result<Vec<Defect>> {
-    let find = || {
+    inside(netns, || {
         let ns = Namespace::open().doing(|| "open netlink in the container".into())?;
         let plan = plan(&ns, addresses, networks, by)?;
         let links = ns.rtnl.links().doing(|| "list the devices".into())?;
-        let ours = |link: &&Link| plan.neighbours.keys().any(|(name, _)| *name == link.name);
-        let down = links.iter().filter(ours).filter(|link| !link.up);
+
+        let down = links
+            .iter()
+            .filter(|link| !link.up && plan.neighbours.keys().any(|(name, _)| *name == link.name));
         let mut defects: Vec<Defect> = down.map(|link| Defect::link(&link.name)).collect();
         defects.extend(
             ns.missing_steps(&plan, &links)?
@@ -64,8 +66,8 @@ pub fn container_defects(
                 .filter_map(Defect::of),
         );
         Ok(defects)
-    };
-    inside(netns, find).doing(|| "enter the container's namespace".into())?
+    })
+    .doing(|| "enter the container's namespace".into())?
 }
 
 /// Like [`apply_container_routes`], in the calling thread's namespace.
@@ -79,8 +81,9 @@ pub(crate) fn apply_routes(
         let deprecated = deprecate(&ns.rtnl, &addresses.range6());
         deprecated.doing(|| "deprecate the container's IPv6 addresses".into())?;
     }
+
     let plan = plan(ns, addresses, networks, by)?;
-    // If the engine's interface was defects, weft has restored the routes in the main table as
+    // If the engine's interface was broken, weft has restored the routes in the main table as
     // well. They must stay.
     ns.apply_allowed(&plan, |op| {
         by == RoutedBy::Weft || !matches!(op, Op::DelRoute(key) if key.table == MAIN_TABLE)
@@ -122,7 +125,7 @@ fn plan(
         RoutedBy::Weft => plan_container_routes,
         RoutedBy::Engine => plan_beside_engine,
     };
-    Ok(plan((addresses, networks), interfaces, &others))
+    Ok(plan(addresses, networks, interfaces, &others))
 }
 
 fn read_interfaces(
@@ -130,28 +133,32 @@ fn read_interfaces(
     addresses: &AddressPlan,
     ipv6: bool,
 ) -> io::Result<(Vec<ContainerInterface>, OtherNetworks)> {
-    let (links, present) = (ns.rtnl.links()?, ns.rtnl.addresses()?);
+    let links = ns.rtnl.links()?;
+    let present = ns.rtnl.addresses()?;
     let interfaces: Vec<ContainerInterface> = links
         .iter()
         .filter_map(|link| container_interface(link, &present, addresses))
         .collect();
-    let is_ours = |index: u32| interfaces.iter().any(|interface| interface.index == index);
-    let loopback = |index: u32| links.iter().any(|l| l.index == index && l.loopback);
+    let loopbacks = links
+        .iter()
+        .filter(|link| link.loopback)
+        .map(|link| link.index);
+    let ignored: BTreeSet<u32> = interfaces
+        .iter()
+        .map(|interface| interface.index)
+        .chain(loopbacks)
+        .collect();
+
     let mut others = OtherNetworks {
         has_address: present
             .iter()
-            .any(|a| !is_ours(a.device) && !loopback(a.device) && is_global(&a.net)),
+            .any(|a| !ignored.contains(&a.device) && is_global(&a.net)),
         ..OtherNetworks::default()
     };
-    let families: &[Family] = if ipv6 {
-        &[Family::V4, Family::V6]
-    } else {
-        &[Family::V4]
-    };
-    for family in families {
+    for family in Family::available(ipv6) {
         let routes = ns.rtnl.routes(*family)?.into_iter();
         let theirs = routes.filter(|r| {
-            r.table == MAIN_TABLE && r.device.is_some_and(|d| !is_ours(d) && !loopback(d))
+            r.table == MAIN_TABLE && r.device.is_some_and(|device| !ignored.contains(&device))
         });
         others.routes.extend(theirs.map(|route| route.to));
     }
@@ -170,6 +177,7 @@ fn container_interface(
         IpAddr::V6(_) => None,
     });
     let ip = ips.find(|ip| addresses.range.contains(ip) && link.mac == container_mac(*ip))?;
+
     Some(ContainerInterface {
         name: link.name.clone(),
         index: link.index,

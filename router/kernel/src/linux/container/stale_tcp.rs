@@ -56,6 +56,7 @@ impl WeftNetns {
         if by_container.is_empty() {
             return Ok(());
         }
+
         self.with(|namespace| {
             let doing = || "probe containers' broken connections".to_owned();
             let socket = Socket::new(socket2::Domain::PACKET, Type::DGRAM, None).doing(doing)?;
@@ -67,6 +68,7 @@ impl WeftNetns {
                 let Some(link) = namespace.rtnl.link(&veth_name(&veth.id)).doing(doing)? else {
                     continue;
                 };
+
                 for (from, to) in ends {
                     let probe = Segment::probe(*from, *to);
                     probe
@@ -184,6 +186,7 @@ fn encode(header: &Segment) -> Option<(u16, Vec<u8>)> {
         }
         _ => return None,
     };
+
     let mut segment = Vec::with_capacity(TCP_HEADER);
     segment.extend(from.port().to_be_bytes());
     segment.extend(to.port().to_be_bytes());
@@ -191,8 +194,9 @@ fn encode(header: &Segment) -> Option<(u16, Vec<u8>)> {
     segment.extend(header.acknowledged.to_be_bytes());
     segment.extend([(TCP_HEADER as u8 / 4) << 4, header.flags]);
     segment.resize(TCP_HEADER, 0);
-    let around = [&pseudo[..], &[0, TCP, 0, TCP_HEADER as u8], &segment].concat();
-    segment[16..18].copy_from_slice(&checksum(&around).to_be_bytes());
+
+    let covered = [&pseudo[..], &[0, TCP, 0, TCP_HEADER as u8], &segment].concat();
+    segment[16..18].copy_from_slice(&checksum(&covered).to_be_bytes());
     packet.append(&mut segment);
     Some((u16::try_from(ether_type).ok()?, packet))
 }

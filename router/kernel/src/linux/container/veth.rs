@@ -15,6 +15,7 @@ use crate::linux::container::limits;
 use crate::linux::container::routes::apply_routes;
 use crate::linux::namespace::apply::Namespace;
 use crate::linux::namespace::weft_netns::WeftNetns;
+use crate::linux::netlink::conntrack;
 use crate::linux::netlink::rtnl::{Rtnl, VethEnd};
 use crate::linux::system::netns::inside;
 use crate::linux::system::sysctl;
@@ -68,6 +69,7 @@ impl WeftNetns {
         let veth = veth_name(&spec.id);
         let ipv6 = sysctl::ipv6_available();
         self.create_veth(spec, &veth)?;
+
         let attached = self
             .set_up_near_end(spec, &veth, ipv6)
             .and_then(|()| set_up_far_end(spec, ipv6))
@@ -76,6 +78,7 @@ impl WeftNetns {
             let _ = self.detach(&spec.id);
             return Err(error);
         }
+
         Ok(AttachedVeth {
             veth,
             mac: container_mac(spec.ip),
@@ -93,6 +96,7 @@ impl WeftNetns {
         if taken.is_some() {
             return Err(KernelError::InterfaceExists(spec.ifname.to_owned()));
         }
+
         let near = VethEnd {
             name: veth,
             mac: GATEWAY_MAC,
@@ -103,13 +107,10 @@ impl WeftNetns {
             mac: container_mac(spec.ip),
             namespace: Some(spec.target),
         };
+
         self.with(|ns| {
-            if ns
-                .rtnl
-                .link(veth)
-                .doing(|| format!("find {veth}"))?
-                .is_some()
-            {
+            let existing = ns.rtnl.link(veth).doing(|| format!("find {veth}"))?;
+            if existing.is_some() {
                 return Err(KernelError::Attached(spec.id));
             }
             ns.rtnl
@@ -141,6 +142,7 @@ impl WeftNetns {
                 .wait_running(veth)
                 .doing(|| format!("wait until {veth} has carrier"))
         })?;
+
         in_target(spec, |ns| {
             ns.rtnl
                 .wait_running(spec.ifname)
@@ -164,21 +166,21 @@ impl WeftNetns {
     /// Deletes the tracked connections of removed addresses, so that clients that reuse their ports
     /// are balanced again. Returns the number of connections.
     pub fn forget_connections(&self, gone: &[IpAddr]) -> Result<usize> {
-        self.run(|| crate::linux::netlink::conntrack::forget(gone))?
+        self.run(|| conntrack::forget(gone))?
             .doing(|| "delete tracked connections of removed containers".into())
     }
 
     /// Deletes the tracked TCP and UDP flows for which `is_stale` returns true, so that their next
     /// packet is balanced again. Returns them.
     pub fn forget_flows(&self, is_stale: impl Fn(&Tracked) -> bool + Send) -> Result<Vec<Tracked>> {
-        self.run(|| crate::linux::netlink::conntrack::forget_flows(is_stale))?
+        self.run(|| conntrack::forget_flows(is_stale))?
             .doing(|| "delete tracked flows to former backends".into())
     }
 
     /// Counts the open connections in weft's namespace by their clients' addresses, unless it
     /// tracks fewer than `min`.
     pub fn open_by_client(&self, min: usize) -> Result<BTreeMap<IpAddr, usize>> {
-        self.run(|| crate::linux::netlink::conntrack::open_by_client(min))?
+        self.run(|| conntrack::open_by_client(min))?
             .doing(|| "count the connections in weft's network namespace".into())
     }
 
@@ -189,7 +191,7 @@ impl WeftNetns {
 
     /// Returns the flows of one protocol that are tracked in weft's namespace.
     pub fn flows(&self, proto: Proto) -> Result<Vec<Tracked>> {
-        self.run(|| crate::linux::netlink::conntrack::flows(proto))?
+        self.run(|| conntrack::flows(proto))?
             .doing(|| "list the tracked flows in weft's network namespace".into())
     }
 
@@ -216,6 +218,7 @@ impl WeftNetns {
             id: spec.id,
             missing,
         };
+
         let veth = veth_name(&spec.id);
         let seen = self.with(|ns| ns.rtnl.link(&veth).doing(|| format!("find {veth}")))?;
         match seen {
@@ -223,6 +226,7 @@ impl WeftNetns {
             Some(link) if !link.carrier => return Err(broken("its interface is down")),
             Some(_) => {}
         }
+
         in_target(spec, |ns| {
             let missing = check_inside(&ns.rtnl, spec)
                 .doing(|| "inspect the container's interfaces".into())?;
@@ -232,16 +236,12 @@ impl WeftNetns {
 }
 
 fn check_ifname(name: &str) -> Result<()> {
-    let fine = (1..=15).contains(&name.len())
-        && name != "."
-        && name != ".."
-        && name != "lo"
-        && name != "all"
-        && name != "default"
+    let is_valid = (1..=15).contains(&name.len())
+        && !matches!(name, "." | ".." | "lo" | "all" | "default")
         && name
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-'));
-    if fine {
+    if is_valid {
         Ok(())
     } else {
         Err(KernelError::InterfaceName(name.to_owned()))
@@ -252,11 +252,10 @@ fn in_target<T: Send>(
     spec: &VethSpec<'_>,
     work: impl FnOnce(&Namespace) -> Result<T> + Send,
 ) -> Result<T> {
-    let doing = || "enter the container's namespace".to_owned();
     inside(spec.target.as_fd(), || {
         work(&Namespace::open().doing(|| "open netlink in the container".into())?)
     })
-    .doing(doing)?
+    .doing(|| "enter the container's namespace".into())?
 }
 
 pub(crate) fn up(rtnl: &Rtnl, name: &str) -> io::Result<()> {
@@ -307,6 +306,7 @@ fn configure(rtnl: &Rtnl, spec: &VethSpec<'_>, ipv6: bool) -> io::Result<()> {
     }
     up(rtnl, "lo")?;
     up(rtnl, spec.ifname)?;
+
     let link = rtnl
         .link(spec.ifname)?
         .ok_or_else(|| io::Error::from_raw_os_error(libc::ENODEV))?;
@@ -325,18 +325,20 @@ fn check_inside(rtnl: &Rtnl, spec: &VethSpec<'_>) -> io::Result<Option<&'static 
     if link.mac != container_mac(spec.ip) {
         return Ok(Some("its interface has another MAC"));
     }
-    let addresses = rtnl.addresses()?;
-    let has = |ip: IpAddr| {
-        addresses
-            .iter()
-            .any(|a| a.device == link.index && a.net.addr() == ip)
-    };
-    if !has(spec.ip.into()) {
+
+    let ips: Vec<IpAddr> = rtnl
+        .addresses()?
+        .iter()
+        .filter(|address| address.device == link.index)
+        .map(|address| address.net.addr())
+        .collect();
+    if !ips.contains(&spec.ip.into()) {
         return Ok(Some("its address is gone"));
     }
-    if sysctl::ipv6_available() && !has(spec.addresses.v6(spec.ip).into()) {
+    if sysctl::ipv6_available() && !ips.contains(&spec.addresses.v6(spec.ip).into()) {
         return Ok(Some("its IPv6 address is gone"));
     }
+
     let routed = rtnl
         .routes(crate::state::Family::V4)?
         .iter()

@@ -44,20 +44,22 @@ impl Host {
     pub fn links(&self) -> Result<Vec<SocketAddr>> {
         let found = self.usable_addresses()?.into_iter();
         let outward: Vec<Usable> = found.filter(|found| found.is_outward).collect();
+
         let mut links: BTreeSet<SocketAddr> = BTreeSet::new();
-        for net in outward.iter().filter_map(|found| match found.net {
+        for address in &outward {
             // RFC 3021: point-to-point links (/31) have no broadcast address.
-            IpNet::V4(net) if net.prefix_len() < 31 => Some(net),
-            _ => None,
-        }) {
-            links.insert((net.broadcast(), 0).into());
-        }
-        let has_v4 = |index| {
-            let mut here = outward.iter().filter(|found| found.index == index);
-            here.any(|found| found.net.addr().is_ipv4())
-        };
-        for found in outward.iter().filter(|found| !has_v4(found.index)) {
-            links.insert(SocketAddrV6::new(ALL_NODES, 0, 0, found.index).into());
+            if let IpNet::V4(net) = address.net
+                && net.prefix_len() < 31
+            {
+                links.insert((net.broadcast(), 0).into());
+            }
+
+            let has_v4 = outward
+                .iter()
+                .any(|other| other.index == address.index && other.ip.is_ipv4());
+            if !has_v4 {
+                links.insert(SocketAddrV6::new(ALL_NODES, 0, 0, address.index).into());
+            }
         }
         Ok(links.into_iter().collect())
     }
@@ -81,10 +83,12 @@ struct Usable {
 fn usable_addresses(rtnl: &Rtnl) -> io::Result<Vec<Usable>> {
     let links = rtnl.links()?;
     let uplinks = uplinks(rtnl)?;
-    let passing = AddressFlags::Tentative | AddressFlags::Deprecated | AddressFlags::Dadfailed;
+
+    let transient = AddressFlags::Tentative | AddressFlags::Deprecated | AddressFlags::Dadfailed;
     let addresses = rtnl.addresses()?.into_iter();
     let lasting =
-        addresses.filter(|a| !a.flags.intersects(passing) && !is_temporary(a.net, a.flags));
+        addresses.filter(|a| !a.flags.intersects(transient) && !is_temporary(a.net, a.flags));
+
     let usable = lasting.filter_map(|address| {
         let ip = address.net.addr();
         let link = links.iter().find(|link| link.index == address.device)?;

@@ -1,9 +1,12 @@
 //! Enables forwarding on the host, for the cluster's packets only.
 //!
-//! | | setting that the kernel checks | what weft enables | sign that others want the host to forward |
-//! |---|---|---|---|
-//! | IPv4 | the input device's `forwarding` (`ip_route_input_slow`) | `weft0`, and the devices that receive replies to containers and clients of published ports | `ip_forward` is on |
-//! | IPv6 | `all/forwarding` only (`ip6_forward`) | `all`; the devices' own settings are restored at once | `default/forwarding` is on again, as it is after a change of `all`; or new forwarding chains have appeared |
+//! * For IPv4, the kernel checks the input device's `forwarding` (`ip_route_input_slow`). weft
+//!   enables it on `weft0`, and on the devices that receive replies to containers and clients of
+//!   published ports. Others want the host to forward if `ip_forward` is on.
+//! * For IPv6, the kernel checks only `all/forwarding` (`ip6_forward`). weft enables it, and
+//!   restores the devices' own settings at once. Others want the host to forward if
+//!   `default/forwarding` is on again, as it is after a change of `all`, or if new forwarding
+//!   chains have appeared.
 //!
 //! A device whose own IPv6 setting is off behaves as a host: it accepts router advertisements, even
 //! if it or the router appears later.
@@ -76,10 +79,14 @@ impl EnabledForwarding {
         if renamed.is_empty() {
             return;
         }
+
         let before = std::mem::take(&mut self.before).into_iter();
         let before = before.map(|(setting, value)| {
             let new = device_of(&setting).and_then(|old| renamed.get(old));
-            (new.map_or(setting.clone(), |new| on(&setting, new)), value)
+            (
+                new.map_or(setting.clone(), |new| with_device(&setting, new)),
+                value,
+            )
         });
         self.before = before.collect();
         self.find_devices(links);
@@ -98,7 +105,7 @@ fn device_of(setting: &str) -> Option<&str> {
 }
 
 /// Returns the same setting of another device.
-fn on(setting: &str, device: &str) -> String {
+fn with_device(setting: &str, device: &str) -> String {
     let parts = setting.split('/').enumerate();
     let parts = parts.map(|(place, part)| if place == 3 { device } else { part });
     parts.collect::<Vec<_>>().join("/")
@@ -128,6 +135,7 @@ impl HostState {
                 ..HostState::default()
             };
         }
+
         for switched in [&mut self.v4, &mut self.v6].into_iter().flatten() {
             switched.update_renames(links);
         }
@@ -168,6 +176,7 @@ fn others_forward(family: Family, state: &HostState) -> io::Result<bool> {
     let Some(switched) = state.of(family) else {
         return is_on(switch(family));
     };
+
     match family {
         Family::V4 if switched.minimal => is_on(FORWARD4),
         Family::V6
@@ -176,7 +185,7 @@ fn others_forward(family: Family, state: &HostState) -> io::Result<bool> {
         {
             Ok(true)
         }
-        _ => Ok(!newcomers(family, switched)?.is_empty()),
+        _ => Ok(!forwarders(family)?.is_subset(&switched.forwarders)),
     }
 }
 
@@ -208,16 +217,18 @@ pub(crate) fn switch_on(
     if state.of(family).is_some_and(|switched| !switched.minimal) {
         switch_off(family, state)?;
     }
+
     if is_on(switch(family))? {
         return Ok(false);
     }
     match family {
-        Family::V4 => open_devices(&answering(rtnl)?, &links, state, save),
+        Family::V4 => open_devices(&reply_devices(rtnl)?, &links, state, save),
         Family::V6 => open_all(&links, state, save),
     }
 }
 
-fn note(
+/// Changes the state of a family, but only after the change is saved.
+fn record(
     state: &mut HostState,
     family: Family,
     switched: EnabledForwarding,
@@ -251,6 +262,7 @@ fn open_devices(
     switched
         .before
         .retain(|name, _| matches!(sysctl::read(name), Ok(Some(_))));
+
     let mut closed = Vec::new();
     for device in devices {
         let name = own_switch(Family::V4, device);
@@ -260,7 +272,8 @@ fn open_devices(
         }
     }
     switched.find_devices(links);
-    note(state, Family::V4, switched, save)?;
+    record(state, Family::V4, switched, save)?;
+
     let own = own_switch(Family::V4, HOST_VETH);
     let mut changed = sysctl::ensure(&own, "1")?;
     for name in closed {
@@ -271,13 +284,15 @@ fn open_devices(
 
 /// Returns the devices that may receive replies from outside: those with a route or an address.
 /// (Multipath routes name no device.)
-fn answering(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
+fn reply_devices(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
     let routes = rtnl.routes(Family::V4)?.into_iter();
     let routes = routes.filter(|route| route.kind == RouteType::Unicast);
     let mut devices: BTreeSet<u32> = routes.filter_map(|route| route.device).collect();
+
     let addresses = rtnl.addresses()?.into_iter();
     let addresses = addresses.filter(|address| address.net.addr().is_ipv4());
     devices.extend(addresses.map(|address| address.device));
+
     let links = rtnl.links()?.into_iter();
     let others = links.filter(|link| !link.loopback && link.name != HOST_VETH);
     let found = others.filter(|link| devices.contains(&link.index));
@@ -289,6 +304,7 @@ fn answering(rtnl: &Rtnl) -> io::Result<BTreeSet<String>> {
 fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<bool, SwitchError> {
     let mut devices = sysctl::devices("ipv6")?;
     devices.retain(|device| device != HOST_VETH);
+
     let mut before = BTreeMap::new();
     let mut listening = Vec::new();
     for device in devices.iter().map(String::as_str).chain(["default"]) {
@@ -300,18 +316,20 @@ fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<boo
             listening.push(name);
         }
     }
+
     let mut switched = EnabledForwarding {
         before,
         forwarders: forwarders(Family::V6)?,
         ..EnabledForwarding::default()
     };
     switched.find_devices(links);
-    note(state, Family::V6, switched.clone(), &mut *save)?;
+    record(state, Family::V6, switched.clone(), &mut *save)?;
+
     for name in &listening {
         sysctl::ensure(name, "2")?;
     }
     sysctl::write(FORWARD6, "1")?;
-    put_back(&switched.before)?;
+    restore(&switched.before)?;
     switched.minimal = true;
 
     // The change is complete, even if the write that says so is not.
@@ -331,6 +349,7 @@ fn forwarders(family: Family) -> io::Result<BTreeSet<String>> {
         .filter(|c| c.family == own || c.family == TableFamily::Inet)
         .filter(|c| !(c.family == TableFamily::Inet && c.table == NFT_TABLE))
         .collect();
+
     let tables: BTreeSet<_> = chains
         .iter()
         .filter(|c| matches!(c.hook, Some(Hook::Forward | Hook::NatPostrouting)))
@@ -341,6 +360,7 @@ fn forwarders(family: Family) -> io::Result<BTreeSet<String>> {
         .filter(|c| tables.contains(&(c.family, c.table.clone())))
         .map(|c| format!("{} {} {}", c.family.word(), c.table, c.name))
         .collect();
+
     let legacy = match family {
         Family::V4 => "/proc/thread-self/net/ip_tables_names",
         Family::V6 => "/proc/thread-self/net/ip6_tables_names",
@@ -350,34 +370,28 @@ fn forwarders(family: Family) -> io::Result<BTreeSet<String>> {
     Ok(found)
 }
 
-fn newcomers(family: Family, switched: &EnabledForwarding) -> io::Result<Vec<String>> {
-    Ok(forwarders(family)?
-        .difference(&switched.forwarders)
-        .cloned()
-        .collect())
-}
-
 /// Returns the devices whose packets are forwarded only because weft enabled it, or will enable it.
 pub(crate) fn guard(rtnl: &Rtnl, wanted: bool, ipv6: bool, state: &HostState) -> io::Result<Guard> {
     let mut state = state.clone();
     state.update(&rtnl.links()?);
+
     let mut guard = Guard::default();
     if (wanted || state.v4.is_some()) && !others_forward(Family::V4, &state)? {
         let devices = match &state.v4 {
             Some(switched) if !switched.minimal => sysctl::devices("ipv4")?,
-            _ => answering(rtnl)?.into_iter().collect(),
+            _ => reply_devices(rtnl)?.into_iter().collect(),
         };
-        guard.v4 = unasked(rtnl, Family::V4, devices, &state)?;
+        guard.v4 = guarded_devices(rtnl, Family::V4, devices, &state)?;
     }
     if ipv6 && (wanted || state.v6.is_some()) && !others_forward(Family::V6, &state)? {
         let devices = sysctl::devices("ipv6")?;
-        guard.v6 = unasked(rtnl, Family::V6, devices, &state)?;
+        guard.v6 = guarded_devices(rtnl, Family::V6, devices, &state)?;
     }
     Ok(guard)
 }
 
 /// Returns those of the devices whose own setting was not enabled by others.
-fn unasked(
+fn guarded_devices(
     rtnl: &Rtnl,
     family: Family,
     devices: Vec<String>,
@@ -409,6 +423,7 @@ pub(crate) fn switch_off(family: Family, state: &mut HostState) -> io::Result<()
     let Some(switched) = state.of(family).cloned() else {
         return Ok(());
     };
+
     if others_forward(family, state)? {
         tracing::info!(
             ?family,
@@ -418,13 +433,14 @@ pub(crate) fn switch_off(family: Family, state: &mut HostState) -> io::Result<()
         if is_on(switch(family))? {
             sysctl::write(switch(family), "0")?;
         }
-        put_back(&switched.before)?;
+        restore(&switched.before)?;
     }
+
     *state.slot(family) = None;
     Ok(())
 }
 
-fn put_back(before: &BTreeMap<String, String>) -> io::Result<()> {
+fn restore(before: &BTreeMap<String, String>) -> io::Result<()> {
     for (name, value) in before {
         // Another program may have changed the value in the meantime.
         if name.ends_with("accept_ra") && sysctl::read(name)?.as_deref() != Some("2") {

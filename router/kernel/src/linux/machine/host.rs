@@ -13,6 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use weft_model::Proto;
 use weft_model::carrier::VxlanView;
 use weft_model::host::Tracked;
+use weft_model::in_use::InUse;
 use weft_model::layout::{HOST_VETH, NFT_TABLE, RELAY_TABLE};
 
 use crate::error::{Doing, KernelError, Result};
@@ -23,9 +24,9 @@ use crate::linux::machine::in_use;
 use crate::linux::namespace::apply::{Namespace, NetnsKind, Report};
 use crate::linux::namespace::prefer_ipv4::deprecate;
 use crate::linux::namespace::weft_netns::{self, WeftNetns};
-use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::rtnl::{KernelRoute, Rtnl};
 use crate::linux::netlink::uplinks;
+use crate::linux::netlink::{conntrack, nfnetlink};
 use crate::linux::nftables::nat_keepalive::NatKeepalive;
 use crate::linux::nftables::openings::{self, FirewallOpenings};
 use crate::linux::nftables::split_table;
@@ -37,7 +38,6 @@ use crate::plan::uplinks::add_uplinks;
 use crate::plan::{HostPlan, OtherRouting};
 use crate::state::{Family, Kernel, MAIN_TABLE};
 use crate::warning::KernelWarning;
-use weft_model::in_use::InUse;
 
 /// Maximum time to wait for deleted devices to disappear. The kernel deletes 300 of them in a tenth
 /// of a second.
@@ -95,11 +95,9 @@ impl Host {
         inside(self.namespace.as_fd(), work).doing(|| "enter the host's namespace".into())
     }
 
-    /// Like
-    /// [`WeftNetns::forget_flows`](crate::linux::namespace::weft_netns::WeftNetns::forget_flows),
-    /// for flows to or through the host.
+    /// Like [`WeftNetns::forget_flows`], for flows to or through the host.
     pub fn forget_flows(&self, is_stale: impl Fn(&Tracked) -> bool + Send) -> Result<Vec<Tracked>> {
-        self.run(|| crate::linux::netlink::conntrack::forget_flows(is_stale))?
+        self.run(|| conntrack::forget_flows(is_stale))?
             .doing(|| "delete the host's tracked flows to previous backends".into())
     }
 
@@ -121,7 +119,7 @@ impl Host {
     }
 
     /// Adds a second filter for the `vxlan` carrier, in a table that other programs can't delete
-    /// while this process lives, or updates it. It openings packets of the peers in `vxlan`.
+    /// while this process lives, or updates it. It accepts packets of the peers in `vxlan`.
     /// Returns whether the table is new.
     ///
     /// # Errors
@@ -131,6 +129,7 @@ impl Host {
         let senders = Senders::of(vxlan);
         let mut vxlan_filters = self.lock_vxlan_filters();
         let is_new = vxlan_filters.own.is_none();
+
         let created = match vxlan_filters.own.take() {
             Some(mut filter) => filter.set_senders(&senders).map(|()| filter),
             None => self.run(|| VxlanFilter::create(&senders))?,
@@ -158,12 +157,10 @@ impl Host {
     /// The process has too many open descriptors.
     pub fn vxlan_filter_socket(&self) -> io::Result<Option<OwnedFd>> {
         let vxlan_filters = self.lock_vxlan_filters();
-        let previous = || vxlan_filters.previous.as_ref().map(OwnedFd::as_fd);
-        let socket = vxlan_filters
-            .own
-            .as_ref()
-            .map(VxlanFilter::socket)
-            .or_else(previous);
+        let socket = match &vxlan_filters.own {
+            Some(own) => Some(own.socket()),
+            None => vxlan_filters.previous.as_ref().map(OwnedFd::as_fd),
+        };
         socket.map(|socket| socket.try_clone_to_owned()).transpose()
     }
 
@@ -224,26 +221,28 @@ impl Host {
                 &uplinks,
                 &datagrams.map(|(_, port)| *port).collect(),
             );
+
             let mut report = ns.reconcile(&wanted, NetnsKind::Host)?;
             if plan.ipv6 {
-                let deprecated = deprecate(&ns.rtnl, &plan.ranges.1);
+                let deprecated = deprecate(&ns.rtnl, &plan.range6);
                 let deprecated =
                     deprecated.doing(|| format!("deprecate the address of {HOST_VETH}"));
                 report.failures.extend(deprecated.err());
             }
+
             let by_rules = plan.forward && !other_routing.rules.is_empty();
-            let openings = accept_replies(by_rules);
-            let openings =
-                openings.doing(|| "allow replies of published ports to be routed".into());
-            report.failures.extend(openings.err());
+            let accepted = accept_replies(by_rules)
+                .doing(|| "allow replies of published ports to be routed".into());
+            report.failures.extend(accepted.err());
             if plan.forward {
-                for family in families(plan.ipv6) {
+                for family in Family::available(plan.ipv6) {
                     match forwarding::switch_on(&ns.rtnl, *family, state, &mut *save) {
                         Ok(changed) => report.changes += usize::from(changed),
                         Err(error) => report.failures.push(switch_failure(error)),
                     }
                 }
             }
+
             let mut host_changes = state.describe();
             self.update_nat_keepalive(plan.forward);
             let mut openings = self.openings.lock();
@@ -255,6 +254,7 @@ impl Host {
                 }
                 Err(error) => report.failures.push(error),
             }
+
             let networks =
                 in_use::networks(&ns.rtnl).doing(|| "read the host's networks".into())?;
             Ok(HostReport {
@@ -285,33 +285,34 @@ impl Host {
     /// The caller must have stopped the carrier and dropped its [`WeftNetns`]. Open descriptors
     /// keep the namespace alive without a name.
     pub fn teardown(&self, name: &str, state: &mut HostState) -> Vec<KernelError> {
-        let mut failures = Vec::new();
-        let mut note = |result: Result<()>| failures.extend(result.err());
         if !is_netns_name(name) {
-            note(Err(KernelError::NetnsName(name.to_owned())));
-            return failures;
+            return vec![KernelError::NetnsName(name.to_owned())];
         }
+
+        let mut results = Vec::new();
         if weft_netns::path_of(name).exists() {
             match WeftNetns::open(name) {
                 Ok(netns) => {
                     if owns_host_veth(&netns) {
-                        note(self.delete_host_veth());
+                        results.push(self.delete_host_veth());
                     }
-                    note(delete_devices(&netns));
+                    results.push(delete_devices(&netns));
                 }
-                Err(error) => note(Err(error)),
+                Err(error) => results.push(Err(error)),
             }
         }
-        note(self.remove_leftovers(name));
-        note(self.remove_stray_esp(&EspPlan::default()));
+
+        results.push(self.remove_leftovers(name));
+        results.push(self.remove_stray_esp(&EspPlan::default()));
         self.update_nat_keepalive(false);
-        note(self.run(openings::remove).and_then(|r| r));
+        results.push(self.run(openings::remove).and_then(|r| r));
         for family in [Family::V4, Family::V6] {
             let off = self.run(|| forwarding::switch_off(family, state));
-            note(off.and_then(|r| r.doing(|| "restore the forwarding settings".into())));
+            results.push(off.and_then(|r| r.doing(|| "restore the forwarding settings".into())));
         }
-        note(weft_netns::forget(name).doing(|| format!("remove the namespace {name}")));
-        failures
+
+        results.push(weft_netns::forget(name).doing(|| format!("remove the namespace {name}")));
+        results.into_iter().filter_map(Result::err).collect()
     }
 
     fn delete_host_veth(&self) -> Result<()> {
@@ -337,11 +338,12 @@ impl Host {
             );
             return Ok(());
         }
+
         let report = self.with(|ns| ns.reconcile(&Kernel::default(), NetnsKind::Host))?;
         if self.has_table()? {
             self.run(split_table::remove)??;
         }
-        report.failures.into_iter().next().map_or(Ok(()), Err)
+        report.into_result()
     }
 
     fn has_table(&self) -> Result<bool> {
@@ -357,24 +359,26 @@ fn own_networks(rtnl: &Rtnl) -> io::Result<Vec<IpNet>> {
     let links = rtnl.links()?.into_iter();
     let others = links.filter(|link| link.up && link.name != HOST_VETH);
     let others: BTreeSet<u32> = others.map(|link| link.index).collect();
+
     let addresses = rtnl.addresses()?.into_iter();
     let addresses = addresses.filter(|address| others.contains(&address.device));
-    let nets = addresses.flat_map(|address| [address.net, address.peer_net]);
-    Ok(Vec::from_iter(nets.collect::<BTreeSet<IpNet>>()))
+    let nets: BTreeSet<IpNet> = addresses
+        .flat_map(|address| [address.net, address.peer_net])
+        .collect();
+    Ok(nets.into_iter().collect())
 }
 
-/// FirewallOpenings replies of published ports whose source is one of the host's own addresses.
+/// Accepts replies of published ports whose source is one of the host's own addresses.
 /// They have one while other programs' ip rules route them (`filter/host.rs`).
 fn accept_replies(by_rules: bool) -> io::Result<()> {
-    let switch = |name: &str, value| {
-        let path = format!("net/ipv4/conf/{HOST_VETH}/{name}");
-        sysctl::ensure(&path, value).map(drop)
-    };
+    let conf = format!("net/ipv4/conf/{HOST_VETH}");
     if by_rules {
         // The kernel uses the larger value of this setting and `all`; 1 would drop the replies.
-        switch("rp_filter", "2")?;
+        sysctl::ensure(&format!("{conf}/rp_filter"), "2")?;
     }
-    switch("accept_local", if by_rules { "1" } else { "0" })
+
+    let value = if by_rules { "1" } else { "0" };
+    sysctl::ensure(&format!("{conf}/accept_local"), value).map(drop)
 }
 
 /// Returns routes and ip rules of other programs that packets for the cluster could follow.
@@ -394,7 +398,7 @@ fn other_routing(ns: &Namespace, ipv6: bool, routes: &[KernelRoute]) -> io::Resu
 /// Returns the IP versions for which other programs have ip rules.
 fn other_rules(ns: &Namespace, ipv6: bool) -> io::Result<BTreeSet<Family>> {
     let mut found = BTreeSet::new();
-    for family in families(ipv6) {
+    for family in Family::available(ipv6) {
         if ns.rtnl.others_have_rules(*family)? {
             found.insert(*family);
         }
@@ -406,19 +410,11 @@ fn other_rules(ns: &Namespace, ipv6: bool) -> io::Result<BTreeSet<Family>> {
 /// them only once.
 fn other_routes(ns: &Namespace, ipv6: bool) -> io::Result<Vec<KernelRoute>> {
     let mut found = Vec::new();
-    for family in families(ipv6) {
+    for family in Family::available(ipv6) {
         let routes = ns.rtnl.routes(*family)?.into_iter();
         found.extend(routes.filter(|r| r.table == MAIN_TABLE && !r.is_ours()));
     }
     Ok(found)
-}
-
-fn families(ipv6: bool) -> &'static [Family] {
-    if ipv6 {
-        &[Family::V4, Family::V6]
-    } else {
-        &[Family::V4]
-    }
 }
 
 fn switch_failure(error: SwitchError) -> KernelError {
@@ -440,24 +436,23 @@ fn owns_host_veth(netns: &WeftNetns) -> bool {
     matches!(far, Ok(Some(_)))
 }
 
+/// Returns the names of all devices except loopback.
+fn deletable_devices(rtnl: &Rtnl) -> io::Result<Vec<String>> {
+    let links = rtnl.links()?.into_iter().filter(|link| !link.loopback);
+    Ok(links.map(|link| link.name).collect())
+}
+
 /// Deletes all devices of weft's namespace and waits until they are gone.
 fn delete_devices(netns: &WeftNetns) -> Result<()> {
     netns.with(|ns| {
         let doing = || "delete the interfaces in weft's network namespace".to_owned();
-        let others = || -> Result<Vec<String>> {
-            let links = ns.rtnl.links().doing(doing)?;
-            Ok(links
-                .into_iter()
-                .filter(|l| !l.loopback)
-                .map(|l| l.name)
-                .collect())
-        };
-        for name in others()? {
+        for name in deletable_devices(&ns.rtnl).doing(doing)? {
             ns.rtnl.delete_link(&name).doing(doing)?;
         }
+
         let deadline = Instant::now() + DELETION_TIMEOUT;
         loop {
-            let left = others()?;
+            let left = deletable_devices(&ns.rtnl).doing(doing)?;
             if left.is_empty() {
                 return Ok(());
             }

@@ -19,6 +19,7 @@ impl WeftNetns {
         let doing = || format!("make {HOST_VETH}");
         let far = self.with(|ns| ns.rtnl.link(HOST_VETH_FAR).doing(doing))?;
         let near = host.with(|ns| ns.rtnl.link(HOST_VETH).doing(doing))?;
+
         let made = match (near, far) {
             (Some(near), Some(_)) if near.mac == HOST_VETH_MAC => false,
             (Some(_), _) => return Err(KernelError::HostVethTaken(HOST_VETH)),
@@ -30,11 +31,9 @@ impl WeftNetns {
                 true
             }
         };
+
         host.with(|ns| set_up_host_veth(&ns.rtnl, HOST_VETH).doing(doing))?;
-        self.with(|ns| {
-            set_up_host_veth(&ns.rtnl, HOST_VETH_FAR).doing(doing)?;
-            Ok(())
-        })?;
+        self.with(|ns| set_up_host_veth(&ns.rtnl, HOST_VETH_FAR).doing(doing))?;
         if made {
             host.with(|ns| ns.rtnl.wait_running(HOST_VETH).doing(doing))?;
             self.with(|ns| ns.rtnl.wait_running(HOST_VETH_FAR).doing(doing))?;
@@ -67,6 +66,7 @@ fn set_up_host_veth(rtnl: &Rtnl, name: &str) -> io::Result<()> {
     ] {
         sysctl::ensure(&format!("net/ipv6/conf/{name}/{switch}"), value)?;
     }
+
     match rtnl.link(name)? {
         Some(link) if !link.up => rtnl.set_up(link.index),
         _ => Ok(()),

@@ -7,13 +7,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::{IpNet, Ipv4Net};
 use netlink_packet_route::route::RouteType;
+use weft_model::in_use::{InUse, User, kubernetes_services};
 use weft_model::layout::HOST_VETH;
 
 use crate::error::{Doing, Result};
 use crate::linux::machine::host::Host;
 use crate::linux::netlink::rtnl::{KernelRoute, Link, Rtnl};
 use crate::state::Family;
-use weft_model::in_use::{InUse, User, kubernetes_services};
 
 /// If the first file names systemd-resolved, the second one has its upstream servers.
 const RESOLV_CONFS: [&str; 2] = ["/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"];
@@ -31,6 +31,7 @@ impl Host {
             found.extend(kubernetes_services(&found));
             let servers = name_servers().into_iter();
             found.extend(servers.filter_map(|ip| InUse::one(ip, User::NameServer)));
+
             let own = own_addresses(&rtnl)?;
             let connected = connections().into_iter();
             let connected = connected.filter(|(local, _)| own.contains(local));
@@ -46,34 +47,37 @@ impl Host {
 /// Returns the networks that the host is in or has routes to.
 pub(crate) fn networks(rtnl: &Rtnl) -> io::Result<Vec<InUse>> {
     let links = rtnl.links()?;
-    let name = |index: u32| {
-        let link = links.iter().find(|link| link.index == index);
-        link.map_or_else(|| "?".to_owned(), |link| link.name.clone())
-    };
     let weft0 = weft0_index(&links);
+
     let mut found = Vec::new();
     for address in rtnl.addresses()? {
         if let IpNet::V4(net) = address.net
             && Some(address.device) != weft0
         {
-            let by = User::Device(name(address.device));
+            let by = User::Device(device_name(&links, address.device));
             found.push(InUse {
                 net: net.trunc(),
                 by,
             });
         }
     }
+
     let routes = rtnl.routes(Family::V4)?;
     for route in routes
         .iter()
         .filter(|r| r.device.is_none() || r.device != weft0)
     {
         if let Some(net) = destination(route) {
-            let by = User::Route(route.device.map(name));
+            let by = User::Route(route.device.map(|index| device_name(&links, index)));
             found.push(InUse { net, by });
         }
     }
     Ok(found)
+}
+
+fn device_name(links: &[Link], index: u32) -> String {
+    let link = links.iter().find(|link| link.index == index);
+    link.map_or_else(|| "?".to_owned(), |link| link.name.clone())
 }
 
 fn weft0_index(links: &[Link]) -> Option<u32> {
@@ -141,7 +145,8 @@ fn connections() -> Vec<(Ipv4Addr, Ipv4Addr)> {
 /// remote address and state.
 fn connection(row: &str) -> Option<(Ipv4Addr, Ipv4Addr)> {
     let mut columns = row.split_whitespace().skip(1);
-    let (local, remote) = (columns.next()?, columns.next()?);
+    let local = columns.next()?;
+    let remote = columns.next()?;
     let is_open = OPEN.contains(&columns.next()?);
     let ends = (socket_ip(local)?, socket_ip(remote)?);
     is_open.then_some(ends)
@@ -155,6 +160,7 @@ fn socket_ip(text: &str) -> Option<Ipv4Addr> {
         let digits = ip.get(at * 8..at * 8 + 8)?;
         Some(u32::from_str_radix(digits, 16).ok()?.to_ne_bytes())
     };
+
     if ip.len() == 8 {
         return Some(word(0)?.into());
     }

@@ -22,7 +22,7 @@ pub struct Missing {
     pub remedy: &'static str,
 }
 
-const OLDEST: (u32, u32) = (5, 10);
+const MIN_VERSION: (u32, u32) = (5, 10);
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_SYS_ADMIN: u32 = 21;
 
@@ -62,14 +62,16 @@ pub fn preflight() -> Vec<Missing> {
     kernel_version(&mut missing);
     rights(&mut missing);
     tun(&mut missing);
-    if command::binary().is_none() {
+
+    let found_nft = command::binary().is_some();
+    if !found_nft {
         missing.push(Missing {
             what: "the nft binary",
             found: "not in /usr/sbin, /sbin or /usr/bin".into(),
             remedy: "install the package nftables",
         });
     }
-    let found_nft = command::binary().is_some();
+
     let tried = std::thread::scope(|scope| {
         let worker = scope.spawn(|| in_scratch_namespace(found_nft));
         worker.join().unwrap_or_default()
@@ -92,7 +94,8 @@ fn kernel_version(missing: &mut Vec<Missing>) {
         .split(|c: char| !c.is_ascii_digit())
         .map_while(|n| n.parse::<u32>().ok());
     let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
-    if version < OLDEST {
+
+    if version < MIN_VERSION {
         missing.push(Missing {
             what: "Linux 5.10 or later",
             found: format!("this is {}", release.trim_end()),
@@ -108,6 +111,7 @@ fn rights(missing: &mut Vec<Missing>) {
         .find_map(|line| line.strip_prefix("CapEff:"))
         .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
         .unwrap_or(0);
+
     for (bit, what) in [
         (CAP_NET_ADMIN, "the capability CAP_NET_ADMIN"),
         (CAP_SYS_ADMIN, "the capability CAP_SYS_ADMIN"),
@@ -146,6 +150,7 @@ fn in_scratch_namespace(found_nft: bool) -> Vec<Missing> {
         });
         return missing;
     }
+
     match Namespace::open() {
         Ok(namespace) => devices(&namespace, &mut missing),
         Err(error) => missing.push(Missing {
@@ -154,11 +159,13 @@ fn in_scratch_namespace(found_nft: bool) -> Vec<Missing> {
             remedy: "use a kernel with CONFIG_NETLINK, and allow AF_NETLINK sockets",
         }),
     }
-    if let (true, Err(error)) = (found_nft, command::feed(PROBE)) {
+
+    if found_nft && let Err(error) = command::feed(PROBE) {
         missing.push(Missing {
             what: "nf_tables with NAT, connection tracking, fib, hash and reject",
             found: error.to_string(),
-            remedy: "use a kernel with CONFIG_NF_TABLES_INET and the nft_* modules (modprobe nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_reject_inet)",
+            remedy: "use a kernel with CONFIG_NF_TABLES_INET and the nft_* modules (modprobe \
+                nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_reject_inet)",
         });
     }
     missing
@@ -173,6 +180,7 @@ fn devices(namespace: &Namespace, missing: &mut Vec<Missing>) {
         });
         return;
     }
+
     if let Err(error) = namespace.put(&next_hop()) {
         missing.push(Missing {
             what: "next-hop objects",
@@ -183,17 +191,19 @@ fn devices(namespace: &Namespace, missing: &mut Vec<Missing>) {
 }
 
 fn veth(namespace: &Namespace) -> io::Result<()> {
-    let end = |name, mac| VethEnd {
-        name,
-        mac,
+    let near = VethEnd {
+        name: "probe0",
+        mac: HOST_VETH_MAC,
+        namespace: None,
+    };
+    let far = VethEnd {
+        name: "probe1",
+        mac: GATEWAY_MAC,
         namespace: None,
     };
     let rtnl = &namespace.rtnl;
-    rtnl.add_veth(
-        &end("probe0", HOST_VETH_MAC),
-        &end("probe1", GATEWAY_MAC),
-        DEVICE_MTU,
-    )?;
+    rtnl.add_veth(&near, &far, DEVICE_MTU)?;
+
     for link in rtnl.links()? {
         rtnl.set_up(link.index)?;
     }
@@ -211,6 +221,7 @@ fn next_hop() -> Kernel {
     let (Ok(gateway), Ok(to)) = (gateway.parse(), "10.32.0.0/12".parse()) else {
         return kernel;
     };
+
     let device = "probe0".to_owned();
     kernel.next_hops.insert(1, NextHop { device, gateway });
     let key = RouteKey {
@@ -218,8 +229,11 @@ fn next_hop() -> Kernel {
         to,
         metric: 1024,
     };
-    let via = Via::NextHop(1);
-    let (mtu, source) = (Some(1400), None);
-    kernel.routes.insert(key, Route { via, mtu, source });
+    let route = Route {
+        via: Via::NextHop(1),
+        mtu: Some(1400),
+        source: None,
+    };
+    kernel.routes.insert(key, route);
     kernel
 }

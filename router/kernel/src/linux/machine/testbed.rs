@@ -47,7 +47,7 @@ impl Testbed {
     /// # Errors
     /// The kernel refused a step.
     pub fn create() -> Result<Self> {
-        lay().doing(|| "connect two test namespaces".into())
+        connect_ends().doing(|| "connect two test namespaces".into())
     }
 
     /// Creates a VXLAN device at both ends, encrypted by ESP as between two hosts, with dummy keys.
@@ -56,43 +56,58 @@ impl Testbed {
     /// # Errors
     /// The kernel refused a step.
     pub fn add_encrypted_vxlan(&self, mtu: u32, [near, far]: [Ipv4Net; 2]) -> Result<()> {
-        add_encrypted_vxlan((&self.near, &self.far), mtu, (near, far))
-            .and_then(|()| add_encrypted_vxlan((&self.far, &self.near), mtu, (far, near)))
+        add_encrypted_vxlan(&self.near, &self.far, mtu, near, far)
+            .and_then(|()| add_encrypted_vxlan(&self.far, &self.near, mtu, far, near))
             .doing(|| "set up encrypted VXLAN between two test namespaces".into())
     }
 }
 
-fn lay() -> io::Result<Testbed> {
+fn connect_ends() -> io::Result<Testbed> {
     let near = End::make(Ipv4Addr::new(192, 0, 2, 1), GATEWAY_MAC)?;
     let far = End::make(Ipv4Addr::new(192, 0, 2, 2), HOST_VETH_MAC)?;
-    let plug = |mac, namespace| VethEnd {
+
+    let near_end = VethEnd {
         name: CABLE,
-        mac,
-        namespace,
+        mac: near.mac,
+        namespace: None,
     };
-    let ends = (plug(near.mac, None), plug(far.mac, Some(far.namespace())));
-    near.with(|rtnl| rtnl.add_veth(&ends.0, &ends.1, CABLE_MTU))?;
+    let far_end = VethEnd {
+        name: CABLE,
+        mac: far.mac,
+        namespace: Some(far.namespace()),
+    };
+    near.with(|rtnl| rtnl.add_veth(&near_end, &far_end, CABLE_MTU))?;
+
     for end in [&near, &far] {
-        end.with(|rtnl| put(rtnl, CABLE, Ipv4Net::new_assert(end.underlay, 24)))?;
+        end.with(|rtnl| set_up(rtnl, CABLE, Ipv4Net::new_assert(end.underlay, 24)))?;
     }
     Ok(Testbed { near, far })
 }
 
 fn add_encrypted_vxlan(
-    (end, other): (&End, &End),
+    end: &End,
+    other: &End,
     mtu: u32,
-    (own, theirs): (Ipv4Net, Ipv4Net),
+    own: Ipv4Net,
+    theirs: Ipv4Net,
 ) -> io::Result<()> {
     end.inside(|| seal(end.underlay, other.underlay))??;
+
     let wanted = Vxlan {
         vni: VXLAN_VNI,
         port: VXLAN_PORT,
         learns: false,
     };
     end.with(|rtnl| {
-        let (mac, namespace) = (end.mac, end.namespace());
-        rtnl.add_vxlan(VXLAN_CARRIER, mac, mtu, (wanted, Family::V4), namespace)?;
-        let device = put(rtnl, VXLAN_CARRIER, own)?;
+        rtnl.add_vxlan(
+            VXLAN_CARRIER,
+            end.mac,
+            mtu,
+            wanted,
+            Family::V4,
+            end.namespace(),
+        )?;
+        let device = set_up(rtnl, VXLAN_CARRIER, own)?;
         rtnl.set_neighbour(device, theirs.addr().into(), other.mac)?;
         rtnl.set_forwarding(device, other.mac, other.underlay.into())
     })
@@ -124,12 +139,12 @@ impl End {
         &self,
         device: &str,
         own: Ipv4Net,
-        neighbour: (Ipv4Addr, [u8; 6]),
+        neighbour: Ipv4Addr,
+        neighbour_mac: [u8; 6],
     ) -> Result<()> {
-        let (ip, mac) = neighbour;
         self.with(|rtnl| {
-            let index = put(rtnl, device, own)?;
-            rtnl.set_neighbour(index, ip.into(), mac)
+            let index = set_up(rtnl, device, own)?;
+            rtnl.set_neighbour(index, neighbour.into(), neighbour_mac)
         })
         .doing(|| format!("give {device} an address"))
     }
@@ -144,7 +159,7 @@ impl End {
 }
 
 /// Adds an address to a device and sets it up. Returns its index.
-fn put(rtnl: &Rtnl, device: &str, net: Ipv4Net) -> io::Result<u32> {
+fn set_up(rtnl: &Rtnl, device: &str, net: Ipv4Net) -> io::Result<u32> {
     let link = rtnl.link(device)?.ok_or(io::ErrorKind::NotFound)?;
     rtnl.add_address(link.index, IpNet::V4(net))?;
     rtnl.set_up(link.index)?;
@@ -158,7 +173,8 @@ fn seal(own: Ipv4Addr, other: Ipv4Addr) -> io::Result<()> {
     for (from, to, outbound) in [(own, other, true), (other, own, false)] {
         // Both ends derive a direction's key and SPI from the sender's address.
         let [.., sender] = from.octets();
-        let (from, to) = (from.into(), to.into());
+        let from = from.into();
+        let to = to.into();
         let key = SaKey {
             peer,
             from,
@@ -177,6 +193,7 @@ fn seal(own: Ipv4Addr, other: Ipv4Addr) -> io::Result<()> {
             to,
             outbound,
         };
+
         xfrm.put_policy(&policy)?;
         xfrm.add_key(&key, &sa)?;
     }

@@ -1,10 +1,12 @@
 //! Detects that this virtual machine was resumed from a snapshot. Another copy with the same memory
 //! may be running.
 //!
-//! | signal | requirements |
-//! |---|---|
-//! | a counter that the hypervisor writes to a shared page | Linux 6.13 or later, a VMClock device |
-//! | a kernel log message about the reseeded random number generator | Linux 5.18 or later, a VM generation ID device (VMGENID) |
+//! There are two signals:
+//!
+//! * A counter that the hypervisor writes to a shared page. It needs Linux 6.13 and a VMClock
+//!   device.
+//! * A kernel log message about the reseeded random number generator. It needs Linux 5.18 and a VM
+//!   generation ID device (VMGENID).
 //!
 //! The counter changes before the machine resumes. The message follows a moment later. Clocks are
 //! no help: they continue from the time of the snapshot until they are set.
@@ -57,25 +59,31 @@ fn find() -> &'static AtomicU64 {
     if let Some(counter) = page.ok().and_then(counter) {
         return counter;
     }
+
     if DRIVERS.iter().any(|driver| has_device(Path::new(driver)))
-        && let Err(error) = follow_log()
+        && let Err(error) = watch_log(&COUNTED.0)
     {
         // Unprivileged containers can't read the log, and their administrators can't change that.
-        info!(%error, "can't read {LOG}: resuming from a snapshot is only detected when the clock is set");
+        info!(
+            %error,
+            "can't read {LOG}: resuming from a snapshot is only detected when the clock is set"
+        );
     }
-    return &COUNTED.0;
+    &COUNTED.0
+}
 
-    fn follow_log() -> io::Result<()> {
-        let mut log = File::open(LOG)?;
-        log.seek(SeekFrom::End(0))?;
-        let thread = thread::Builder::new().name("weft-vm".to_owned());
-        thread.spawn(move || count(log, &COUNTED.0)).map(drop)
-    }
+fn watch_log(counter: &'static AtomicU64) -> io::Result<()> {
+    let mut log = File::open(LOG)?;
+    log.seek(SeekFrom::End(0))?;
+    let thread = thread::Builder::new().name("weft-vm".to_owned());
+    thread.spawn(move || count(log, counter)).map(drop)
 }
 
 fn counter(page: &'static Page) -> Option<&'static AtomicU64> {
     let word = |at: usize| u64::from_le(page[at].load(Ordering::Acquire));
-    let [magic, size] = [word(0) as u32, (word(0) >> 32) as u32];
+    let magic = word(0) as u32;
+    let size = (word(0) >> 32) as u32;
+
     let has_room = size as usize >= (VM_GENERATION_COUNTER + 1) * size_of::<u64>();
     let at = match word(FLAGS) & HAS_VM_GENERATION_COUNTER {
         0 => DISRUPTION_MARKER,

@@ -42,6 +42,11 @@ impl Report {
         let planned: BTreeSet<Op> = diff(wanted, before).into_iter().collect();
         self.changes - self.steps.iter().filter(|op| planned.contains(op)).count()
     }
+
+    /// Returns the first failure, if there is one.
+    pub(crate) fn into_result(self) -> Result<()> {
+        self.failures.into_iter().next().map_or(Ok(()), Err)
+    }
 }
 
 /// Kind of the namespace that a plan is for. It determines which objects weft may remove.
@@ -68,21 +73,26 @@ impl Namespace {
         })
     }
 
+    fn links(&self) -> Result<Vec<Link>> {
+        self.rtnl.links().doing(|| "list the devices".into())
+    }
+
     /// Brings the namespace to the wanted state. A container may end at any moment, and its devices
     /// disappear with it. So if a step failed while devices came or went, the whole reconciliation
     /// is repeated.
     pub(crate) fn reconcile(&self, wanted: &Kernel, kind: NetnsKind) -> Result<Report> {
-        let list = || self.rtnl.links().doing(|| "list the devices".into());
-        let mut links = list()?;
+        let mut links = self.links()?;
         let mut report = self.pass(wanted, kind, &links)?;
+
         for _ in 1..MAX_PASSES {
             if report.failures.is_empty() {
                 break;
             }
-            let now = list()?;
+            let now = self.links()?;
             if usable(&now) == usable(&links) {
                 break;
             }
+
             links = now;
             let earlier = std::mem::replace(&mut report, self.pass(wanted, kind, &links)?);
             report.changes += earlier.changes;
@@ -98,6 +108,7 @@ impl Namespace {
             .observe(links, &wanted_here, kind)
             .doing(|| "read routes, rules, neighbours and addresses".into())?;
         let ops = diff(&wanted_here, &observed);
+
         let mut report = Report {
             absent: devices(wanted)
                 .into_iter()
@@ -113,12 +124,12 @@ impl Namespace {
     /// Brings a container to the plan, using only the steps that `may` accepts. Devices may still
     /// lack carrier.
     pub(crate) fn apply_allowed(&self, wanted: &Kernel, may: impl Fn(&Op) -> bool) -> Result<()> {
-        let links = self.rtnl.links().doing(|| "list the devices".into())?;
+        let links = self.links()?;
         let mut report = Report::default();
         let mut ops = self.missing_steps(wanted, &links)?;
         ops.retain(may);
         self.apply(&ops, &links, &mut report);
-        report.failures.into_iter().next().map_or(Ok(()), Err)
+        report.into_result()
     }
 
     /// Returns the steps that would bring a container to the plan.
@@ -131,10 +142,10 @@ impl Namespace {
 
     /// Adds everything in `wanted` and removes nothing. Used while an interface is being set up.
     pub(crate) fn put(&self, wanted: &Kernel) -> Result<()> {
-        let links = self.rtnl.links().doing(|| "list the devices".into())?;
+        let links = self.links()?;
         let mut report = Report::default();
         self.apply(&diff(wanted, &Kernel::default()), &links, &mut report);
-        report.failures.into_iter().next().map_or(Ok(()), Err)
+        report.into_result()
     }
 
     fn apply(&self, ops: &[Op], links: &[Link], report: &mut Report) {
@@ -159,6 +170,7 @@ impl Namespace {
             let found = indices.get(name).copied();
             found.ok_or_else(|| io::Error::from_raw_os_error(libc::ENODEV))
         };
+
         let rtnl = &self.rtnl;
         match op {
             Op::AddAddress(device, net) => rtnl.add_address(index(device)?, *net),
@@ -188,12 +200,8 @@ impl Namespace {
             },
             ..Kernel::default()
         };
-        let families: &[Family] = if sysctl::ipv6_available() {
-            &[Family::V4, Family::V6]
-        } else {
-            &[Family::V4]
-        };
-        for family in families {
+
+        for family in Family::available(sysctl::ipv6_available()) {
             kernel.rules.extend(self.rtnl.rules(*family)?);
             let routes = self.rtnl.routes(*family)?;
             kernel.routes.extend(
@@ -240,6 +248,7 @@ impl Namespace {
             });
             kernel.forwarding.extend(named);
         }
+
         for address in self.rtnl.addresses()? {
             let Some(name) = names.get(&address.device) else {
                 continue;

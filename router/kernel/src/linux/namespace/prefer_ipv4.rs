@@ -19,6 +19,7 @@ pub(crate) fn deprecate(rtnl: &Rtnl, cluster: &Ipv6Net) -> io::Result<()> {
         let is_ours = matches!(address.net, IpNet::V6(net) if cluster.contains(&net.addr()));
         is_ours && !address.flags.contains(AddressFlags::Deprecated)
     });
+
     for address in preferred {
         let links = rtnl.links()?;
         if let Some(link) = links.iter().find(|link| link.index == address.device) {

@@ -14,7 +14,7 @@ use crate::linux::system::sys;
 use crate::linux::system::unused::process_in;
 
 /// Timeout for the end of a killed process.
-const LIMIT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kills all processes in the namespace `/run/netns/<name>`, and removes it. It may be absent.
 pub fn remove_netns(name: &str) -> io::Result<()> {
@@ -22,7 +22,7 @@ pub fn remove_netns(name: &str) -> io::Result<()> {
         while let Some(process) = process_in(netns.as_fd())? {
             // It may have ended already.
             let _ = pidfd_send_signal(&process, Signal::KILL);
-            if sys::readable(&[process.as_fd()], Some(LIMIT))? != [true] {
+            if sys::readable(&[process.as_fd()], Some(EXIT_TIMEOUT))? != [true] {
                 return Err(io::ErrorKind::TimedOut.into());
             }
         }

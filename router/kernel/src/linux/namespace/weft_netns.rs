@@ -49,6 +49,7 @@ impl WeftNetns {
         if !is_netns_name(name) {
             return Err(KernelError::NetnsName(name.to_owned()));
         }
+
         let path = path_of(name);
         let lock = prepare_directory()?;
         let origin = if is_namespace(&path) {
@@ -58,6 +59,7 @@ impl WeftNetns {
             Origin::Fresh
         };
         drop(lock);
+
         let netns = Self::open(name)?;
         netns.prepare()?;
         Ok((netns, origin))
@@ -68,12 +70,14 @@ impl WeftNetns {
         if !is_netns_name(name) {
             return Err(KernelError::NetnsName(name.to_owned()));
         }
+
         let path = path_of(name);
         let file = fs::File::open(&path).doing(|| format!("open {}", path.display()))?;
         let namespace = OwnedFd::from(file);
         if is_own(&namespace) {
             return Err(KernelError::NetnsIsHost(path.display().to_string()));
         }
+
         Ok(Self {
             name: name.to_owned(),
             namespace,
@@ -120,11 +124,12 @@ impl WeftNetns {
         self.with(|ns| {
             let mut report = Report::default();
             set_sysctls(&netns_sysctls(sysctl::ipv6_available()), &mut report);
+
             let lo = ns.rtnl.link("lo").doing(|| "find lo".into())?;
             if let Some(lo) = lo.filter(|lo| !lo.up) {
                 ns.rtnl.set_up(lo.index).doing(|| "set lo up".into())?;
             }
-            report.failures.into_iter().next().map_or(Ok(()), Err)
+            report.into_result()
         })
     }
 
@@ -160,20 +165,23 @@ fn prepare_directory() -> Result<Flock<fs::File>> {
     let lock = Flock::lock(directory, FlockArg::LockExclusive)
         .map_err(|(_, errno)| errno)
         .doing(doing)?;
-    let none: Option<&str> = None;
-    let share = || {
-        let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
-        mount(none, NETNS_DIR, none, flags, none)
-    };
-    match share() {
+
+    match share_directory() {
         Err(Errno::EINVAL) => {
+            let none: Option<&str> = None;
             let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
             mount(Some(NETNS_DIR), NETNS_DIR, none, flags, none).doing(doing)?;
-            share().doing(doing)?;
+            share_directory().doing(doing)?;
         }
         other => other.doing(doing)?,
     }
     Ok(lock)
+}
+
+fn share_directory() -> nix::Result<()> {
+    let none: Option<&str> = None;
+    let flags = MsFlags::MS_SHARED | MsFlags::MS_REC;
+    mount(none, NETNS_DIR, none, flags, none)
 }
 
 fn create(path: &Path) -> io::Result<()> {
@@ -185,6 +193,7 @@ fn create(path: &Path) -> io::Result<()> {
         .write(true)
         .mode(0o000)
         .open(path)?;
+
     let mounted = std::thread::scope(|scope| {
         let worker = scope.spawn(|| {
             unshare(CloneFlags::CLONE_NEWNET)?;

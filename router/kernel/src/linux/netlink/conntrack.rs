@@ -52,6 +52,7 @@ pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
     if gone.is_empty() {
         return Ok(0);
     }
+
     forget_if(|entry| {
         let tuples = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].map(|which| attribute(entry, which));
         let mut addresses = tuples.into_iter().flatten().flat_map(addresses);
@@ -77,6 +78,7 @@ pub(crate) fn flows(proto: Proto) -> io::Result<Vec<Tracked>> {
     if count() == Some(0) {
         return Ok(found);
     }
+
     let socket = RawSocket::open(SockProtocol::NetlinkNetFilter)?;
     // The kernel only filters by protocol if the request names an IP version.
     for family in [libc::AF_INET, libc::AF_INET6] {
@@ -97,6 +99,7 @@ pub(crate) fn open_by_client(min: usize) -> io::Result<BTreeMap<IpAddr, usize>> 
     if count().is_some_and(|count| count < min) {
         return Ok(counts);
     }
+
     let socket = RawSocket::open(SockProtocol::NetlinkNetFilter)?;
     socket.each(kind(IPCTNL_MSG_CT_GET), DUMP, &[0; HEADER], |answer| {
         let body = answer.body.get(HEADER..).unwrap_or_default();
@@ -113,14 +116,17 @@ pub(crate) fn open_by_client(min: usize) -> io::Result<BTreeMap<IpAddr, usize>> 
 
 /// Builds the request for all flows of one protocol.
 fn of_protocol(family: u8, proto: Proto) -> Vec<u8> {
-    let (mut number, mut transport, mut flags) = (Vec::new(), Vec::new(), Vec::new());
+    let mut number = Vec::new();
     push(&mut number, CTA_PROTO_NUM, &[proto.number()]);
+    let mut transport = Vec::new();
     push(&mut transport, CTA_TUPLE_PROTO | NLA_F_NESTED, &number);
+    let mut flags = Vec::new();
     push(
         &mut flags,
         CTA_FILTER_ORIG_FLAGS,
         &BY_PROTOCOL.to_ne_bytes(),
     );
+
     let mut request = vec![family, 0, 0, 0];
     push(&mut request, CTA_TUPLE_ORIG | NLA_F_NESTED, &transport);
     push(&mut request, CTA_FILTER | NLA_F_NESTED, &flags);
@@ -135,14 +141,15 @@ fn count() -> Option<usize> {
     count.ok()??.parse().ok()
 }
 
-fn forget_if(mut is_to_go: impl FnMut(&[u8]) -> bool) -> io::Result<usize> {
+fn forget_if(mut is_stale: impl FnMut(&[u8]) -> bool) -> io::Result<usize> {
     if count() == Some(0) {
         return Ok(0);
     }
+
     let socket = RawSocket::open(SockProtocol::NetlinkNetFilter)?;
     let mut forgotten = 0;
     for message in socket.request(kind(IPCTNL_MSG_CT_GET), DUMP, &[0; HEADER])? {
-        let Some(request) = deletion(&message.body, &mut is_to_go) else {
+        let Some(request) = deletion(&message.body, &mut is_stale) else {
             continue;
         };
         match socket.request(kind(IPCTNL_MSG_CT_DELETE), ACK, &request) {
@@ -155,14 +162,16 @@ fn forget_if(mut is_to_go: impl FnMut(&[u8]) -> bool) -> io::Result<usize> {
     Ok(forgotten)
 }
 
-/// Builds the request to delete a connection if `is_to_go` returns true for its entry. The
+/// Builds the request to delete a connection if `is_stale` returns true for its entry. The
 /// attributes that identify it are copied from the kernel's message.
-fn deletion(body: &[u8], is_to_go: &mut impl FnMut(&[u8]) -> bool) -> Option<Vec<u8>> {
-    let (family, attributes) = (*body.first()?, body.get(HEADER..)?);
+fn deletion(body: &[u8], is_stale: &mut impl FnMut(&[u8]) -> bool) -> Option<Vec<u8>> {
+    let family = *body.first()?;
+    let attributes = body.get(HEADER..)?;
     let original = attribute(attributes, CTA_TUPLE_ORIG)?;
-    if !is_to_go(attributes) {
+    if !is_stale(attributes) {
         return None;
     }
+
     let mut request = vec![family, 0, 0, 0];
     push(&mut request, CTA_TUPLE_ORIG | NLA_F_NESTED, original);
     for plain in [CTA_ID, CTA_ZONE] {
@@ -229,6 +238,7 @@ pub(crate) fn translated_from(
     let mut request = vec![family, 0, 0, 0];
     let answer = tuple(proto, here, client);
     push(&mut request, CTA_TUPLE_REPLY | NLA_F_NESTED, &answer);
+
     let found = socket.request(kind(IPCTNL_MSG_CT_GET), ACK, &request)?;
     let original = found.iter().find_map(original_destination);
     original.ok_or_else(|| io::ErrorKind::NotFound.into())
@@ -237,14 +247,14 @@ pub(crate) fn translated_from(
 /// Builds the conntrack tuple of packets between two addresses.
 fn tuple(proto: Proto, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
     // `CTA_IP_V4_SRC` and `_DST`, followed by those for IPv6.
-    let bytes = |ip: IpAddr, v4, v6| match ip {
-        IpAddr::V4(ip) => (v4, ip.octets().to_vec()),
-        IpAddr::V6(ip) => (v6, ip.octets().to_vec()),
-    };
     let mut ips = Vec::new();
-    for (kind, ip) in [bytes(from.ip(), 1, 3), bytes(to.ip(), 2, 4)] {
-        push(&mut ips, kind, &ip);
+    for (ip, v4, v6) in [(from.ip(), 1, 3), (to.ip(), 2, 4)] {
+        match ip {
+            IpAddr::V4(ip) => push(&mut ips, v4, &ip.octets()),
+            IpAddr::V6(ip) => push(&mut ips, v6, &ip.octets()),
+        }
     }
+
     let mut transport = Vec::new();
     push(&mut transport, CTA_PROTO_NUM, &[proto.number()]);
     push(
@@ -253,6 +263,7 @@ fn tuple(proto: Proto, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         &from.port().to_be_bytes(),
     );
     push(&mut transport, CTA_PROTO_DST_PORT, &to.port().to_be_bytes());
+
     let mut tuple = Vec::new();
     push(&mut tuple, CTA_TUPLE_IP | NLA_F_NESTED, &ips);
     push(&mut tuple, CTA_TUPLE_PROTO | NLA_F_NESTED, &transport);

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use crate::linux::netlink::raw::{ACK, CREATE, DUMP, REPLACE, RawSocket, attribute, push};
+use crate::linux::netlink::raw::{
+    ACK, CREATE, DUMP, REPLACE, RawSocket, attribute, ip_address, push,
+};
 use crate::state::{Family, NextHop, ROUTE_PROTOCOL};
 
 const RTM_NEWNEXTHOP: u16 = 104;
@@ -39,6 +41,7 @@ pub(crate) fn set(socket: &RawSocket, id: u32, hop: &NextHop, device: u32) -> io
         Family::V4 => RTNH_F_ONLINK,
         Family::V6 => 0,
     };
+
     let mut body = header(family_number(family), ROUTE_PROTOCOL, flags);
     push(&mut body, NHA_ID, &id.to_ne_bytes());
     push(&mut body, NHA_OIF, &device.to_ne_bytes());
@@ -46,6 +49,7 @@ pub(crate) fn set(socket: &RawSocket, id: u32, hop: &NextHop, device: u32) -> io
         IpAddr::V4(ip) => push(&mut body, NHA_GATEWAY, &ip.octets()),
         IpAddr::V6(ip) => push(&mut body, NHA_GATEWAY, &ip.octets()),
     }
+
     socket
         .request(RTM_NEWNEXTHOP, ACK | CREATE | REPLACE, &body)
         .map(drop)
@@ -76,15 +80,12 @@ pub(crate) fn list(
 
 fn read(body: &[u8], name: &impl Fn(u32) -> Option<String>) -> Option<(u32, NextHop)> {
     let attributes = body.get(HEADER..)?;
-    let number = |kind| {
-        let value = attribute(attributes, kind)?;
-        Some(u32::from_ne_bytes(value.try_into().ok()?))
-    };
-    let gateway = attribute(attributes, NHA_GATEWAY)?;
-    let gateway = match <[u8; 4]>::try_from(gateway) {
-        Ok(bytes) => IpAddr::from(bytes),
-        Err(_) => IpAddr::from(<[u8; 16]>::try_from(gateway).ok()?),
-    };
-    let device = name(number(NHA_OIF)?)?;
-    Some((number(NHA_ID)?, NextHop { device, gateway }))
+    let gateway = ip_address(attribute(attributes, NHA_GATEWAY)?)?;
+    let device = name(number(attributes, NHA_OIF)?)?;
+    Some((number(attributes, NHA_ID)?, NextHop { device, gateway }))
+}
+
+fn number(attributes: &[u8], kind: u16) -> Option<u32> {
+    let value = attribute(attributes, kind)?;
+    Some(u32::from_ne_bytes(value.try_into().ok()?))
 }

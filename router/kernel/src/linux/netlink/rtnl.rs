@@ -34,7 +34,7 @@ use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 pub(crate) use self::route::KernelRoute;
-use self::route::{read_route, route_message};
+use self::route::{deletion_message, read_route, route_message};
 use self::rule::{read_rule, rule_message};
 pub(crate) use self::vxlan::Vxlan;
 use crate::linux::system::sys;
@@ -104,6 +104,7 @@ impl Rtnl {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
+
         let entered = runtime.enter();
         let (connection, handle, _) = rtnetlink::new_connection()?;
         drop(entered);
@@ -118,6 +119,7 @@ impl Rtnl {
     ) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut request = NetlinkMessage::from(message);
         request.header.flags = NLM_F_REQUEST | flags;
+
         let mut handle = self.handle.clone();
         self.runtime.block_on(async move {
             let mut answers = handle.request(request).map_err(io::Error::other)?;
@@ -175,6 +177,7 @@ impl Rtnl {
         message
             .attributes
             .push(LinkAttribute::IfName(name.to_owned()));
+
         let answers = match self.send(RouteNetlinkMessage::GetLink(message), NLM_F_ACK) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(None),
             other => other?,
@@ -349,13 +352,13 @@ impl Rtnl {
         device: Option<u32>,
     ) -> io::Result<()> {
         self.change(
-            RouteNetlinkMessage::NewRoute(route_message(key, Some((route, device)))),
+            RouteNetlinkMessage::NewRoute(route_message(key, route, device)),
             SET,
         )
     }
 
     pub(crate) fn delete_route(&self, key: &RouteKey) -> io::Result<()> {
-        let message = RouteNetlinkMessage::DelRoute(route_message(key, None));
+        let message = RouteNetlinkMessage::DelRoute(deletion_message(key));
         self.ensure(message, 0, libc::ESRCH)
     }
 
@@ -418,7 +421,9 @@ fn read_link(message: LinkMessage) -> Option<Link> {
         enslaved: false,
         vxlan: None,
     };
-    let (mut operational, mut queue) = (false, String::new());
+
+    let mut operational = false;
+    let mut queue = String::new();
     for attribute in message.attributes {
         match attribute {
             LinkAttribute::OperState(state) => operational = state == State::Up,
@@ -440,6 +445,7 @@ fn read_link(message: LinkMessage) -> Option<Link> {
             _ => {}
         }
     }
+
     // IFF_RUNNING is also set while the operational state is unknown.
     link.running = link.carrier && operational && queue != NOOP_QDISC;
     (!link.name.is_empty()).then_some(link)
@@ -479,7 +485,8 @@ fn address_message(device: u32, net: IpNet) -> AddressMessage {
 
 fn read_address(message: &AddressMessage) -> Option<Address> {
     let mut flags = AddressFlags::from_bits_retain(u32::from(message.header.flags.bits()));
-    let (mut local, mut address) = (None, None);
+    let mut local = None;
+    let mut address = None;
     for attribute in &message.attributes {
         match attribute {
             AddressAttribute::Local(ip) => local = Some(*ip),
@@ -488,13 +495,14 @@ fn read_address(message: &AddressMessage) -> Option<Address> {
             _ => {}
         }
     }
+
     // On point-to-point links, the attribute `Address` is the peer's.
     let ip = local.or(address)?;
-    let net = |ip| IpNet::new(ip, message.header.prefix_len).ok();
+    let prefix_len = message.header.prefix_len;
     Some(Address {
         device: message.header.index,
-        net: net(ip)?,
-        peer_net: net(address.unwrap_or(ip))?,
+        net: IpNet::new(ip, prefix_len).ok()?,
+        peer_net: IpNet::new(address.unwrap_or(ip), prefix_len).ok()?,
         flags,
     })
 }
@@ -514,7 +522,8 @@ fn neighbour_message(device: u32, ip: IpAddr) -> NeighbourMessage {
 }
 
 fn read_neighbour(message: &NeighbourMessage) -> Option<Neighbour> {
-    let (mut ip, mut mac) = (None, None);
+    let mut ip = None;
+    let mut mac = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::Destination(NeighbourAddress::Inet(v4)) => ip = Some((*v4).into()),
@@ -523,6 +532,7 @@ fn read_neighbour(message: &NeighbourMessage) -> Option<Neighbour> {
             _ => {}
         }
     }
+
     Some(Neighbour {
         device: message.header.ifindex,
         ip: ip?,

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use nix::sys::socket::{SockProtocol, setsockopt, sockopt};
 
-use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute};
+use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, bytes_at};
 use crate::linux::system::netns::inside;
 
 /// The older request type, which covers both IP versions at once. For `SOCK_DIAG_BY_FAMILY`, the
@@ -64,10 +64,12 @@ pub fn tcp_flows(netns: BorrowedFd<'_>) -> io::Result<Vec<TcpFlow>> {
 
 /// Like [`tcp_flows`], for the calling thread's namespace.
 pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
-    let (mut flows, mut listening) = (Vec::new(), BTreeSet::new());
     if !has_connections()? {
-        return Ok(flows);
+        return Ok(Vec::new());
     }
+
+    let mut flows = Vec::new();
+    let mut listening = BTreeSet::new();
     let socket = RawSocket::open(SockProtocol::NetlinkSockDiag)?;
     let request = request(&[ESTABLISHED, CLOSE_WAIT, LISTEN], &[INET_DIAG_INFO]);
     socket.each(TCPDIAG_GETSOCK, DUMP, &request, |answer| {
@@ -79,6 +81,7 @@ pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
             None => {}
         }
     })?;
+
     for flow in &mut flows {
         flow.is_answering = listening.contains(&flow.here.port());
     }
@@ -129,11 +132,13 @@ impl EndedFlows {
                 Notifications::Overflow => Vec::new(),
             },
         };
+
         let ended = messages
             .iter()
             .filter_map(|message| flow(&message.body, &read(&message.body)?));
         // Closed listeners have no remote address.
         let mut flows: Vec<TcpFlow> = ended.filter(|flow| flow.there.port() != 0).collect();
+
         if !flows.is_empty() {
             let listeners = request(&[LISTEN], &[]);
             self.requests
@@ -179,18 +184,20 @@ fn listener(body: &[u8]) -> Option<Listener> {
     // The socket ID is followed by a timer, the length of the accept queue and its limit
     // (`sk_acceptq_is_full` in `net/sock.h`).
     const WAITING: usize = 4 + SOCKET_ID + 4;
-    let number = |at: usize| Some(u32::from_ne_bytes(body.get(at..at + 4)?.try_into().ok()?));
-    let at = read(body)?.here;
-    let is_full = number(WAITING)? > number(WAITING + 4)?;
-    Some(Listener { at, is_full })
+    let waiting = u32::from_ne_bytes(bytes_at(body, WAITING)?);
+    let limit = u32::from_ne_bytes(bytes_at(body, WAITING + 4)?);
+    Some(Listener {
+        at: read(body)?.here,
+        is_full: waiting > limit,
+    })
 }
 
 /// Whether the calling thread's namespace has open connections. This is cheap, whereas listing them
 /// takes milliseconds, because the kernel searches the connections of all namespaces.
 fn has_connections() -> io::Result<bool> {
     const CURRENTLY_ESTABLISHED: usize = 9;
-    let known = fs::read_to_string("/proc/thread-self/net/snmp")?;
-    let mut lines = known.lines().filter(|line| line.starts_with("Tcp: "));
+    let snmp = fs::read_to_string("/proc/thread-self/net/snmp")?;
+    let mut lines = snmp.lines().filter(|line| line.starts_with("Tcp: "));
     // The first line has the names.
     let mut values = lines.nth(1).unwrap_or_default().split(' ');
     Ok(values.nth(CURRENTLY_ESTABLISHED) != Some("0"))
@@ -205,6 +212,7 @@ pub fn tcp_served(netns: BorrowedFd<'_>, ports: &BTreeSet<u16>) -> io::Result<us
     if ports.is_empty() {
         return Ok(0);
     }
+
     let states = [ESTABLISHED, SYN_RECV, FIN_WAIT1, CLOSE_WAIT];
     inside(netns, || match local_ends(&states) {
         Ok(ends) => Ok(ends
@@ -251,7 +259,8 @@ fn local_ends(states: &[u8]) -> io::Result<Vec<SocketAddr>> {
 fn request(states: &[u8], attributes: &[u16]) -> Vec<u8> {
     let attributes = attributes
         .iter()
-        .fold(0, |bits, attributes| bits | 1 << (attributes - 1));
+        .fold(0, |bits, attribute| bits | 1 << (attribute - 1));
+
     // The kernel ignores the address family and prefix lengths.
     let mut request = vec![0, 0, 0, attributes];
     request.resize(request.len() + SOCKET_ID, 0);
@@ -271,38 +280,37 @@ struct Socket {
 }
 
 fn read(body: &[u8]) -> Option<Socket> {
-    let (family, state) = (*body.first()?, *body.get(1)?);
+    let family = *body.first()?;
+    let state = *body.get(1)?;
     let id = body.get(4..4 + SOCKET_ID)?;
-    let port = |at: usize| Some(u16::from_be_bytes(id.get(at..at + 2)?.try_into().ok()?));
-    let ip = |at: usize| -> Option<IpAddr> {
-        Some(match i32::from(family) {
-            libc::AF_INET => Ipv4Addr::from(<[u8; 4]>::try_from(id.get(at..at + 4)?).ok()?).into(),
-            _ => {
-                let ip = Ipv6Addr::from(<[u8; 16]>::try_from(id.get(at..at + 16)?).ok()?);
-                IpAddr::from(ip).to_canonical()
-            }
-        })
-    };
     Some(Socket {
         state,
-        here: SocketAddr::new(ip(4)?, port(0)?),
-        there: SocketAddr::new(ip(20)?, port(2)?),
+        here: socket_address(id, family, 4, 0)?,
+        there: socket_address(id, family, 20, 2)?,
     })
+}
+
+/// Parses one end of a `struct inet_diag_sockid`, given the offsets of its address and port.
+fn socket_address(id: &[u8], family: u8, ip_at: usize, port_at: usize) -> Option<SocketAddr> {
+    let ip = match i32::from(family) {
+        libc::AF_INET => IpAddr::from(bytes_at::<4>(id, ip_at)?),
+        _ => IpAddr::from(bytes_at::<16>(id, ip_at)?).to_canonical(),
+    };
+    let port = u16::from_be_bytes(bytes_at(id, port_at)?);
+    Some(SocketAddr::new(ip, port))
 }
 
 /// Parses `struct tcp_info`, which is shorter on older kernels.
 fn flow(body: &[u8], socket: &Socket) -> Option<TcpFlow> {
     let info = attribute(body.get(MESSAGE..)?, INET_DIAG_INFO)?;
-    let short = |at: usize| Some(u32::from_ne_bytes(info.get(at..at + 4)?.try_into().ok()?));
-    let long = |at: usize| Some(u64::from_ne_bytes(info.get(at..at + 8)?.try_into().ok()?));
     Some(TcpFlow {
         here: socket.here,
         there: socket.there,
         is_answering: false,
-        rtt: Duration::from_micros(short(68)?.into()),
-        retransmits: short(100)?,
-        sent: long(120)?,
-        received: long(128)?,
+        rtt: Duration::from_micros(u32::from_ne_bytes(bytes_at(info, 68)?).into()),
+        retransmits: u32::from_ne_bytes(bytes_at(info, 100)?),
+        sent: u64::from_ne_bytes(bytes_at(info, 120)?),
+        received: u64::from_ne_bytes(bytes_at(info, 128)?),
     })
 }
 

@@ -33,7 +33,7 @@ fn message(device: u32, parent: u32) -> Vec<u8> {
     words.into_iter().flat_map(u32::to_ne_bytes).collect()
 }
 
-/// Limits what a device sends.
+/// Limits the rate at which a device sends.
 pub(crate) fn set_queue(socket: &RawSocket, device: u32, queue: &Queue) -> io::Result<()> {
     let mut parameters = vec![0, ETHERNET, 0, 0, 0, 0, 0, 0];
     let rate = u32::try_from(queue.rate).unwrap_or(u32::MAX);
@@ -42,10 +42,12 @@ pub(crate) fn set_queue(socket: &RawSocket, device: u32, queue: &Queue) -> io::R
     parameters.extend([0; RATE_SPEC]);
     parameters.extend(queue.length.to_ne_bytes());
     parameters.extend([0; 8]);
+
     let mut options = Vec::new();
     push(&mut options, TCA_TBF_PARMS, &parameters);
     push(&mut options, TCA_TBF_RATE64, &queue.rate.to_ne_bytes());
     push(&mut options, TCA_TBF_BURST, &queue.burst.to_ne_bytes());
+
     let mut body = message(device, ROOT);
     push(&mut body, TCA_KIND, &terminated(TBF));
     push(&mut body, TCA_OPTIONS, &options);
@@ -53,7 +55,7 @@ pub(crate) fn set_queue(socket: &RawSocket, device: u32, queue: &Queue) -> io::R
     socket.request(RTM_NEWQDISC, flags, &body).map(drop)
 }
 
-/// Removes the limit of what a device sends.
+/// Removes the limit of a device.
 pub(crate) fn remove_queue(socket: &RawSocket, device: u32) -> io::Result<()> {
     let body = message(device, ROOT);
     socket.request(RTM_DELQDISC, ACK, &body).map(drop)
@@ -71,6 +73,7 @@ fn read_queue(body: &[u8]) -> Option<(u32, (u64, u32))> {
     if !is_tbf || word(body, 12)? != ROOT {
         return None;
     }
+
     let options = attribute(found, TCA_OPTIONS)?;
     let parameters = attribute(options, TCA_TBF_PARMS)?;
     // Only rates that don't fit the older field have the newer one.

@@ -14,18 +14,21 @@ use crate::state::Family;
 /// Returns the host's addresses on devices with a default route, for each IP version with several
 /// such devices. `routes` are those in the main table that weft did not add.
 pub(crate) fn read(rtnl: &Rtnl, routes: &[KernelRoute]) -> io::Result<Vec<Uplink>> {
-    let is_default = |r: &&KernelRoute| r.kind == RouteType::Unicast && r.to.prefix_len() == 0;
-    let defaults: Vec<&KernelRoute> = routes.iter().filter(is_default).collect();
+    let defaults: Vec<&KernelRoute> = routes.iter().filter(|route| is_default(route)).collect();
     let devices: BTreeSet<(Family, u32)> = defaults
         .iter()
         .filter_map(|r| Some((Family::of_net(&r.to), r.device?)))
         .collect();
-    let has_several = |family| devices.iter().filter(|(of, _)| *of == family).count() > 1;
-    let several: Vec<_> = devices.iter().filter(|(of, _)| has_several(*of)).collect();
+    let several: Vec<_> = devices
+        .iter()
+        .filter(|(family, _)| devices.iter().filter(|(other, _)| other == family).count() > 1)
+        .collect();
     if several.is_empty() {
         return Ok(Vec::new());
     }
-    let (links, addresses) = (rtnl.links()?, rtnl.addresses()?);
+
+    let links = rtnl.links()?;
+    let addresses = rtnl.addresses()?;
     let mut uplinks = Vec::new();
     for &&(family, index) in &several {
         let paths = defaults
@@ -36,6 +39,7 @@ pub(crate) fn read(rtnl: &Rtnl, routes: &[KernelRoute]) -> io::Result<Vec<Uplink
         let (Some(route), Some(link)) = (best, link) else {
             continue;
         };
+
         let on_it = addresses.iter().filter(|a| a.device == index);
         let on_it = on_it.map(|a| a.net.addr());
         let usable = on_it.filter(|ip| Family::of(ip) == family && !is_link_local(*ip));
@@ -52,19 +56,15 @@ pub(crate) fn read(rtnl: &Rtnl, routes: &[KernelRoute]) -> io::Result<Vec<Uplink
 /// Returns the indices of the devices with a default route.
 pub(crate) fn uplinks(rtnl: &Rtnl) -> io::Result<BTreeSet<u32>> {
     let mut found = BTreeSet::new();
-    for family in [Family::V4, Family::V6] {
-        if family == Family::V6 && !ipv6_available() {
-            continue;
-        }
-        let routes = rtnl.routes(family)?;
-        let defaults = routes.iter().filter(|r| r.to.prefix_len() == 0);
-        found.extend(
-            defaults
-                .filter(|r| r.kind == RouteType::Unicast)
-                .filter_map(|r| r.device),
-        );
+    for family in Family::available(ipv6_available()) {
+        let defaults = rtnl.routes(*family)?.into_iter().filter(is_default);
+        found.extend(defaults.filter_map(|route| route.device));
     }
     Ok(found)
+}
+
+fn is_default(route: &KernelRoute) -> bool {
+    route.kind == RouteType::Unicast && route.to.prefix_len() == 0
 }
 
 fn is_link_local(ip: IpAddr) -> bool {

@@ -39,7 +39,7 @@ const TAG_BITS: u32 = 128;
 const REPLAY_WINDOW: u32 = 4096;
 /// Lifetime of a key, so that those of a dead daemon expire. Sessions are renewed after half of
 /// this at the latest.
-const KEY_LIFE: Duration = Duration::from_secs(3600);
+const KEY_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A netlink socket for the IPsec tables of the calling thread's namespace.
 pub(crate) struct Xfrm(RawSocket);
@@ -74,13 +74,15 @@ impl Xfrm {
         info.id.spi = at.spi;
         info.id.proto = ESP;
         info.lifetime_cfg.hard_packet_limit = sa.last_packet;
-        info.lifetime_cfg.hard_add_expires_seconds = KEY_LIFE.as_secs();
+        info.lifetime_cfg.hard_add_expires_seconds = KEY_LIFETIME.as_secs();
+
         let window = ReplayEsn {
             bmp_len: REPLAY_WINDOW / 32,
             replay_window: REPLAY_WINDOW,
             bmp: vec![0; (REPLAY_WINDOW / 32) as usize],
             ..ReplayEsn::default()
         };
+
         // The capacity must suffice: if the vector were reallocated, a copy of the key would remain
         // in memory.
         let mut body = Zeroizing::new(Vec::with_capacity(2048));
@@ -137,6 +139,7 @@ impl Xfrm {
             // The answer contains the secret keys.
             message.body.zeroize();
         }
+
         let id = emitted(&UserPolicyId::default());
         for message in self.0.request(XFRM_MSG_GETPOLICY, DUMP, &id)? {
             observed.policies.extend(read_policy(&message.body));
@@ -255,14 +258,17 @@ fn algorithm(key: &[u8]) -> Zeroizing<Vec<u8>> {
 /// SPI 0 and are ignored.
 fn read_key(body: &[u8]) -> Option<(SaKey, InstalledSa)> {
     let info = UserSaInfo::parse(body).ok()?;
-    let is_ours = info.id.proto == ESP && info.id.spi != 0;
-    let peer = peer_of(info.reqid).filter(|_| is_ours)?;
+    if info.id.proto != ESP || info.id.spi == 0 {
+        return None;
+    }
+
     let key = SaKey {
-        peer,
+        peer: peer_of(info.reqid)?,
         from: ip(info.family, &info.saddr)?,
         to: ip(info.family, &info.id.daddr)?,
         spi: info.id.spi,
     };
+
     let encapsulation = attribute(body.get(XFRM_USER_SA_INFO_LEN..)?, XFRMA_ENCAP);
     let encapsulation = encapsulation.and_then(|found| EncapTmpl::parse(found).ok());
     let installed = InstalledSa {
@@ -282,7 +288,11 @@ pub(crate) fn read_mapping(message: &Message) -> Option<(PeerNumber, (IpAddr, u1
         return None;
     }
     let mapping = UserMapping::parse(&message.body).ok()?;
-    let peer = peer_of(mapping.reqid).filter(|_| mapping.id.proto == ESP)?;
+    if mapping.id.proto != ESP {
+        return None;
+    }
+
+    let peer = peer_of(mapping.reqid)?;
     let from = ip(mapping.id.family, &mapping.new_saddr)?;
     Some((peer, (from, mapping.new_sport)))
 }
@@ -295,6 +305,7 @@ fn read_policy(body: &[u8]) -> Option<Policy> {
     if found.len() != XFRM_USER_TEMPLATE_LEN {
         return None;
     }
+
     let found = UserTemplate::parse(found).ok()?;
     let policy = Policy {
         peer: peer_of(found.reqid)?,
@@ -302,6 +313,7 @@ fn read_policy(body: &[u8]) -> Option<Policy> {
         to: ip(info.selector.family, &info.selector.daddr)?,
         outbound: info.direction == XFRM_POLICY_OUT,
     };
+
     let same = info.selector == selector(policy.from, policy.to)
         && info.direction == direction(&policy)
         && info.action == XFRM_POLICY_ALLOW

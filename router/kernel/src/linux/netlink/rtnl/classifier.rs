@@ -23,14 +23,15 @@ const CLSACT: &str = "clsact";
 impl Rtnl {
     /// Prepares a device for filters, unless that was done before.
     pub(crate) fn add_clsact(&self, device: u32) -> io::Result<()> {
-        let mut place = message(device, TcHandle::CLSACT);
-        place.header.handle = TcHandle {
+        let mut qdisc = message(device, TcHandle::CLSACT);
+        qdisc.header.handle = TcHandle {
             major: TcHandle::CLSACT.major,
             minor: 0,
         };
-        place.attributes = vec![TcAttribute::Kind(CLSACT.to_owned())];
+        qdisc.attributes = vec![TcAttribute::Kind(CLSACT.to_owned())];
+
         self.ensure(
-            RouteNetlinkMessage::NewQueueDiscipline(place),
+            RouteNetlinkMessage::NewQueueDiscipline(qdisc),
             ADD,
             libc::EEXIST,
         )
@@ -39,6 +40,7 @@ impl Rtnl {
     /// Attaches a program to a device's ingress hook, replacing the previous one.
     pub(crate) fn set_classifier(&self, device: u32, name: &str, program: u32) -> io::Result<()> {
         self.add_clsact(device)?;
+
         let mut filter = filter(device, PROGRAM);
         filter.header.handle = HANDLE.into();
         filter.attributes = vec![
@@ -49,6 +51,7 @@ impl Rtnl {
                 TcOption::Bpf(TcFilterBpfOption::Flags(TcBpfFlags::DirectAction)),
             ]),
         ];
+
         let message = RouteNetlinkMessage::NewTrafficFilter(filter);
         self.change(message, netlink_packet_core::NLM_F_CREATE)
     }
@@ -93,11 +96,12 @@ impl Rtnl {
 
     /// Returns the options of all filters at a device's ingress hook.
     fn filter_options(&self, device: u32) -> io::Result<Vec<TcOption>> {
-        let requested = RouteNetlinkMessage::GetTrafficFilter(filter_of(device));
-        let answers = match self.send(requested, NLM_F_DUMP) {
+        let request = RouteNetlinkMessage::GetTrafficFilter(filter_of(device));
+        let answers = match self.send(request, NLM_F_DUMP) {
             Err(error) if is_absent(&error) => Vec::new(),
             answers => answers?,
         };
+
         let attributes = answers.into_iter().flat_map(|answer| match answer {
             RouteNetlinkMessage::NewTrafficFilter(filter) => filter.attributes,
             _ => Vec::new(),

@@ -28,7 +28,8 @@ pub(crate) struct KernelRoute {
     source: Option<IpAddr>,
 }
 
-pub(super) fn route_message(key: &RouteKey, what: Option<(&Route, Option<u32>)>) -> RouteMessage {
+/// Builds the part of a message that identifies a route.
+fn key_message(key: &RouteKey) -> RouteMessage {
     let mut message = RouteMessage::default();
     let header = &mut message.header;
     header.address_family = address_family(Family::of_net(&key.to));
@@ -37,16 +38,28 @@ pub(super) fn route_message(key: &RouteKey, what: Option<(&Route, Option<u32>)>)
     header.table = u8::try_from(key.table).unwrap_or(0);
     header.protocol = RouteProtocol::Other(ROUTE_PROTOCOL);
     header.scope = RouteScope::Universe;
+
     let attributes = &mut message.attributes;
     attributes.push(RouteAttribute::Table(key.table));
     attributes.push(RouteAttribute::Priority(key.metric));
     if key.to.prefix_len() > 0 {
         attributes.push(RouteAttribute::Destination(key.to.network().into()));
     }
-    let Some((route, device)) = what else {
-        header.scope = RouteScope::NoWhere;
-        return message;
-    };
+    message
+}
+
+pub(super) fn deletion_message(key: &RouteKey) -> RouteMessage {
+    let mut message = key_message(key);
+    message.header.scope = RouteScope::NoWhere;
+    message
+}
+
+/// Builds the message that sets a route. `device` is the index of the device in `route`.
+pub(super) fn route_message(key: &RouteKey, route: &Route, device: Option<u32>) -> RouteMessage {
+    let mut message = key_message(key);
+    let header = &mut message.header;
+    let attributes = &mut message.attributes;
+
     header.kind = match route.via {
         Via::Unreachable => RouteType::Unreachable,
         Via::Blackhole => RouteType::BlackHole,
@@ -63,17 +76,14 @@ pub(super) fn route_message(key: &RouteKey, what: Option<(&Route, Option<u32>)>)
         }
         Via::Unreachable | Via::Blackhole => {}
     }
+
     attributes.extend(device.map(RouteAttribute::Oif));
-    attributes.extend(
-        route
-            .mtu
-            .map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])),
-    );
-    attributes.extend(
-        route
-            .source
-            .map(|source| RouteAttribute::PrefSource(source.into())),
-    );
+    if let Some(mtu) = route.mtu {
+        attributes.push(RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)]));
+    }
+    if let Some(source) = route.source {
+        attributes.push(RouteAttribute::PrefSource(source.into()));
+    }
     message
 }
 
@@ -95,6 +105,7 @@ pub(super) fn read_route(message: RouteMessage) -> Option<KernelRoute> {
         mtu: None,
         source: None,
     };
+
     let bits = message.header.destination_prefix_length;
     for attribute in message.attributes {
         match attribute {
@@ -148,12 +159,17 @@ impl KernelRoute {
                 }
             }
         };
+
         let key = RouteKey {
             table: self.table,
             to: self.to,
             metric: self.metric,
         };
-        let (mtu, source) = (self.mtu, self.source);
-        Some((key, Route { via, mtu, source }))
+        let route = Route {
+            via,
+            mtu: self.mtu,
+            source: self.source,
+        };
+        Some((key, route))
     }
 }

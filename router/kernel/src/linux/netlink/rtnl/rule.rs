@@ -18,6 +18,7 @@ pub(super) fn rule_message(rule: &Rule) -> RuleMessage {
     attributes.push(RuleAttribute::Protocol(RouteProtocol::Other(
         ROUTE_PROTOCOL,
     )));
+
     match rule.selector {
         Selector::To(net) => {
             message.header.dst_len = net.prefix_len();
@@ -41,6 +42,7 @@ pub(super) fn rule_message(rule: &Rule) -> RuleMessage {
             }));
         }
     }
+
     match rule.action {
         RuleAction::Lookup(table) => {
             message.header.action = KernelAction::ToTable;
@@ -73,10 +75,16 @@ pub(super) fn is_foreign(message: &RuleMessage) -> bool {
 /// Returns `None` for rules of the kernel and other programs.
 pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
     let mut ours = false;
-    let (mut priority, mut mark, mut mask) = (0, 0, None);
-    let (mut to, mut from, mut port) = (None, None, None);
+    let mut priority = 0;
+    let mut mark = 0;
+    let mut mask = None;
+    let mut to = None;
+    let mut from = None;
+    let mut port = None;
     let mut narrow = false;
-    let (mut table, mut target) = (u32::from(message.header.table), None);
+    let mut table = u32::from(message.header.table);
+    let mut target = None;
+
     for attribute in &message.attributes {
         match attribute {
             RuleAttribute::Protocol(protocol) => {
@@ -98,6 +106,7 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
             _ => {}
         }
     }
+
     let selector = match (to, from, mask) {
         (Some(net), _, _) => Selector::To(net),
         (None, Some(net), _) => match port {
@@ -116,6 +125,7 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
         (KernelAction::ToTable, _) => RuleAction::Lookup(table),
         _ => return None,
     };
+
     ours.then_some(Rule {
         family,
         priority,

@@ -47,7 +47,8 @@ impl Rtnl {
         name: &str,
         mac: [u8; 6],
         mtu: u32,
-        (vxlan, outer): (Vxlan, Family),
+        vxlan: Vxlan,
+        outer: Family,
         namespace: BorrowedFd<'_>,
     ) -> io::Result<()> {
         let mut data = vec![
@@ -59,6 +60,7 @@ impl Rtnl {
         if outer == Family::V6 {
             data.push(InfoVxlan::Local6(Ipv6Addr::UNSPECIFIED));
         }
+
         let mut message = LinkMessage::default();
         message.attributes = vec![
             LinkAttribute::IfName(name.to_owned()),
@@ -112,7 +114,8 @@ fn entry(device: u32, mac: [u8; 6]) -> NeighbourMessage {
 }
 
 fn read_entry(message: &NeighbourMessage) -> Option<ForwardingEntry> {
-    let (mut mac, mut to) = (None, None);
+    let mut mac = None;
+    let mut to = None;
     for attribute in &message.attributes {
         match attribute {
             NeighbourAttribute::LinkLayerAddress(bytes) => mac = bytes.as_slice().try_into().ok(),
@@ -120,6 +123,7 @@ fn read_entry(message: &NeighbourMessage) -> Option<ForwardingEntry> {
             _ => {}
         }
     }
+
     Some(ForwardingEntry {
         device: message.header.ifindex,
         mac: mac?,
