@@ -68,7 +68,7 @@ impl FastPathState {
         }
         match &self.wanted {
             Some(wanted) => {
-                let added = self.table.lay(&self.weft_netns, devices, wanted);
+                let added = self.table.reconcile(&self.weft_netns, devices, wanted);
                 self.log_problem(added.err().map(|error| error.to_string()));
             }
             None => self.remove_if_changed(),
@@ -88,7 +88,7 @@ impl FastPathState {
 
     fn reconcile(&mut self) -> Result<(), String> {
         let result = match &self.memory {
-            Some(memory) => self.weft_netns.keep_fast_memory(memory),
+            Some(memory) => self.weft_netns.save_fast_memory(memory),
             None => return Ok(()),
         };
         self.is_kept = result.is_ok();

@@ -148,7 +148,7 @@ impl Kernel {
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
             flows: Flows::new(weft_netns.clone(), host.clone())?,
-            _gro_thread: weft_netns.gather()?,
+            _gro_thread: weft_netns.start_gro_thread()?,
             weft_netns,
             host,
             record,

@@ -32,7 +32,7 @@ fn a_namespace_ends_with_its_name_even_if_unmounts_don_t_propagate() {
         sh(&format!("touch {name} && unshare --net={name} true"));
         sh("ip link add engine0 type veth peer name engine1");
         sh(&format!("ip link set engine1 netns {name}"));
-        let _gro_thread = lab.weft_netns().gather().unwrap();
+        let _gro_thread = lab.weft_netns().start_gro_thread().unwrap();
         eventually("the thread has mounts of its own", is_apart);
         sh(&format!("umount {name}"));
         eventually("the namespace is gone, and its device", || {

@@ -47,7 +47,7 @@ fn a_busy_interface_gets_a_gro_thread() {
         let a = lab.container([10, 32, 0, 2]);
         let attached = lab.attach(&a).unwrap();
         lab.bring_up();
-        let gro_thread = lab.weft_netns().gather().unwrap();
+        let gro_thread = lab.weft_netns().start_gro_thread().unwrap();
         for veth in [attached.veth.as_str(), "wh0"] {
             let wanted = ["generic-receive-offload", "rx-udp-gro-forwarding"];
             eventually(&format!("{veth} joins datagrams"), || {

@@ -115,7 +115,7 @@ impl WeftNetns {
     ///
     /// # Errors
     /// The kernel refuses it.
-    pub fn keep_fast_memory(&self, memory: &FastMemory) -> Result<()> {
+    pub fn save_fast_memory(&self, memory: &FastMemory) -> Result<()> {
         if self.fast_memory()? != *memory {
             self.run(|| feed(&replacing(&format!("netdev {TABLE}"), memory.table())))??;
         }
@@ -225,7 +225,7 @@ impl FastTable {
     /// # Errors
     /// The kernel refuses it, for example because it has neither TCX nor `cls_bpf`. It is retried
     /// after the next change.
-    pub fn lay(
+    pub fn reconcile(
         &mut self,
         weft_netns: &WeftNetns,
         devices: &BTreeMap<String, u32>,

@@ -55,7 +55,7 @@ pub struct GroThread {
 
 impl WeftNetns {
     /// Starts the thread. A kernel before 5.12 can't do this, and small datagrams are slower there.
-    pub fn gather(&self) -> Result<GroThread> {
+    pub fn start_gro_thread(&self) -> Result<GroThread> {
         let namespace = self.fd()?;
         let (stop, stopped) = channel();
 
