@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_model::{Now, Quota, TokenBucket};
 
 /// Limits of a server, which protect clients from each other. Normal use never reaches them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,58 +42,36 @@ impl Default for Limits {
 
 /// Maximum number of rate-limited clients; idle ones are removed first.
 const MAX_CLIENTS: usize = 4096;
-/// Token buckets count thousandths, so that short intervals are not rounded to zero.
-const TOKEN: u64 = 1000;
 
 /// Token bucket per client.
 #[derive(Debug)]
 pub(crate) struct Rate {
-    per_second: u64,
-    buckets: BTreeMap<IpAddr, Bucket>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Bucket {
-    tokens: u64,
-    at: Duration,
+    quota: Quota,
+    buckets: BTreeMap<IpAddr, TokenBucket>,
 }
 
 impl Rate {
     pub(crate) fn new(per_second: u32) -> Self {
         Self {
-            per_second: u64::from(per_second),
+            quota: Quota::per_second(per_second.into(), per_second.into()),
             buckets: BTreeMap::new(),
         }
     }
 
     /// Takes a token of this client, if it has one. `now` counts from any fixed moment.
     pub(crate) fn allow(&mut self, client: IpAddr, now: Duration) -> bool {
-        let full = self.per_second * TOKEN;
+        let now = Now(now);
         if !self.buckets.contains_key(&client) && self.buckets.len() >= MAX_CLIENTS {
             // A bucket is full after a second without queries, so removing it changes nothing.
             self.buckets
-                .retain(|_, b| now.saturating_sub(b.at) < Duration::from_secs(1));
+                .retain(|_, bucket| now.since(bucket.refilled_at()) < Duration::from_secs(1));
             if self.buckets.len() >= MAX_CLIENTS {
                 return false;
             }
         }
-        let bucket = self.buckets.entry(client).or_insert(Bucket {
-            tokens: full,
-            at: now,
-        });
-        let passed = now.saturating_sub(bucket.at).as_millis().min(1000) as u64;
-        if passed > 0 {
-            // One thousandth per millisecond is one token per second.
-            bucket.tokens = (bucket.tokens + passed * self.per_second).min(full);
-            bucket.at = now;
-        }
-        match bucket.tokens.checked_sub(TOKEN) {
-            Some(rest) => {
-                bucket.tokens = rest;
-                true
-            }
-            None => false,
-        }
+
+        let bucket = self.buckets.entry(client).or_default();
+        bucket.take(self.quota, now, 1)
     }
 }
 

@@ -48,7 +48,7 @@ use foca::{Foca, Incarnation, Member, NoCustomBroadcast, State, Timer};
 
 use crate::crypto::Random;
 use weft_model::objects::Liveness;
-use weft_model::{Generation, NodeId, Now};
+use weft_model::{Generation, NodeId, Now, Quota, TokenBucket};
 
 use self::checks::Check;
 use self::engine::{Probe, Task};
@@ -67,11 +67,9 @@ type Engine = Foca<Ident, Plain, Random, NoCustomBroadcast>;
 /// node's own messages have no such limit. So a lying node can't set another one's life to a value
 /// that its owner could not exceed.
 const RENEWALS_AHEAD: u64 = 1024;
-/// Average time between two renewals, however many nodes claim that this one is dead. Each renewal
-/// loses the probes in progress, and this limits how often a lying node can cause that.
-const RENEWAL_GAP: Duration = Duration::from_secs(2);
-/// Most renewals in a row.
-const RENEWAL_BURST: u32 = 4;
+/// Limit for renewals, however many nodes claim that this one is dead. Each renewal loses the
+/// probes in progress, and this limits how often a lying node can cause that.
+const RENEWAL_QUOTA: Quota = Quota::one_per(Duration::from_secs(2), 4);
 /// A timer that is later than this means that the process was suspended. Then silence of others
 /// proves nothing.
 const SUSPENDED: Duration = Duration::from_millis(300);
@@ -188,8 +186,7 @@ pub struct Membership {
     gossip_scheduled: bool,
     /// foca's timers for periodic gossip, while there is no news.
     gossip_timers: Vec<Timer<Ident>>,
-    /// Token bucket of renewals: time until which the past ones count.
-    renewals_paid: Now,
+    renewal_tokens: TokenBucket,
     started: Now,
     /// Nodes that were probably up at this start.
     likely: Vec<NodeId>,
@@ -234,7 +231,7 @@ impl Membership {
             probe: None,
             gossip_scheduled: false,
             gossip_timers: Vec::new(),
-            renewals_paid: now,
+            renewal_tokens: TokenBucket::full(now),
             started: now,
             likely: Vec::new(),
             next_list: now,

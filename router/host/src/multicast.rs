@@ -15,7 +15,6 @@ mod packet;
 mod port;
 mod reports;
 pub mod routes;
-mod token_bucket;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

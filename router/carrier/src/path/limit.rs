@@ -3,7 +3,9 @@
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::Instant;
+
+use weft_model::{Now, Quota, TokenBucket};
 
 /// Number of buckets for sources. A keyed hash assigns them, so an attacker can't pick the bucket
 /// of a victim.
@@ -11,111 +13,53 @@ const CELLS: usize = 4096;
 /// Limits for datagrams of handshakes with the cluster's secret. Each side of a handshake sends
 /// two.
 pub(crate) const HANDSHAKES: Limits = Limits {
-    per_source: Rate {
-        per_second: 40,
-        burst: 80,
-    },
-    in_all: Rate {
-        per_second: 10_000,
-        burst: 2000,
-    },
+    per_source: Quota::per_second(40, 80),
+    in_all: Quota::per_second(10_000, 2000),
 };
 /// Limits for join-inits, which anybody can send. A flood with forged addresses may cost a joining
 /// node some attempts, but it repeats them every second. At this rate, they take a few percent of
 /// one processor.
 pub(crate) const JOINS: Limits = Limits {
-    per_source: Rate {
-        per_second: 20,
-        burst: 40,
-    },
-    in_all: Rate {
-        per_second: 4000,
-        burst: 1000,
-    },
+    per_source: Quota::per_second(20, 40),
+    in_all: Quota::per_second(4000, 1000),
 };
 
 /// Limits for datagrams in the session of a joining node. They cost no Diffie-Hellman computation,
 /// and the welcome of an old cluster has thousands of them.
 pub(crate) const WELCOMES: Limits = Limits {
-    per_source: Rate {
-        per_second: 10_000,
-        burst: 4000,
-    },
-    in_all: Rate {
-        per_second: 20_000,
-        burst: 5000,
-    },
+    per_source: Quota::per_second(10_000, 4000),
+    in_all: Quota::per_second(20_000, 5000),
 };
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limits {
     /// For an IPv4 address or an IPv6 /64.
-    per_source: Rate,
+    per_source: Quota,
     /// Limit for all sources together.
-    in_all: Rate,
-}
-
-#[derive(Clone, Copy)]
-struct Rate {
-    per_second: u32,
-    burst: u32,
-}
-
-/// A token bucket with a resolution of a thousandth of a token, so that it also fills within
-/// fractions of a second.
-#[derive(Clone, Copy)]
-struct Bucket {
-    milli_tokens: u32,
-    at_ms: u32,
-}
-
-impl Bucket {
-    fn take(&mut self, rate: Rate, now_ms: u32) -> bool {
-        let passed = now_ms.wrapping_sub(self.at_ms);
-        self.at_ms = now_ms;
-        self.milli_tokens = passed
-            .saturating_mul(rate.per_second)
-            .saturating_add(self.milli_tokens)
-            .min(rate.burst * 1000);
-        match self.milli_tokens.checked_sub(1000) {
-            Some(rest) => {
-                self.milli_tokens = rest;
-                true
-            }
-            None => false,
-        }
-    }
+    in_all: Quota,
 }
 
 /// Limit for probes of the `vxlan` carrier from all senders. For each probe, the core searches its
 /// peers, and any host on a trusted network can send them.
-const PROBES: Rate = Rate {
-    per_second: 1000,
-    burst: 500,
-};
+const PROBES: Quota = Quota::per_second(1000, 500);
 
 /// Rate limiter for probes.
 pub(crate) struct ProbeGate {
     start: Instant,
-    bucket: Bucket,
+    bucket: TokenBucket,
 }
 
 impl ProbeGate {
     pub(crate) fn new() -> Self {
-        let bucket = Bucket {
-            milli_tokens: PROBES.burst * 1000,
-            at_ms: 0,
-        };
         Self {
             start: Instant::now(),
-            bucket,
+            bucket: TokenBucket::default(),
         }
     }
 
     /// Whether another probe is within the limit.
     pub(crate) fn admits(&mut self) -> bool {
-        let now = self.start.elapsed().as_millis() as u32;
-        self.bucket.take(PROBES, now)
+        self.bucket.take(PROBES, Now(self.start.elapsed()), 1)
     }
 }
 
@@ -124,42 +68,39 @@ pub(crate) struct HandshakeGate {
     limits: Limits,
     start: Instant,
     hash: RandomState,
-    all: Bucket,
-    cells: Vec<Bucket>,
+    all: TokenBucket,
+    cells: Vec<TokenBucket>,
 }
 
 impl HandshakeGate {
     pub(crate) fn new(limits: Limits, now: Instant) -> Self {
-        let full = |rate: Rate| Bucket {
-            milli_tokens: rate.burst * 1000,
-            at_ms: 0,
-        };
         Self {
             limits,
             start: now,
             hash: RandomState::new(),
-            all: full(limits.in_all),
-            cells: vec![full(limits.per_source); CELLS],
+            all: TokenBucket::default(),
+            cells: vec![TokenBucket::default(); CELLS],
         }
     }
 
     /// Whether another handshake from `ip` is within the limit.
     pub(crate) fn admits(&mut self, ip: IpAddr, now: Instant) -> bool {
-        // Wraps after 49 days. So does the arithmetic of the buckets.
-        let elapsed: Duration = now.saturating_duration_since(self.start);
-        let now_ms = elapsed.as_millis() as u32;
         let source = match ip {
             IpAddr::V4(ip) => u64::from(u32::from(ip)),
             IpAddr::V6(ip) => (u128::from(ip) >> 64) as u64,
         };
         let cell = self.hash.hash_one(source) as usize % CELLS;
+
+        let now = Now(now.saturating_duration_since(self.start));
         let Limits { per_source, in_all } = self.limits;
-        self.cells[cell].take(per_source, now_ms) && self.all.take(in_all, now_ms)
+        self.cells[cell].take(per_source, now, 1) && self.all.take(in_all, now, 1)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn admitted(gate: &mut HandshakeGate, ip: &str, tries: usize, now: Instant) -> usize {

@@ -14,8 +14,7 @@ use super::ident::{Ident, Plain};
 use super::pace::Pace;
 use super::wire::{Body, Datagram};
 use super::{
-    DropReason, Engine, Membership, MembershipEvent, RENEWAL_BURST, RENEWAL_GAP, RENEWALS_AHEAD,
-    SUSPENDED,
+    DropReason, Engine, Membership, MembershipEvent, RENEWAL_QUOTA, RENEWALS_AHEAD, SUSPENDED,
 };
 
 /// How long new information waits for more before it is gossiped.
@@ -439,13 +438,15 @@ impl Membership {
             self.dropped(DropReason::Implausible);
             return false;
         }
-        let paid_until = self.renewals_paid.max(now).plus(RENEWAL_GAP);
-        if renewals < ours || paid_until.since(now) > RENEWAL_GAP * RENEWAL_BURST {
+        if renewals < ours {
             return false;
         }
-        self.renewals_paid = paid_until;
-        self.renew_identity(now, renewals, out);
-        true
+
+        let may_renew = self.renewal_tokens.take(RENEWAL_QUOTA, now, 1);
+        if may_renew {
+            self.renew_identity(now, renewals, out);
+        }
+        may_renew
     }
 
     fn renew_identity(&mut self, now: Now, after: u64, out: &mut Vec<MembershipEvent>) {

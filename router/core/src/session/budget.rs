@@ -3,14 +3,15 @@
 
 use std::time::Duration;
 
-use weft_model::Now;
 use weft_model::path::Path;
+use weft_model::{Now, Quota, TokenBucket};
 
 /// Time in which a host earns one echo request, unless it is slow.
 const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 /// Echo requests that may be sent at once.
-const IDLE_BURST: u32 = 30;
-const TRAFFIC_BURST: u32 = 120;
+const IDLE_BURST: u64 = 30;
+const TRAFFIC_BURST: u64 = 120;
+const QUOTA: Quota = Quota::one_per(PROBE_INTERVAL, TRAFFIC_BURST);
 
 /// Cost in echo requests.
 #[derive(Clone, Copy)]
@@ -38,17 +39,16 @@ pub(super) enum Urgency {
 
 #[derive(Default)]
 pub(super) struct Budget {
-    /// Time at which everything that was spent is earned again.
-    earned_at: Now,
+    bucket: TokenBucket,
 }
 
 impl Budget {
     pub(super) fn has_room(&self, now: Now, urgency: Urgency) -> bool {
-        let burst = match urgency {
-            Urgency::Idle => IDLE_BURST,
-            Urgency::Traffic => TRAFFIC_BURST,
+        let reserve = match urgency {
+            Urgency::Idle => TRAFFIC_BURST - IDLE_BURST,
+            Urgency::Traffic => 0,
         };
-        self.earned_at.since(now) < PROBE_INTERVAL * burst
+        self.bucket.exceeds(QUOTA, now, reserve)
     }
 
     /// Returns whether the datagram may be sent. A slow host pays `stretch` times the cost.
@@ -57,8 +57,8 @@ impl Budget {
             return false;
         }
 
-        let time = PROBE_INTERVAL * cost as u32 * stretch;
-        self.earned_at = self.earned_at.max(now).plus(time);
+        let tokens = cost as u64 * u64::from(stretch);
+        self.bucket.spend(QUOTA, now, tokens);
         true
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use weft_model::{NodeId, Now};
+use weft_model::{NodeId, Now, Quota, TokenBucket};
 
 use super::frame::What;
 
@@ -18,14 +18,18 @@ const SEND_BURST: u64 = INTAKE_RATE * 3 / 4;
 /// Most queued jobs per peer; also most complete logs that are remembered as sent.
 pub(crate) const MAX_JOBS: usize = 1024;
 
+const BULK: Quota = Quota::per_second(BULK_RATE, BULK_BURST).rounded_down();
+const SEND: Quota = Quota::per_second(SEND_RATE, SEND_BURST).rounded_down();
+const INTAKE: Quota = Quota::per_second(INTAKE_RATE, INTAKE_RATE).rounded_down();
+
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub(super) jobs: VecDeque<Job>,
-    bulk: Bucket,
-    records: Bucket,
+    bulk: TokenBucket,
+    records: TokenBucket,
     /// Bytes and records of the burst that waits for room.
     waiting: (u64, u64),
-    pub(super) intake: Bucket,
+    intake: TokenBucket,
     pub(super) summary_at: Option<Now>,
     pub(super) differing: BTreeMap<(What, NodeId), Differing>,
     pub(super) whole_sent: BTreeMap<NodeId, Now>,
@@ -47,59 +51,23 @@ pub(super) struct Differing {
     pub(super) requested: Option<Now>,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Bucket {
-    rate: u64,
-    size: u64,
-    level: u64,
-    at: Now,
-}
-
-impl Bucket {
-    pub(super) fn full(rate: u64, size: u64, at: Now) -> Self {
-        Self {
-            rate,
-            size,
-            level: size,
-            at,
-        }
-    }
-
-    fn refill(&mut self, now: Now) {
-        let gained = now.since(self.at).as_millis() as u64 * self.rate / 1000;
-        if gained > 0 {
-            self.level = (self.level + gained).min(self.size);
-            self.at = now;
-        }
-    }
-
-    /// Whether `amount` is available.
-    pub(super) fn has(&mut self, now: Now, amount: u64) -> bool {
-        self.refill(now);
-        self.level >= amount
-    }
-
-    pub(super) fn take(&mut self, now: Now, amount: u64) -> bool {
-        let enough = self.has(now, amount);
-        if enough {
-            self.level -= amount;
-        }
-        enough
-    }
-}
-
 impl Peer {
     pub(super) fn new(now: Now) -> Self {
         Self {
             jobs: VecDeque::new(),
-            bulk: Bucket::full(BULK_RATE, BULK_BURST, now),
-            records: Bucket::full(SEND_RATE, SEND_BURST, now),
+            bulk: TokenBucket::full(now),
+            records: TokenBucket::full(now),
             waiting: (0, 0),
-            intake: Bucket::full(INTAKE_RATE, INTAKE_RATE, now),
+            intake: TokenBucket::full(now),
             summary_at: None,
             differing: BTreeMap::new(),
             whole_sent: BTreeMap::new(),
         }
+    }
+
+    /// Counts records that the peer sent. Returns false if they exceed its limit.
+    pub(super) fn take_intake(&mut self, now: Now, records: u64) -> bool {
+        self.intake.take(INTAKE, now, records)
     }
 
     /// Whether there is room for the waiting burst.
@@ -114,11 +82,13 @@ impl Peer {
     /// Takes room for a burst of so many bytes and records, or notes that it waits.
     pub(super) fn take_room(&mut self, now: Now, burst: (u64, u64)) -> bool {
         self.waiting = burst;
-        self.has_room_again(now) && self.bulk.take(now, burst.0) && self.records.take(now, burst.1)
+        self.has_room_again(now)
+            && self.bulk.take(BULK, now, burst.0)
+            && self.records.take(SEND, now, burst.1)
     }
 
     fn has_room(&mut self, now: Now, (bytes, records): (u64, u64)) -> bool {
-        self.bulk.has(now, bytes) && self.records.has(now, records)
+        self.bulk.has(BULK, now, bytes) && self.records.has(SEND, now, records)
     }
 
     /// Adds a job. `is_ours` marks this node's own log. Each node sends its own log first, so that

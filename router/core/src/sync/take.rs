@@ -97,7 +97,7 @@ impl Sync {
         let intake = self
             .peers
             .get_mut(&from)
-            .map(|p| p.intake.take(now, records.len() as u64));
+            .map(|p| p.take_intake(now, records.len() as u64));
         if intake != Some(true) {
             self.drop_for("too many records a second");
             return None;

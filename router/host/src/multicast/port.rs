@@ -12,14 +12,13 @@ use weft_core::node::Command;
 use weft_kernel::GroupSocket;
 use weft_model::layout::{GATEWAY_MAC, container_link_local, container_mac, group_mac};
 use weft_model::objects::{Endpoint, Groups, Rate, is_group, multicast_limit};
-use weft_model::{AddressPlan, EndpointId};
+use weft_model::{AddressPlan, EndpointId, Now, Quota, TokenBucket};
 
 use super::Multicast;
 use super::meter::Meter;
 use super::neighbours::{advertisement, solicited};
 use super::packet::{FRAME_HEAD, Packet};
 use super::reports::{Joined, QUERY_INTERVAL, QUERY4, QUERY6};
-use super::token_bucket::TokenBucket;
 
 /// Offset of the Ethernet header in a frame.
 const ETHERNET: usize = 10;
@@ -33,9 +32,9 @@ const LARGEST_DATAGRAM: f64 = 70_000.0;
 /// packet is worse than a lost one.
 const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// Changes of a container's groups per second that are reported to the cluster.
-const REPORTS: f64 = 5.0;
+const REPORTS: Quota = Quota::per_second(5, 20);
 /// Bytes that a packet counts in addition if policy rules must be searched for it.
-const SEARCH: f64 = 5_000.0;
+const SEARCH: u64 = 5_000;
 
 pub(super) struct Port {
     id: EndpointId,
@@ -48,6 +47,8 @@ pub(super) struct Port {
 }
 
 struct State {
+    /// Start of the buckets' time.
+    epoch: Instant,
     joined: Joined,
     /// Groups that the cluster knows.
     reported: Groups,
@@ -55,6 +56,7 @@ struct State {
     reports: TokenBucket,
     /// Limits packets, in bytes.
     bucket: TokenBucket,
+    quota: Quota,
     /// Bytes that were counted against the limit.
     sent: Meter,
     next_query: Instant,
@@ -63,10 +65,25 @@ struct State {
     dropped: Dropped,
 }
 
-/// Returns a limit in bytes per second, and how many bytes may be sent at once.
-fn bytes(limit: Rate) -> (f64, f64) {
-    let rate = limit.bits() as f64 / 8.0;
-    (rate, (rate * BURST).max(LARGEST_DATAGRAM))
+impl State {
+    fn bucket_time(&self, now: Instant) -> Now {
+        Now(now.saturating_duration_since(self.epoch))
+    }
+
+    /// Returns the time until the container may send again, if it has exceeded its limit.
+    fn pause(&self, now: Instant) -> Option<Duration> {
+        self.bucket.pause(self.quota, self.bucket_time(now))
+    }
+
+    fn spend(&mut self, now: Instant, bytes: u64) {
+        self.bucket.spend(self.quota, self.bucket_time(now), bytes);
+    }
+}
+
+fn quota_in_bytes(limit: Rate) -> Quota {
+    let rate = limit.bits() / 8;
+    let burst = (rate as f64 * BURST).max(LARGEST_DATAGRAM);
+    Quota::per_second(rate, burst as u64)
 }
 
 /// Returns how much of the container's allowance a frame takes, in bytes.
@@ -88,7 +105,6 @@ pub(super) struct Dropped {
 impl Port {
     pub(super) fn new(plan: &AddressPlan, endpoint: &Endpoint, sockets: [GroupSocket; 2]) -> Self {
         let (now, reported) = (Instant::now(), Groups::of(endpoint));
-        let (rate, max) = bytes(multicast_limit(&endpoint.labels));
         Self {
             id: endpoint.id,
             ip: endpoint.ip,
@@ -101,8 +117,10 @@ impl Port {
             state: Mutex::new(State {
                 joined: Joined::known(&reported, now),
                 reported,
-                reports: TokenBucket::new(REPORTS, 20.0, now),
-                bucket: TokenBucket::new(rate, max, now),
+                epoch: now,
+                reports: TokenBucket::default(),
+                bucket: TokenBucket::default(),
+                quota: quota_in_bytes(multicast_limit(&endpoint.labels)),
                 sent: Meter::new(now),
                 next_query: now,
                 next_check: now,
@@ -113,8 +131,7 @@ impl Port {
 
     /// Applies changed labels.
     pub(super) fn update(&self, endpoint: &Endpoint) {
-        let (rate, max) = bytes(multicast_limit(&endpoint.labels));
-        self.state.lock().bucket.set_rate(rate, max);
+        self.state.lock().quota = quota_in_bytes(multicast_limit(&endpoint.labels));
     }
 
     pub(super) fn bits_per_second(&self) -> u64 {
@@ -135,7 +152,7 @@ impl Port {
                 read = v6.receive(|frame| self.handle(multicast, frame)) => read?,
                 () = tokio::time::sleep_until(next.into()) => {}
             }
-            let pause = self.state.lock().bucket.pause(Instant::now());
+            let pause = self.state.lock().pause(Instant::now());
             if let Some(pause) = pause {
                 // The kernel drops most of a flood meanwhile, because the socket's queue is full.
                 sleep(pause.min(MAX_PAUSE)).await;
@@ -176,10 +193,10 @@ impl Port {
         let is_own = frame.get(ETHERNET + 6..ETHERNET + 12) == Some(&container_mac(self.ip)[..]);
         let packet = Packet::of_frame(frame).filter(|_| is_own);
         let mut state = self.state.lock();
-        let is_excess = state.bucket.pause(now).is_some();
+        let is_excess = state.pause(now).is_some();
         if !is_excess {
             let cost = cost(frame, packet.as_ref());
-            state.bucket.spend(now, cost);
+            state.spend(now, cost.round() as u64);
             state.sent.add(now, cost);
         }
         let Some(packet) = packet else {
@@ -201,7 +218,7 @@ impl Port {
             // other containers.
             drop(state);
             if multicast.distribute_own(self.ip, frame) {
-                self.state.lock().bucket.spend(now, SEARCH);
+                self.state.lock().spend(now, SEARCH);
             }
         }
     }
@@ -243,12 +260,13 @@ impl Port {
         let mut next = state.next_query;
         next = state.joined.deadline().map_or(next, |at| at.min(next));
         if changed.is_some() {
-            match state.reports.pause(now) {
+            let bucket_time = state.bucket_time(now);
+            match state.reports.pause(REPORTS, bucket_time) {
                 Some(pause) => {
                     changed = None;
                     next = next.min(now + pause);
                 }
-                None => state.reports.spend(now, 1.0),
+                None => state.reports.spend(REPORTS, bucket_time, 1),
             }
         }
         state.next_check = next;
