@@ -35,7 +35,7 @@ pub struct Answers<T> {
 
 impl Core {
     /// Queries another member. Returns the reason if there is no answer.
-    pub async fn ask_member<T: DeserializeOwned>(
+    async fn ask_member<T: DeserializeOwned>(
         &self,
         node: NodeId,
         question: &Question,
@@ -110,17 +110,26 @@ impl Core {
         Ok(elements)
     }
 
-    /// Like [`Self::ask_member`], but repeats the query if a packet is lost. Only for queries that
-    /// may be answered twice.
+    /// Queries another member, and repeats the query if a packet is lost. Only for queries that may
+    /// be answered twice.
     pub async fn ask_with_retry<T: DeserializeOwned>(
         &self,
         node: NodeId,
         question: &Question,
     ) -> Result<T, String> {
         let mut first = std::pin::pin!(self.ask_member(node, question));
+        if matches!(question, Question::Way(_)) {
+            // A path test may wait for its own timeout, and a second test must not run beside it.
+            return match first.await {
+                Ok(answer) => Ok(answer),
+                Err(_) => self.ask_member(node, question).await,
+            };
+        }
+
         if let Ok(answer) = tokio::time::timeout(RETRY, &mut first).await {
             return answer;
         }
+
         let mut second = std::pin::pin!(self.ask_member(node, question));
         tokio::select! {
             answer = &mut first => match answer {

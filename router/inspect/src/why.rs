@@ -49,7 +49,7 @@ use weft_model::objects::{Abilities, Domain, EndpointKind, Liveness, Published};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
-use weft_model::{ErrorKind, NodeId, Proto};
+use weft_model::{ErrorKind, Proto};
 
 use crate::events::EventLog;
 use addresses::PeerAddresses;
@@ -231,7 +231,8 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     let seen = if node == view.me {
         check::run(&tracer, check, Origin::Own).await
     } else if view.understands(&node, Abilities::DIAGNOSTICS) {
-        ask(&tracer.core, node, &Asked::Way(check)).await.map(plain)
+        let question = Asked::Way(check);
+        tracer.core.ask_with_retry(node, &question).await.map(plain)
     } else {
         let step = match &check.part {
             Role::Begins { .. } => {
@@ -252,16 +253,6 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
         steps: vec![silent(host, why)],
         rtt_micros: None,
     })
-}
-
-/// Queries a member, and once more if a packet was lost or the member was busy.
-/// [`Core::ask_with_retry`] would start a second test while the first one still waits for its
-/// timeout.
-async fn ask(core: &Core, node: NodeId, question: &Asked) -> Result<Observations, String> {
-    match core.ask_member(node, question).await {
-        Err(_) => core.ask_member(node, question).await,
-        answer => answer,
-    }
 }
 
 fn silent(host: String, why: String) -> Step {

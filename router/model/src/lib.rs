@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admissions;
+mod backoff;
 pub mod carrier;
 pub mod claims;
 pub mod control;
@@ -43,6 +44,7 @@ pub mod waits;
 pub mod warning;
 pub mod wire;
 
+pub use backoff::Backoff;
 pub use error_kind::ErrorKind;
 pub use id::{ClusterId, EndpointId, Generation, NodeId, PeerNumber};
 pub use name::{EndpointName, Label, NameError, NetworkName, NodeName, ServiceName, is_meant};

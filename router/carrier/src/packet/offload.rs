@@ -4,6 +4,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
+use weft_model::Backoff;
 use weft_model::underlay::{Offload, OffloadState};
 
 const STATES: [OffloadState; 5] = [
@@ -110,9 +111,9 @@ impl Offloads {
 /// Number of merged datagrams needed for a decision.
 const MIN_SAMPLES: u32 = 256;
 
-/// Time until GRO is tried again. It doubles with each failure, up to [`MAX_PAUSE`].
+/// Time until GRO is tried again after its first failure.
 const PAUSE: Duration = Duration::from_secs(60);
-const MAX_PAUSE: Duration = Duration::from_secs(3600);
+const BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(3600));
 
 /// Watches whether datagrams merged by the kernel (GRO) are still authentic. If most are not, GRO
 /// is switched off, which only costs speed. It is tried again later, because another network card
@@ -159,7 +160,7 @@ impl GroWatch {
     /// Must be called when GRO was switched off.
     pub(crate) fn schedule_retry(&mut self, now: Instant) {
         self.retry_at = Some(now + self.pause);
-        self.pause = (self.pause * 2).min(MAX_PAUSE);
+        self.pause = BACKOFF.after(self.pause);
     }
 
     /// Whether it is time to try again. Returns true once. The clock is only read while GRO is off.

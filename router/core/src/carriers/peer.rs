@@ -11,17 +11,16 @@ use super::probing::Probing;
 use super::{
     Devices, Ends, Esp, Facts, Holders, Message, Opening, Why, choose, ends, is_same_path,
 };
-use weft_model::Now;
 use weft_model::carrier::{Carrier, EspState, Seal};
 use weft_model::layout::{
     DEVICE_MTU, ESP_HEADERS, ESP_TAG, ESP_TRAILER, IPV6_MIN_MTU, UDP_HEADER, VXLAN_OVERHEAD,
     ip_header, vxlan_mac,
 };
+use weft_model::{Backoff, Now};
 
-/// When to repeat an offer that the peer has not confirmed. The wait doubles up to the maximum.
-/// The peer may not be ready yet, or not list the subnet.
-const MIN_REPEAT_WAIT: Duration = Duration::from_secs(2);
-const MAX_REPEAT_WAIT: Duration = Duration::from_secs(60);
+/// When to repeat an offer that the peer has not confirmed. The peer may not be ready yet, or not
+/// list the subnet.
+const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// Shortest time between answers to a peer's probes. Any host on a trusted network can forge
 /// probes.
 const ANSWER_GAP: Duration = Duration::from_millis(20);
@@ -285,11 +284,11 @@ impl Peer {
             knows: self.peer_spi,
         };
         let wait = if self.offer != Some(offer) {
-            MIN_REPEAT_WAIT
+            REPEAT.first
         } else if let Some(repeat) = self.repeat
             && repeat.at <= now
         {
-            (repeat.wait * 2).min(MAX_REPEAT_WAIT)
+            REPEAT.after(repeat.wait)
         } else {
             return None;
         };

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use crate::crypto::Random;
-use weft_model::Now;
+use weft_model::{Backoff, Now};
 
 /// Interval of probes along a working path.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -31,28 +31,9 @@ const RECHECK_AFTER: Duration = Duration::from_millis(100);
 /// again.
 const IN_A_ROW: u32 = 3;
 /// Intervals of probes along a path that never worked.
-const RETRY_UNKNOWN: Intervals = Intervals {
-    min: Duration::from_millis(300),
-    max: Duration::from_secs(5),
-};
+const RETRY_UNKNOWN: Backoff = Backoff::new(Duration::from_millis(300), Duration::from_secs(5));
 /// Intervals of probes along a path that failed.
-const RETRY_FAILED: Intervals = Intervals {
-    min: Duration::from_secs(2),
-    max: Duration::from_secs(30),
-};
-
-struct Intervals {
-    min: Duration,
-    max: Duration,
-}
-
-impl Intervals {
-    /// Doubles the interval with each lost probe, up to the maximum.
-    fn after(&self, missed: u32) -> Duration {
-        let doublings = missed.saturating_sub(1).min(8);
-        self.min.saturating_mul(1 << doublings).min(self.max)
-    }
-}
+const RETRY_FAILED: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flight {
@@ -180,19 +161,20 @@ impl Probing {
         self.arrived = 0;
         self.missed = self.missed.saturating_add(1);
 
+        let retries = self.missed.saturating_sub(1);
         let wait = match self.reaches {
             Some(true) if self.missed < IN_A_ROW => RECHECK_AFTER,
             Some(true) => {
                 self.missed = 0;
                 self.reaches = Some(false);
-                RETRY_FAILED.min
+                RETRY_FAILED.first
             }
             None if self.missed >= IN_A_ROW => {
                 self.reaches = Some(false);
-                RETRY_UNKNOWN.after(self.missed)
+                RETRY_UNKNOWN.delay(retries)
             }
-            None => RETRY_UNKNOWN.after(self.missed),
-            Some(false) => RETRY_FAILED.after(self.missed),
+            None => RETRY_UNKNOWN.delay(retries),
+            Some(false) => RETRY_FAILED.delay(retries),
         };
         self.next = Some(now.plus(wait));
     }

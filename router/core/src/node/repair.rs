@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use super::cluster::Cluster;
 use super::io::Output;
-use weft_model::Now;
 use weft_model::warning::ClusterWarning;
+use weft_model::{Backoff, Now};
 
-/// Delay between two repairs. It doubles with each repair that follows soon, up to `LONGEST_PAUSE`.
+/// Delay between two repairs. It doubles with each repair that follows soon.
 const PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(16);
+const BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(16));
 
 #[derive(Default)]
 pub(super) struct Repairs {
@@ -24,7 +24,7 @@ pub(super) struct Repairs {
 impl Repairs {
     fn put_off(&mut self, now: Now) {
         self.pause = if now.since(self.due) < self.pause {
-            (self.pause * 2).min(LONGEST_PAUSE)
+            BACKOFF.after(self.pause)
         } else {
             PAUSE
         };

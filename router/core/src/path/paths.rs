@@ -15,7 +15,7 @@ use crate::path::history::History;
 use crate::path::rtt::Rtt;
 use weft_model::path::{Path, PathInfo, PathState};
 use weft_model::underlay::UnderlayAddr;
-use weft_model::{NodeId, Now};
+use weft_model::{Backoff, NodeId, Now};
 
 /// Most addresses from the peer's record, TCP included.
 const MAX_RECORDED: usize = 20;
@@ -57,8 +57,7 @@ const QUEUED: Duration = Duration::from_millis(100);
 
 /// Interval of echo requests to a silent peer, after this many got no reply.
 pub(crate) fn silent_interval(missed: u32) -> Duration {
-    let doublings = missed.saturating_sub(2).min(10);
-    (REPLACEMENT_INTERVAL * (1 << doublings)).min(MAX_SILENT_INTERVAL)
+    Backoff::new(REPLACEMENT_INTERVAL, MAX_SILENT_INTERVAL).delay(missed.saturating_sub(2))
 }
 
 /// State of the link that the choice of paths depends on.
@@ -393,7 +392,7 @@ impl Paths {
 
     fn interval(&self, known: &Known, activity: Activity) -> Option<Duration> {
         let current = self.current.and_then(|path| self.look_up(path))?;
-        let backed_off = REPLACEMENT_INTERVAL.saturating_mul(1 << known.missed.min(10));
+        let backed_off = Backoff::new(REPLACEMENT_INTERVAL, Duration::MAX).delay(known.missed);
         if known.path == current.path {
             // Keepalives measure the current path. Measure it faster at first, because the others
             // are compared with it.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::crypto::Random;
-use weft_model::Now;
+use weft_model::{Backoff, Now};
 
 /// How often a link is checked: counters, keepalives and silence.
 pub(super) const POLL: Duration = Duration::from_millis(250);
@@ -71,8 +71,7 @@ pub(super) const SIMULTANEOUS: Duration = Duration::from_secs(5);
 /// How long a cookie is used. The peer accepts it for at least this long.
 pub(super) const COOKIE_USE: Duration = Duration::from_secs(50);
 
-const RETRY_FIRST: Duration = Duration::from_millis(250);
-const RETRY_LAST: Duration = Duration::from_secs(5);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 
 /// Keepalive interval of an idle link, for a node with so many sessions.
 pub(super) fn keepalive_idle(sessions: usize) -> Duration {
@@ -87,10 +86,7 @@ pub(super) fn keepalive_nat() -> Duration {
 
 /// Delay before the next try: 250 ms, doubling to 5 s, with 25% jitter.
 pub(super) fn retry_after(tries: u32, random: &mut Random) -> Duration {
-    let step = RETRY_FIRST
-        .saturating_mul(1 << tries.min(5))
-        .min(RETRY_LAST);
-    let micros = step.as_micros() as u64;
+    let micros = RETRY.delay(tries).as_micros() as u64;
     Duration::from_micros(micros * 3 / 4 + random.range(micros / 2))
 }
 

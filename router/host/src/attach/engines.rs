@@ -8,6 +8,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::watch;
 use tracing::{debug, warn};
+use weft_model::Backoff;
 use weft_model::objects::Engine;
 
 use super::Attacher;
@@ -15,14 +16,13 @@ use crate::engine::{self, Event, presence};
 
 /// Timeout for commands of an engine, which may still be starting.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// Delay before reconnecting to an engine, doubled from the first value up to the second.
-const SOON: Duration = Duration::from_millis(500);
-const LATE: Duration = Duration::from_secs(30);
+/// Delay before reconnecting to an engine.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
 /// Follows one engine for as long as the daemon lives.
 pub async fn watch(attacher: Attacher, engine: Engine) {
     let mut changes = attacher.containers.changes();
-    let mut pause = SOON;
+    let mut pause = RECONNECT.first;
     loop {
         while !attacher.containers.lock().needs_events(engine) {
             if changes.changed().await.is_err() {
@@ -34,17 +34,17 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
             // Without attached containers, waits for the next one, and then listens from its first
             // moment.
             Ok(()) => {
-                pause = SOON;
+                pause = RECONNECT.first;
                 continue;
             }
             Err(error) => {
                 debug!(engine = engine.program(), error = %format!("{error:#}"), "can't follow its events");
             }
         }
-        pause = if begun.elapsed() > LATE {
-            SOON
+        pause = if begun.elapsed() > RECONNECT.max {
+            RECONNECT.first
         } else {
-            (pause * 2).min(LATE)
+            RECONNECT.after(pause)
         };
         tokio::time::sleep(pause).await;
     }

@@ -4,15 +4,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
 use tracing::warn;
-use weft_model::EndpointId;
 use weft_model::objects::Which;
+use weft_model::{Backoff, EndpointId};
 
 use super::Attacher;
 use crate::containers::attachments::Attachment;
 
-/// Delays between looks into a new container. They double from the first value up to the second.
-const FIRST_CHECK: Duration = Duration::from_millis(20);
-const LAST_CHECK: Duration = Duration::from_secs(10);
+/// Delays between checks of a new container. The checks end when the delay reaches the maximum.
+const CHECKS: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(10));
 
 impl Attacher {
     /// Adapts routes and names to what is set up in a new container after weft's interface.
@@ -20,10 +19,10 @@ impl Attacher {
     /// its own. CNI plugins such as `tuning` set interfaces down and up, which removes neighbours
     /// and routes.
     pub async fn settle_container(self, id: EndpointId) {
-        let mut pause = FIRST_CHECK;
-        while pause < LAST_CHECK && self.adapt_container(id).await.is_some() {
+        let mut pause = CHECKS.first;
+        while pause < CHECKS.max && self.adapt_container(id).await.is_some() {
             tokio::time::sleep(pause).await;
-            pause *= 2;
+            pause = CHECKS.after(pause);
         }
     }
 

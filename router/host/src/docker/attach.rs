@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 use weft_kernel::{ResolverAccess, complete_engine_veth};
-use weft_model::EndpointId;
 use weft_model::objects::{Endpoint, Limits, Target, Which};
+use weft_model::{Backoff, EndpointId};
 
 use crate::attach::Attacher;
 use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER};
@@ -25,9 +25,9 @@ use crate::error::ApiError;
 /// Interval for checking whether the container's namespace exists. The kernel does not report new
 /// namespaces.
 const NAMESPACE_INTERVAL: Duration = Duration::from_millis(4);
-/// Longest interval for checking the interface in the container. Each check takes a thread, so
-/// checks become rarer while many containers start at once.
-const INTERFACE_INTERVAL: Duration = Duration::from_millis(100);
+/// Intervals for checking the interface in the container. Each check takes a thread, so checks
+/// become rarer while many containers start at once.
+const INTERFACE_CHECKS: Backoff = Backoff::new(NAMESPACE_INTERVAL, Duration::from_millis(100));
 /// How long to wait for the interface. Engines take up to half a second, but minutes while a
 /// hundred containers start on a busy host.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -119,7 +119,9 @@ impl Attacher {
     async fn complete(self, id: EndpointId, ip: Ipv4Addr, sandbox: String) {
         self.set_up_host_end(id, ip).await;
         let start = Instant::now();
-        let (mut wait, mut errors, mut has_names) = (NAMESPACE_INTERVAL, 0, false);
+        let mut wait = INTERFACE_CHECKS.first;
+        let mut errors = 0;
+        let mut has_names = false;
         while start.elapsed() < MOVE_TIMEOUT {
             if self.containers.lock().find(&Which::Id(id)).is_empty() {
                 debug!(endpoint = %id, "detached before its container started");
@@ -143,7 +145,7 @@ impl Attacher {
                 }
             }
             tokio::time::sleep(wait).await;
-            wait = (wait * 2).min(INTERFACE_INTERVAL);
+            wait = INTERFACE_CHECKS.after(wait);
         }
         warn!(endpoint = %id, %ip, "Docker did not start the container in time; detached");
         if let Err(error) = self.detach(Which::Id(id)).await {

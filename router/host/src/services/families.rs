@@ -11,7 +11,7 @@ use weft_core::node::Command;
 use weft_kernel::NetnsWorker;
 use weft_model::objects::{EndpointKind, Health};
 use weft_model::view::View;
-use weft_model::{EndpointId, Proto};
+use weft_model::{Backoff, EndpointId, Proto};
 
 use crate::containers::Containers;
 use crate::core_thread::Core;
@@ -20,8 +20,7 @@ use crate::system::listeners::listening;
 
 /// Pauses between checks, doubled from the first up to the longest, because the kernel does not
 /// announce new sockets, and most servers open theirs soon after the start.
-const FIRST_PAUSE: Duration = Duration::from_millis(500);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(60));
 
 struct Check {
     next: Instant,
@@ -45,7 +44,7 @@ pub async fn watch(core: Core, containers: Arc<Containers>) {
             check_containers(&core, &containers, &worker, &view, &mut checks).await;
         }
         let next = checks.values().map(|check| check.next).min();
-        let next = next.unwrap_or_else(|| Instant::now() + LONGEST_PAUSE);
+        let next = next.unwrap_or_else(|| Instant::now() + PAUSES.max);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = tokio::time::sleep_until(next.into()) => {}
@@ -67,14 +66,14 @@ async fn check_containers(
         let now = Instant::now();
         let check = before.remove(&endpoint.id);
         let check = check.unwrap_or(Check {
-            next: now + FIRST_PAUSE,
-            pause: FIRST_PAUSE,
+            next: now + PAUSES.first,
+            pause: PAUSES.first,
         });
         if check.next > now {
             checks.insert(endpoint.id, check);
             continue;
         }
-        let pause = (check.pause * 2).min(LONGEST_PAUSE);
+        let pause = PAUSES.after(check.pause);
         let next = now + pause;
         checks.insert(endpoint.id, Check { next, pause });
         let Some(netns) = containers.namespace_of(endpoint.id) else {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::Context;
 use nix::errno::Errno;
@@ -15,15 +16,14 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use weft_host::system::whole_file;
+use weft_model::Backoff;
 use weft_model::objects::Attached;
 
 /// Resolvers that libc prefers to `resolv.conf`. They resolve names for the host's namespace.
 const HOST_RESOLVERS: &[&str] = &["/run/systemd/resolve", "/run/nscd"];
 const RESOLV_CONF: &str = "/etc/resolv.conf";
-/// First and longest interval of attempts, in milliseconds, while a file or directory of the host
-/// does not exist.
-const RETRY: u16 = 200;
-const LONGEST_RETRY: u16 = 30_000;
+/// Intervals of attempts while a file or directory of the host does not exist.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 /// Number of mounts at each place where weft has mounted something.
 type Mounts = BTreeMap<PathBuf, usize>;
@@ -75,7 +75,10 @@ fn keep_mounted(command: u32, path: &Path, attached: &Attached) -> anyhow::Resul
     let mut known = present_mounts()?;
     let mut retry = None;
     loop {
-        let timeout = retry.map_or(EpollTimeout::NONE, EpollTimeout::from);
+        let timeout = match retry {
+            Some(delay) => EpollTimeout::try_from(delay)?,
+            None => EpollTimeout::NONE,
+        };
         match changes.wait(&mut [EpollEvent::empty()], timeout) {
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
@@ -95,7 +98,7 @@ fn keep_mounted(command: u32, path: &Path, attached: &Attached) -> anyhow::Resul
         known.retain(|at, _| is_awaited(at) && !present.contains_key(at));
         let is_whole = known.is_empty();
         known.extend(present);
-        let next = retry.map_or(RETRY, |last: u16| last.saturating_mul(2).min(LONGEST_RETRY));
+        let next = retry.map_or(RETRY.first, |last| RETRY.after(last));
         retry = (!is_whole).then_some(next);
     }
 }

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 use weft_model::objects::{CheckResult, Condition, Endpoint, Health, HealthCheck, Service};
 use weft_model::view::View;
-use weft_model::{EndpointId, ServiceName};
+use weft_model::{Backoff, EndpointId, ServiceName};
 
 pub(super) type Key = (EndpointId, ServiceName);
 
 /// First interval of checks for backends that are starting or have just failed. It is doubled after
 /// each check.
 const SOON: Duration = Duration::from_millis(100);
+const RECHECK: Backoff = Backoff::new(SOON, SOON.saturating_mul(1024));
 /// Failures in a row after which a backend is failing. A single one may be a lost packet.
 const FAILURES: u32 = 2;
 /// Like [`FAILURES`] for a backend that is starting, which may take a while: six checks take three
@@ -254,8 +255,7 @@ impl Watched {
             }
             Err(why) => {
                 self.failures = self.failures.saturating_add(1);
-                let soon = SOON * (1 << (self.failures - 1).min(10));
-                self.due = now + soon.min(interval);
+                self.due = now + RECHECK.delay(self.failures - 1).min(interval);
                 let tolerated = match self.result.condition {
                     Condition::Starting => FAILURES_AT_START,
                     _ => FAILURES,
