@@ -5,18 +5,16 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::{Method, Request, Response};
-use hyper_util::rt::TokioIo;
+use hyper::body::Bytes;
+use hyper::{Method, Request};
 use nix::sys::socket::sockopt::PeerCredentials;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, getsockopt, socket};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::runtime::Runtime;
-use tokio::task::JoinHandle;
 use weft_daemon::starting;
+use weft_host::system::http::{self, Response};
 use weft_model::ErrorKind;
 use weft_model::control::{ErrorBody, SOCKET, Status};
 
@@ -161,28 +159,25 @@ impl Client {
         let late = |_| self.timed_out(timeout);
         self.runtime()?.block_on(async {
             let begun = self.begin(Method::POST, path, encode(body));
-            let (answer, _driver) = tokio::time::timeout(timeout, begun).await.map_err(late)??;
+            let answer = tokio::time::timeout(timeout, begun).await.map_err(late)??;
             let request = format!("POST {path}");
             if !answer.status().is_success() {
                 return whole(&request, answer).await.map(drop);
             }
-            let (mut body, mut text) = (answer.into_body(), Vec::new());
+
+            let mut lines = answer.lines(usize::MAX);
             loop {
-                let next = tokio::time::timeout(timeout, body.frame()).await;
-                let Some(frame) = next.map_err(late)? else {
-                    return Err(self.lost(Io::UnexpectedEof.into()));
-                };
-                let frame = frame.map_err(|e| self.lost(std::io::Error::other(e)))?;
-                text.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
-                while let Some(end) = text.iter().position(|byte| *byte == b'\n') {
-                    let line: Vec<u8> = text.drain(..=end).collect();
-                    let line = serde_json::from_slice(&line).map_err(|e| ClientError::Answer {
-                        request: request.clone(),
-                        detail: e.to_string(),
-                    })?;
-                    if !each(line) {
-                        return Ok(());
-                    }
+                let line = tokio::time::timeout(timeout, lines.next())
+                    .await
+                    .map_err(late)?
+                    .map_err(|e| self.lost(std::io::Error::other(e)))?
+                    .ok_or_else(|| self.lost(Io::UnexpectedEof.into()))?;
+                let line = serde_json::from_slice(&line).map_err(|e| ClientError::Answer {
+                    request: request.clone(),
+                    detail: e.to_string(),
+                })?;
+                if !each(line) {
+                    return Ok(());
                 }
             }
         })
@@ -276,19 +271,17 @@ impl Client {
         body: Bytes,
     ) -> Result<Bytes, ClientError> {
         let request = format!("{method} {path}");
-        let (answer, driver) = self.begin(method, path, body).await?;
-        let body = whole(&request, answer).await;
-        driver.abort();
-        body
+        let answer = self.begin(method, path, body).await?;
+        whole(&request, answer).await
     }
 
-    /// Sends a request and waits for the answer's head. The returned task drives the connection.
+    /// Sends a request and waits for the answer's head.
     async fn begin(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
-    ) -> Result<(Response<Incoming>, JoinHandle<hyper::Result<()>>), ClientError> {
+    ) -> Result<Response, ClientError> {
         let stream = UnixStream::connect(&self.socket)
             .await
             .map_err(|source| self.refused(source))?;
@@ -298,20 +291,15 @@ impl Client {
             .uri(path)
             .header("host", "weft")
             .header("content-type", "application/json")
-            .body(Full::new(body))
+            .body(body)
             .map_err(|e| ClientError::Answer {
                 request: request_line,
                 detail: e.to_string(),
             })?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+
+        http::send(stream, request)
             .await
-            .map_err(|e| self.lost(std::io::Error::other(e)))?;
-        let driver = tokio::spawn(connection);
-        let answer = sender
-            .send_request(request)
-            .await
-            .map_err(|e| self.lost(std::io::Error::other(e)))?;
-        Ok((answer, driver))
+            .map_err(|e| self.lost(std::io::Error::other(e)))
     }
 
     /// Returns the process that listens on the socket.
@@ -355,13 +343,13 @@ impl Client {
 }
 
 /// Reads the body of an answer, or returns the daemon's error.
-async fn whole(request: &str, answer: Response<Incoming>) -> Result<Bytes, ClientError> {
+async fn whole(request: &str, mut answer: Response) -> Result<Bytes, ClientError> {
     let no_sense = |detail| ClientError::Answer {
         request: request.to_owned(),
         detail,
     };
     let status = answer.status();
-    let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+    let body = answer.read_body(MAX_ANSWER).await;
     let body = body.map_err(|e| no_sense(e.to_string()))?.to_bytes();
     if status.is_success() {
         return Ok(body);

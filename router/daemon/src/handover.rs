@@ -28,7 +28,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use http_body_util::{BodyExt, Empty};
 use hyper::body::Bytes;
 use hyper::header::{CONNECTION, HOST, UPGRADE};
 use hyper::upgrade::{OnUpgrade, Upgraded};
@@ -39,7 +38,7 @@ use tracing::warn;
 use weft_carrier::Descriptors;
 use weft_host::containers::names_inside::{NamespaceSockets, Purpose};
 use weft_host::publish::relays::Relays;
-use weft_host::system::threads;
+use weft_host::system::{http, threads};
 use weft_model::control::{ErrorBody, SOCKET};
 use weft_model::objects::Published;
 
@@ -195,25 +194,24 @@ impl Predecessor {
         let stream = UnixStream::connect(run_dir.join(SOCKET))
             .await
             .context("the running daemon does not answer")?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection.with_upgrades());
         let request = Request::post("/v1/handover")
             .header(HOST, "weft")
             .header(CONNECTION, "upgrade")
             .header(UPGRADE, PROTOCOL)
-            .body(Empty::<Bytes>::new())?;
-        let answer = tokio::time::timeout(TIMEOUT, sender.send_request(request))
+            .body(Bytes::new())?;
+
+        let mut answer = tokio::time::timeout(TIMEOUT, http::send(stream, request))
             .await
             .context("the running daemon does not answer")??;
         if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let body = answer.into_body().collect().await?.to_bytes();
+            let body = answer.read_body(usize::MAX).await?.to_bytes();
             match serde_json::from_slice::<ErrorBody>(&body) {
                 Ok(error) => bail!("{}", error.error),
                 Err(_) => bail!("the running daemon does not support a handover"),
             }
         }
-        let channel = into_channel(hyper::upgrade::on(answer).await?)?;
+
+        let channel = into_channel(answer.upgrade().await?)?;
         channel.send(&Message::Begin, None).await?;
         Ok(Self(channel))
     }

@@ -6,6 +6,7 @@ pub mod connections;
 pub mod deadlines;
 pub mod deleted;
 pub mod host_addresses;
+pub mod http;
 pub(crate) mod in_netns;
 pub mod listeners;
 pub mod lookup;

@@ -7,10 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use data_encoding::BASE64;
-use http_body_util::{BodyExt, Limited};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -19,6 +17,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use weft_core::token::Token;
 use weft_host::system::host_addresses::resolve_async;
+use weft_host::system::http;
 
 const KEY: &str = "invitation";
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -112,9 +111,7 @@ impl SecretClient {
         let stream = TlsConnector::from(Arc::new(config))
             .connect(self.server.clone(), stream)
             .await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
+
         let request = Request::builder()
             .method(method)
             .uri(&self.path)
@@ -124,12 +121,9 @@ impl SecretClient {
                 format!("Bearer {}", read(&self.account, "token")?.trim()),
             )
             .header(CONTENT_TYPE, "application/merge-patch+json");
-        let (head, body) = sender.send_request(request.body(body)?).await?.into_parts();
-        let body = Limited::new(body, MAX_ANSWER)
-            .collect()
-            .await
-            .map_err(anyhow::Error::from_boxed)?;
-        Ok((head.status, serde_json::from_slice(&body.to_bytes())?))
+        let mut response = http::send(stream, request.body(body.into())?).await?;
+        let body = response.read_body(MAX_ANSWER).await?.to_bytes();
+        Ok((response.status(), serde_json::from_slice(&body)?))
     }
 }
 

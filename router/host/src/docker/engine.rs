@@ -5,11 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::{Method, Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::net::UnixStream;
 
 use crate::engine::presence;
+use crate::system::http::{self, LineError, Lines, Response};
 
 /// While an engine starts a container, it does not answer requests about it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -106,10 +103,7 @@ impl Engine {
                 answer.status()
             );
         }
-        Ok(Events {
-            body: answer.into_body(),
-            partial: Vec::new(),
-        })
+        Ok(Events(answer.lines(MAX_EVENT)))
     }
 
     async fn call<T: DeserializeOwned>(
@@ -120,9 +114,9 @@ impl Engine {
     ) -> Result<T> {
         let request = format!("{method} {path}");
         let exchange = async {
-            let answer = self.exchange(method, path, body).await?;
+            let mut answer = self.exchange(method, path, body).await?;
             let status = answer.status();
-            let body = Limited::new(answer.into_body(), MAX_ANSWER).collect().await;
+            let body = answer.read_body(MAX_ANSWER).await;
             let body = body.map_err(|error| anyhow!("{error}"))?.to_bytes();
             Ok::<_, anyhow::Error>((status, body))
         };
@@ -141,23 +135,16 @@ impl Engine {
             .with_context(|| format!("{request}: can't read Docker's answer"))
     }
 
-    async fn exchange(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&Value>,
-    ) -> Result<Response<Incoming>> {
+    async fn exchange(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Response> {
         let stream = UnixStream::connect(self.socket).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
         let body = body.map(Value::to_string).unwrap_or_default();
         let request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.version))
             .header("host", "docker")
             .header("content-type", "application/json")
-            .body(Full::new(Bytes::from(body)))?;
-        Ok(sender.send_request(request).await?)
+            .body(body.into())?;
+        Ok(http::send(stream, request).await?)
     }
 }
 
@@ -167,11 +154,7 @@ pub(super) fn encoded(filters: &Value) -> String {
 }
 
 /// Stream of events, one per line.
-pub struct Events {
-    body: Incoming,
-    /// Beginning of the next event.
-    partial: Vec<u8>,
-}
+pub struct Events(Lines);
 
 /// Event of a container or network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -214,18 +197,11 @@ impl Events {
     ///
     /// Cancel safety: data that was read is kept for the next call.
     pub async fn next(&mut self) -> Result<Event> {
-        loop {
-            if let Some(end) = self.partial.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.partial.drain(..=end).collect();
-                return serde_json::from_slice(&line).context("can't read an event of Docker");
-            }
-            if self.partial.len() > MAX_EVENT {
-                bail!("an event of Docker has more than {MAX_EVENT} bytes");
-            }
-            let frame = self.body.frame().await.context("Docker has stopped")??;
-            if let Ok(data) = frame.into_data() {
-                self.partial.extend_from_slice(&data);
-            }
-        }
+        let line = match self.0.next().await {
+            Ok(line) => line.context("Docker has stopped")?,
+            Err(LineError::TooLong) => bail!("an event of Docker has more than {MAX_EVENT} bytes"),
+            Err(LineError::Connection(error)) => return Err(error.into()),
+        };
+        serde_json::from_slice(&line).context("can't read an event of Docker")
     }
 }

@@ -1,26 +1,22 @@
 //! Performs a single health check: connects from the host's namespace to the container's address,
 //! as a client would.
 
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-use http_body_util::{BodyExt, Empty, Full, Limited};
 use hyper::body::Bytes;
-use hyper::client::conn::{http1, http2};
 use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderMap, TE, USER_AGENT};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use weft_kernel::Listener;
 use weft_model::objects::{Check, HealthCheck};
 
 use super::schedule::DueCheck;
 use super::{engine, tls};
 use crate::services::Services;
+use crate::system::http;
 use crate::system::listeners::{Acceptance, acceptance};
 use crate::system::probe::half_opening_socket;
 
@@ -127,24 +123,15 @@ async fn get(
         .header(HOST, to.to_string())
         .header(USER_AGENT, AGENT)
         .header(CONNECTION, "close")
-        .body(Empty::<Bytes>::new())
+        .body(Bytes::new())
         .map_err(|error| format!("can't request {path}: {error}"))?;
-    if tls {
-        exchange(tls::wrap(stream, &due.key.1).await?, request).await
-    } else {
-        exchange(stream, request).await
-    }
-}
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Empty<Bytes>>,
-) -> Result<StatusCode, String> {
-    let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = handshake.map_err(no_http)?;
-    let _task = drive(connection);
-    let answer = sender.send_request(request).await.map_err(no_http)?;
-    Ok(answer.status())
+    let answer = if tls {
+        http::send(tls::wrap(stream, &due.key.1).await?, request).await
+    } else {
+        http::send(stream, request).await
+    };
+    Ok(answer.map_err(no_http)?.status())
 }
 
 fn judge_status(status: StatusCode, wanted: Option<u16>) -> Result<(), String> {
@@ -162,13 +149,6 @@ fn no_http(error: hyper::Error) -> String {
     format!("no valid HTTP response: {error}")
 }
 
-/// Drives a connection until the returned value is dropped.
-fn drive(connection: impl Future<Output: Send + 'static> + Send + 'static) -> JoinSet<()> {
-    let mut drive = JoinSet::new();
-    drive.spawn(async move { drop(connection.await) });
-    drive
-}
-
 async fn grpc(services: &Services, due: &DueCheck, service: &str) -> Result<(), String> {
     let (stream, to) = connect(services, due).await?;
     check_grpc(stream, to, service).await
@@ -180,15 +160,11 @@ async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
         .header(USER_AGENT, AGENT)
-        .body(Full::new(Bytes::from(grpc_request(service))))
+        .body(Bytes::from(grpc_request(service)))
         .map_err(|error| format!("can't check {service}: {error}"))?;
-    let io = TokioIo::new(stream);
-    let handshake = http2::handshake(TokioExecutor::new(), io).await;
-    let (mut sender, connection) = handshake.map_err(no_http)?;
-    let _task = drive(connection);
-    let answer = sender.send_request(request).await.map_err(no_http)?;
-    let (head, body) = answer.into_parts();
-    let body = Limited::new(body, MAX_ANSWER).collect().await;
+
+    let mut answer = http::send_http2(stream, request).await.map_err(no_http)?;
+    let body = answer.read_body(MAX_ANSWER).await;
     let body = body.map_err(|error| format!("no valid gRPC response: {error}"))?;
     // Errors may be in the headers, without a body.
     let status_in =
@@ -196,7 +172,7 @@ async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<
     let status = body
         .trailers()
         .and_then(status_in)
-        .or_else(|| status_in(&head.headers));
+        .or_else(|| status_in(answer.headers()));
     judge_grpc(service, status.as_deref(), &body.to_bytes())
 }
 
@@ -241,10 +217,12 @@ fn judge_grpc(service: &str, status: Option<&str>, body: &[u8]) -> Result<(), St
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::{BodyExt, Full};
     use hyper::Response;
     use hyper::body::Incoming;
     use hyper::header::{HeaderName, HeaderValue};
     use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use tokio::net::TcpListener;
 
     use super::*;
