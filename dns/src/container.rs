@@ -25,13 +25,14 @@ use tokio::time::{sleep, timeout};
 use weft_model::{EndpointId, Proto};
 
 use self::redirected::{Link, Redirected};
+use crate::framing::{read, write};
 use crate::names::{Names, ViewSource};
 use crate::overflow::Overflow;
 use crate::pending::PendingQueries;
 use crate::pipeline::Pipeline;
 use crate::resolve::Resolver;
 use crate::server::Sockets;
-use crate::tcp::{ACCEPT_PAUSE, MAX_QUERY, accept, read, write};
+use crate::tcp::{ACCEPT_PAUSE, MAX_QUERY, accept};
 use crate::udp::{self, Outcome};
 use crate::{Answerer, Counters, Limits, Opener, Upstreams};
 

@@ -8,24 +8,25 @@
 //! host's.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, DecodeError};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpStream, UdpSocket};
+use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use weft_model::Backoff;
 
-use crate::reply::{self, MAX_UDP};
+use crate::client::{self, UdpClient};
+use crate::reply;
 use crate::server_order::{Round, Step};
 use crate::upstreams::{Server, Servers};
 
-/// Time until a datagram without an answer is sent again; doubles with each retry.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Time until a datagram without an answer is sent again. The query's timeout ends the retries.
+const RESEND: Backoff = Backoff::new(Duration::from_secs(1), Duration::MAX);
 /// How long to listen to a resolver after another one's answer was used, to find out whether it
 /// works again.
 const LINGER: Duration = Duration::from_secs(2);
@@ -154,53 +155,34 @@ impl Drop for Watch<'_> {
 /// Builds the query to a resolver: the client's question with a new random id and weft's own EDNS
 /// record. The client's options are not forwarded.
 pub(crate) fn question(request: &Message) -> Message {
-    let mut question = Message::query();
-    question.metadata.recursion_desired = true;
+    let mut question = client::recursive_query(request.queries.clone());
     question.metadata.checking_disabled = request.metadata.checking_disabled;
     question.metadata.authentic_data = request.metadata.authentic_data;
-    question.queries.clone_from(&request.queries);
-    if let Some(query) = &request.edns {
-        let mut edns = Edns::new();
-        edns.set_max_payload(MAX_UDP);
-        edns.set_dnssec_ok(query.flags().dnssec_ok);
-        question.set_edns(edns);
+
+    if let (Some(own), Some(requested)) = (&mut question.edns, &request.edns) {
+        own.set_dnssec_ok(requested.flags().dnssec_ok);
+    } else {
+        question.edns = None;
     }
     question
 }
 
-/// Opens a new socket for each query: a forger would have to guess its random port as well (RFC
-/// 5452 §9.2).
 async fn over_udp(upstream: SocketAddr, question: &Message, bytes: &[u8]) -> io::Result<Message> {
-    let any: IpAddr = match upstream {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(upstream).await?;
-    let mut buffer = vec![0; 4096];
-    let mut timeout = AGAIN;
+    let mut client = UdpClient::connect(upstream).await?;
+    let mut delay = RESEND.first;
     loop {
-        socket.send(bytes).await?;
-        let deadline = Instant::now() + timeout;
-        while let Ok(receiver) = timeout_at(deadline, socket.recv(&mut buffer)).await {
-            if let Some(answer) = matching(question, &buffer[..receiver?]) {
-                return Ok(answer);
-            }
+        let exchange = client.exchange_with(bytes, |answer| matching(question, answer));
+        match timeout(delay, exchange).await {
+            Ok(answer) => return Ok(answer?),
+            Err(_) => delay = RESEND.after(delay),
         }
-        timeout *= 2;
     }
 }
 
 async fn over_tcp(upstream: SocketAddr, question: &Message, bytes: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(upstream).await?;
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream
-        .write_all(&[&length.to_be_bytes(), bytes].concat())
-        .await?;
-    let length = stream.read_u16().await?;
-    let mut buffer = vec![0; usize::from(length)];
-    stream.read_exact(&mut buffer).await?;
-    matching(question, &buffer).ok_or_else(|| io::ErrorKind::InvalidData.into())
+    let stream = TcpStream::connect(upstream).await?;
+    let answer = client::exchange_over_tcp(stream, bytes).await?;
+    matching(question, &answer).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
 /// Is this the answer to this query? Resolvers that refuse may leave the question out. An answer

@@ -13,6 +13,7 @@
 
 mod arpa;
 mod cache;
+pub mod client;
 mod client_sockets;
 #[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))] // Exported by `fuzz`.
 mod cluster_space;
@@ -21,6 +22,7 @@ mod counters;
 mod datagrams;
 mod fair_queue;
 mod forward;
+mod framing;
 #[cfg(any(test, feature = "fuzz"))]
 #[doc(hidden)]
 pub mod fuzz;

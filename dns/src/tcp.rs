@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_server::net::xfer::Protocol;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use crate::counters::count;
+use crate::framing::{read, write};
 use crate::limits::{Limits, Slots};
 use crate::pipeline::{Direct, Pipeline};
 
@@ -92,29 +92,4 @@ async fn converse(
             return Ok(());
         }
     }
-}
-
-/// Reads one message. Returns `None` at the end of the stream, or if the message is longer than
-/// `longest`.
-pub(crate) async fn read(
-    stream: &mut (impl AsyncRead + Unpin),
-    longest: u16,
-) -> io::Result<Option<Vec<u8>>> {
-    let length = match stream.read_u16().await {
-        Ok(length) if length <= longest => length,
-        Ok(_) => return Ok(None),
-        Err(end) if end.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        Err(error) => return Err(error),
-    };
-    let mut query = vec![0; usize::from(length)];
-    stream.read_exact(&mut query).await?;
-    Ok(Some(query))
-}
-
-pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    // A single write, so that length and message leave in one segment.
-    stream
-        .write_all(&[&length.to_be_bytes(), bytes].concat())
-        .await
 }

@@ -12,12 +12,10 @@ use tokio::sync::mpsc;
 use weft_model::Proto;
 
 use super::{Container, OtherServers};
+use crate::client::UdpClient;
 use crate::pipeline::{Origin, serialize};
 use crate::reply;
 use crate::zone::{Client, Zone};
-
-/// Buffer size for answers, in bytes, unless the client accepts larger ones.
-const ANSWER_BUFFER: u16 = 4096;
 
 pub(super) enum Link {
     Udp {
@@ -146,15 +144,7 @@ impl<S: OtherServers> Redirected<S> {
         longest: u16,
     ) -> io::Result<Vec<u8>> {
         let socket = self.container.servers.udp(server).await?;
-        socket.send(query).await?;
-        let mut answer = vec![0; usize::from(longest.max(ANSWER_BUFFER))];
-        loop {
-            let length = socket.recv(&mut answer).await?;
-            // Ignore other messages: a forged one must not displace the real answer.
-            if answer[..length].get(..2) == query.get(..2) {
-                answer.truncate(length);
-                return Ok(answer);
-            }
-        }
+        let mut client = UdpClient::new(socket, server, longest);
+        Ok(client.exchange(query).await?)
     }
 }

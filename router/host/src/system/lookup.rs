@@ -1,18 +1,20 @@
-//! Blocking DNS client, which queries one name server from the calling thread's network namespace.
+//! Blocking lookups at one name server, from the calling thread's network namespace. Each query
+//! has a runtime of its own, so async code must call them through `spawn_blocking`.
 
-use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, UdpSocket};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use hickory_proto::op::{Edns, Message, MessageType, Query, ResponseCode};
+use hickory_proto::op::{Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
 use serde::Serialize;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use weft_dns::client::{self, ExchangeError, UdpClient};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const TRIES: u32 = 2;
-/// Largest reply over UDP, in bytes.
-const MAX_PAYLOAD: u16 = 1232;
 
 #[derive(Debug, thiserror::Error)]
 #[error("no reply from the name server at {0}")]
@@ -139,17 +141,18 @@ struct Server {
 
 impl Server {
     fn query(self, name: &Name, kind: RecordType) -> anyhow::Result<Message> {
-        let mut query = Message::query();
-        query.metadata.recursion_desired = true;
-        query.add_query(Query::query(name.clone(), kind));
-        let mut edns = Edns::new();
-        edns.set_max_payload(MAX_PAYLOAD);
-        query.set_edns(edns);
+        let query = client::recursive_query(vec![Query::query(name.clone(), kind)]);
         let bytes = query.to_vec()?;
-        let mut reply = parse(&self.over_udp(&bytes)?, &query)?;
+
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(ExchangeError::Open)?;
+        let mut reply = parse(&runtime.block_on(self.over_udp(&bytes))?, &query)?;
         if reply.metadata.truncation {
-            reply = parse(&self.over_tcp(&bytes)?, &query)?;
+            reply = parse(&runtime.block_on(self.over_tcp(&bytes))?, &query)?;
         }
+
         let code = reply.metadata.response_code;
         ensure!(
             matches!(code, ResponseCode::NoError | ResponseCode::NXDomain),
@@ -160,40 +163,32 @@ impl Server {
         Ok(reply)
     }
 
-    fn over_udp(self, query: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let any: IpAddr = match self.at {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-        let unreachable = || format!("can't reach the name server at {}", self.at);
-        let socket = UdpSocket::bind((any, 0)).context("can't open a socket")?;
-        // On a connected socket, the kernel drops packets from other senders.
-        socket.connect(self.at).with_context(unreachable)?;
-        socket.set_read_timeout(Some(self.timeout))?;
-        let mut buffer = [0; 4096];
+    async fn over_udp(self, query: &[u8]) -> anyhow::Result<Vec<u8>> {
+        let mut client = UdpClient::connect(self.at).await?;
         for _ in 0..TRIES {
-            socket.send(query).with_context(unreachable)?;
-            if let Ok(length) = socket.recv(&mut buffer)
-                && buffer[..length].starts_with(&query[..2])
-            {
-                return Ok(buffer[..length].to_vec());
+            match timeout(self.timeout, client.exchange(query)).await {
+                Ok(Ok(reply)) => return Ok(reply),
+                Ok(Err(ExchangeError::Receive(_))) | Err(_) => {}
+                Ok(Err(error)) => return Err(error.into()),
             }
         }
         bail!(NoReply(self.at))
     }
 
-    fn over_tcp(self, query: &[u8]) -> anyhow::Result<Vec<u8>> {
-        let mut stream = TcpStream::connect_timeout(&self.at, self.timeout)
+    async fn over_tcp(self, query: &[u8]) -> anyhow::Result<Vec<u8>> {
+        let stream = self
+            .with_timeout(TcpStream::connect(self.at))
+            .await
             .with_context(|| format!("can't reach the name server at {} over TCP", self.at))?;
-        stream.set_read_timeout(Some(self.timeout))?;
-        stream.set_write_timeout(Some(self.timeout))?;
-        let length = u16::try_from(query.len()).context("the name is too long")?;
-        stream.write_all(&[&length.to_be_bytes()[..], query].concat())?;
-        let mut length = [0; 2];
-        stream.read_exact(&mut length)?;
-        let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-        stream.read_exact(&mut answer)?;
-        Ok(answer)
+
+        let exchange = client::exchange_over_tcp(stream, query);
+        Ok(self.with_timeout(exchange).await?)
+    }
+
+    async fn with_timeout<T>(self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        timeout(self.timeout, step)
+            .await
+            .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out"))?
     }
 }
 
