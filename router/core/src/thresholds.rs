@@ -1,5 +1,5 @@
-//! Amounts from which a node deletes obsolete records. The simulator lowers them, so that runs of
-//! a minute reach the code that real clusters reach after months.
+//! Amounts from which a node deletes obsolete records or saves addresses. The simulator lowers
+//! most of them, so that runs of a minute reach the code that real clusters reach after months.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ pub struct Thresholds {
     pub(crate) tombstone_age: Duration,
     /// Number of removed nodes above which their records are deleted.
     pub(crate) removed_nodes: usize,
+    /// Number of hosts that are removed or down from which grants are small.
+    pub(crate) turnover_hosts: usize,
 }
 
 impl Thresholds {
@@ -24,6 +26,7 @@ impl Thresholds {
         checkpoint_tombstones: 512,
         tombstone_age: Duration::from_secs(3600),
         removed_nodes: 32,
+        turnover_hosts: 5,
     };
 
     #[cfg(not(feature = "deviations"))]
@@ -45,6 +48,7 @@ impl Thresholds {
         checkpoint_tombstones: 3,
         tombstone_age: Duration::ZERO,
         removed_nodes: 0,
+        ..Self::REAL
     };
 
     /// Applies these thresholds to all nodes of this thread.

@@ -21,6 +21,7 @@ use crate::catalog::{Catalog, Changes};
 use crate::ipam::{Allocator, Interval, Ring, size, subtract};
 use crate::roster::Status;
 use crate::store::Batch;
+use crate::thresholds::Thresholds;
 use crate::voters::Electorate;
 use destroyed::Destroyed;
 use donations::SpaceRequest;
@@ -42,8 +43,6 @@ const LOST: Duration = Duration::from_secs(60);
 const CLAIMS: usize = 64;
 /// Fewest voters of which one can fail.
 const MIN_VOTERS: usize = 3;
-/// Number of hosts that are removed or down from which grants are small.
-const TURNOVER: usize = 5;
 
 /// The address range: its owners according to the records, and this node's use of its own part.
 #[derive(Debug)]
@@ -431,7 +430,8 @@ impl Cluster {
         let roster = self.roster();
         let hosts = roster.members().len() + roster.revoked().len();
         let gone = hosts.saturating_sub(self.peers.membership.alive().len() + 1);
-        self.space.allocator.set_turnover(gone >= TURNOVER);
+        let has_turnover = gone >= Thresholds::current().turnover_hosts;
+        self.space.allocator.set_turnover(has_turnover);
     }
 
     /// Records a new set of voters for this node's part, if the set should change.
