@@ -17,7 +17,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
-      - run: cargo test --locked
+      - run: cargo test --locked --workspace
 
   # The tests install Debian's packages and create network namespaces, so they run in a privileged Debian.
   gate:

@@ -39,6 +39,7 @@ use ipnet::IpNet;
 use crate::crypto::Random;
 pub use devices::Devices;
 pub use esp::{Esp, SessionKeys};
+#[cfg(feature = "fuzz")]
 pub(crate) use messages::reencode;
 use messages::{Message, Opening};
 use peer::Peer;

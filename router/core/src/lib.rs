@@ -12,6 +12,7 @@ pub mod catalog;
 mod clocks;
 pub mod crypto;
 mod former;
+#[cfg(feature = "fuzz")]
 #[doc(hidden)]
 pub mod fuzz;
 pub mod hlc;

@@ -59,6 +59,7 @@ use self::pace::Pace;
 use self::wire::{Body, Datagram, ReportedState};
 
 pub use self::wire::MAX_DATAGRAM;
+#[cfg(feature = "fuzz")]
 pub(crate) use self::wire::reencode;
 
 type Engine = Foca<Ident, Plain, Random, NoCustomBroadcast>;

@@ -52,9 +52,9 @@ pub use io::{
 
 pub use naming::Named;
 
-pub(crate) use entry::meta::{Meta, Row, Welcome};
-pub(crate) use entry::tokens::Uses;
-pub(crate) use io::{Answer, Request};
+pub(crate) use entry::meta::Meta;
+#[cfg(feature = "fuzz")]
+pub(crate) use entry::{meta::Row, meta::Welcome, tokens::Uses};
 
 use crate::catalog::Catalog;
 use crate::clocks::Wall;

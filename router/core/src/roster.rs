@@ -42,6 +42,7 @@ use weft_model::{ClusterId, NodeId, NodeName, WallMicros};
 pub use crate::rights::Rights;
 pub use branch::Fork;
 pub use error::RosterError;
+#[cfg(feature = "fuzz")]
 pub(crate) use link::reencode;
 use link::{Admission, Body, Link};
 pub use link::{MAX_LINK, Tip};

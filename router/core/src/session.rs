@@ -17,6 +17,7 @@ pub mod drops;
 mod events;
 mod extra;
 pub mod guard;
+#[cfg(feature = "fuzz")]
 pub(crate) mod half;
 pub mod handshake;
 mod hybrid;

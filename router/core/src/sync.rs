@@ -49,6 +49,7 @@ use burst::{next_burst, start_of};
 use compare::Differs;
 use forward::Outbox;
 pub use frame::MAX_BODY;
+#[cfg(feature = "fuzz")]
 pub(crate) use frame::reencode;
 use frame::{Frame, Want, pack};
 pub(crate) use peer::MAX_JOBS;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Ends;
 use weft_model::carrier::Seal;
+#[cfg(feature = "fuzz")]
 use weft_model::wire;
 
 /// An offer to accept VXLAN packets.
@@ -77,6 +78,7 @@ impl Message {
 }
 
 /// Decodes a message and encodes it again.
+#[cfg(feature = "fuzz")]
 pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     let message: Message = wire::decode(bytes).ok()?;
     Some(wire::encode(&message))

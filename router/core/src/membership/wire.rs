@@ -150,6 +150,7 @@ impl Datagram {
 }
 
 /// Decodes a datagram and encodes what it said.
+#[cfg(feature = "fuzz")]
 pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     Datagram::decode(bytes)
         .ok()

@@ -430,6 +430,7 @@ pub struct TableSize {
 
 /// A request from one member to another, inside `Message::Request`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))] // Exported by `fuzz`.
 pub enum Request {
     /// Grant me this address of yours.
     Address(Ipv4Addr),
@@ -476,6 +477,7 @@ pub enum Request {
 
 /// An answer to [`Request`], inside `Message::Answer`.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[cfg_attr(not(feature = "fuzz"), allow(unreachable_pub))] // Exported by `fuzz`.
 pub enum Answer {
     /// Yes. Granted addresses follow as records.
     Granted,

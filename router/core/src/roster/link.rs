@@ -269,6 +269,7 @@ impl Admission {
 }
 
 /// Parses a record and encodes it again.
+#[cfg(feature = "fuzz")]
 pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     let link = Link::parse(bytes)?;
     if link.body == Body::Unknown {

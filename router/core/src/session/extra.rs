@@ -41,6 +41,7 @@ pub(super) fn share(extra: &[u8]) -> Option<(&ShareId, &[u8])> {
 }
 
 /// The other fields of a handshake.
+#[cfg(feature = "fuzz")]
 pub(super) fn without_share(extra: &[u8]) -> Vec<u8> {
     let others = fields(extra).filter(|(kind, _)| *kind != SHARE);
     others

@@ -225,6 +225,7 @@ impl Frame {
 }
 
 /// Decodes a body and encodes it again.
+#[cfg(feature = "fuzz")]
 pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     Frame::decode(bytes).map(|frame| frame.encode())
 }

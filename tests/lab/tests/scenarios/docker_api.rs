@@ -168,7 +168,7 @@ fn prometheus_scrapes_a_container_of_another_host() {
 }
 
 #[test]
-#[ignore = "a measurement: cargo test --release --test scenarios measure_a_thousand -- --ignored --nocapture"]
+#[ignore = "a measurement: cargo test --workspace --release --test scenarios measure_a_thousand -- --ignored --nocapture"]
 fn measure_a_thousand_listed_containers() {
     let lab = Lab::new("docker-api-1000");
     let hosts = lab.trio();
