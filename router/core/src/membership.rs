@@ -74,6 +74,8 @@ const RENEWAL_QUOTA: Quota = Quota::one_per(Duration::from_secs(2), 4);
 /// A timer that is later than this means that the process was suspended. Then silence of others
 /// proves nothing.
 const SUSPENDED: Duration = Duration::from_millis(300);
+/// Lateness of timers from which on a node has a backlog of datagrams.
+const BACKLOG: Duration = Duration::from_secs(3);
 /// Most hellos that one datagram's information about unproven nodes causes.
 const HELLOS_PER_DATAGRAM: usize = 8;
 /// Number of removed nodes above which foca is replaced. It never forgets a node.
@@ -142,6 +144,8 @@ struct Peer {
     /// Earliest time for another list in answer to a request.
     next_reply: Now,
     check: Option<Check>,
+    /// Until when it counts as slow, because it has turned out to be alive during a check.
+    slow_until: Now,
 }
 
 impl Peer {
@@ -155,6 +159,7 @@ impl Peer {
             list_gap: hello::LIST_GAP,
             next_reply: Now::default(),
             check: None,
+            slow_until: Now::default(),
         }
     }
 }
@@ -403,6 +408,11 @@ impl Membership {
     /// Factor by which this node slows down because it is slow itself; normally 1.
     pub(crate) fn stretch(&self) -> u32 {
         self.health.stretch()
+    }
+
+    /// Whether a queue of datagrams has kept the timers from running for seconds.
+    pub(crate) fn is_backlogged(&self, now: Now) -> bool {
+        self.deadline().is_some_and(|due| now.since(due) >= BACKLOG)
     }
 
     /// Whether this node's own network seems to be out, or has only just returned.

@@ -62,6 +62,7 @@ use crate::crypto::Random;
 use crate::identity::Identity;
 use crate::ipam::Ring;
 use crate::roster::Roster;
+use crate::session::drops::DropReason;
 use crate::session::guard::Guard;
 use crate::store::Stored;
 use crate::sync::Past;
@@ -257,6 +258,13 @@ impl Node {
     /// Layout of the address range; `None` before the node is a member.
     pub fn plan(&self) -> Option<AddressPlan> {
         self.member().map(|cluster| cluster.space.plan)
+    }
+
+    /// Datagrams of handshakes that were dropped unread, because this node was far behind.
+    pub fn shed_handshakes(&self) -> u64 {
+        self.member().map_or(0, |cluster| {
+            cluster.sessions.drops().of(DropReason::Overdue)
+        })
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {

@@ -159,6 +159,19 @@ impl Sessions {
         }
     }
 
+    /// Drops a datagram that has waited in a long queue, if it belongs to a handshake, and returns
+    /// whether it did. Its sender has given up, and the cryptography would keep the queue long.
+    pub(crate) fn shed_handshake(&mut self, bytes: &[u8]) -> bool {
+        let is_handshake = matches!(
+            DatagramType::of(bytes),
+            Some(DatagramType::Init | DatagramType::Response)
+        );
+        if is_handshake {
+            self.registry.drops.count(DropReason::Overdue);
+        }
+        is_handshake
+    }
+
     /// Handles a control or probe frame that the carrier decrypted for `local_index`.
     pub fn handle_opened(
         &mut self,
@@ -413,6 +426,11 @@ impl Sessions {
     /// Whether there is neither a session with `peer`, nor a handshake.
     pub(crate) fn is_at_rest(&self, peer: &NodeId) -> bool {
         self.links.get(peer).is_none_or(Link::is_at_rest)
+    }
+
+    /// Smoothed round-trip time to `peer`; zero if it is unknown.
+    pub(crate) fn rtt(&self, peer: &NodeId) -> std::time::Duration {
+        self.links.get(peer).map(Link::rtt).unwrap_or_default()
     }
 
     /// Known paths to `peer`.

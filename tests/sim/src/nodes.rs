@@ -289,7 +289,9 @@ impl Machine for Shell {
 
     fn deliver(&mut self, now: Now, from: SocketAddr, bytes: &mut [u8], fx: &mut Effects<Batch>) {
         let from = from.into();
+        let shed = self.node.shed_handshakes();
         self.input(now, Input::Datagram { from, bytes }, fx);
+        fx.is_shed = self.node.shed_handshakes() > shed;
     }
 
     fn persisted(&mut self, now: Now, id: u64, fx: &mut Effects<Batch>) {

@@ -411,11 +411,20 @@ impl<M: Machine> World<M> {
             }
             return;
         }
-        host.cpu.spend(self.now, cpu::cost_of(&bytes));
         self.note_datagram(to, '<', from, &bytes);
-        self.with(to, |machine, now, fx| {
-            machine.deliver(now, from, &mut bytes, fx)
-        });
+
+        let host = &mut self.hosts[to];
+        let mut fx = Effects::default();
+        if let Some(machine) = &mut host.machine {
+            machine.deliver(self.now, from, &mut bytes, &mut fx);
+        }
+        let cost = if fx.is_shed {
+            cpu::DATAGRAM
+        } else {
+            cpu::cost_of(&bytes)
+        };
+        host.cpu.spend(self.now, cost);
+        self.carry_out(to, fx);
     }
 
     fn wake(&mut self, host: usize) {

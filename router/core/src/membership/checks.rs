@@ -11,6 +11,10 @@
 //! | is heard | dropped | dropped, and the node learns that it counts as dead elsewhere | dropped |
 //! | refuted it elsewhere (later incarnation or life) | dropped | dropped | dropped |
 //! | stays silent | declared dead after `Pace::silence` | believed after `Pace::charge` and enough unanswered checks | dropped in the end |
+//!
+//! A node that was heard during a check counts as *slow* for a while. It is checked as soon as it
+//! misses a probe, but others learn only of lasting silence. Their questions and the gossip about
+//! each suspicion would keep it slow.
 
 use std::time::Duration;
 
@@ -29,6 +33,8 @@ const FEW_WATCHERS: usize = 16;
 /// Unanswered checks that a charge needs to be believed. If a fifth of all datagrams is lost, one
 /// of 160 such series fails, and that takes a false charge as well.
 const QUESTIONS: u32 = 5;
+/// How long a node counts as slow.
+const SLOW_FOR: Duration = Duration::from_secs(30);
 
 /// A node that is being checked.
 #[derive(Debug)]
@@ -41,6 +47,8 @@ pub(super) struct Check {
     requested: u32,
     /// Since when this node's own probe has failed.
     suspected: Option<Now>,
+    /// foca does not know of the suspicion, so it is not gossiped.
+    is_quiet: bool,
     /// Another node declares it dead.
     charged: bool,
     /// Unique number, for [`Task::Check`].
@@ -67,6 +75,21 @@ impl Membership {
             // The suspect should learn of it soon, by any path, to refute it. And the sooner others
             // learn of it, the further their own checks are when this one ends.
             self.schedule_gossip(now);
+        }
+    }
+
+    pub(super) fn is_slow(&self, now: Now, id: &NodeId) -> bool {
+        self.peers.get(id).is_some_and(|peer| now < peer.slow_until)
+    }
+
+    /// Checks a slow node whose probe would fail at `failure`, without telling others.
+    pub(super) fn suspect_quietly(&mut self, now: Now, id: NodeId, failure: Now) {
+        if let Some(member) = self.active(&id)
+            && let Some(check) = self.begin_check(now, *member.id(), member.incarnation())
+            && check.suspected.is_none()
+        {
+            check.suspected = Some(failure);
+            check.is_quiet = true;
         }
     }
 
@@ -133,6 +156,7 @@ impl Membership {
                 since: now,
                 requested: 0,
                 suspected: None,
+                is_quiet: false,
                 charged: false,
                 serial,
             });
@@ -154,15 +178,17 @@ impl Membership {
 
     /// Ends the check of a node that was heard.
     pub(super) fn end_check(&mut self, now: Now, id: NodeId, out: &mut Vec<MembershipEvent>) {
-        let check = self.peers.get_mut(&id).and_then(|peer| peer.check.take());
-        let contested = check.filter(|check| check.charged);
-        let Some(contested) = contested else { return };
         let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
-        if now >= peer.next_hello {
+        let Some(check) = peer.check.take() else {
+            return;
+        };
+        peer.slow_until = now.plus(SLOW_FOR);
+
+        if check.charged && now >= peer.next_hello {
             peer.next_hello = now.plus(super::hello::HELLO_GAP);
-            let reported = ReportedState::Contested(contested.subject.life);
+            let reported = ReportedState::Contested(check.subject.life);
             self.send(id, Body::Hello(reported), out);
         }
     }
@@ -203,7 +229,8 @@ impl Membership {
                 };
                 check.requested = check.requested.saturating_add(1);
                 let is_due = |since: Now| now.since(since) >= self.pace.refutation();
-                let is_to_report = self.is_sparse() && check.suspected.is_some_and(is_due);
+                let is_to_report =
+                    (self.is_sparse() || check.is_quiet) && check.suspected.is_some_and(is_due);
                 if let Some(peer) = self.peers.get_mut(&id) {
                     peer.check = Some(check);
                 }

@@ -285,8 +285,16 @@ impl Membership {
         if probe.serial != serial || probe.answered || over {
             return;
         }
+
+        let target = probe.target.id;
+        if self.is_slow(now, &target) && !self.is_sparse() {
+            let failure = probe.started.plus(self.pace.probe_period());
+            self.excuse_probe(now, out);
+            return self.suspect_quietly(now, target, failure);
+        }
+
         out.push(MembershipEvent::Send {
-            to: probe.target.id,
+            to: target,
             bytes: probe.bytes.clone(),
         });
         self.arm(next, Task::RepeatProbe(serial));

@@ -387,6 +387,10 @@ impl Cluster {
         bytes: &mut [u8],
         out: &mut Vec<Output>,
     ) {
+        if self.peers.membership.is_backlogged(now) && self.sessions.shed_handshake(bytes) {
+            return;
+        }
+
         let known = self.meta.roster.forks().len();
         self.sessions.handle_datagram(
             now,

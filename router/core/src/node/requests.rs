@@ -186,6 +186,11 @@ impl Cluster {
             Request::Drain { .. } => DRAIN_TIMEOUT,
             Request::Query(_) => QUERY_TIMEOUT,
         };
+        // This request is repeated until an answer counts, so a late one must count, too.
+        let lateness = match &purpose {
+            Purpose::Routes { peer } => self.sessions.rtt(peer) * 2,
+            _ => Duration::ZERO,
+        };
         for peer in &peers {
             self.send(
                 now,
@@ -201,7 +206,7 @@ impl Cluster {
             Waiting {
                 purpose,
                 peers,
-                deadline: now.plus(timeout),
+                deadline: now.plus(timeout + lateness),
             },
         );
         Ok(())

@@ -20,6 +20,8 @@ pub enum DropReason {
     NotAMember,
     /// The handshake is a replay, or older than the last one.
     Stale,
+    /// The handshake has waited too long on this host.
+    Overdue,
     /// Both sides started a handshake, and this node's goes first.
     Yielded,
     /// No session or handshake has this index.

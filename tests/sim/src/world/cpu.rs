@@ -8,7 +8,7 @@ use weft_model::wire::DatagramType;
 
 /// Assumed costs. Only their proportions matter, because budgets are relative to the use at rest.
 pub(super) const STEP: Duration = Duration::from_micros(40);
-const DATAGRAM: Duration = Duration::from_micros(30);
+pub(super) const DATAGRAM: Duration = Duration::from_micros(30);
 const HANDSHAKE: Duration = Duration::from_micros(300);
 /// A host may use the budget of this much time at once.
 const BURST: Duration = Duration::from_secs(1);

@@ -56,6 +56,8 @@ pub struct Effects<B> {
     pub persists: Vec<(u64, B)>,
     /// Lines for the trace.
     pub notes: Vec<String>,
+    /// The datagram was dropped before any cryptography.
+    pub is_shed: bool,
 }
 
 impl<B> Default for Effects<B> {
@@ -64,6 +66,7 @@ impl<B> Default for Effects<B> {
             sends: Vec::new(),
             persists: Vec::new(),
             notes: Vec::new(),
+            is_shed: false,
         }
     }
 }

@@ -136,6 +136,21 @@ fn hosts_with_little_cpu_time_are_calm_twenty_seconds_after_an_outage() {
     }
 }
 
+/// After the short pause, suspicions must not keep them slow. After the long one, handshakes.
+#[test]
+fn paused_hosts_work_off_their_queues() {
+    for seconds in [20, 90] {
+        let case = Case {
+            seed: seconds,
+            hosts: 16,
+            budget: 1.5,
+            disturbance: Disturbance::PausedThird,
+            seconds,
+        };
+        assert!(calm_after(case, 300).is_some(), "{case:?}");
+    }
+}
+
 fn overload_ends(sizes: &[usize], durations: &[u64]) {
     let disturbances = [
         Disturbance::Outage,

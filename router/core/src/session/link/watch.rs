@@ -203,8 +203,10 @@ impl Link {
         {
             return true;
         }
-        self.paths.is_rtt_inflated()
-            && (self.paths.rtt().is_falling() || waited >= REMEASURE_INTERVAL)
+
+        // All members measure a slow host again, so each waits longer the slower it is.
+        let interval = REMEASURE_INTERVAL + self.paths.slack() * 4;
+        self.paths.is_rtt_inflated() && (self.paths.rtt().is_falling() || waited >= interval)
     }
 
     fn report_silence(&mut self, now: Now, out: &mut Vec<SessionEvent>) {
