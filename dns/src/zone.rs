@@ -30,9 +30,7 @@ use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
 
-use weft_model::objects::{
-    Domain, Endpoint, EndpointKind, Health, PROJECT_LABEL, Service, ServicePort,
-};
+use weft_model::objects::{Domain, Endpoint, Service, ServicePort};
 use weft_model::view::View;
 use weft_model::{EndpointId, NetworkName, Proto};
 
@@ -225,7 +223,7 @@ impl Zone {
         endpoints.iter().filter_map(|id| {
             let all = &self.view.endpoints;
             let endpoint = &all[all.binary_search_by_key(id, |e| e.id).ok()?];
-            let is_here = endpoint.node == self.view.me && endpoint.kind == EndpointKind::Container;
+            let is_here = endpoint.node == self.view.me && endpoint.is_workload();
             is_here.then_some(endpoint)
         })
     }
@@ -237,9 +235,9 @@ impl Zone {
         if own.iter().any(|endpoint| endpoint.is_pod()) {
             return ClientKind::Pod(networks.collect());
         }
-        let mut projects = own.iter().filter_map(|e| e.labels.get(PROJECT_LABEL));
+        let mut projects = own.iter().filter_map(|e| e.project());
         if let Some(project) = projects.next() {
-            return ClientKind::Project(networks.collect(), project.clone());
+            return ClientKind::Project(networks.collect(), project.to_owned());
         }
         ClientKind::Container(networks.collect())
     }
@@ -390,7 +388,7 @@ impl Zone {
             }
             let mut found = Addresses::of([service.vip]);
             let backends = self.view.backends(service);
-            if !backends.is_empty() && backends.iter().all(|e| Health::is_ipv4_only(e)) {
+            if !backends.is_empty() && backends.iter().all(|e| e.health().ipv4_only) {
                 found.with_ipv6.clear();
             }
             return Some(found);
@@ -601,7 +599,7 @@ impl Addresses {
 
     /// Removes IPv6 addresses without a listener. Some clients try them first, or in turn.
     fn of_endpoints(endpoints: &[&Endpoint]) -> Self {
-        let with_ipv6 = endpoints.iter().filter(|e| !Health::is_ipv4_only(e));
+        let with_ipv6 = endpoints.iter().filter(|e| !e.health().ipv4_only);
         Self {
             overlay: endpoints.iter().map(|e| e.ip).collect(),
             with_ipv6: with_ipv6.map(|e| e.ip).collect(),

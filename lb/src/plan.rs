@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use weft_model::host::{LocalFacts, Publishing};
 use weft_model::objects::{
-    EndpointKind, ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
+    ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
 };
 use weft_model::reach;
 use weft_model::view::{View, changed_services};
@@ -419,7 +419,7 @@ fn containers_here(view: &View) -> BTreeSet<Ipv4Addr> {
     let here = view
         .endpoints
         .iter()
-        .filter(|e| e.node == view.me && e.kind == EndpointKind::Container);
+        .filter(|e| e.node == view.me && e.is_workload());
     here.map(|e| e.ip).collect()
 }
 

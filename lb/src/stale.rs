@@ -148,7 +148,7 @@ impl<'a> CurrentRules<'a> {
         if !self.plan.serves_at(to.ip()) {
             return None;
         }
-        let at = reach::at_place(&self.plan.published, to.ip(), (proto, to.port()))?;
+        let at = reach::published_at(&self.plan.published, to.ip(), proto, to.port())?;
         match at.is_range() {
             true if self.plan.publishing.retained.contains(&(proto, to.port())) => None,
             true => Some((at.vip, to.port())),

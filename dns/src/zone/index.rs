@@ -6,7 +6,7 @@ use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::admissions::{admissions, clients};
-use weft_model::objects::{Domain, Endpoint, EndpointKind, Liveness, PROJECT_LABEL, Selector};
+use weft_model::objects::{Domain, Endpoint, Liveness, Selector};
 use weft_model::view::View;
 use weft_model::{Label, NetworkName, NodeId};
 
@@ -46,7 +46,7 @@ impl Index {
         let mut nodes: HashMap<String, Vec<Ipv4Addr>> = HashMap::new();
         let (mut hosts, mut own_host) = (BTreeSet::new(), None);
         for (index, endpoint) in (0u32..).zip(&view.endpoints) {
-            if endpoint.kind == EndpointKind::Container {
+            if endpoint.is_workload() {
                 let names = endpoint.names.iter();
                 let names = names.map(Label::as_str).chain(endpoint.full_names());
                 containers.extend(names.map(|name| (hash.hash_one(name), index)));
@@ -76,7 +76,7 @@ impl Index {
             own_pods: view.own_pods().collect(),
             own_lans: view
                 .own_externals()
-                .flat_map(|e| e.subnets().into_iter().map(|subnet| (subnet, e.ip)))
+                .flat_map(|e| e.subnets().iter().map(|&subnet| (subnet, e.ip)))
                 .collect(),
             targets: targets(view),
             opened: opened(view),
@@ -124,7 +124,7 @@ impl Index {
         let mut used: Vec<&Endpoint> = endpoints.collect();
         prefer(&mut used, |e| client_kind.sees(&e.network));
         if let ClientKind::Project(_, project) = client_kind {
-            prefer(&mut used, |e| e.labels.get(PROJECT_LABEL) == Some(project));
+            prefer(&mut used, |e| e.project() == Some(project.as_str()));
         }
         prefer(&mut used, |e| self.is_up(e));
         prefer(&mut used, |e| !view.is_draining(e));
@@ -148,7 +148,7 @@ fn targets(view: &View) -> HashMap<String, Vec<Endpoint>> {
             .names
             .iter()
             .map(Label::to_string)
-            .chain(target.outside_name().map(String::from))
+            .chain(target.outside_name().map(Domain::to_string))
         {
             targets.entry(name).or_default().push(target.clone());
         }
@@ -192,7 +192,7 @@ impl Reverse {
             names.add(service.vip.into(), service.spec.name.to_string());
         }
         for endpoint in &view.endpoints {
-            if endpoint.kind == EndpointKind::Container {
+            if endpoint.is_workload() {
                 // A service of the same name, or a drain, keeps an endpoint out of the answer for
                 // its plain name.
                 let (own, network) = (&endpoint.names, &endpoint.network);
@@ -208,7 +208,7 @@ impl Reverse {
             names.add(bound.ip, bound.name.to_string());
         }
         for endpoint in &view.endpoints {
-            if endpoint.kind == EndpointKind::Host
+            if endpoint.is_host()
                 && let Some(member) = view.member(&endpoint.node)
             {
                 names.add(endpoint.ip.into(), format!("{}.node", member.name));

@@ -1,8 +1,10 @@
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
-use weft_model::objects::{Endpoint, FULL_NAMES_LABEL, Liveness, ManualName, Member, ServiceSpec};
+use weft_model::objects::{
+    Endpoint, EndpointKind, FULL_NAMES_LABEL, Liveness, ManualName, Member, PROJECT_LABEL,
+    ServiceSpec,
+};
 use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, NodeId, PeerNumber};
 
 use super::*;
@@ -32,7 +34,7 @@ fn endpoint(id: u8, node: u8, kind: EndpointKind, names: &[&str], last: u8) -> E
         names: names.iter().map(|n| label(n)).collect(),
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

@@ -1,7 +1,6 @@
 //! The name server in a container, on real sockets on loopback, with another name server that
 //! echoes queries.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
@@ -34,7 +33,7 @@ fn view() -> View {
         names: vec![label(name)],
         network: label(network),
         ip: Ipv4Addr::new(10, 32, 1, n),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     };
     let endpoints = [("web", "default", 1), ("db", "blue", 2), ("far", "red", 3)];
     View {

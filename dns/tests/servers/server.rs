@@ -1,6 +1,5 @@
 //! The server on loopback with real messages, and a small resolver to forward to.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -37,7 +36,7 @@ fn view() -> View {
         names: vec![label(name)],
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 1, n),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     };
     let mut endpoints: Vec<Endpoint> = (1..=100).map(|n| endpoint("many", n)).collect();
     endpoints.push(endpoint("db", 200));

@@ -32,7 +32,7 @@ fn endpoint(node: u8, kind: EndpointKind, name: &str, last: u8) -> Endpoint {
         names: vec![label(name)],
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

@@ -219,7 +219,7 @@ fn endpoints() -> Subject {
         names: vec![label("web"); names],
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, 1),
-        labels: texts(labels),
+        labels: texts(labels).into(),
     };
     let samples = [endpoint(0, 0), endpoint(3, 3), endpoint(20, 12)];
     Subject::encoded("Endpoint", size_of::<String>(), &samples)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::IpNet;
-use weft_model::objects::{Endpoint, EndpointKind, Member, Service};
+use weft_model::objects::{Endpoint, Member, Role, Service};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 
@@ -31,7 +31,7 @@ impl<'a> Addresses<'a> {
             lans: view
                 .own_externals()
                 .chain(&view.endpoints)
-                .flat_map(|e| e.subnets().into_iter().map(move |net| (net, e)))
+                .flat_map(|e| e.subnets().iter().map(move |&net| (net, e)))
                 .collect(),
         }
     }
@@ -56,9 +56,11 @@ impl<'a> Addresses<'a> {
 
 /// Returns the name of an endpoint. A host's own endpoint has the host's name.
 pub fn called(view: &View, endpoint: &Endpoint) -> String {
-    match endpoint.kind {
-        EndpointKind::Host => node_name(view, &endpoint.node).to_string(),
-        EndpointKind::Container => endpoint.called().to_string(),
+    match endpoint.role() {
+        Role::Host => node_name(view, &endpoint.node).to_string(),
+        Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+            endpoint.called().to_string()
+        }
     }
 }
 
@@ -77,7 +79,7 @@ pub fn service_at(view: &View, ip: IpAddr) -> Option<&Service> {
 /// Returns the endpoint of the host itself.
 pub fn host_endpoint<'a>(view: &'a View, host: &Member) -> Option<&'a Endpoint> {
     let mut host_endpoints = view.endpoints.iter();
-    host_endpoints.find(|e| e.kind == EndpointKind::Host && e.node == host.id)
+    host_endpoints.find(|e| e.is_host() && e.node == host.id)
 }
 
 /// Returns a member's name, or its short id while the name is unknown. A short id is a valid label.

@@ -256,7 +256,7 @@ impl Attacher {
             network: Some(endpoint.network.clone()),
             ip: Some(endpoint.ip),
             ifname: attachment.attached.ifname.clone(),
-            labels: endpoint.labels.clone(),
+            labels: endpoint.labels.to_map(),
             container_id: attachment.container_id.clone(),
             own_name_servers: attachment.own_name_servers,
             engine: attachment.again.as_ref().map(|again| again.engine),
@@ -530,9 +530,7 @@ pub(crate) fn veth_spec<'a>(
         ifname: &attached.ifname,
         addresses: &view.plan,
         networks: &view.networks,
-        limits: endpoint
-            .map(|e| Limits::valid(&e.labels))
-            .unwrap_or_default(),
+        limits: endpoint.map(Endpoint::limits).unwrap_or_default(),
     }
 }
 

@@ -19,8 +19,7 @@ use weft_core::node::Command;
 use weft_kernel::{KernelWarning, WeftNetns};
 use weft_model::layout::WIREGUARD_PORT;
 use weft_model::objects::{
-    Detached, Endpoint, ExternalAttached, ExternalRequest, PUBLISH_LABEL, PublicKey, TargetState,
-    Which,
+    Detached, Endpoint, ExternalAttached, ExternalRequest, PublicKey, TargetState, Which,
 };
 use weft_model::outside::Outside;
 use weft_model::view::View;
@@ -102,13 +101,13 @@ impl Externals {
             Decision::Unchanged(known) => return Ok(self.describe(&view, &known)),
         };
         if let Some(target) = wanted.outside_target() {
-            let usable = target::look_up(&view, &target)
+            let usable = target::look_up(&view, target)
                 .await
                 .and_then(|found| target::usable(&view, &found.addresses));
             let usable = usable.map_err(|why| invalid(format!("can't attach {target}: {why}")))?;
             let mut state = TargetState::default();
             state.addresses = target::select(&usable, &state);
-            state.write(&mut wanted.labels);
+            wanted.set_target_state(&state);
         }
         let endpoint = attacher.allocate_external(wanted, request.ip).await?;
         if let Err(error) = self.activate(attacher, &endpoint).await {
@@ -125,7 +124,7 @@ impl Externals {
         endpoint: &Endpoint,
     ) -> Result<(), ApiError> {
         if endpoint.is_outside() {
-            target::report(&self.core, endpoint, &TargetState::of(endpoint)).await?;
+            target::report(&self.core, endpoint, endpoint.target_state()).await?;
         }
         if let Some(why) = self
             .reconcile_devices()
@@ -134,7 +133,7 @@ impl Externals {
         {
             return Err(ApiError::new(ErrorKind::Conflict, why));
         }
-        if endpoint.labels.contains_key(PUBLISH_LABEL) {
+        if endpoint.requests_ports() {
             attacher.publisher.serve().await?;
         }
         self.apply().await
@@ -172,7 +171,7 @@ impl Externals {
     fn describe(&self, view: &View, endpoint: &Endpoint) -> ExternalAttached {
         let ipv6 = weft_kernel::ipv6_available();
         let mut warnings = Vec::new();
-        let mut addresses = TargetState::of(endpoint).addresses;
+        let mut addresses = endpoint.target_state().addresses.clone();
         for subnet in endpoint.subnets() {
             let machine = subnet.hosts().take(2).last().unwrap_or(subnet.addr());
             match probe::source_for(machine) {
@@ -270,6 +269,7 @@ impl Externals {
                 if let Some(target) = endpoint
                     .outside_target()
                     .filter(|_| watched.insert(endpoint.id))
+                    .cloned()
                 {
                     let (id, this) = (endpoint.id, self.clone());
                     tasks.spawn(async move {
@@ -303,7 +303,7 @@ impl Externals {
                 .iter()
                 .find(|service| service.has_proxy_protocol() && service.selects(endpoint));
             let causes = [
-                TargetState::of(endpoint).failure.or_else(stale),
+                endpoint.target_state().failure.clone().or_else(stale),
                 port.clone().filter(|_| endpoint.is_device()),
                 request::older_hosts(view, endpoint)
                     .map(|hosts| format!("it needs weft 0.4.0 on all hosts; upgrade: {hosts}")),

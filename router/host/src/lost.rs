@@ -11,8 +11,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use weft_core::node::{Command, CommandError};
 use weft_core::token::Token;
 use weft_kernel::Host;
-use weft_model::objects::{Endpoint, EndpointKind, Liveness};
-use weft_model::underlay::{HostName, NAMES_LABEL};
+use weft_model::objects::{Endpoint, Liveness};
+use weft_model::underlay::HostName;
 use weft_model::view::View;
 use weft_model::{ErrorKind, NodeId};
 
@@ -36,11 +36,10 @@ fn lost(view: &View) -> Lost {
     let others = view.members.iter().filter(|member| member.id != view.me);
     let silent = others.filter(|member| member.liveness != Liveness::Alive);
     let names = |id: &NodeId| {
-        let is_host = |e: &&Endpoint| e.node == *id && e.kind == EndpointKind::Host;
+        let is_host = |e: &&Endpoint| e.node == *id && e.is_host();
         let away = view.away.iter().map(|away| &away.endpoint);
         let host = view.endpoints.iter().chain(away).find(is_host);
-        let label = host.and_then(|host| host.labels.get(NAMES_LABEL));
-        label.map_or_else(Vec::new, |label| HostName::read_all(label))
+        host.map_or_else(Vec::new, |host| host.host_settings().names.clone())
     };
     silent
         .map(|member| (member.id, names(&member.id)))

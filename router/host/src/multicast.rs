@@ -30,7 +30,7 @@ use weft_carrier::GroupFrame;
 use weft_kernel::{UnmatchedFlow, WeftNetns};
 use weft_model::layout::container_at;
 use weft_model::multicast::{Destination, MulticastExcess, MulticastView, receivers};
-use weft_model::objects::{Endpoint, EndpointKind, multicast_limit};
+use weft_model::objects::Endpoint;
 use weft_model::view::View;
 use weft_model::waits::{Limit, Usage};
 use weft_model::{EndpointId, Label};
@@ -150,9 +150,10 @@ impl Multicast {
             let network = view.network(endpoint.network.as_str());
             network.is_some_and(|network| network.multicast)
         };
-        let own = view.endpoints.iter().filter(|e| {
-            e.node == view.me && e.kind == EndpointKind::Container && attached.contains(&e.id)
-        });
+        let own = view
+            .endpoints
+            .iter()
+            .filter(|e| e.node == view.me && e.is_workload() && attached.contains(&e.id));
         own.filter(|e| has_multicast(e))
             .map(|e| (e.id, e))
             .collect()
@@ -264,7 +265,7 @@ impl Multicast {
             let usage = Usage {
                 limit: Limit::ContainerMulticast,
                 used: ports.get(&container.id)?.bits_per_second(),
-                max: multicast_limit(&container.labels).bits(),
+                max: container.multicast_limit().bits(),
             };
             Some((container.called(), usage))
         };
@@ -278,7 +279,7 @@ impl Multicast {
         let recent = excess.filter(|(_, dropped)| is_recent(dropped));
         let cause = |(container, dropped): (&Endpoint, Dropped)| DaemonWarning::MulticastExceeded {
             container: container.called(),
-            limit: multicast_limit(&container.labels),
+            limit: container.multicast_limit(),
             dropped: dropped.packets,
         };
         recent.map(cause).collect()

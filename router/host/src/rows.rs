@@ -9,9 +9,8 @@ use weft_model::carrier::{Carrier, VxlanView, Why};
 use weft_model::control::{FastRow, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
-    BackendRow, Condition, DETAILS_LABEL, EPHEMERAL_LABEL, Endpoint, EndpointKind, EndpointRow,
-    HealthState, Limits, NameRow, NetworkRow, NetworkView, NodeRow, Service, ServiceRow,
-    WEFT_PREFIX,
+    BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
+    NetworkView, NodeRow, Service, ServiceRow, WEFT_PREFIX,
 };
 use weft_model::path::{Path, PathInfo};
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
@@ -22,14 +21,6 @@ use crate::address_owner::node_name;
 use crate::containers::attachments::Attachments;
 use crate::core_thread::Clock;
 use crate::warning::ports_held;
-
-/// Returns this host's own endpoints of one kind.
-pub fn own_endpoints(view: &View, kind: EndpointKind) -> Vec<&Endpoint> {
-    view.endpoints
-        .iter()
-        .filter(|endpoint| endpoint.node == view.me && endpoint.kind == kind)
-        .collect()
-}
 
 /// Members that are down, with the number of seconds, if this host saw them go down.
 pub type Down = BTreeMap<NodeId, Option<u64>>;
@@ -71,7 +62,7 @@ fn lost<'a>(
 }
 
 fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
-    let mut labels = endpoint.labels.clone();
+    let mut labels = endpoint.labels.to_map();
     labels.remove(DETAILS_LABEL);
     EndpointRow {
         id: endpoint.id,
@@ -90,7 +81,7 @@ fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
             .iter()
             .map(ToString::to_string)
             .collect(),
-        limits: Limits::valid(&endpoint.labels),
+        limits: endpoint.limits(),
         lost: false,
         lost_for_secs: None,
     }
@@ -109,7 +100,7 @@ pub fn nodes(view: &View) -> Vec<NodeRow> {
     let is_ephemeral = |node: &NodeId| {
         let away = view.away.iter().map(|away| &away.endpoint);
         let mut all = view.endpoints.iter().chain(away);
-        all.any(|e| e.node == *node && e.labels.contains_key(EPHEMERAL_LABEL))
+        all.any(|e| e.node == *node && e.is_ephemeral())
     };
     view.members
         .iter()

@@ -16,9 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
-use weft_model::objects::{
-    Abilities, EndpointKind, GROUPS_LABEL, Liveness, Member, Rate, Service, other_obstacle,
-};
+use weft_model::objects::{Abilities, Liveness, Member, Rate, Service, other_obstacle};
 use weft_model::view::{Blocked, View};
 use weft_model::waits::{Usage, Wait};
 use weft_model::warning::{ClusterWarning, Node, Remedy};
@@ -257,7 +255,7 @@ pub fn causes(
 
 fn multicast_ignored(view: &View) -> Option<DaemonWarning> {
     let mut endpoints = view.endpoints.iter();
-    if !endpoints.any(|endpoint| endpoint.labels.contains_key(GROUPS_LABEL)) {
+    if !endpoints.any(|endpoint| endpoint.has_groups()) {
         return None;
     }
     let older = view.lacking(Abilities::MULTICAST);
@@ -271,7 +269,7 @@ pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<Daemo
     let down = down.filter(|member| member.liveness == Liveness::Down);
     let cause = |member: &Member| {
         let had = view.away.iter().map(|away| &away.endpoint);
-        let had = had.filter(|e| e.node == member.id && e.kind == EndpointKind::Container);
+        let had = had.filter(|e| e.node == member.id && e.is_workload());
         DaemonWarning::HostDown {
             node: unique_name(view, member),
             since: since(member.name.as_str()),

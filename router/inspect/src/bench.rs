@@ -30,7 +30,7 @@ use weft_kernel::{Host, WeftNetns};
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::Question;
 use weft_model::diagnostics::bench::{
-    Bench, BenchRequest, FarEnd, MAX_SECONDS, Progress, Served, USUAL_SECONDS,
+    Bench, BenchRequest, DEFAULT_SECONDS, FarEnd, MAX_SECONDS, Progress, Served,
 };
 use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
@@ -129,7 +129,7 @@ pub struct Bencher {
 impl Bencher {
     /// `weft bench`.
     pub async fn measure(&self, request: BenchRequest) -> Result<Bench, ApiError> {
-        let seconds = request.seconds.unwrap_or(USUAL_SECONDS);
+        let seconds = request.seconds.unwrap_or(DEFAULT_SECONDS);
         if !(1..=MAX_SECONDS).contains(&seconds) || request.max_mbit == Some(0) {
             let text = format!(
                 "the duration must be 1 to {MAX_SECONDS} seconds, and the limit at least 1 Mbit/s"

@@ -42,10 +42,10 @@ use weft_host::warning::to_warning;
 use weft_kernel::{Host, WeftNetns};
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::{
-    Observations, PathCheck, Question as Asked, Role, Step, Why, WhyRequest,
+    Observations, PathCheck, PathRole, Question as Asked, Step, Why, WhyRequest,
 };
 use weft_model::explain::Facts;
-use weft_model::objects::{Abilities, Domain, EndpointKind, Liveness, Published};
+use weft_model::objects::{Abilities, Domain, Liveness, Published};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
@@ -185,7 +185,7 @@ impl Tracer {
         let sender = parties::sender(view, &request.from)?;
         let mut facts = Facts::default();
         if let Sender::Endpoint(from) = sender
-            && from.kind == EndpointKind::Container
+            && from.is_workload()
         {
             let hosts = view
                 .member(&from.node)
@@ -235,11 +235,11 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
         tracer.core.ask_with_retry(node, &question).await.map(plain)
     } else {
         let step = match &check.part {
-            Role::Begins { .. } => {
+            PathRole::Begins { .. } => {
                 let place = host.clone();
                 Fault::NotTried { host }.at(Stage::Probe, place)
             }
-            Role::Answers { .. } | Role::Passes => {
+            PathRole::Answers { .. } | PathRole::Passes => {
                 let text = "an older weft runs there, which can't be queried";
                 Stage::Listener.fine(host, text)
             }

@@ -63,7 +63,7 @@ pub(crate) mod vxlan;
 use std::net::Ipv4Addr;
 
 use weft_model::nftables::{Family, SetKind, Table};
-use weft_model::objects::{EndpointKind, NetworkView};
+use weft_model::objects::NetworkView;
 use weft_model::reach::networks_apart;
 use weft_model::view::View;
 
@@ -108,10 +108,7 @@ fn address_sets(table: &mut Table, view: &View, name: &str, ips: &[Ipv4Addr]) {
 
 /// Adds the sets with the overlay addresses of all hosts.
 fn host_sets(table: &mut Table, view: &View) {
-    let hosts = view
-        .endpoints
-        .iter()
-        .filter(|e| e.kind == EndpointKind::Host);
+    let hosts = view.endpoints.iter().filter(|e| e.is_host());
     let hosts: Vec<Ipv4Addr> = hosts.map(|e| e.ip).collect();
     address_sets(table, view, "base_hosts", &hosts);
 }

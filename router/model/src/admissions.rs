@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::objects::{ALLOW_FROM_LABEL, Endpoint, Rule, Selector, Service, Span, read_allow_from};
+use crate::objects::{ALLOW_FROM_LABEL, Endpoint, Rule, Selector, Service, Span};
 use crate::outside::named_addresses;
 use crate::view::View;
 
@@ -115,14 +115,12 @@ pub fn is_limited(view: &View, to: &Endpoint) -> bool {
 }
 
 /// Clients that the container's own label names. An invalid label names nobody.
-pub fn declared_clients(to: &Endpoint) -> Vec<(Selector, Option<Span>)> {
-    let label = to.labels.get(ALLOW_FROM_LABEL);
-    let clients = label.and_then(|label| read_allow_from(label).ok());
-    clients.unwrap_or_default()
+pub fn declared_clients(to: &Endpoint) -> &[(Selector, Option<Span>)] {
+    &to.declaration().clients
 }
 
 fn declared(view: &View, to: &Endpoint) -> impl Iterator<Item = Admission> {
-    let clients = declared_clients(to).into_iter();
+    let clients = declared_clients(to).iter().cloned();
     clients.map(|(from, ports)| Admission {
         from: match is_limited(view, to) {
             true => Selector::All([from, Selector::Unrestricted].into()),

@@ -88,7 +88,6 @@ fn without(net: Ipv4Net, hole: &Ipv4Net) -> Vec<Ipv4Net> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use proptest::prelude::*;
 
@@ -142,7 +141,7 @@ mod tests {
             names: vec![],
             network: Label::parse("blue").unwrap(),
             ip: ip.into(),
-            labels: BTreeMap::new(),
+            labels: Default::default(),
         };
         view.endpoints = vec![endpoint([10, 32, 0, 2]), endpoint([10, 41, 0, 2])];
         assert_eq!(

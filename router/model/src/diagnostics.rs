@@ -153,13 +153,13 @@ pub struct Readers {
 pub struct PathCheck {
     pub endpoint: EndpointId,
     /// Role of the endpoint.
-    pub part: Role,
+    pub part: PathRole,
 }
 
 /// Role of an endpoint on a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Role {
+pub enum PathRole {
     /// Client.
     Begins {
         /// Name by which it looks up the destination, if the user gave one.

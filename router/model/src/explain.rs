@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::admissions::declared_clients;
-use crate::objects::{
-    DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span, host_ports,
-};
+use crate::objects::{DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span};
 use crate::outside::{Outside, has_rule_for_name, may_look_up_all, named_addresses};
-use crate::reach::{Closed, Open, Reach, Traffic, closed_by, reach_with, to_container};
+use crate::reach::{
+    Closed, Open, Reach, Traffic, closed_by, is_never_routed, reach_with, to_container,
+};
 use crate::routing::Routing;
-use crate::rule_advice::{allowing, objection, selector_of};
+use crate::rule_advice::{Objection, allowing, objection, selector_of};
 use crate::view::View;
 
 /// Limit of the combinations of client, destination and port that are checked.
@@ -46,6 +46,7 @@ impl<'a> Attempt<'a> {
     /// by another network, where no policy applies.
     pub fn decide(&self, view: &'a View, facts: &Facts) -> Option<(&'a Endpoint, Reach)> {
         let from = facts.routing.source(view, self.from, self.to)?;
+
         let mut outside = self.name.map_or_else(Outside::default, |name| {
             Outside::after_lookup(name, [self.to].into())
         });
@@ -55,16 +56,15 @@ impl<'a> Attempt<'a> {
                 outside.names.entry(name.clone()).or_default().extend(ips);
             }
         }
-        let own = facts.routing.endpoints(view, from);
-        let may_look_up = |name| {
-            own.iter().any(|e| {
-                view.closed_network(e.ip).is_none()
-                    || has_rule_for_name(view, e, name)
-                    || may_look_up_all(view, e)
-            })
-        };
+
         let decision = match view.closed_network(from.ip) {
-            Some(network) if !self.name.is_none_or(may_look_up) => Err(closed_by(network)),
+            Some(network)
+                if self
+                    .name
+                    .is_some_and(|name| !may_look_up(view, facts, from, name)) =>
+            {
+                Err(closed_by(network))
+            }
             _ => reach_with(view, &outside, from.ip.into(), self.to, self.traffic),
         };
         Some((from, decision))
@@ -72,13 +72,13 @@ impl<'a> Attempt<'a> {
 
     /// Returns the commands that lift the policy's refusal.
     pub fn repair(&self, view: &View, from: &Endpoint) -> Option<String> {
-        let rule = allowing(view, from, (self.to, self.name), self.traffic)?;
+        let rule = allowing(view, from, self.to, self.name, self.traffic)?;
         let mut command = rule.command("allow");
+
         // The name of a member's address needs a rule of its own, or the container can't look it
         // up.
-        if let Some(name) = self
-            .name
-            .filter(|name| rule.to.at.domain().as_ref() != Some(name))
+        if let Some(name) = self.name
+            && rule.to.at.domain().as_ref() != Some(name)
             && view.closed_network(from.ip).is_some()
             && !has_rule_for_name(view, from, name)
         {
@@ -92,6 +92,15 @@ impl<'a> Attempt<'a> {
     }
 }
 
+/// Whether any endpoint of the client's container may resolve this outside name.
+fn may_look_up(view: &View, facts: &Facts, client: &Endpoint, name: &Domain) -> bool {
+    facts.routing.endpoints(view, client).iter().any(|e| {
+        view.closed_network(e.ip).is_none()
+            || has_rule_for_name(view, e, name)
+            || may_look_up_all(view, e)
+    })
+}
+
 /// Returns the outside name that the question is about, which the caller should resolve.
 pub fn outside_name(view: &View, question: &Rule) -> Option<Domain> {
     let at = &question.to.at;
@@ -99,23 +108,36 @@ pub fn outside_name(view: &View, question: &Rule) -> Option<Domain> {
     at.domain().filter(|name| name.is_wildcard() || !is_inside)
 }
 
-/// # Errors
-/// An end selects nothing.
-pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanation, String> {
-    let absent = |what: &Selector| {
-        let text = || format!("no container matches \"{what}\"; see: weft ps");
-        objection(view, question).unwrap_or_else(text)
-    };
+/// Reason why a question has no answer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExplainError {
+    #[error("no container matches \"{0}\"; see: weft ps")]
+    NoMatch(Selector),
+    #[error(transparent)]
+    NeverMatches(#[from] Objection),
+}
+
+impl ExplainError {
+    /// The error for an end of the question that selects nothing.
+    fn unmatched(view: &View, question: &Rule, end: &Selector) -> Self {
+        objection(view, question).map_or_else(|| Self::NoMatch(end.clone()), Self::NeverMatches)
+    }
+}
+
+/// Checks each client against each destination and port, up to the first refusal.
+pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanation, ExplainError> {
     let clients = view.containers_of(&question.from);
     if clients.is_empty() {
-        return Err(absent(&question.from));
+        return Err(ExplainError::unmatched(view, question, &question.from));
     }
-    let (name, mut notes) = (outside_name(view, question), Vec::new());
+    let name = outside_name(view, question);
     if name.is_some()
-        && let Some(why) = objection(view, question)
+        && let Some(objection) = objection(view, question)
     {
-        return Err(why);
+        return Err(objection.into());
     }
+
+    let mut notes = Vec::new();
     let servers = view.containers_of(&question.to.at);
     let addresses = addresses(view, facts, question, &mut notes);
     let traffic = distinct_traffic(view, question.to.ports);
@@ -136,6 +158,7 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
                 .map(move |&traffic| (from, to.clone(), traffic))
         })
     });
+
     let mut reason = None;
     for (count, (from, addresses, traffic)) in checks.enumerate() {
         if count == MAX_CHECKS {
@@ -144,6 +167,7 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
             ));
             break;
         }
+
         let attempts = addresses.into_iter().map(|to| Attempt {
             from,
             to,
@@ -153,16 +177,17 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
         let decisions = attempts.map(|attempt| (decide(view, facts, question, &attempt), attempt));
         // A client tries each address of a server.
         match decisions.min_by_key(|(decision, _)| decision.is_err()) {
-            Some((Ok(text), _)) => drop(reason.get_or_insert(text)),
+            Some((Ok(text), _)) => reason = reason.or(Some(text)),
             Some((Err((from, closed)), attempt)) => {
-                return Ok(refused(view, question, (from, &attempt), &closed));
+                return Ok(refused(view, question, from, &attempt, &closed));
             }
             None => {}
         }
     }
+
     Ok(Explanation {
         allowed: true,
-        text: reason.ok_or_else(|| absent(&question.to.at))?,
+        text: reason.ok_or_else(|| ExplainError::unmatched(view, question, &question.to.at))?,
         repair: None,
         notes,
     })
@@ -186,7 +211,8 @@ fn decide<'a>(
 /// Describes traffic that does not pass weft.
 pub fn bypass(from: &Endpoint) -> String {
     format!(
-        "{} leaves the cluster through another of its networks, such as a Docker bridge, where no policy applies",
+        "{} leaves the cluster through another of its networks, such as a Docker bridge, where no \
+         policy applies",
         from.called()
     )
 }
@@ -203,15 +229,21 @@ fn through_service<'a>(
     else {
         return None;
     };
+
     let service = view.service(name.as_str())?;
     let to = view.endpoint_at(view.overlay_ip(attempt.to)?)?;
     let from = facts
         .routing
         .source(view, attempt.from, service.vip.into())?;
+
     let mut ports = service.spec.ports.iter();
     let is_served = ports.any(|p| Span::new(p.proto, p.target, p.count).has(proto, port))
         && service.selects(to)
         && view.internal_network(to.ip).is_none();
+    if !is_served {
+        return None;
+    }
+
     let decision = match to_container(view, from, to, attempt.traffic) {
         Err(Closed::OtherNetwork { .. }) => Ok(Open::Service {
             service: service.spec.name.clone(),
@@ -219,29 +251,35 @@ fn through_service<'a>(
         }),
         decision => decision,
     };
-    is_served.then_some((from, decision))
+    Some((from, decision))
 }
 
 fn refused(
     view: &View,
     question: &Rule,
-    (from, attempt): (&Endpoint, &Attempt<'_>),
+    from: &Endpoint,
+    attempt: &Attempt<'_>,
     closed: &Closed,
 ) -> Explanation {
     let needs_rule = matches!(
         closed,
         Closed::Policy { .. } | Closed::Internal { .. } | Closed::OtherNetwork { .. }
     );
+
     let mut rule = question.clone();
     if !view.selects(&rule.from, from) {
         rule.from = selector_of(view, from);
     }
     let is_overlay_address =
         matches!(rule.to.at, Selector::Outside(_)) && view.overlay_ip(attempt.to).is_some();
-    let repair = match view.is_member_address(attempt.to) || is_overlay_address {
-        true => attempt.repair(view, from),
-        false => Some(rule.command("allow")),
+    let repair = if !needs_rule {
+        None
+    } else if view.is_member_address(attempt.to) || is_overlay_address {
+        attempt.repair(view, from)
+    } else {
+        Some(rule.command("allow"))
     };
+
     let port = match attempt.traffic {
         Traffic::Port(proto, port) => format!(" port {port}/{proto}"),
         Traffic::Echo => String::new(),
@@ -253,7 +291,7 @@ fn refused(
     Explanation {
         allowed: false,
         text: closed.describe(view),
-        repair: repair.filter(|_| needs_rule),
+        repair,
         notes: vec![format!(
             "the first refusal is from {} ({}) to {to}{port}",
             from.called(),
@@ -271,8 +309,8 @@ fn prefer_own_networks(view: &View, facts: &Facts, from: &Endpoint, servers: &mu
     }
 }
 
-/// Groups the addresses of each container. The endpoints of one in several networks differ in
-/// nothing else.
+/// Groups the addresses by container. The endpoints of a container in several networks have the
+/// same host, names and labels.
 fn by_container(servers: &[&Endpoint]) -> Vec<Vec<IpAddr>> {
     let mut containers: BTreeMap<_, Vec<IpAddr>> = BTreeMap::new();
     for server in servers {
@@ -280,7 +318,7 @@ fn by_container(servers: &[&Endpoint]) -> Vec<Vec<IpAddr>> {
             .labels
             .iter()
             .filter(|(key, _)| *key != DETAILS_LABEL);
-        let key = (server.node, &server.names, Vec::from_iter(labels));
+        let key = (server.node, &server.names, labels.collect::<Vec<_>>());
         containers.entry(key).or_default().push(server.ip.into());
     }
     containers.into_values().collect()
@@ -296,14 +334,8 @@ fn addresses(view: &View, facts: &Facts, question: &Rule, notes: &mut Vec<String
                 "only the first and the last address of {net} were checked"
             ));
             let ends = [net.network(), net.broadcast()];
-            let routed = |ip| {
-                if crate::reach::is_never_routed(ip) {
-                    ANY_PUBLIC
-                } else {
-                    ip
-                }
-            };
-            ends.map(routed).into()
+            ends.map(|ip| if is_never_routed(ip) { ANY_PUBLIC } else { ip })
+                .into()
         }
         (Selector::Internet, _) => {
             notes.push("only one public address was checked".to_owned());
@@ -327,14 +359,9 @@ fn distinct_traffic(view: &View, ports: Option<Span>) -> Vec<Traffic> {
     };
     let of_rules = view.rules.iter().filter_map(|rule| rule.to.ports);
     let of_endpoints = view.endpoints.iter().flat_map(|e| {
-        let declared = declared_clients(e)
-            .into_iter()
-            .filter_map(|(_, ports)| ports);
-        declared.chain(
-            host_ports(e)
-                .into_iter()
-                .map(|open| Span::new(open.proto, open.port, 1)),
-        )
+        let declared = declared_clients(e).iter().filter_map(|(_, ports)| *ports);
+        let open = e.host_settings().open_ports.iter();
+        declared.chain(open.map(|open| Span::new(open.proto, open.port, 1)))
     });
     let of_services = view.balanced().flat_map(|service| {
         let targets = service
@@ -344,6 +371,7 @@ fn distinct_traffic(view: &View, ports: Option<Span>) -> Vec<Traffic> {
             .map(|p| Span::new(p.proto, p.target, p.count));
         targets.chain(service.spec.published().map(|(place, _)| place.span()))
     });
+
     let spans = of_rules
         .chain(of_endpoints)
         .chain(of_services)

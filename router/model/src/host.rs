@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::claims;
-use crate::objects::{EndpointKind, Limits, Published};
-use crate::objects::{OpenPorts, host_ports};
+use crate::objects::OpenPorts;
+use crate::objects::{Limits, Published};
 use crate::outside::Outside;
 use crate::reach;
 use crate::view::View;
@@ -125,17 +125,19 @@ impl LocalFacts {
         let own = view.conflicts.iter().filter(|c| c.node == view.me);
         let taken: BTreeSet<_> = own.map(|c| (c.proto, c.port)).collect();
         let published = reach::published(view).into_keys();
-        let host = mine().find(|e| e.kind == EndpointKind::Host);
-        let limits = mine().map(|e| (e.id, Limits::valid(&e.labels)));
+        let host = mine().find(|e| e.is_host());
+        let limits = mine().map(|e| (e.id, e.limits()));
         LocalFacts {
             limits: limits.filter(|(_, limits)| !limits.is_none()).collect(),
             veths: mine()
-                .filter(|e| e.kind == EndpointKind::Container && !e.is_outside() && !e.is_lan())
+                .filter(|e| e.has_own_interface())
                 .map(|e| LocalVeth { id: e.id, ip: e.ip })
                 .collect(),
             externals: view.own_externals().map(|e| e.id).collect(),
             host_ip: host.map(|e| e.ip),
-            host_ports: host.map(host_ports).unwrap_or_default(),
+            host_ports: host
+                .map(|host| host.host_settings().open_ports.clone())
+                .unwrap_or_default(),
             host_addrs: view
                 .me()
                 .map(|me| me.host_addrs.clone())

@@ -43,7 +43,7 @@ impl Selected {
             .filter(|away| !away.is_removed)
             .map(|away| &away.endpoint);
         for (client, _) in view.endpoints.iter().chain(away).flat_map(declared_clients) {
-            selected.add_selector(&client);
+            selected.add_selector(client);
         }
         selected
     }
@@ -137,7 +137,7 @@ impl Labelled<'_> {
             ),
             SERVICE_LABEL => self.check_service(value),
             PORTS_LABEL => {
-                read_declared_ports(value)?;
+                read_declared_ports(value).map_err(|error| error.to_string())?;
                 require(is_used(), "it needs the label weft.service or weft.check")
             }
             PUBLISH_LABEL => require(
@@ -166,14 +166,18 @@ impl Labelled<'_> {
     }
 
     fn check_service(&self, value: &str) -> Result<(), String> {
-        let labels = &self.endpoint.labels;
-        let name = Label::parse(labels.get(SERVICE_LABEL).map_or(value, String::as_str))
+        let name = Label::parse(self.endpoint.declared_service().unwrap_or(value))
             .map_err(|error| error.to_string())?;
         match self.view.service(name.as_str()) {
             Some(service) if !is_declared(&service.spec) => Err(format!(
                 "the service {name} was created by hand; to let containers declare it: weft service rm {name}"
             )),
-            None if read_declared_ports(labels.get(PORTS_LABEL).map_or("", String::as_str))?
+            None if self
+                .endpoint
+                .declaration()
+                .ports
+                .as_ref()
+                .map_err(ToString::to_string)?
                 .is_empty() =>
             {
                 Err("the service has no port; name one in the label weft.ports".to_owned())

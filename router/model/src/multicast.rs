@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::container_at;
-use crate::objects::{Abilities, Endpoint, EndpointKind, PolicyMode, is_group};
+use crate::objects::{Abilities, Endpoint, PolicyMode, Role, is_group};
 use crate::reach::{Traffic, admitted};
 use crate::view::View;
 use crate::{AddressPlan, Label, NetworkName};
@@ -47,8 +47,7 @@ pub fn receivers<'a>(
         Destination::Group(group) => view.members_of(group),
     };
     let is_near = |other: &&Endpoint| {
-        let is_container = other.kind == EndpointKind::Container && !other.is_external();
-        is_container && other.network == from.network && other.id != from.id
+        has_multicast(other) && other.network == from.network && other.id != from.id
     };
     for other in meant.into_iter().filter(is_near) {
         let is_allowed = |traffic| admitted(view, from, other, traffic).is_some();
@@ -85,9 +84,14 @@ pub fn containers<'a>(
     network: &'a NetworkName,
 ) -> impl Iterator<Item = &'a Endpoint> {
     let endpoints = view.endpoints.iter();
-    endpoints.filter(move |e| {
-        e.kind == EndpointKind::Container && !e.is_external() && e.network == *network
-    })
+    endpoints.filter(move |e| has_multicast(e) && e.network == *network)
+}
+
+fn has_multicast(endpoint: &Endpoint) -> bool {
+    match endpoint.role() {
+        Role::Container => true,
+        Role::Host | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => false,
+    }
 }
 
 /// A group in a network.

@@ -26,20 +26,17 @@ mod policy;
 mod service;
 mod space;
 mod sweep;
+mod write_error;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-mod write_error;
 
 pub use ability::Abilities;
 pub use details::*;
 pub use drain::*;
 pub use endpoint::*;
 pub use entry::*;
-pub use external::{
-    EXTERNAL_LABELS, External, ExternalAttached, ExternalRequest, OutsideTarget, Probe, PublicKey,
-    TargetState,
-};
+pub use external::*;
 pub use groups::*;
 pub use health::*;
 pub use host_ports::*;
@@ -182,26 +179,44 @@ impl Object {
         key: &[u8],
         value: &[u8],
     ) -> Option<(Object, Lineage)> {
-        let own = |object| Some((object, Lineage::default()));
-        let (object, lineage) = match kind {
-            Kind::NODE_INFO => own(Object::NodeInfo(NodeInfo::read(read(kind, value)?))),
-            Kind::ENDPOINT => own(Object::Endpoint(Endpoint::read(read(kind, value)?))),
-            Kind::GRANT => own(Object::Grant(read(kind, value)?)),
+        let (object, lineage) = Self::decode_value(kind, key, value)?;
+        let matches_header = object.kind() == kind && object.key() == key;
+        (matches_header && object.is_valid_from(writer)).then_some((object, lineage))
+    }
+
+    fn decode_value(kind: Kind, key: &[u8], value: &[u8]) -> Option<(Object, Lineage)> {
+        let object = match kind {
+            Kind::NODE_INFO => Object::NodeInfo(NodeInfo::read(read(kind, value)?)),
+            Kind::ENDPOINT => Object::Endpoint(Endpoint::read(read(kind, value)?)),
+            Kind::GRANT => Object::Grant(read(kind, value)?),
             Kind::PUBLISH_CONFLICT => {
-                let conflict = PublishConflict::read(read(kind, value)?);
-                own(Object::PublishConflict(conflict))
+                Object::PublishConflict(PublishConflict::read(read(kind, value)?))
             }
-            Kind::VOTERS => own(Object::Voters(read(kind, value)?)),
-            Kind::VOTE => own(Object::Vote(read(kind, value)?)),
-            Kind::SWEEP => own(Object::Sweep(Sweep::read(&read(kind, value)?)?)),
-            Kind::PENDING_REMOVAL => own(Object::PendingRemoval(read(kind, value)?)),
-            Kind::TOKEN_USES => own(Object::TokenUses(read(kind, value)?)),
-            Kind::SERVICE => read(kind, value).map(|(l, v)| (Object::Service(v), l)),
-            Kind::NAME => read(kind, value).map(|(l, v)| (Object::Name(ManualName::read(v)), l)),
+            Kind::VOTERS => Object::Voters(read(kind, value)?),
+            Kind::VOTE => Object::Vote(read(kind, value)?),
+            Kind::SWEEP => Object::Sweep(Sweep::read(&read(kind, value)?)?),
+            Kind::PENDING_REMOVAL => Object::PendingRemoval(read(kind, value)?),
+            Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
             Kind::MORE_ADDRESSES => {
                 let (name, of, ips) = read(kind, value)?;
-                own(Object::MoreAddresses(MoreAddresses { name, of, ips }))
+                Object::MoreAddresses(MoreAddresses { name, of, ips })
             }
+            Kind::ACCEPTED_SECRET => Object::AcceptedSecret(read(kind, value)?),
+            Kind::SERVICE_EXTRAS => {
+                let name = Label::parse(std::str::from_utf8(key).ok()?).ok()?;
+                let value = value.strip_prefix(&[kind.version()])?;
+                Object::ServiceExtras(ServiceExtras::decode(name, value)?)
+            }
+            _ => return Self::decode_with_lineage(kind, value),
+        };
+        Some((object, Lineage::default()))
+    }
+
+    /// Decodes the kinds whose value begins with a [`Lineage`].
+    fn decode_with_lineage(kind: Kind, value: &[u8]) -> Option<(Object, Lineage)> {
+        match kind {
+            Kind::SERVICE => read(kind, value).map(|(l, v)| (Object::Service(v), l)),
+            Kind::NAME => read(kind, value).map(|(l, v)| (Object::Name(ManualName::read(v)), l)),
             Kind::NETWORK => read(kind, value).map(|(l, v)| (Object::Network(Network::read(v)), l)),
             Kind::NETWORK_EXTRAS => {
                 let (lineage, extras) = read(kind, value)?;
@@ -211,23 +226,20 @@ impl Object {
                 read(kind, value).map(|(l, v)| (Object::Rule(v), l))
             }
             Kind::SECRET => read(kind, value).map(|(l, v)| (Object::Secret(Secret::new(v)), l)),
-            Kind::ACCEPTED_SECRET => own(Object::AcceptedSecret(read(kind, value)?)),
-            Kind::SERVICE_EXTRAS => {
-                let name = Label::parse(std::str::from_utf8(key).ok()?).ok()?;
-                let value = value.strip_prefix(&[kind.version()])?;
-                own(Object::ServiceExtras(ServiceExtras::decode(name, value)?))
-            }
             _ => None,
-        }?;
-        let of_writer = match &object {
-            Object::Endpoint(e) => e.node == *writer,
-            Object::PublishConflict(c) => c.node == *writer,
-            Object::Grant(g) => g.start <= g.last,
-            Object::Voters(v) => v.is_sound(),
-            Object::Vote(v) => v.subject != *writer,
+        }
+    }
+
+    /// Whether the value is consistent, and this node may write it.
+    fn is_valid_from(&self, writer: &NodeId) -> bool {
+        match self {
+            Object::Endpoint(endpoint) => endpoint.node == *writer,
+            Object::PublishConflict(conflict) => conflict.node == *writer,
+            Object::Grant(grant) => grant.start <= grant.last,
+            Object::Voters(voters) => voters.is_sound(),
+            Object::Vote(vote) => vote.subject != *writer,
             _ => true,
-        };
-        (of_writer && object.kind() == kind && object.key() == key).then_some((object, lineage))
+        }
     }
 }
 

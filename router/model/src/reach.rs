@@ -20,19 +20,18 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 pub use self::ports::{
-    Places, Reserved, at_place, has_rivals, published, published_on, reserved, reserved_of,
+    Places, Reserved, has_rivals, published, published_at, published_on, reserved, reserved_of,
 };
 use crate::admissions::{Admission, admissions_of};
 use crate::claims;
 use crate::objects::{
-    Endpoint, EndpointKind, Guest, Liveness, Member, NetworkView, OpenPort, PublishConflict, Rule,
-    Selector, Service, ServicePort, host_ports,
+    Endpoint, Guest, Liveness, Member, NetworkView, OpenPort, Role, Selector, Service, ServicePort,
 };
 use crate::outside::Outside;
 pub use crate::traffic::Traffic;
 use crate::traffic::has;
 use crate::view::View;
-use crate::{EndpointId, NetworkName, NodeId, Proto, ServiceName};
+use crate::{EndpointId, NetworkName, NodeId, ServiceName};
 
 /// Why traffic is permitted. The codes in JSON never change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,21 +141,23 @@ pub fn reach_with(
     traffic: Traffic,
 ) -> Reach {
     // The machines of a LAN use its route only for the cluster's addresses.
-    let lan = view
-        .overlay_ip(to)
-        .filter(|_| view.overlay_ip(from).is_none())
-        .and_then(|_| view.lan_at(from));
-    let from = lan.map_or_else(|| Party::of(view, from), |lan| Ok(Party::Endpoint(lan)))?;
+    let is_entering = view.overlay_ip(to).is_some() && view.overlay_ip(from).is_none();
+    let from = if is_entering && let Some(lan) = view.lan_at(from) {
+        Party::Endpoint(lan)
+    } else {
+        Party::of(view, from)?
+    };
     let destination = translate(view, &from, to, traffic)?;
+
     if let Some(why) = external_limit(&from, &destination) {
         return Err(Closed::External {
             why: why.to_owned(),
         });
     }
     if let Party::Endpoint(from) = from
-        && from.kind == EndpointKind::Container
+        && from.is_workload()
         && let Some(network) = view.closed_network(from.ip)
-        && !may_leave(view, outside, from, (to, traffic), &destination)
+        && !may_leave(view, outside, from, to, traffic, &destination)
     {
         return Err(closed_by(network));
     }
@@ -168,22 +169,22 @@ fn external_limit(from: &Party<'_>, destination: &Destination<'_>) -> Option<&'s
     let Party::Endpoint(from) = from else {
         return None;
     };
-    match destination {
-        _ if from.is_outside() => {
+
+    match (from.role(), destination) {
+        (Role::Outside(_), _) => {
             Some("an outside target only answers; to let its machines connect: weft attach --lan")
         }
-        Destination::Endpoint(to, _) if to.is_lan() => {
+        (_, Destination::Endpoint(to, _)) if to.is_lan() => {
             Some("a LAN gets only replies; to reach one of its machines: weft attach --outside")
         }
-        Destination::Endpoint(to, _) if to.kind == EndpointKind::Host && from.is_lan() => {
+        (Role::Lan(_), Destination::Endpoint(to, _)) if to.is_host() => {
             Some("a LAN reaches hosts only at their own addresses")
         }
-        Destination::Host(..) | Destination::Outside | Destination::Published(..)
-            if from.is_external() =>
-        {
-            Some("LANs and WireGuard devices reach only the cluster's addresses through weft")
-        }
-        _ => None,
+        (
+            Role::Lan(_) | Role::Device(_),
+            Destination::Host(..) | Destination::Outside | Destination::Published(..),
+        ) => Some("LANs and WireGuard devices reach only the cluster's addresses through weft"),
+        (Role::Host | Role::Container | Role::Lan(_) | Role::Device(_), _) => None,
     }
 }
 
@@ -236,6 +237,13 @@ fn is_claimed(view: &View, ip: Ipv4Addr) -> bool {
     view.plan.range.contains(&ip) && claims::holds(&claims::claimed(view), ip)
 }
 
+/// The host and its address at which a client uses a published port.
+#[derive(Clone, Copy)]
+struct Entrance<'a> {
+    host: &'a Member,
+    address: IpAddr,
+}
+
 /// Destination after the translation of virtual IPs and published ports.
 enum Destination<'a> {
     Endpoint(&'a Endpoint, Traffic),
@@ -243,7 +251,7 @@ enum Destination<'a> {
     Service(&'a Service, Traffic),
     /// A service through a published port at this address of a host. The traffic has the port of
     /// the virtual IP.
-    Published(&'a Service, (&'a Member, IpAddr), Traffic),
+    Published(&'a Service, Entrance<'a>, Traffic),
     /// A host by its underlay address.
     Host(NodeId, Traffic),
     Dns,
@@ -268,10 +276,10 @@ fn translate<'a>(
         Place::Inside(ip) => {
             let to = endpoint(view, ip);
             let may_fail_over = to.as_ref().ok().is_none_or(|to| to.is_outside());
-            let other = may_fail_over
-                .then(|| view.failovers().remove(&ip))
-                .flatten();
-            Ok(Destination::Endpoint(other.map_or(to, Ok)?, traffic))
+            if may_fail_over && let Some(replacement) = view.failovers().remove(&ip) {
+                return Ok(Destination::Endpoint(replacement, traffic));
+            }
+            Ok(Destination::Endpoint(to?, traffic))
         }
         Place::Unused => Err(Closed::Nobody { address: to }),
         Place::Outside => outside(view, from, to, traffic),
@@ -280,8 +288,8 @@ fn translate<'a>(
 
 fn endpoint(view: &View, ip: Ipv4Addr) -> Result<&Endpoint, Closed> {
     view.endpoint_at(ip).ok_or_else(|| {
-        let is_owner = |member: &&Member| member.prefixes.iter().any(|net| net.contains(&ip));
-        match view.members.iter().find(is_owner) {
+        let mut members = view.members.iter();
+        match members.find(|member| member.prefixes.iter().any(|net| net.contains(&ip))) {
             Some(owner) if owner.liveness == Liveness::Down => Closed::NodeDown { node: owner.id },
             _ => Closed::Nobody { address: ip.into() },
         }
@@ -291,34 +299,45 @@ fn endpoint(view: &View, ip: Ipv4Addr) -> Result<&Endpoint, Closed> {
 /// Selects the service at a virtual IP. After a split two services may share one. Then the first
 /// one by name with a backend gets each port.
 fn behind_vip(view: &View, vip: Ipv4Addr, traffic: Traffic) -> Result<&Service, Closed> {
-    let services = || view.balanced().filter(|service| service.vip == vip);
-    let serves = |service: &&Service| {
-        let is_it = |port: &ServicePort| match traffic {
-            Traffic::Port(proto, number) => port.span().has(proto, number),
-            Traffic::Echo => false,
-        };
-        service.spec.ports.iter().any(is_it)
+    let at_vip: Vec<&Service> = view
+        .balanced()
+        .filter(|service| service.vip == vip)
+        .collect();
+    let Some(first) = at_vip.first() else {
+        return Err(Closed::Nobody {
+            address: vip.into(),
+        });
     };
-    let name = |service: &Service| service.spec.name.clone();
-    let answers = |service: &&Service| !view.backends(service).is_empty();
-    match services().filter(serves).find(answers) {
-        Some(service) => Ok(service),
-        None => Err(match (services().find(serves), services().next()) {
-            (Some(service), _) => match view.internal_backends(service, |_| true).first() {
-                Some(backend) => Closed::Internal {
-                    network: backend.network.clone(),
-                },
-                None => Closed::NoBackend {
-                    service: name(service),
-                },
-            },
-            (None, Some(service)) => Closed::NoSuchPort {
-                service: name(service),
-            },
-            (None, None) => Closed::Nobody {
-                address: vip.into(),
-            },
-        }),
+
+    let mut with_port = at_vip
+        .iter()
+        .copied()
+        .filter(|service| has_port(service, traffic))
+        .peekable();
+    let Some(&preferred) = with_port.peek() else {
+        return Err(Closed::NoSuchPort {
+            service: first.spec.name.clone(),
+        });
+    };
+    if let Some(service) = with_port.find(|service| !view.backends(service).is_empty()) {
+        return Ok(service);
+    }
+
+    Err(match view.internal_backends(preferred, |_| true).first() {
+        Some(backend) => Closed::Internal {
+            network: backend.network.clone(),
+        },
+        None => Closed::NoBackend {
+            service: preferred.spec.name.clone(),
+        },
+    })
+}
+
+fn has_port(service: &Service, traffic: Traffic) -> bool {
+    let mut ports = service.spec.ports.iter().map(ServicePort::span);
+    match traffic {
+        Traffic::Port(proto, number) => ports.any(|span| span.has(proto, number)),
+        Traffic::Echo => false,
     }
 }
 
@@ -333,18 +352,21 @@ fn outside<'a>(
     if is_never_routed(to) {
         return Err(Closed::NeverRouted);
     }
+
     let here = from.node();
-    let is_here = |member: &&&Member| Some(member.id) == here;
-    let hosts: Vec<&Member> = {
-        let members = view.members.iter();
-        members.filter(|m| m.host_addrs.contains(&to)).collect()
-    };
-    let owner = hosts.iter().find(is_here).or(hosts.first()).copied();
+    let owners = view.members.iter().filter(|m| m.host_addrs.contains(&to));
+    let owner = owners.min_by_key(|member| Some(member.id) != here);
     let Some(host) = owner.or_else(|| view.member(view.advertised.get(&to)?)) else {
         return Ok(Destination::Outside);
     };
-    match behind_host(view, (host, to), traffic) {
-        Some((service, port)) => through_host(view, service, port, (host, to), traffic),
+
+    match behind_host(view, host, to, traffic) {
+        Some((service, at_vip)) => {
+            check_entrance(view, host, service, traffic)?;
+            let service = behind_vip(view, service.vip, at_vip)?;
+            let entrance = Entrance { host, address: to };
+            Ok(Destination::Published(service, entrance, at_vip))
+        }
         None if owner.is_none() || here.is_some_and(|here| here != host.id) => {
             Ok(Destination::Outside)
         }
@@ -352,47 +374,49 @@ fn outside<'a>(
     }
 }
 
-/// The service at this port of a host, and the port of its virtual IP.
+/// Returns the service at this port of a host, and the traffic with the port of its virtual IP.
 pub(crate) fn behind_host<'a>(
     view: &'a View,
-    (host, to): (&Member, IpAddr),
+    host: &Member,
+    to: IpAddr,
     traffic: Traffic,
-) -> Option<(&'a Service, (Proto, u16))> {
+) -> Option<(&'a Service, Traffic)> {
     let Traffic::Port(proto, port) = traffic else {
         return None;
     };
-    let places = published_on(view, &host.id);
-    let (service, forwarded) = at_place(&places, to, (proto, port)).copied()?;
+
+    let ports = published_on(view, &host.id);
+    let (service, forwarded) = published_at(&ports, to, proto, port).copied()?;
     let inside = match forwarded.count {
         1 => forwarded.port,
         _ => port,
     };
-    Some((service, (proto, inside)))
+    Some((service, Traffic::Port(proto, inside)))
 }
 
-fn through_host<'a>(
-    view: &'a View,
+/// Checks that the host can serve this published port.
+fn check_entrance(
+    view: &View,
+    host: &Member,
     service: &Service,
-    (proto, port): (Proto, u16),
-    (host, to): (&'a Member, IpAddr),
     traffic: Traffic,
-) -> Result<Destination<'a>, Closed> {
+) -> Result<(), Closed> {
     if host.liveness == Liveness::Down {
         return Err(Closed::NodeDown { node: host.id });
     }
-    let is_taken = |conflict: &&PublishConflict| {
+
+    let conflict = view.conflicts.iter().find(|conflict| {
         conflict.node == host.id && Traffic::Port(conflict.proto, conflict.port) == traffic
-    };
-    if let Some(conflict) = view.conflicts.iter().find(is_taken) {
+    });
+    if let Some(conflict) = conflict {
         return Err(Closed::PortTaken {
             service: service.spec.name.clone(),
             node: host.id,
             owner: conflict.owner.clone(),
         });
     }
-    let traffic = Traffic::Port(proto, port);
-    let service = behind_vip(view, service.vip, traffic)?;
-    Ok(Destination::Published(service, (host, to), traffic))
+
+    Ok(())
 }
 
 /// Linux forwards link-local IPv4 packets, such as those to a cloud's metadata service.
@@ -422,10 +446,15 @@ fn permit(view: &View, from: &Party<'_>, destination: Destination<'_>) -> Reach 
         (Party::Endpoint(from), Destination::Host(node, traffic)) => {
             to_host(view, from, node, traffic)
         }
-        (Party::Endpoint(from), Destination::Endpoint(to, traffic)) => match to.kind {
-            EndpointKind::Host => to_host(view, from, to.node, traffic),
-            EndpointKind::Container if from.ip == to.ip => Ok(Open::Itself),
-            EndpointKind::Container => to_container(view, from, to, traffic),
+        (Party::Endpoint(from), Destination::Endpoint(to, traffic)) => match to.role() {
+            Role::Host => to_host(view, from, to.node, traffic),
+            Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+                if from.ip == to.ip {
+                    Ok(Open::Itself)
+                } else {
+                    to_container(view, from, to, traffic)
+                }
+            }
         },
     }
 }
@@ -436,18 +465,18 @@ fn may_leave(
     view: &View,
     outside: &Outside,
     from: &Endpoint,
-    (to, traffic): (IpAddr, Traffic),
+    to: IpAddr,
+    traffic: Traffic,
     destination: &Destination<'_>,
 ) -> bool {
     match destination {
-        Destination::Endpoint(to, _) if to.kind == EndpointKind::Host && to.node != from.node => {
+        Destination::Endpoint(to, _) if to.is_host() && to.node != from.node => {
             let name = view.member(&to.node).map(|host| &host.name);
-            let allows = |rule: &Rule| {
+            view.rules.iter().any(|rule| {
                 matches!(&rule.to.at, Selector::Host(host) if Some(host) == name)
                     && has(rule.to.ports, traffic)
                     && view.selects(&rule.from, from)
-            };
-            view.rules.iter().any(allows)
+            })
         }
         Destination::Host(..) | Destination::Outside => {
             outside.rule_for(view, from, to, traffic).is_some()
@@ -463,10 +492,12 @@ fn to_published(
     view: &View,
     from: &Party<'_>,
     service: &Service,
-    (host, to): (&Member, IpAddr),
+    entrance: Entrance<'_>,
     traffic: Traffic,
 ) -> Reach {
+    let Entrance { host, address: to } = entrance;
     let mut backends: Vec<EndpointId> = view.backends(service).iter().map(|e| e.id).collect();
+
     let is_listed = match from {
         Party::Outside(ip) => service.is_published_for(*ip),
         Party::Endpoint(from) if from.node == host.id && host.host_addrs.contains(&to) => {
@@ -478,10 +509,11 @@ fn to_published(
         }
         Party::Endpoint(from) => {
             let all = published_backends(view, service).into_iter();
-            let mut refusals = all.filter_map(|to| refusal(view, from, (service, to), traffic));
+            let mut refusals = all.filter_map(|to| refusal(view, from, service, to, traffic));
             if let Some(closed) = refusals.next() {
                 return Err(closed);
             }
+
             let own = view.member(&from.node).into_iter();
             let advertised = view
                 .advertised
@@ -494,15 +526,16 @@ fn to_published(
                 || sources.any(|ip| ip.is_ipv4() == to.is_ipv4() && service.is_published_for(*ip))
         }
     };
+
     let service = service.spec.name.clone();
-    match is_listed {
-        true => Ok(Open::Published {
-            service,
-            node: host.id,
-            backends,
-        }),
-        false => Err(Closed::SourceNotListed { service }),
+    if !is_listed {
+        return Err(Closed::SourceNotListed { service });
     }
+    Ok(Open::Published {
+        service,
+        node: host.id,
+        backends,
+    })
 }
 
 /// All containers that a published port of the service may be forwarded to, whatever their health.
@@ -517,16 +550,19 @@ pub fn published_backends<'a>(view: &'a View, service: &Service) -> Vec<&'a Endp
 fn refusal(
     view: &View,
     from: &Endpoint,
-    (service, to): (&Service, &Endpoint),
+    service: &Service,
+    to: &Endpoint,
     traffic: Traffic,
 ) -> Option<Closed> {
+    if view.closed_network(from.ip).is_none() && view.closed_network(to.ip).is_none() {
+        return None;
+    }
+
     let inside = match traffic {
         Traffic::Port(proto, port) => Traffic::Port(proto, service.spec.target(proto, port)),
         Traffic::Echo => traffic,
     };
-    let is_closed = |endpoint: &Endpoint| view.closed_network(endpoint.ip).is_some();
-    let refusal = to_container(view, from, to, inside).err();
-    refusal.filter(|_| is_closed(from) || is_closed(to))
+    to_container(view, from, to, inside).err()
 }
 
 pub(crate) fn closed_by(network: &NetworkView) -> Closed {
@@ -541,15 +577,16 @@ pub(crate) fn closed_by(network: &NetworkView) -> Closed {
 /// Selects the backends that the client may reach. The load balancer may select another one, whose
 /// host then refuses the connection.
 fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic) -> Reach {
-    let mut first = None;
+    let mut first_refusal = None;
     let mut backends = Vec::new();
     for to in view.backends(service) {
-        match refusal(view, from, (service, to), traffic) {
-            Some(closed) => first = first.or(Some(closed)),
+        match refusal(view, from, service, to, traffic) {
+            Some(closed) => first_refusal = first_refusal.or(Some(closed)),
             None => backends.push(to.id),
         }
     }
-    match first {
+
+    match first_refusal {
         Some(closed) if backends.is_empty() => Err(closed),
         _ => Ok(Open::Service {
             service: service.spec.name.clone(),
@@ -562,16 +599,19 @@ fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic)
 /// them.
 fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reach {
     match traffic {
-        _ if from.kind == EndpointKind::Host && from.node == node => Ok(Open::Itself),
+        _ if from.is_host() && from.node == node => Ok(Open::Itself),
         Traffic::Echo => Ok(Open::Host { node }),
         Traffic::Port(proto, port) => {
-            let guest = match from.kind {
-                EndpointKind::Container => Guest::Containers,
-                EndpointKind::Host => Guest::Hosts,
+            let guest = match from.role() {
+                Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+                    Guest::Containers
+                }
+                Role::Host => Guest::Hosts,
             };
             let port = OpenPort { guest, proto, port };
-            let opens = |e: &Endpoint| e.node == node && host_ports(e).contains(&port);
-            if view.endpoints.iter().any(opens) {
+
+            let mut on_node = view.endpoints.iter().filter(|e| e.node == node);
+            if on_node.any(|e| e.host_settings().open_ports.contains(&port)) {
                 Ok(Open::HostPort { node })
             } else {
                 Err(Closed::Host { node })
@@ -584,16 +624,13 @@ fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reac
 /// through a service.
 pub(crate) fn to_container(view: &View, from: &Endpoint, to: &Endpoint, traffic: Traffic) -> Reach {
     let endpoint = to.id;
-    if from.kind == EndpointKind::Host {
+    if from.is_host() {
         return Ok(Open::FromHost { endpoint });
     }
+
     let networks = networks_apart(view);
-    let network = |ip: Ipv4Addr| {
-        let mut networks = networks.iter();
-        let found = networks.find(|(_, nets)| nets.iter().any(|net| net.contains(&ip)));
-        found.map(|(network, _)| *network)
-    };
-    let (from_network, to_network) = (network(from.ip), network(to.ip));
+    let from_network = network_at(&networks, from.ip);
+    let to_network = network_at(&networks, to.ip);
     if let (Some(one), Some(other)) = (from_network, to_network)
         && one.name == other.name
         && !one.enforces()
@@ -601,9 +638,11 @@ pub(crate) fn to_container(view: &View, from: &Endpoint, to: &Endpoint, traffic:
         let network = one.name.clone();
         return Ok(Open::SameNetwork { network, endpoint });
     }
+
     if let Some(Admission { rule, .. }) = admitted(view, from, to, traffic) {
         return Ok(Open::Rule { rule, endpoint });
     }
+
     let mut ends = [to.ip, from.ip].into_iter();
     Err(match ends.find_map(|ip| view.closed_network(ip)) {
         Some(network) => closed_by(network),
@@ -613,6 +652,16 @@ pub(crate) fn to_container(view: &View, from: &Endpoint, to: &Endpoint, traffic:
             endpoint,
         },
     })
+}
+
+fn network_at<'a>(
+    networks: &[(&'a NetworkView, Vec<Ipv4Net>)],
+    ip: Ipv4Addr,
+) -> Option<&'a NetworkView> {
+    let (network, _) = networks
+        .iter()
+        .find(|(_, blocks)| blocks.iter().any(|block| block.contains(&ip)))?;
+    Some(network)
 }
 
 /// Returns a rule that allows the traffic between two containers.
@@ -633,8 +682,15 @@ pub fn networks_apart(view: &View) -> Vec<(&NetworkView, Vec<Ipv4Net>)> {
     let mut seen: Vec<Ipv4Net> = Vec::new();
     let mut networks = Vec::new();
     for network in &view.networks {
-        let apart = |net: &Ipv4Net| !seen.iter().any(|n| n.contains(net) || net.contains(n));
-        let mut blocks: Vec<Ipv4Net> = network.blocks().filter(apart).collect();
+        let mut blocks: Vec<Ipv4Net> = network
+            .blocks()
+            .filter(|block| {
+                !seen
+                    .iter()
+                    .any(|net| net.contains(block) || block.contains(net))
+            })
+            .collect();
+
         // Of a network's own blocks the wider ones cover the narrower ones.
         blocks.sort_by_key(Ipv4Net::prefix_len);
         let mut widest: Vec<Ipv4Net> = Vec::new();
@@ -643,6 +699,7 @@ pub fn networks_apart(view: &View) -> Vec<(&NetworkView, Vec<Ipv4Net>)> {
                 widest.push(block);
             }
         }
+
         seen.extend(&widest);
         networks.push((network, widest));
     }

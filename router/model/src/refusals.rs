@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use crate::host::Tracked;
-use crate::objects::EndpointKind;
 use crate::outside::Outside;
 use crate::reach::{Closed, Traffic, reach_with, to_container};
 use crate::view::View;
@@ -26,7 +25,7 @@ impl<'a> Refusals<'a> {
         let view = self.view;
         let container = |ip: IpAddr| {
             let endpoint = view.endpoint_at(view.overlay_ip(ip)?);
-            endpoint.filter(|e| e.kind == EndpointKind::Container)
+            endpoint.filter(|e| e.is_workload())
         };
         // The host filters each packet of a LAN to the virtual IP of a published service.
         let is_published = || {

@@ -6,41 +6,77 @@ use ipnet::IpNet;
 
 use crate::NodeName;
 use crate::objects::{
-    BoundName, Domain, Endpoint, EndpointKind, Guest, MAX_LABEL_PART, OpenPort, Rule, Selector,
-    Servers, Span, default_network, host_ports,
+    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, Role, Rule, Selector, Servers,
+    Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
 use crate::view::View;
 
+/// A condition of a rule that can never match.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{condition} {flaw}")]
+pub struct Objection {
+    condition: Selector,
+    flaw: Flaw,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+enum Flaw {
+    #[error("is no label: conditions are KEY=VALUE, and can't be negated")]
+    Operator,
+    #[error("is longer than a label can be: {MAX_LABEL_PART} bytes before and after the =")]
+    LongLabel,
+    #[error("is no host of the cluster; see: weft node ls")]
+    UnknownHost,
+    #[error("is in the cluster; select its containers by name or label, because addresses change")]
+    InCluster,
+    #[error("is never routed; for multicast, allow the containers that receive it")]
+    NeverRouted,
+    #[error("is no valid address; use one such as 198.51.100.7, or a range")]
+    InvalidAddress,
+    #[error("is a DNS name of a host, which rules don't use; write: @host/{host}")]
+    HostDnsName { host: String },
+    #[error("is a DNS name of containers, which rules don't use; write: {selector}")]
+    ContainerDnsName { selector: String },
+}
+
 /// Returns why the rule can never match, with the form that would.
-pub fn objection(view: &View, rule: &Rule) -> Option<String> {
+pub fn objection(view: &View, rule: &Rule) -> Option<Objection> {
     let ends = [&rule.from, &rule.to.at].into_iter();
-    ends.flat_map(Selector::conditions).find_map(|condition| {
-        let why = flaw(view, condition)?;
+    for condition in ends.flat_map(Selector::conditions) {
+        let Some(flaw) = flaw(view, condition) else {
+            continue;
+        };
+
         // Containers and added names may have such a name or label after all.
         let is_unused =
             view.containers_of(condition).is_empty() && named_addresses(view, condition).is_empty();
-        (is_unused || matches!(condition, Selector::Outside(_)))
-            .then(|| format!("{condition} {why}"))
-    })
+        if is_unused || matches!(condition, Selector::Outside(_)) {
+            return Some(Objection {
+                condition: condition.clone(),
+                flaw,
+            });
+        }
+    }
+    None
 }
 
-fn flaw(view: &View, condition: &Selector) -> Option<String> {
+fn flaw(view: &View, condition: &Selector) -> Option<Flaw> {
     match condition {
         Selector::Name(name) => flaw_of_name(view, name),
         Selector::Domain(name) => flaw_of_name(view, &name.in_cluster()?),
         Selector::Label(key, value)
             if key.ends_with(['!', '<', '>']) || value.starts_with(['=', '~']) =>
         {
-            Some("is no label: conditions are KEY=VALUE, and can't be negated".to_owned())
+            Some(Flaw::Operator)
         }
-        Selector::Label(key, value) if key.len().max(value.len()) > MAX_LABEL_PART => Some(
-            format!("is longer than a label can be: {MAX_LABEL_PART} bytes before and after the ="),
-        ),
-        Selector::Outside(net) => flaw_of_range(view, net).map(str::to_owned),
+        Selector::Label(key, value) if key.len().max(value.len()) > MAX_LABEL_PART => {
+            Some(Flaw::LongLabel)
+        }
+        Selector::Outside(net) => flaw_of_range(view, net),
         Selector::Host(name) if !view.members.iter().any(|m| m.name == *name) => {
-            Some("is no host of the cluster; see: weft node ls".to_owned())
+            Some(Flaw::UnknownHost)
         }
         _ => None,
     }
@@ -53,86 +89,98 @@ pub fn is_in_cluster(view: &View, net: &IpNet) -> bool {
     ranges.iter().any(|range| range.contains(net))
 }
 
-fn flaw_of_range(view: &View, net: &IpNet) -> Option<&'static str> {
+fn flaw_of_range(view: &View, net: &IpNet) -> Option<Flaw> {
     if is_in_cluster(view, net) {
-        return Some(
-            "is in the cluster; select its containers by name or label, because addresses change",
-        );
+        return Some(Flaw::InCluster);
     }
     let is_unrouted = net.prefix_len() > 0
         && [net.addr(), net.broadcast()]
             .into_iter()
             .all(is_never_routed);
-    is_unrouted.then_some("is never routed; for multicast, allow the containers that receive it")
+    is_unrouted.then_some(Flaw::NeverRouted)
 }
 
-fn flaw_of_name(view: &View, name: &BoundName) -> Option<String> {
+fn flaw_of_name(view: &View, name: &BoundName) -> Option<Flaw> {
     let (first, last) = name.as_str().rsplit_once('.')?;
     if last.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Some("is no valid address; use one such as 198.51.100.7, or a range".to_owned());
+        return Some(Flaw::InvalidAddress);
     }
-    let containers = |name: &str| {
-        let name = name.parse().map(Selector::Name);
-        name.map_or_else(|_| Vec::new(), |name| view.containers_of(&name))
-    };
-    let exists = |name: &str| view.service(name).is_some() || !containers(name).is_empty();
-    let (what, form) = match (first, last) {
-        _ if first.contains('.') => return None,
-        (host, "node") => ("a host", format!("@host/{host}")),
-        ("all" | "tasks" | "nearest", name) if exists(name) => ("containers", name.to_owned()),
-        (name, "default" | "weft") => (
-            "containers",
-            format!("{name},network={}", default_network()),
-        ),
+    if first.contains('.') {
+        return None;
+    }
+
+    let selector = match (first, last) {
+        (host, "node") => {
+            return Some(Flaw::HostDnsName {
+                host: host.to_owned(),
+            });
+        }
+        ("all" | "tasks" | "nearest", name)
+            if view.service(name).is_some() || !containers_named(view, name).is_empty() =>
+        {
+            name.to_owned()
+        }
+        (name, "default" | "weft") => format!("{name},network={}", default_network()),
         (name, network)
-            if containers(name)
+            if containers_named(view, name)
                 .iter()
                 .any(|e| e.network.as_str() == network) =>
         {
-            ("containers", format!("{name},network={network}"))
+            format!("{name},network={network}")
         }
         _ => return None,
     };
-    Some(format!(
-        "is a DNS name of {what}, which rules don't use; write: {form}"
-    ))
+    Some(Flaw::ContainerDnsName { selector })
+}
+
+fn containers_named<'a>(view: &'a View, name: &str) -> Vec<&'a Endpoint> {
+    match name.parse() {
+        Ok(name) => view.containers_of(&Selector::Name(name)),
+        Err(_) => Vec::new(),
+    }
 }
 
 /// Returns what the rule still lacks to take effect.
 pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
-    let unselected = |at: &Selector| {
-        let is_empty = view.containers_of(at).is_empty();
-        is_empty.then(|| match likely_mistake(view, at) {
-            Some(mistake) => format!("{at} selects no container yet; {mistake}"),
-            None => format!("{at} selects no container yet"),
-        })
-    };
+    let from = &rule.from;
     let at = &rule.to.at;
-    let of_servers = match (at, at.domain()) {
+
+    let mut notes = Vec::new();
+    notes.extend(note_if_empty(view, from));
+    notes.extend(match (at, at.domain()) {
         (Selector::Host(name), _) => closed_port(view, name, rule.to.ports),
         (Selector::Outside(_) | Selector::Internet, _) => None,
         _ if !named_addresses(view, at).is_empty() => None,
-        (_, Some(name)) => unselected(at).and_then(|_| ambiguity(view, &name)),
-        (_, None) => unselected(at),
-    };
-    let selects_only = |at, is_so: fn(&Endpoint) -> bool| {
-        view.containers_of(at).into_iter().map(is_so).min() == Some(true)
-    };
-    let of_target = selects_only(&rule.from, Endpoint::is_outside).then(|| {
-        format!(
-            "{} is an outside target, which begins no connections",
-            rule.from
-        )
+        (_, Some(name)) if view.containers_of(at).is_empty() => ambiguity(view, &name),
+        _ => note_if_empty(view, at),
     });
-    let of_lan = selects_only(at, Endpoint::is_lan).then(|| {
-        format!("{at} is a LAN, which accepts no connections; see: weft attach --outside")
-    });
-    unselected(&rule.from)
-        .into_iter()
-        .chain(of_servers)
-        .chain(of_target)
-        .chain(of_lan)
-        .collect()
+
+    if selects_only(view, from, Endpoint::is_outside) {
+        notes.push(format!(
+            "{from} is an outside target, which begins no connections"
+        ));
+    }
+    if selects_only(view, at, Endpoint::is_lan) {
+        notes.push(format!(
+            "{at} is a LAN, which accepts no connections; see: weft attach --outside"
+        ));
+    }
+    notes
+}
+
+fn selects_only(view: &View, selector: &Selector, has_role: fn(&Endpoint) -> bool) -> bool {
+    let selected = view.containers_of(selector);
+    !selected.is_empty() && selected.into_iter().all(has_role)
+}
+
+fn note_if_empty(view: &View, selector: &Selector) -> Option<String> {
+    if !view.containers_of(selector).is_empty() {
+        return None;
+    }
+    Some(match likely_mistake(view, selector) {
+        Some(mistake) => format!("{selector} selects no container yet; {mistake}"),
+        None => format!("{selector} selects no container yet"),
+    })
 }
 
 /// Returns the probable reason why a selector selects nothing.
@@ -171,6 +219,7 @@ fn likely_mistake(view: &View, selector: &Selector) -> Option<String> {
                 .map(|(key, value)| format!("{key}={value}")),
         );
     }
+
     if known.contains(&text) {
         return None;
     }
@@ -184,25 +233,31 @@ fn likely_mistake(view: &View, selector: &Selector) -> Option<String> {
 
 fn ambiguity(view: &View, name: &Domain) -> Option<String> {
     let (first, network) = name.as_str().split_once('.')?;
-    view.network(network).filter(|_| !name.is_wildcard())?;
+    if name.is_wildcard() || view.network(network).is_none() {
+        return None;
+    }
     Some(format!(
-        "{name} means a name outside of the cluster; for containers, write: {first},network={network}"
+        "{name} means a name outside of the cluster; for containers, write: \
+         {first},network={network}"
     ))
 }
 
 fn closed_port(view: &View, name: &NodeName, ports: Option<Span>) -> Option<String> {
-    let (open, ports) = (host_ports(view.hosts_named(name).next()?), ports?);
-    let (guest, proto) = (Guest::Containers, ports.proto);
+    let open = &view.hosts_named(name).next()?.host_settings().open_ports;
+    let ports = ports?;
+    let proto = ports.proto;
+
     let mut numbers = ports.first..=ports.last;
     let port = numbers.find(|port| {
         !open.contains(&OpenPort {
-            guest,
+            guest: Guest::Containers,
             proto,
             port: *port,
         })
     })?;
     Some(format!(
-        "{name} does not open port {port}/{proto} to containers yet; add it there to: weft up --allow-host"
+        "{name} does not open port {port}/{proto} to containers yet; add it there to: weft up \
+         --allow-host"
     ))
 }
 
@@ -222,38 +277,46 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
 /// Returns the destination of a rule for traffic to this address. `None` for unused addresses of
 /// the cluster.
 pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> {
-    let port = match traffic {
-        Traffic::Port(proto, port) => Some((proto, port)),
+    if let Some((service, at_vip)) = service_at(view, to, traffic) {
+        let ports = match at_vip {
+            Traffic::Port(proto, port) => {
+                Some(Span::new(proto, service.spec.target(proto, port), 1))
+            }
+            Traffic::Echo => None,
+        };
+        let at = Selector::Name(service.spec.name.clone().into());
+        return Some(Servers { at, ports });
+    }
+
+    let at = match view.overlay_ip(to) {
+        None => Selector::Outside(to.into()),
+        Some(ip) => {
+            let endpoint = view.endpoint_at(ip)?;
+            match endpoint.role() {
+                Role::Host => Selector::Host(view.member(&endpoint.node)?.name.clone()),
+                Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+                    selector_of(view, endpoint)
+                }
+            }
+        }
+    };
+    let ports = match traffic {
+        Traffic::Port(proto, port) => Some(Span::new(proto, port, 1)),
         Traffic::Echo => None,
     };
-    let servers = |at, port: Option<_>| Servers {
-        at,
-        ports: port.map(|(proto, port)| Span::new(proto, port, 1)),
-    };
+    Some(Servers { at, ports })
+}
+
+/// Returns the service at a virtual IP or a published port, and the traffic with the port of its
+/// virtual IP.
+fn service_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<(&Service, Traffic)> {
     let ip = view.overlay_ip(to);
-    let of_vip = view.services.iter().find(|service| Some(service.vip) == ip);
-    let of_vip = of_vip.map(|service| (&**service, port));
-    let published = || {
-        let host = view.member(view.member_addresses().get(&to)?)?;
-        behind_host(view, (host, to), traffic).map(|(service, port)| (service, Some(port)))
-    };
-    if let Some((service, port)) = of_vip.or_else(published) {
-        let target = port.map(|(proto, port)| (proto, service.spec.target(proto, port)));
-        return Some(servers(
-            Selector::Name(service.spec.name.clone().into()),
-            target,
-        ));
+    if let Some(service) = view.services.iter().find(|service| Some(service.vip) == ip) {
+        return Some((service, traffic));
     }
-    let at = match ip.map(|ip| view.endpoint_at(ip)) {
-        None => Selector::Outside(to.into()),
-        Some(endpoint) => match endpoint? {
-            host if host.kind == EndpointKind::Host => {
-                Selector::Host(view.member(&host.node)?.name.clone())
-            }
-            container => selector_of(view, container),
-        },
-    };
-    Some(servers(at, port))
+
+    let host = view.member(view.member_addresses().get(&to)?)?;
+    behind_host(view, host, to, traffic)
 }
 
 /// Returns a rule that allows the container this traffic. `name`: the name by which it found an
@@ -261,7 +324,8 @@ pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> 
 pub fn allowing(
     view: &View,
     from: &Endpoint,
-    (to, name): (IpAddr, Option<&Domain>),
+    to: IpAddr,
+    name: Option<&Domain>,
     traffic: Traffic,
 ) -> Option<Rule> {
     let mut servers = servers_at(view, to, traffic)?;

@@ -21,9 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::carrier::Why;
 use crate::carrier::{Carrier, VxlanPeer, VxlanView};
 use crate::objects::{Abilities, Kind};
-use crate::objects::{
-    Endpoint, EndpointKind, ManualName, Member, NetworkView, PublishConflict, Rule, Service,
-};
+use crate::objects::{Endpoint, ManualName, Member, NetworkView, PublishConflict, Rule, Service};
 use crate::path::{Path, PathInfo};
 use crate::sorted_diff::{Change, differing};
 use crate::waits::{Usage, Wait};
@@ -200,7 +198,7 @@ impl View {
 
     /// Whether the services equal those of the previous view. Services that are the same in memory
     /// are not compared.
-    pub fn balances_as(&self, before: &Self) -> bool {
+    pub fn has_same_services(&self, before: &Self) -> bool {
         self.services == before.services && self.container_ports == before.container_ports
     }
 
@@ -256,12 +254,14 @@ impl View {
         networks.find(|network| network.name.as_str() == name)
     }
 
+    /// Endpoints on this host, including the host's own.
+    pub fn own_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        self.endpoints.iter().filter(|e| e.node == self.me)
+    }
+
     /// Addresses of the Kubernetes pods on this host.
     pub fn own_pods(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.endpoints
-            .iter()
-            .filter(|e| e.node == self.me && e.is_pod())
-            .map(|e| e.ip)
+        self.own_endpoints().filter(|e| e.is_pod()).map(|e| e.ip)
     }
 
     /// This node's own entry.
@@ -291,10 +291,7 @@ impl View {
 
     /// The endpoints of the hosts with this name.
     pub fn hosts_named<'a>(&'a self, name: &'a NodeName) -> impl Iterator<Item = &'a Endpoint> {
-        let hosts = self
-            .endpoints
-            .iter()
-            .filter(|e| e.kind == EndpointKind::Host);
+        let hosts = self.endpoints.iter().filter(|e| e.is_host());
         hosts.filter(move |host| self.member(&host.node).is_some_and(|m| m.name == *name))
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use nix::sys::signal::{SigSet, Signal};
 use weft_model::diagnostics::bench::{
-    Bench, BenchRequest, Direction, Latency, MAX_SECONDS, Measured, Progress, USUAL_SECONDS,
+    Bench, BenchRequest, DEFAULT_SECONDS, Direction, Latency, MAX_SECONDS, Measured, Progress,
 };
 
 use super::JsonFlag;
@@ -34,7 +34,7 @@ pub(crate) struct BenchArgs {
     /// Name or id of the other host, from `weft peers`
     peer: String,
     /// Duration for each carrier
-    #[arg(long, value_name = "N", default_value_t = USUAL_SECONDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SECONDS)))]
+    #[arg(long, value_name = "N", default_value_t = DEFAULT_SECONDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SECONDS)))]
     seconds: u32,
     /// Limit in Mbit/s, to spare other traffic
     #[arg(long = "most", value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..))]

@@ -19,8 +19,8 @@ use weft_fuzz::scene::Host;
 use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
 use weft_model::events::Event;
 use weft_model::objects::{
-    ALLOW_LABEL, Abilities, HEALTH_LABEL, Health, Kind, Object, PendingRemoval, Rule,
-    ServiceExtras, ServiceSpec, Sweep, TokenUse, TokenUses, host_ports, write_host_ports,
+    ALLOW_LABEL, Abilities, HEALTH_LABEL, Kind, Object, PendingRemoval, Rule, ServiceExtras,
+    ServiceSpec, Sweep, TokenUse, TokenUses, write_host_ports,
 };
 use weft_model::{NodeId, Now};
 
@@ -242,9 +242,9 @@ fn a_state_directory_as_a_whole() {
             assert!(services.eq(version.lines::<ServiceSpec>("services.jsonl")));
             let labels = view.endpoints.iter().flat_map(|endpoint| {
                 let health = endpoint.labels.get(HEALTH_LABEL);
-                assert_eq!(health, Health::of(endpoint).label(true).as_ref());
+                assert_eq!(health, endpoint.health().label(true).as_ref());
                 let ports = endpoint.labels.get(ALLOW_LABEL);
-                let again = ports.map(|_| write_host_ports(&host_ports(endpoint)));
+                let again = ports.map(|_| write_host_ports(&endpoint.host_settings().open_ports));
                 assert_eq!(ports, again.as_ref());
                 health.into_iter().chain(ports)
             });

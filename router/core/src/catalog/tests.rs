@@ -84,7 +84,7 @@ pub(crate) fn endpoint(of: u8, number: u8) -> Object {
         names: vec![label("web")],
         network: NetworkName::parse("default").unwrap(),
         ip: Ipv4Addr::new(10, 32, of, number),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     })
 }
 

@@ -10,10 +10,7 @@ use crate::carriers::Selected;
 use crate::roster::Rights;
 use crate::session::{SessionInfo, Trust};
 use weft_model::layout::IPV6_MIN_MTU;
-use weft_model::objects::{
-    Abilities, EXTERNAL_LABELS, Endpoint, Liveness, Member, PUBLISH_LABEL, SERVICE_LABEL,
-    services_of_containers,
-};
+use weft_model::objects::{Abilities, Endpoint, Liveness, Member, services_of_containers};
 use weft_model::path::Path;
 use weft_model::view::{Admitted, Away, Blocked, PeerView, Selection, View, drained_nodes};
 use weft_model::wire;
@@ -249,11 +246,7 @@ impl Cluster {
         endpoints.retain(|endpoint| !self.life.is_released(&endpoint.id));
         for endpoint in &mut endpoints {
             if !self.roster().rights_of(&endpoint.node).has(Rights::PUBLISH) {
-                endpoint.labels.remove(PUBLISH_LABEL);
-                endpoint.labels.remove(SERVICE_LABEL);
-                endpoint
-                    .labels
-                    .retain(|key, _| !EXTERNAL_LABELS.contains(&key.as_str()));
+                endpoint.deny_publishing();
             }
         }
         endpoints.retain(|endpoint| {

@@ -6,7 +6,7 @@ use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
 use weft_host::warning::{DaemonWarning, causes, to_warning};
 use weft_model::control::{Questions, Starting, Status, Warning};
-use weft_model::objects::{Abilities, EndpointKind, Member};
+use weft_model::objects::{Abilities, Member};
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
 use weft_model::{Label, Now};
@@ -26,7 +26,6 @@ pub(super) struct Seen {
 }
 
 pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
-    let mine = |kind| rows::own_endpoints(view, kind);
     let host_changes = seen.kernel.host_changes.clone();
     let mut causes = causes(view, &setup.warnings, seen.kernel.warnings(), seen.warnings);
     causes.extend(seen.others);
@@ -41,7 +40,7 @@ pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
         port: setup.port,
         tcp_port: setup.tcp_port,
         range: view.plan.range,
-        host_ip: mine(EndpointKind::Host).first().map(|e| e.ip),
+        host_ip: view.own_endpoints().find(|e| e.is_host()).map(|e| e.ip),
         dns: view.plan.dns4(),
         netns: setup.netns.clone(),
         nodes_alive: view
@@ -50,12 +49,8 @@ pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
             .filter(|m| m.liveness.is_known_alive())
             .count(),
         nodes: view.members.len(),
-        endpoints_local: mine(EndpointKind::Container).len(),
-        endpoints: view
-            .endpoints
-            .iter()
-            .filter(|e| e.kind == EndpointKind::Container)
-            .count(),
+        endpoints_local: view.own_endpoints().filter(|e| e.is_workload()).count(),
+        endpoints: view.endpoints.iter().filter(|e| e.is_workload()).count(),
         services: view.services.len(),
         cipher: setup.cipher.to_owned(),
         drops: rows::drops(&seen.drops),

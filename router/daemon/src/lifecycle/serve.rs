@@ -29,10 +29,7 @@ use weft_host::{docker, lost, multicast, name_server};
 use weft_inspect::events::{self, EventKind};
 use weft_inspect::flows::ipfix;
 use weft_kernel::{KernelEvent, Watch};
-use weft_model::objects::{
-    ALLOW_LABEL, DOCKER_API_LABEL, Endpoint, EndpointKind, Engine, Published, write_host_ports,
-};
-use weft_model::underlay::{HostName, NAMES_LABEL};
+use weft_model::objects::{Engine, HostSettings, Published};
 use weft_model::view::View;
 
 use super::state::HOST_STATE;
@@ -406,27 +403,20 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
     let Ok(view) = daemon.core.current_view() else {
         return;
     };
-    let own = |e: &&Endpoint| e.node == view.me && e.kind == EndpointKind::Host;
-    let Some(host) = view.endpoints.iter().find(own) else {
+    let Some(mut host) = view.own_endpoints().find(|e| e.is_host()).cloned() else {
         return;
     };
-    let mut labels = host.labels.clone();
-    for (label, value) in [
-        (ALLOW_LABEL, write_host_ports(&config.allow_host)),
-        (NAMES_LABEL, HostName::write_all(&config.names)),
-        (
-            DOCKER_API_LABEL,
-            if config.options.docker_api { "on" } else { "" }.to_owned(),
-        ),
-    ] {
-        if value.is_empty() {
-            labels.remove(label);
-        } else {
-            labels.insert(label.to_owned(), value);
-        }
-    }
-    let (id, names) = (host.id, host.names.clone());
-    let result = daemon.core.command(Command::Describe { id, names, labels });
+
+    host.set_host_settings(&HostSettings {
+        open_ports: config.allow_host.clone(),
+        names: config.names.clone(),
+        has_docker_api: config.options.docker_api,
+    });
+    let result = daemon.core.command(Command::Describe {
+        id: host.id,
+        names: host.names,
+        labels: host.labels.to_map(),
+    });
     if let Err(error) = result.await {
         warn!(%error, "can't tell the other hosts this host's open ports and DNS names");
     }
@@ -448,7 +438,7 @@ async fn watch_view(daemon: Arc<Daemon>) {
             let attacher = attacher.clone();
             tokio::spawn(async move { attacher.drop_orphans().await });
         }
-        let is_same = |before: &Arc<View>| view.balances_as(before);
+        let is_same = |before: &Arc<View>| view.has_same_services(before);
         if !published.as_ref().is_some_and(is_same) && publisher.update().await.is_ok() {
             published = Some(view.clone());
         }

@@ -10,8 +10,8 @@ use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    AttachRequest, ContainerPorts, Details, Endpoint, EndpointKind, Engine, Labels,
-    MAX_LABEL_BYTES, PUBLISH_LABEL, Target, default_network, label_bytes, write_container_ports,
+    AttachRequest, ContainerPorts, Details, Endpoint, EndpointLabels, Engine, MAX_LABEL_BYTES,
+    Target, default_network, label_bytes,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
@@ -22,7 +22,6 @@ use crate::core_thread::Clock;
 use crate::engine;
 use crate::error::ApiError;
 use crate::members::plain;
-use crate::rows::own_endpoints;
 use crate::warning::stack::StackWarning;
 use crate::warning::{DaemonWarning, Reported};
 
@@ -46,7 +45,7 @@ fn basic_details(endpoint: &Endpoint, namespace: Option<&Namespace>) -> Details 
             .map(ToString::to_string)
             .unwrap_or_default(),
         created: now / 1_000_000,
-        labels: own.labels,
+        labels: own.labels.to_map(),
         ..Details::default()
     }
 }
@@ -67,7 +66,7 @@ pub(super) fn take_details(
     let mut endpoint = Endpoint {
         names: request.names.clone(),
         network: request.network.clone().unwrap_or_else(default_network),
-        labels: std::mem::take(&mut request.labels),
+        labels: std::mem::take(&mut request.labels).into(),
         // Neither id nor address affects the record's size.
         ..Endpoint::new(EndpointId([0; 8]), view.me, view.plan.dns4())
     };
@@ -76,7 +75,7 @@ pub(super) fn take_details(
     }
     let details = basic_details(&endpoint, namespace);
     details.apply_to(&mut endpoint, &Selected::of(view).keys(&details.labels));
-    request.labels = endpoint.labels;
+    request.labels = endpoint.labels.to_map();
     Ok(details)
 }
 
@@ -91,7 +90,7 @@ fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
         addresses.retain(IpAddr::is_ipv4);
     }
     addresses.push(Ipv4Addr::LOCALHOST.into());
-    let bound = pod.published_ports().into_iter().flat_map(|ports| {
+    let bound = pod.published_ports().iter().flat_map(|&ports| {
         addresses.iter().map(move |ip| ContainerPorts {
             addr: ports.addr.or(Some(*ip)),
             ..ports
@@ -99,8 +98,7 @@ fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
     });
     let bound = Vec::from_iter(BTreeSet::from_iter(bound));
     if !bound.is_empty() {
-        pod.labels
-            .insert(PUBLISH_LABEL.to_owned(), write_container_ports(&bound));
+        pod.set_published_ports(&bound);
     }
 }
 
@@ -184,7 +182,7 @@ impl Attacher {
     ) -> Vec<DaemonWarning> {
         let (mut before, mut warnings) = (std::mem::take(applied), BTreeSet::new());
         let selected = Selected::of(view);
-        for endpoint in own_endpoints(view, EndpointKind::Container) {
+        for endpoint in view.own_endpoints().filter(|e| e.is_workload()) {
             let Some((details, is_of_docker)) = self.details_of(endpoint) else {
                 continue;
             };
@@ -247,7 +245,7 @@ impl Attacher {
 struct Applied {
     revision: u64,
     keys: BTreeSet<String>,
-    labels: Labels,
+    labels: EndpointLabels,
 }
 
 /// Runs for as long as the daemon lives.

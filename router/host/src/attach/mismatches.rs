@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use weft_model::EndpointId;
-use weft_model::objects::{Endpoint, EndpointKind};
+use weft_model::objects::{Endpoint, Role};
 use weft_model::view::View;
 
 use crate::containers::attachments::{Attachment, Attachments};
@@ -11,10 +11,15 @@ use crate::containers::attachments::{Attachment, Attachments};
 /// Endpoints of this host without an attachment, including those that are being attached.
 pub(super) fn orphans(view: &View, attachments: &Attachments) -> Vec<EndpointId> {
     let stored: BTreeSet<EndpointId> = attachments.ids().collect();
-    let mine =
-        |e: &&Endpoint| e.node == view.me && e.kind == EndpointKind::Container && !e.is_external();
-    let mine = view.endpoints.iter().filter(mine).map(|e| e.id);
-    mine.filter(|id| !stored.contains(id)).collect()
+    let attached = view.own_endpoints().filter(|e| match e.role() {
+        Role::Container => true,
+        // The record is their only state.
+        Role::Host | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => false,
+    });
+    attached
+        .map(|e| e.id)
+        .filter(|id| !stored.contains(id))
+        .collect()
 }
 
 /// Attachments whose interfaces are missing.
@@ -35,12 +40,12 @@ pub(super) fn moved(view: &View, attachments: &Attachments) -> Vec<(Attachment, 
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::net::Ipv4Addr;
 
     use weft_model::{AddressPlan, ClusterId, Label, NodeId};
 
     use super::*;
+    use weft_model::objects::EndpointKind;
 
     const ME: NodeId = NodeId([0; 32]);
 
@@ -63,7 +68,7 @@ mod tests {
             names: Vec::new(),
             network: Label::parse("default").unwrap(),
             ip,
-            labels: BTreeMap::new(),
+            labels: Default::default(),
         }
     }
 

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tracing::{info, warn};
 use weft_core::node::Command;
 use weft_kernel::WeftNetns;
-use weft_model::objects::{AttachRequest, Endpoint, Engine, Health, PUBLISH_LABEL, Target, Which};
+use weft_model::objects::{AttachRequest, Endpoint, Engine, PUBLISH_LABEL, Target, Which};
 use weft_model::{EndpointId, ErrorKind, Label};
 
 use super::{Attacher, blocking};
@@ -46,7 +46,7 @@ impl Attacher {
         if stored.any(|a| a.attached.network == attachment.attached.network) {
             return false;
         }
-        let mut labels = endpoint.labels;
+        let mut labels = endpoint.labels.to_map();
         // The engine requests ports at every start.
         labels.remove(PUBLISH_LABEL);
         attachment.container_id = Some(stopped_id);
@@ -179,7 +179,7 @@ impl Attacher {
         let (engine, labels) = labels.unzip();
         let endpoint = Endpoint {
             names: attachment.attached.names,
-            labels: labels.unwrap_or_default(),
+            labels: labels.unwrap_or_default().into(),
             ..known.clone()
         };
         let request = AttachRequest {
@@ -188,7 +188,7 @@ impl Attacher {
             network: Some(endpoint.network.clone()),
             ip: Some(endpoint.ip),
             ifname: attachment.attached.ifname,
-            labels: endpoint.labels.clone(),
+            labels: endpoint.labels.to_map(),
             container_id: attachment.container_id,
             engine,
             own_name_servers: attachment.own_name_servers,
@@ -198,7 +198,8 @@ impl Attacher {
         });
         self.end_drain(id);
         self.connect(&request, &endpoint, netns).await?;
-        self.set_names(id, endpoint.names, endpoint.labels).await?;
+        self.set_names(id, endpoint.names, endpoint.labels.to_map())
+            .await?;
         if request.labels.contains_key(PUBLISH_LABEL) {
             self.publisher.serve().await?;
         }
@@ -209,7 +210,7 @@ impl Attacher {
     /// be able to write yet.
     pub(crate) fn end_drain(&self, id: EndpointId) {
         let core = self.core.clone();
-        let is_drained = |e: &Endpoint| e.id == id && Health::of(e).draining.is_some();
+        let is_drained = |e: &Endpoint| e.id == id && e.health().draining.is_some();
         if core
             .view()
             .is_some_and(|view| view.endpoints.iter().any(is_drained))

@@ -33,7 +33,9 @@ pub(crate) fn port(text: &str) -> Result<Span, String> {
             "\"{text}\" is not a port or range of ports, such as 443"
         ))
     } else {
-        parse_ports(text).map(|ports| ports.span())
+        parse_ports(text)
+            .map(|ports| ports.span())
+            .map_err(|error| error.to_string())
     }
 }
 

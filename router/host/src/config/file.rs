@@ -70,7 +70,10 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
         Ok(())
     }),
     ("allow-host", |to, v| {
-        to.options.allow_host = v.each(|text| parse_host_port(text).map(|_| text.to_owned()))?;
+        to.options.allow_host = v.each(|text| {
+            parse_host_port(text).map_err(|error| error.to_string())?;
+            Ok(text.to_owned())
+        })?;
         Ok(())
     }),
     ("metrics", |to, v| {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
-use weft_model::objects::parse_host_port;
+use weft_model::objects::{PortError, parse_host_port};
 use weft_model::underlay::HostName;
 use weft_model::{AddressPlan, Label, NodeName};
 
@@ -166,7 +166,7 @@ pub(crate) fn trusted(text: &str) -> Result<IpNet, String> {
 }
 
 /// Checks an argument of `--allow-host`, but returns it as it was given.
-pub(crate) fn host_port(text: &str) -> Result<String, String> {
+pub(crate) fn host_port(text: &str) -> Result<String, PortError> {
     parse_host_port(bare(text)).map(|_| text.to_owned())
 }
 

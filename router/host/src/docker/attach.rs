@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 use weft_kernel::{ResolverAccess, complete_engine_veth};
-use weft_model::objects::{Endpoint, Limits, Target, Which};
+use weft_model::objects::{Endpoint, Target, Which};
 use weft_model::{Backoff, EndpointId};
 
 use crate::attach::Attacher;
@@ -46,7 +46,7 @@ impl Attacher {
     ) -> Result<String, ApiError> {
         let (weft_netns, host) = (self.weft_netns.clone(), self.host.clone());
         let (id, ip) = (endpoint.id, endpoint.ip);
-        let limits = Limits::valid(&endpoint.labels);
+        let limits = endpoint.limits();
         let created = tokio::task::spawn_blocking(move || {
             weft_netns.create_engine_veth(&host, &id, ip, limits)
         });

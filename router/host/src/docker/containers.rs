@@ -62,7 +62,7 @@ impl Driver {
             if old.is_some() {
                 // The names resolve to the container's previous address.
                 let cleared = self.describe(&endpoint, |endpoint| {
-                    moved = endpoint.labels.remove_entry(PUBLISH_LABEL);
+                    moved = endpoint.labels.get(PUBLISH_LABEL).cloned();
                     endpoint.names.clear();
                     endpoint.labels = inspected.limits(joined).into_iter().collect();
                 });
@@ -76,17 +76,17 @@ impl Driver {
                 .update_details(endpoint, inspected.details(joined));
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
-                let ports = moved.or(endpoint.labels.remove_entry(PUBLISH_LABEL));
+                let ports = moved.or_else(|| endpoint.labels.get(PUBLISH_LABEL).cloned());
                 // After the first call, the ports of a declared service are in its own label.
-                let published = ports.as_ref().map(|(_, ports)| ports);
-                let published = published.or(endpoint.labels.get(PORTS_LABEL));
+                let published = ports.as_ref().or(endpoint.labels.get(PORTS_LABEL));
                 let published = published.map(String::as_str);
                 let service = inspected.declared_service(published);
                 endpoint.names = names;
-                endpoint.labels = labels;
-                match service {
-                    Some(service) => endpoint.labels.extend(service),
-                    None => endpoint.labels.extend(ports),
+                endpoint.labels = labels.into();
+                if let Some(service) = service {
+                    endpoint.labels.extend(service);
+                } else if let Some(ports) = ports {
+                    endpoint.labels.insert(PUBLISH_LABEL.to_owned(), ports);
                 }
                 // The reports need their room in the record.
                 endpoint.keep_reports(view.endpoint_at(endpoint.ip));
@@ -298,7 +298,7 @@ impl Driver {
             self.core.ask(Command::Describe {
                 id: *id,
                 names: endpoint.names.clone(),
-                labels: endpoint.labels.clone(),
+                labels: endpoint.labels.to_map(),
             })
         };
         match answer.await? {

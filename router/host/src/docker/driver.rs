@@ -227,7 +227,7 @@ impl Driver {
         let label = weft_model::objects::write_container_ports(&ports);
         let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
         self.check_ports(&request.network, &labels).await?;
-        self.describe(&id, |endpoint| endpoint.labels.extend(labels))
+        self.describe(&id, |endpoint| endpoint.set_published_ports(&ports))
             .await?;
         self.publisher.serve().await?;
         Ok(json!({}))
@@ -269,11 +269,11 @@ impl Driver {
     }
 
     async fn withdraw_ports(&self, id: &EndpointId) {
-        let has_ports = |e: Endpoint| e.labels.contains_key(PUBLISH_LABEL);
-        if !self.state.endpoint(&self.core, id).is_ok_and(has_ports) {
+        let endpoint = self.state.endpoint(&self.core, id);
+        if !endpoint.is_ok_and(|endpoint| endpoint.requests_ports()) {
             return;
         }
-        let described = self.describe(id, |endpoint| drop(endpoint.labels.remove(PUBLISH_LABEL)));
+        let described = self.describe(id, |endpoint| endpoint.set_published_ports(&[]));
         let withdrawn = match described.await {
             Ok(()) => self.publisher.serve().await,
             Err(error) => Err(error),

@@ -327,12 +327,13 @@ mod tests {
     fn record_labels(container: &Inspected, joined: &Joined) -> BTreeMap<String, String> {
         let mut endpoint =
             Endpoint::new(EndpointId([1; 8]), NodeId([1; 32]), [10, 32, 0, 2].into());
-        endpoint.labels = container.labels(joined);
+        endpoint.labels = container.labels(joined).into();
         container
             .details(joined)
             .apply_to(&mut endpoint, &BTreeSet::new());
-        endpoint.labels.remove(DETAILS_LABEL);
-        endpoint.labels
+        let mut labels = endpoint.labels.to_map();
+        labels.remove(DETAILS_LABEL);
+        labels
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl Driver {
         self.attacher.reuse_stopped(id).await;
         let endpoint = Endpoint {
             names: Vec::new(),
-            labels: BTreeMap::new(),
+            labels: Default::default(),
             ..self.state.endpoint(&self.core, &id).ok()?
         };
         let mut state = self.state.lock();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_model::objects::{
-    Abilities, Condition, ContainerPorts, Details, Endpoint, EndpointKind, Liveness, WEFT_PREFIX,
+    Abilities, Condition, ContainerPorts, Details, Endpoint, Liveness, Role, WEFT_PREFIX,
     default_network,
 };
 use weft_model::view::View;
@@ -32,7 +32,7 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
         .map(|away| &away.endpoint);
     let all = view.endpoints.iter().chain(away);
     all.filter(|e| {
-        e.kind == EndpointKind::Container
+        e.is_workload()
             && view.may_publish(&e.node)
             && view.understands(&e.node, Abilities::DETAILS)
     })
@@ -41,7 +41,7 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
 /// Outside targets and WireGuard devices have all their labels in their records.
 fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
     let details = |endpoint: &Endpoint| {
-        let mut labels = endpoint.labels.clone();
+        let mut labels = endpoint.labels.to_map();
         labels.retain(|key, _| !key.starts_with(WEFT_PREFIX));
         Details {
             id: crate::engine::derived_id(&endpoint.node, &endpoint.id.to_string()),
@@ -51,7 +51,10 @@ fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
         }
     };
     listed(view)
-        .filter(|e| e.is_outside() || e.is_device())
+        .filter(|e| match e.role() {
+            Role::Outside(_) | Role::Device(_) => true,
+            Role::Host | Role::Container | Role::Lan(_) => false,
+        })
         .map(|e| (e.id, Arc::new(details(e))))
         .collect()
 }
@@ -60,7 +63,7 @@ pub(super) fn older_hosts(view: &View) -> Vec<StackWarning> {
     let has_containers = |node| {
         view.endpoints
             .iter()
-            .any(|e| e.node == node && e.kind == EndpointKind::Container)
+            .any(|e| e.node == node && e.is_workload())
     };
     let older = view
         .lacking(Abilities::DETAILS)

@@ -4,8 +4,8 @@ use ipnet::IpNet;
 use weft_core::crypto::is_sound_noise_key;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    Abilities, Details, Endpoint, External, ExternalRequest, FULL_NAMES_LABEL, LIMIT_LABELS,
-    Limits, MAX_NAMES, OutsideTarget, TargetState, WEFT_PREFIX, default_network,
+    Abilities, Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, MAX_NAMES,
+    OutsideTarget, Role, TargetState, WEFT_PREFIX, default_network,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, Label};
@@ -27,22 +27,17 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
     let mut endpoint = Endpoint {
         names: names(request)?,
         network: request.network.clone().unwrap_or_else(default_network),
-        labels: request.labels.clone(),
+        labels: request.labels.clone().into(),
         ..Endpoint::new(EndpointId([0; 8]), view.me, view.plan.dns4())
     };
     check_target(view, &request.target)?;
     check_labels(view, &endpoint, &request.target)?;
-    endpoint.labels.extend([request.target.label()]);
-    endpoint.labels.extend(
-        endpoint
-            .outside_name()
-            .map(|name| (FULL_NAMES_LABEL.to_owned(), name.into())),
-    );
-    if !endpoint.has_room(if endpoint.is_outside() {
-        TargetState::MAX_SIZE
-    } else {
-        0
-    }) {
+    endpoint.set_external(Some(&request.target));
+    let report_size = match endpoint.role() {
+        Role::Outside(_) => TargetState::MAX_SIZE,
+        Role::Host | Role::Container | Role::Lan(_) | Role::Device(_) => 0,
+    };
+    if !endpoint.has_room(report_size) {
         return Err(
             "the names and labels are too long; together they can have about 400 bytes".to_owned(),
         );
@@ -83,8 +78,12 @@ pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
         view.lacking(Abilities::EXTERNAL)
             .map(|member| member.name.as_str()),
     );
-    (!hosts.is_empty() && (endpoint.is_lan() || endpoint.outside_name().is_some()))
-        .then(|| hosts.join(", "))
+    let needs_support = match endpoint.role() {
+        Role::Lan(_) => true,
+        Role::Outside(_) => endpoint.outside_name().is_some(),
+        Role::Host | Role::Container | Role::Device(_) => false,
+    };
+    (needs_support && !hosts.is_empty()).then(|| hosts.join(", "))
 }
 
 fn names(request: &ExternalRequest) -> Result<Vec<Label>, String> {
@@ -121,9 +120,11 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
 }
 
 fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(), String> {
-    Limits::of(&endpoint.labels).map_err(|error| error.to_string())?;
+    if let Some(error) = endpoint.limit_error() {
+        return Err(error.to_string());
+    }
     let details = Details {
-        labels: endpoint.labels.clone(),
+        labels: endpoint.labels.to_map(),
         ..Details::default()
     };
     let mut ignored = Labelled {
@@ -147,7 +148,7 @@ fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(
                 "only containers and WireGuard devices have limits"
             }
             External::Lan(_) => "a LAN accepts no connections",
-            _ => continue,
+            External::Outside(_) | External::Wireguard(_) => continue,
         };
         ignored.insert(key.clone(), why.to_owned());
     }
@@ -167,7 +168,7 @@ fn check_target(view: &View, target: &External) -> Result<(), String> {
         External::Lan(subnets) => subnets
             .iter()
             .try_for_each(|subnet| check_subnet(view, subnet)),
-        _ => Ok(()),
+        External::Outside(_) | External::Wireguard(_) => Ok(()),
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 use weft_core::node::{Command, CommandError};
 use weft_model::EndpointId;
-use weft_model::objects::{Endpoint, Health, OutsideTarget, Probe, TargetState};
+use weft_model::objects::{Endpoint, OutsideTarget, Probe, TargetState};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 
@@ -134,19 +134,20 @@ pub(super) async fn report(
     endpoint: &Endpoint,
     state: &TargetState,
 ) -> Result<(), CommandError> {
-    let (id, mut labels) = (endpoint.id, endpoint.labels.clone());
-    state.write(&mut labels);
-    if labels != endpoint.labels {
+    let id = endpoint.id;
+    let mut reported = endpoint.clone();
+    reported.set_target_state(state);
+    if reported != *endpoint {
         info!(endpoint = %id, addresses = ?state.addresses, failure = state.failure, "outside target");
         core.command(Command::Describe {
             id,
-            names: endpoint.names.clone(),
-            labels,
+            names: reported.names,
+            labels: reported.labels.to_map(),
         })
         .await?;
     }
     let only = state.addresses.iter().all(IpAddr::is_ipv4);
-    if only != Health::is_ipv4_only(endpoint) {
+    if only != endpoint.health().ipv4_only {
         core.command(Command::ListenOnIpv4 { id, only }).await?;
     }
     Ok(())
@@ -194,7 +195,7 @@ impl Externals {
     }
 
     async fn examine(&self, view: &View, endpoint: &Endpoint, found: Found) -> TargetState {
-        let before = TargetState::of(endpoint);
+        let before = endpoint.target_state().clone();
         // The last addresses outlive a failure of the resolvers (RFC 8767).
         let found = found.or_else(|why| {
             Some(before.addresses.clone())
@@ -225,8 +226,7 @@ impl Externals {
         let has_choice = gateways.len() > 1 || usable.len() > state.addresses.len();
         let is_new = before.failure.is_none() && state.addresses != before.addresses;
         if let Some(ip) = state.addresses.first().filter(|_| has_choice && !is_new) {
-            let known =
-                BTreeSet::from_iter(gateways.iter().filter_map(|e| TargetState::of(e).probe));
+            let known = BTreeSet::from_iter(gateways.iter().filter_map(|e| e.target_state().probe));
             match self.probe(view, endpoint, *ip, &known).await {
                 Ok(probe) => state.probe = probe,
                 Err(why) => state.failure = Some(why),
@@ -243,7 +243,8 @@ impl Externals {
         ip: IpAddr,
         known: &BTreeSet<Probe>,
     ) -> Result<Option<Probe>, String> {
-        let last = TargetState::of(endpoint)
+        let last = endpoint
+            .target_state()
             .probe
             .filter(|probe| *probe != Probe::Ping);
         if let Ok(probe) = first_answer(ip, last.as_slice()).await {

@@ -50,7 +50,7 @@ pub(super) fn rows(view: &View, packets: &BTreeMap<(NetworkName, IpAddr), u64>) 
 }
 
 fn groups_of(endpoint: &Endpoint) -> Vec<String> {
-    match Groups::of(endpoint) {
+    match endpoint.groups() {
         Groups::Every => vec![WILDCARD.to_owned()],
         Groups::Listed(groups) => groups.iter().map(IpAddr::to_string).collect(),
     }

@@ -11,7 +11,7 @@ use tracing::debug;
 use weft_core::node::Command;
 use weft_kernel::GroupSocket;
 use weft_model::layout::{GATEWAY_MAC, container_link_local, container_mac, group_mac};
-use weft_model::objects::{Endpoint, Groups, Rate, is_group, multicast_limit};
+use weft_model::objects::{Endpoint, Groups, Rate, is_group};
 use weft_model::{AddressPlan, EndpointId, Now, Quota, TokenBucket};
 
 use super::Multicast;
@@ -104,7 +104,8 @@ pub(super) struct Dropped {
 
 impl Port {
     pub(super) fn new(plan: &AddressPlan, endpoint: &Endpoint, sockets: [GroupSocket; 2]) -> Self {
-        let (now, reported) = (Instant::now(), Groups::of(endpoint));
+        let now = Instant::now();
+        let reported = endpoint.groups().clone();
         Self {
             id: endpoint.id,
             ip: endpoint.ip,
@@ -120,7 +121,7 @@ impl Port {
                 epoch: now,
                 reports: TokenBucket::default(),
                 bucket: TokenBucket::default(),
-                quota: quota_in_bytes(multicast_limit(&endpoint.labels)),
+                quota: quota_in_bytes(endpoint.multicast_limit()),
                 sent: Meter::new(now),
                 next_query: now,
                 next_check: now,
@@ -131,7 +132,7 @@ impl Port {
 
     /// Applies changed labels.
     pub(super) fn update(&self, endpoint: &Endpoint) {
-        self.state.lock().quota = quota_in_bytes(multicast_limit(&endpoint.labels));
+        self.state.lock().quota = quota_in_bytes(endpoint.multicast_limit());
     }
 
     pub(super) fn bits_per_second(&self) -> u64 {

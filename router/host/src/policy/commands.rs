@@ -181,7 +181,8 @@ impl Policy {
             resolved: resolved.into_iter().collect(),
         };
         let explained = explain::explain(&view, &facts, question);
-        let mut explained = explained.map_err(|text| ApiError::new(ErrorKind::NotFound, text))?;
+        let mut explained =
+            explained.map_err(|error| ApiError::new(ErrorKind::NotFound, error.to_string()))?;
         if !silent.is_empty() {
             let hosts = silent.join(", ");
             explained.notes.push(format!(
@@ -222,7 +223,7 @@ fn row(view: &View, rule: &Rule) -> RuleRow {
     RuleRow {
         clients: view.containers_of(&rule.from).len(),
         servers: view.containers_of(&rule.to.at).len(),
-        warning: objection(view, rule),
+        warning: objection(view, rule).map(|objection| objection.to_string()),
         notes: Vec::new(),
         rule: rule.clone(),
     }

@@ -43,8 +43,8 @@ pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
     }
     let is_taken = |endpoint: &&Endpoint| attachments.is_of_plugin(&endpoint.id);
     let endpoints = view.endpoints.iter().filter(is_taken);
-    let ports = endpoints.flat_map(Endpoint::published_ports);
-    for place in ports.flat_map(ContainerPorts::places) {
+    let ports = endpoints.flat_map(Endpoint::published_ports).copied();
+    for place in ports.flat_map(ContainerPorts::host_ports) {
         if place.is_range() {
             found.ranges.insert(place);
         } else {
@@ -111,8 +111,8 @@ impl Publisher {
             return Ok(Vec::new());
         };
         let invalid = |error| ApiError::new(ErrorKind::Invalid, error);
-        let ports = read_container_ports(label).map_err(invalid)?;
-        let wanted = ports.into_iter().flat_map(ContainerPorts::places);
+        let ports = read_container_ports(label).map_err(|error| invalid(error.to_string()))?;
+        let wanted = ports.into_iter().flat_map(ContainerPorts::host_ports);
         let wanted: Vec<Published> = wanted.collect();
         let spans: Vec<Span> = wanted.iter().map(Published::span).collect();
         let (port, tcp_port) = self.own_ports;
@@ -164,7 +164,7 @@ impl Publisher {
                     return true;
                 }
                 let is_same = names.is_none_or(|names| names.iter().any(is_called));
-                is_same && (names.is_none() || other.labels.get(PROJECT_LABEL) == project)
+                is_same && (names.is_none() || other.project() == project.map(String::as_str))
             };
             let mut here = view.endpoints.iter().filter(|e| e.node == view.me);
             let is_other = here.any(|e| service.selects(e) && !shares(e));

@@ -33,7 +33,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tracing::warn;
 use weft_kernel::NetnsWorker;
-use weft_model::objects::{Endpoint, EndpointKind, Span};
+use weft_model::objects::{Endpoint, Span};
 use weft_model::view::View;
 use weft_model::{EndpointId, Proto};
 
@@ -79,7 +79,7 @@ struct PortMapping {
 impl Frontend {
     fn new(view: &View, endpoint: &Endpoint) -> Self {
         let mut endpoints = view.endpoints.iter();
-        let host = endpoints.find(|e| e.kind == EndpointKind::Host && e.node == view.me);
+        let host = endpoints.find(|e| e.is_host() && e.node == view.me);
         Self {
             ip: endpoint.ip,
             ip6: view.plan.v6(endpoint.ip),

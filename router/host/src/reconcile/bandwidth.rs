@@ -30,8 +30,7 @@ impl BandwidthLimits {
             .map(|veth| (veth_name(&veth.id), limit(&veth.id)))
             .collect();
         let own = || view.endpoints.iter().filter(|e| e.node == view.me);
-        let invalid =
-            own().filter_map(|e| Some(unlimited(e, &Limits::of(&e.labels).err()?.to_string())));
+        let invalid = own().filter_map(|e| Some(unlimited(e, &e.limit_error()?.to_string())));
         self.warnings = invalid.collect();
         let had_none = |limits: &BTreeMap<_, _>| limits.values().all(Limits::is_none);
         if facts.limits.is_empty() && self.applied.as_ref().is_some_and(had_none) {

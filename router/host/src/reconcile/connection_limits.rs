@@ -8,11 +8,8 @@ use std::time::{Duration, Instant};
 use tracing::debug;
 use weft_kernel::{KernelWarning, WeftNetns, nft};
 use weft_model::Label;
-use weft_model::objects::EndpointKind;
 use weft_model::view::View;
 use weft_model::waits::{Limit, Usage};
-
-use crate::rows::own_endpoints;
 
 /// Pause after counting, as a multiple of its duration, to limit CPU usage to 1 %.
 const PAUSE_FACTOR: u32 = 100;
@@ -48,7 +45,7 @@ impl OpenConnections {
 
 /// The limit applies to each IP version.
 fn usage(view: &View, counts: &BTreeMap<IpAddr, usize>, max: usize) -> Vec<(Label, Usage)> {
-    let own = own_endpoints(view, EndpointKind::Container).into_iter();
+    let own = view.own_endpoints().filter(|e| e.is_workload());
     own.map(|container| {
         let addresses = [container.ip.into(), view.plan.v6(container.ip).into()];
         let open = addresses.iter().filter_map(|ip| counts.get(ip)).max();

@@ -44,7 +44,7 @@ impl ExternalRules {
             subnets: view
                 .own_externals()
                 .flat_map(|e| e.subnets())
-                .map(|subnet| (subnet, range(subnet)))
+                .map(|&subnet| (subnet, range(subnet)))
                 .collect(),
         }
     }

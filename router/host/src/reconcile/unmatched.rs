@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_kernel::UnmatchedFlow;
-use weft_model::objects::{Endpoint, EndpointKind, Rule, Selector, Servers, Span, UnmatchedRow};
+use weft_model::objects::{Endpoint, Rule, Selector, Servers, Span, UnmatchedRow};
 use weft_model::reach::Traffic;
 use weft_model::rule_advice::{allowing, selector_of};
 use weft_model::view::View;
@@ -206,12 +206,9 @@ fn rows(
 ) -> Vec<UnmatchedRow> {
     let container = |ip| {
         let endpoint = view.endpoint_at(view.overlay_ip(ip)?);
-        endpoint.filter(|endpoint| endpoint.kind == EndpointKind::Container)
+        endpoint.filter(|endpoint| endpoint.is_workload())
     };
-    let Some(from) = view
-        .client_at(from)
-        .filter(|e| e.kind == EndpointKind::Container)
-    else {
+    let Some(from) = view.client_at(from).filter(|e| e.is_workload()) else {
         return Vec::new();
     };
     let mut ends = Vec::from_iter([from].into_iter().chain(container(to)));
@@ -230,7 +227,7 @@ fn rows(
     }
     let rules = names
         .into_iter()
-        .filter_map(|name| allowing(view, from, (to, name), Traffic::Port(proto, port)));
+        .filter_map(|name| allowing(view, from, to, name, Traffic::Port(proto, port)));
     let rules: Vec<Rule> = rules.collect();
     if let (true, Some(rule)) = (view.is_member_address(to), rules.first()) {
         // The backends of a published port.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_model::objects::{
-    Endpoint, HealthCheck, Liveness, SERVICE_LABEL, ServicePort, ServiceSpec, declared_check,
-    declared_selector, declared_services, is_declared,
+    Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
+    declared_services, is_declared,
 };
 use weft_model::view::View;
 use weft_model::{NodeId, ServiceName};
@@ -129,8 +129,8 @@ fn same_ports(one: &[ServicePort], other: &[ServicePort]) -> bool {
 }
 
 fn declares(endpoint: &Endpoint, name: &ServiceName) -> bool {
-    let label = endpoint.labels.get(SERVICE_LABEL);
-    label.is_some_and(|label| label.eq_ignore_ascii_case(name.as_str()))
+    let declared = endpoint.declared_service();
+    declared.is_some_and(|declared| declared.eq_ignore_ascii_case(name.as_str()))
 }
 
 /// Returns the first host in order that has a container of this service and is up.
@@ -152,6 +152,7 @@ mod tests {
     use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, PeerNumber, Proto};
 
     use super::*;
+    use weft_model::objects::SERVICE_LABEL;
 
     const ONE: NodeId = NodeId([1; 32]);
     const TWO: NodeId = NodeId([2; 32]);

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use weft_core::node::Command;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
-    Abilities, DrainRequest, Drained, DrainedRow, Endpoint, EndpointKind, Liveness, Service, Span,
-    ToDrain, Which,
+    Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, Label, NodeId, Proto, is_meant};
@@ -281,11 +280,7 @@ fn chosen(
     target: &ToDrain,
     interfaces_of: impl Fn(EndpointId) -> BTreeSet<EndpointId>,
 ) -> Result<Chosen, ApiError> {
-    let containers = || {
-        view.endpoints
-            .iter()
-            .filter(|e| e.kind == EndpointKind::Container)
-    };
+    let containers = || view.endpoints.iter().filter(|e| e.is_workload());
     let here = || containers().filter(|e| e.node == view.me);
     match target {
         ToDrain::Endpoint(id) => {
@@ -360,10 +355,7 @@ fn node(view: &View, requested: Option<&str>) -> Result<Chosen, ApiError> {
         None => *id == view.me,
         Some(requested) => is_meant(requested, &node_name(view, id), &id.short()),
     };
-    let mut hosts = view
-        .endpoints
-        .iter()
-        .filter(|e| e.kind == EndpointKind::Host);
+    let mut hosts = view.endpoints.iter().filter(|e| e.is_host());
     let host = hosts.find(|e| is_it(&e.node)).ok_or_else(|| {
         let requested = requested.unwrap_or("this node");
         none(format!(
@@ -371,7 +363,7 @@ fn node(view: &View, requested: Option<&str>) -> Result<Chosen, ApiError> {
         ))
     })?;
     let containers = view.endpoints.iter().filter(|e| e.node == host.node);
-    let containers = containers.filter(|e| e.kind == EndpointKind::Container);
+    let containers = containers.filter(|e| e.is_workload());
     let is_other = host.node != view.me;
     Ok(Chosen {
         marked: vec![host.clone()],

@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use tracing::{debug, warn};
 use weft_core::node::Command;
 use weft_kernel::NetnsWorker;
-use weft_model::objects::{EndpointKind, Health};
 use weft_model::view::View;
 use weft_model::{Backoff, EndpointId, Proto};
 
@@ -60,7 +59,7 @@ async fn check_containers(
     checks: &mut BTreeMap<EndpointId, Check>,
 ) {
     let own = view.endpoints.iter().filter(|e| e.node == view.me);
-    let own = own.filter(|e| e.kind == EndpointKind::Container);
+    let own = own.filter(|e| e.is_workload());
     let mut before = std::mem::take(checks);
     for endpoint in own {
         let now = Instant::now();
@@ -85,7 +84,7 @@ async fn check_containers(
             continue;
         };
         let (id, only) = (endpoint.id, is_ipv4_only(&sockets, addresses));
-        if only != Health::is_ipv4_only(endpoint)
+        if only != endpoint.health().ipv4_only
             && let Err(error) = core.command(Command::ListenOnIpv4 { id, only }).await
         {
             debug!(endpoint = %id, %error, "can't read on which addresses its servers listen");

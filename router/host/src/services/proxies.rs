@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use weft_model::NodeId;
 use weft_model::diagnostics::{Question, Readers};
-use weft_model::objects::{Abilities, DOCKER_API_LABEL, EndpointKind};
+use weft_model::objects::Abilities;
 use weft_model::view::View;
 
 use super::Services;
@@ -22,7 +22,7 @@ pub(super) fn hosts(view: &View) -> impl Iterator<Item = NodeId> {
     let hosts = view
         .endpoints
         .iter()
-        .filter(|e| e.kind == EndpointKind::Host && e.labels.contains_key(DOCKER_API_LABEL));
+        .filter(|e| e.host_settings().has_docker_api);
     hosts
         .map(|host| host.node)
         .filter(|node| view.may_publish(node) && view.understands(node, Abilities::DETAILS))

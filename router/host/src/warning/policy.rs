@@ -78,7 +78,7 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
     }
     let useless = view.rules.iter().filter_map(|rule| {
         Some(PolicyWarning::RuleUseless {
-            why: objection(view, rule)?,
+            why: objection(view, rule)?.to_string(),
             rule: rule.to_string(),
             remove: rule.command("rm"),
         })

@@ -18,7 +18,7 @@ use weft_host::system::socket_timeout::is_timeout;
 use weft_kernel::{Host, UdpRoute, WeftNetns, tcp_flows_here};
 use weft_model::Proto;
 use weft_model::diagnostics::bench::{self, FarEnd, MAX_SECONDS};
-use weft_model::objects::{EndpointKind, Guest, Member, OpenPort};
+use weft_model::objects::{Guest, Member, OpenPort};
 
 use super::load::Load;
 use super::orders::{Line, Order, Report};
@@ -67,7 +67,7 @@ impl Bencher {
     async fn open(&self, key: Key, request: &FarEnd) -> Result<u16, String> {
         let view = self.core.view().ok_or("weft is still starting there")?;
         let peer = endpoint_at(&view, request.from.into());
-        let peer = peer.filter(|e| e.kind == EndpointKind::Host && e.node != view.me);
+        let peer = peer.filter(|e| e.is_host() && e.node != view.me);
         let peer = peer.and_then(|e| view.member(&e.node));
         let peer = peer.ok_or("it does not know this host's address yet")?;
         let own = view.me().and_then(|me| host_endpoint(&view, me));

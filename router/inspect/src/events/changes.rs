@@ -8,7 +8,7 @@ use weft_host::address_owner::node_name;
 use weft_host::rows::describe_path;
 use weft_kernel::Part;
 use weft_model::control::{PeerRow, Warning};
-use weft_model::objects::{CheckResult, Condition, Endpoint, EndpointKind, Liveness, Service};
+use weft_model::objects::{CheckResult, Condition, Endpoint, Liveness, Service};
 use weft_model::view::{View, changed_services};
 use weft_model::{EndpointId, Label, NodeId, ServiceName};
 
@@ -67,7 +67,7 @@ impl Snapshot {
     ) -> Self {
         let members = view.members.iter().filter(|m| m.id != view.me);
         let containers = view.endpoints.iter();
-        let containers = containers.filter(|e| e.kind == EndpointKind::Container);
+        let containers = containers.filter(|e| e.is_workload());
         let container = |e: &Endpoint| Container {
             is_own: e.node == view.me,
             name: e.called().to_string(),
@@ -399,7 +399,7 @@ mod tests {
         let judged = |output: &str| {
             let mut view = second.clone();
             let output = (HEALTH_LABEL.to_owned(), output.to_owned());
-            view.endpoints[0].labels = BTreeMap::from([output]);
+            view.endpoints[0].labels = [output].into();
             view
         };
         let failing = judged("web=failing@9:no answer");

@@ -15,7 +15,7 @@ use weft_model::NodeId;
 use weft_model::diagnostics::Question;
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::{Hint, PairTraffic, Placement, PlacementRequest};
-use weft_model::objects::{Endpoint, EndpointKind};
+use weft_model::objects::Endpoint;
 use weft_model::view::View;
 
 use super::{Flows, is_cluster};
@@ -161,7 +161,7 @@ impl<'a> Model<'a> {
 
     fn may_move(&self, ip: &Ipv4Addr) -> bool {
         let endpoint = self.endpoints.get(ip);
-        endpoint.is_some_and(|e| e.kind == EndpointKind::Container && !e.is_external())
+        endpoint.is_some_and(|e| e.is_container())
     }
 
     /// Returns the best move, then the best one after that, and so on. Each container is moved at
@@ -291,6 +291,7 @@ mod tests {
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label};
 
     use super::*;
+    use weft_model::objects::EndpointKind;
 
     const HOSTS: [NodeId; 3] = [NodeId([1; 32]), NodeId([2; 32]), NodeId([3; 32])];
 

@@ -4,7 +4,7 @@ use weft_host::address_owner::node_name;
 use weft_host::error::ApiError;
 use weft_kernel::veth_name;
 use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
-use weft_model::objects::{Endpoint, EndpointKind, Member};
+use weft_model::objects::{Endpoint, Member};
 use weft_model::tap::{Tap, TapRequest};
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, is_meant};
@@ -40,12 +40,11 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
     let name = Label::near(given).ok();
     let is_it = |e: &&Endpoint| {
         let is_named = name.as_ref().is_some_and(|name| e.names.contains(name));
-        e.kind == EndpointKind::Container
-            && (is_named || e.ip.to_string() == given || e.id.to_string() == given)
+        e.is_workload() && (is_named || e.ip.to_string() == given || e.id.to_string() == given)
     };
     let containers = || view.endpoints.iter().filter(is_it);
     if let Some(own) = containers().find(|e| e.node == view.me) {
-        if own.is_outside() || own.is_lan() {
+        if !own.has_own_interface() {
             let text = format!(
                 "the {} {given} has no interface of its own; to see its packets: tcpdump -i weft0",
                 own.noun()

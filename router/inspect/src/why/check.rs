@@ -14,7 +14,7 @@ use weft_host::system::lookup;
 use weft_host::system::port_owner::owner;
 use weft_host::warning::to_warning;
 use weft_kernel::{Defect, KernelWarning};
-use weft_model::diagnostics::{Observations, PathCheck, Role, Step};
+use weft_model::diagnostics::{Observations, PathCheck, PathRole, Step};
 use weft_model::objects::Endpoint;
 use weft_model::reach::{Open, Traffic, reach, reach_with};
 use weft_model::view::View;
@@ -90,7 +90,7 @@ pub(super) async fn run(
         });
     }
     let mut seen = match check.part {
-        Role::Answers { traffic, .. } if end.endpoint.is_external() => {
+        PathRole::Answers { traffic, .. } if end.endpoint.is_external() => {
             let target =
                 end.blocking(move |end| external::target(&end.view, &end.endpoint, traffic));
             let mut steps = end.check_kernel(end.endpoint.is_outside()).await;
@@ -100,13 +100,15 @@ pub(super) async fn run(
                 rtt_micros: None,
             }
         }
-        Role::Begins { name, to, traffic } => end.examine_sender(name, to, traffic, origin).await?,
-        Role::Answers {
+        PathRole::Begins { name, to, traffic } => {
+            end.examine_sender(name, to, traffic, origin).await?
+        }
+        PathRole::Answers {
             back,
             traffic,
             through,
         } => end.examine_receiver(back, traffic, through).await,
-        Role::Passes => {
+        PathRole::Passes => {
             let mut steps = end.check_kernel(true).await;
             steps.extend(end.full_ports());
             Observations {

@@ -4,7 +4,7 @@
 use weft_host::external::Externals;
 use weft_host::system::probe::{self, Outcome};
 use weft_model::diagnostics::Step;
-use weft_model::objects::{Endpoint, TargetState};
+use weft_model::objects::{Endpoint, Role};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 
@@ -40,10 +40,13 @@ pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) ->
 
 /// Sends a test to the real address of an outside target. Returns `None` for other endpoints.
 pub(super) fn target(view: &View, endpoint: &Endpoint, traffic: Traffic) -> Option<Step> {
-    let state = endpoint.is_outside().then(|| TargetState::of(endpoint))?;
+    let state = match endpoint.role() {
+        Role::Outside(server) => &server.state,
+        Role::Host | Role::Container | Role::Lan(_) | Role::Device(_) => return None,
+    };
     let fault = |why| Fault::TargetUnreachable { why }.at(Stage::Listener, place(view, endpoint));
     let Some(ip) = state.addresses.first() else {
-        return state.failure.map(fault);
+        return state.failure.clone().map(fault);
     };
     let to = with_port(&ip.to_string(), traffic);
     Some(match probe::ask(*ip, traffic) {

@@ -6,7 +6,7 @@ use weft_host::address_owner::node_name;
 use weft_model::Proto;
 use weft_model::diagnostics::{Why, WhyRequest};
 use weft_model::multicast::{Destination, containers, receivers};
-use weft_model::objects::{Abilities, Endpoint, EndpointKind, Groups, is_group};
+use weft_model::objects::{Abilities, Endpoint, is_group};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 
@@ -29,7 +29,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
         to: trace::with_port(&request.to, traffic),
     };
     let sender = match parties::sender(view, &request.from) {
-        Ok(Sender::Endpoint(from)) if from.kind == EndpointKind::Container => from,
+        Ok(Sender::Endpoint(from)) if from.is_workload() => from,
         Ok(_) => return None,
         Err(fault) => {
             let step = fault.at(Stage::Name, CLUSTER);
@@ -72,7 +72,7 @@ fn reached(view: &View, from: &Endpoint, group: IpAddr, traffic: Traffic) -> Res
         return Ok(reached.iter().map(named).collect::<Vec<_>>().join(", "));
     }
     let mut members = containers(view, &from.network)
-        .filter(|to| to.id != from.id && Groups::of(to).has(group))
+        .filter(|to| to.id != from.id && to.groups().has(group))
         .peekable();
     let Some(first) = members.peek().copied() else {
         return Err(Fault::NoMember { group, network });

@@ -12,7 +12,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::sys::stat::Mode;
 use weft_dns::ResolvConf;
 use weft_kernel::{Host, KernelError, Refusal};
-use weft_model::objects::{Endpoint, EndpointKind, Target, Which};
+use weft_model::objects::{Endpoint, Role, Target, Which};
 
 use super::Tracer;
 use super::fault::Fault;
@@ -36,8 +36,11 @@ pub(super) enum Namespace {
 impl Namespace {
     /// Opens the namespace of an endpoint, or says why it can't be opened.
     pub(super) fn of(tracer: &Tracer, endpoint: &Endpoint) -> Result<Self, Fault> {
-        if endpoint.kind == EndpointKind::Host || endpoint.is_external() {
-            return Ok(Self::Host(tracer.host.clone()));
+        match endpoint.role() {
+            Role::Container => {}
+            Role::Host | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+                return Ok(Self::Host(tracer.host.clone()));
+            }
         }
         let which = Which::Id(endpoint.id);
         let attachment = tracer.containers.lock().find(&which).pop();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
 use weft_model::explain::{Attempt, Facts};
-use weft_model::objects::{BoundName, Domain, Endpoint, EndpointKind, Liveness, Member, Service};
+use weft_model::objects::{BoundName, Domain, Endpoint, Liveness, Member, Role, Service};
 use weft_model::reach::Traffic;
 use weft_model::view::{Away, View};
 use weft_model::{Label, is_meant, reach};
@@ -115,9 +115,7 @@ pub(super) fn receiver(
         });
     }
     let own = match sender {
-        Sender::Endpoint(from) if from.kind == EndpointKind::Container => {
-            Some(facts.routing.endpoints(view, from))
-        }
+        Sender::Endpoint(from) if from.is_workload() => Some(facts.routing.endpoints(view, from)),
         Sender::Endpoint(_) | Sender::Outside(_) => None,
     };
     let sees = |to: &&Endpoint| {
@@ -160,10 +158,11 @@ fn to_endpoint(view: &View, endpoint: &Endpoint, name: Option<String>) -> Receiv
 fn to_host(view: &View, host: &Member, traffic: Option<Traffic>) -> Option<Receiver> {
     let published = reach::published(view);
     let first = host.host_addrs.first();
-    let is_published =
-        |port| first.is_some_and(|ip| reach::at_place(&published, *ip, port).is_some());
+    let is_published = |proto, port| {
+        first.is_some_and(|ip| reach::published_at(&published, *ip, proto, port).is_some())
+    };
     let address = match traffic {
-        Some(Traffic::Port(proto, port)) if is_published((proto, port)) => *first?,
+        Some(Traffic::Port(proto, port)) if is_published(proto, port) => *first?,
         _ => host_endpoint(view, host)?.ip.into(),
     };
     let description = format!("host {} at {address}", host.name);
@@ -173,9 +172,9 @@ fn to_host(view: &View, host: &Member, traffic: Option<Traffic>) -> Option<Recei
 /// Describes an endpoint and its location.
 pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
     let (ip, host) = (endpoint.ip, node_name(view, &endpoint.node));
-    match endpoint.kind {
-        EndpointKind::Host => format!("host {host} at {ip}"),
-        EndpointKind::Container => {
+    match endpoint.role() {
+        Role::Host => format!("host {host} at {ip}"),
+        Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
             format!(
                 "{} {} at {ip}, on {host}, in network {}",
                 endpoint.noun(),
@@ -189,9 +188,11 @@ pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
 /// Short form of an endpoint's location, for the place of a fault.
 pub(super) fn place(view: &View, endpoint: &Endpoint) -> String {
     let host = node_name(view, &endpoint.node);
-    match endpoint.kind {
-        EndpointKind::Host => host.to_string(),
-        EndpointKind::Container => format!("{} on {host}", endpoint.called()),
+    match endpoint.role() {
+        Role::Host => host.to_string(),
+        Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
+            format!("{} on {host}", endpoint.called())
+        }
     }
 }
 
@@ -229,7 +230,7 @@ fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> 
     let containers = view.endpoints.iter();
     containers.filter(move |e| {
         name.as_ref().is_some_and(|name| e.names.contains(name))
-            || (full.is_some() && e.outside_name() == full)
+            || (full.is_some() && e.outside_name() == full.as_ref())
     })
 }
 
@@ -262,7 +263,7 @@ fn unknown(view: &View, input: &str) -> Fault {
         let Away { endpoint, host, .. } = away;
         let is_host = || {
             let host = Label::near(host).ok();
-            endpoint.kind == EndpointKind::Host && host == name
+            endpoint.is_host() && host == name
         };
         name.as_ref()
             .is_some_and(|name| endpoint.names.contains(name) || is_host())
@@ -313,6 +314,7 @@ pub(super) mod tests {
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId, Proto};
 
     use super::*;
+    use weft_model::objects::EndpointKind;
 
     const NODES: [NodeId; 2] = [NodeId([1; 32]), NodeId([2; 32])];
 

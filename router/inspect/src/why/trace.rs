@@ -4,11 +4,10 @@
 use std::net::IpAddr;
 
 use weft_host::address_owner::{host_endpoint, node_name};
-use weft_model::diagnostics::{PathCheck, Role, Step};
+use weft_model::diagnostics::{PathCheck, PathRole, Step};
 use weft_model::explain::{Attempt, Facts, bypass};
 use weft_model::objects::{
-    Endpoint, EndpointKind, Liveness, Member, Service, ServicePort, ServiceSpec, Span, host_ports,
-    write_host_ports,
+    Endpoint, Liveness, Member, Role, Service, ServicePort, ServiceSpec, Span, write_host_ports,
 };
 use weft_model::reach::{Closed, Open, Traffic, reach};
 use weft_model::view::View;
@@ -40,7 +39,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    fn new(endpoint: &Endpoint, part: Role) -> Self {
+    fn new(endpoint: &Endpoint, part: PathRole) -> Self {
         Self {
             node: endpoint.node,
             check: PathCheck {
@@ -121,20 +120,20 @@ fn queries(
         Sender::Outside(_) if is_restricted => entrance,
         Sender::Outside(_) => stand_in(view, destination.by),
     };
-    let part = Role::Begins {
+    let part = PathRole::Begins {
         name: receiver.name.clone(),
         to: receiver.address,
         traffic,
     };
     let mut queries: Vec<Query> = begins.map(|e| Query::new(e, part)).into_iter().collect();
-    queries.extend(entrance.map(|host_endpoint| Query::new(host_endpoint, Role::Passes)));
+    queries.extend(entrance.map(|host_endpoint| Query::new(host_endpoint, PathRole::Passes)));
     queries.extend(destination.to.iter().take(MAX_BACKENDS).map(|endpoint| {
         let back = begins.map(|from| IpAddr::from(from.ip));
         let back = back.filter(|ip| {
             let is_other = begins.is_some_and(|from| from.id != endpoint.id);
             is_other && reach(view, endpoint.ip.into(), *ip, Traffic::Echo).is_ok()
         });
-        let part = Role::Answers {
+        let part = PathRole::Answers {
             back,
             traffic: destination.traffic,
             through: destination
@@ -337,20 +336,19 @@ impl Asked<'_> {
             }
             Closed::Host { node } => {
                 let port = port_text(*traffic).and_then(|port| match sender {
-                    Sender::Endpoint(from) => Some(match from.kind {
-                        EndpointKind::Container => port,
-                        EndpointKind::Host => format!("{port}@hosts"),
+                    Sender::Endpoint(from) => Some(match from.role() {
+                        Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => port,
+                        Role::Host => format!("{port}@hosts"),
                     }),
                     _ => None,
                 });
                 // The flag replaces the whole list, so the remedy has to repeat the ports that are
                 // open.
                 let host_endpoints = view.endpoints.iter();
-                let mut host_endpoints =
-                    host_endpoints.filter(|e| e.kind == EndpointKind::Host && e.node == node);
+                let mut host_endpoints = host_endpoints.filter(|e| e.is_host() && e.node == node);
                 let open = host_endpoints
                     .next()
-                    .map(|host_endpoint| write_host_ports(&host_ports(host_endpoint)));
+                    .map(|host| write_host_ports(&host.host_settings().open_ports));
                 let open = open.filter(|open| !open.is_empty());
                 let allow = |port: &String| match &open {
                     Some(open) => format!("{open},{port}"),
@@ -491,7 +489,6 @@ fn no_such_port(service: ServiceName, spec: Option<&ServiceSpec>, traffic: Traff
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use std::sync::Arc;
 
@@ -525,14 +522,14 @@ mod tests {
             panic!("{trace:?}")
         };
         assert_eq!(begins.node, view.members[0].id);
-        let part = Role::Begins {
+        let part = PathRole::Begins {
             name: Some("db".to_owned()),
             to: [10, 32, 0, 12].into(),
             traffic: WEB,
         };
         assert_eq!(begins.check.part, part);
         assert_eq!(answers.node, view.members[1].id);
-        let part = Role::Answers {
+        let part = PathRole::Answers {
             back: Some([10, 32, 0, 11].into()),
             traffic: WEB,
             through: None,
@@ -572,7 +569,7 @@ mod tests {
             .find(|e| e.ip.octets()[3] == 12)
             .unwrap();
         db.names.push(label("web"));
-        db.labels = BTreeMap::from([(HEALTH_LABEL.to_owned(), "*=draining@9".to_owned())]);
+        db.labels = [(HEALTH_LABEL.to_owned(), "*=draining@9".to_owned())].into();
         let trace = traced(&view, "client", "web", WEB);
         assert!(trace.steps.iter().all(|step| step.ok), "{trace:?}");
         // Another one that does not pass the check changes nothing, and it gets no connections if
@@ -601,8 +598,8 @@ mod tests {
         };
         let [h1, h2] = [0, 1].map(|at| view.members[at].id);
         assert_eq!((begins.node, passes.node, answers.node), (h2, h1, h2));
-        assert_eq!(passes.check.part, Role::Passes);
-        let Role::Answers {
+        assert_eq!(passes.check.part, PathRole::Passes);
+        let PathRole::Answers {
             traffic, through, ..
         } = &answers.check.part
         else {

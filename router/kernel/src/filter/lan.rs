@@ -57,7 +57,8 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
         table.chain(&chain, rules);
         jumps.extend(
             lan.subnets()
-                .into_iter()
+                .iter()
+                .copied()
                 .map(|subnet| format!("iifname \"{HOST_VETH_FAR}\" {} goto {chain}", from(subnet))),
         );
     }
@@ -219,7 +220,8 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
 
         jumps.extend(
             lan.subnets()
-                .into_iter()
+                .iter()
+                .copied()
                 .map(|subnet| format!("{} jump {chain}", from(subnet))),
         );
     }

@@ -1,4 +1,4 @@
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use weft_model::carrier::{Seal, VxlanView};
 use weft_model::layout::{HOST_TABLE, VXLAN_CARRIER, VXLAN_CARRIER6};
@@ -46,7 +46,7 @@ fn endpoint(id: u8, node: u8, kind: EndpointKind, ip: [u8; 4]) -> Endpoint {
         names: vec![],
         network: Label::parse("default").unwrap(),
         ip: ip.into(),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

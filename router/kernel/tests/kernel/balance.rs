@@ -2,7 +2,7 @@
 
 mod testbed;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ fn view(lab: &Lab, web: &[usize]) -> View {
         names: vec![label(if web.contains(&n) { "web" } else { "x" })],
         network: label("default"),
         ip: Lab::ip(n),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     };
     View {
         members: vec![

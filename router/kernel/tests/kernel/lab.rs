@@ -373,7 +373,7 @@ fn view() -> View {
             names: vec![],
             network: Label::parse("default").unwrap(),
             ip: [10, 32, 0, 1].into(),
-            labels: BTreeMap::new(),
+            labels: Default::default(),
         }],
         networks: vec![network("default", plan.default_network())],
         ..View::empty(NodeId([1; 32]), cluster, plan)

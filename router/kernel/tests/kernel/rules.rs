@@ -1,6 +1,5 @@
 //! The table `inet weft` is kept up to date with as few changes as possible.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use weft_kernel::filter::{Guard, host_filter, netns_filter};
@@ -131,7 +130,7 @@ fn container(view: &View, last: u8) -> Endpoint {
         names: vec![Label::parse("web").unwrap()],
         network: Label::parse("default").unwrap(),
         ip: Ipv4Addr::new(10, 32, 0, last),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use serde::{Deserialize, Serialize};
 
 /// Default duration per carrier.
-pub const USUAL_SECONDS: u32 = 10;
+pub const DEFAULT_SECONDS: u32 = 10;
 /// Longest duration per carrier.
 pub const MAX_SECONDS: u32 = 120;
 
@@ -14,7 +14,7 @@ pub const MAX_SECONDS: u32 = 120;
 pub struct BenchRequest {
     /// Name or short id of the other host.
     pub peer: String,
-    /// Duration per carrier; [`USUAL_SECONDS`] by default.
+    /// Duration per carrier; [`DEFAULT_SECONDS`] by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u32>,
     /// Limit of the rate in Mbit/s, to spare other traffic.

@@ -9,16 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Endpoint, GROUPS_LABEL, HEALTH_LABEL, LIMIT_LABELS, Lineage,
-    MAX_LABEL_COUNT, MAX_LABEL_PART, Object, PROJECT_LABEL, WEIGHT_LABEL,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_COUNT,
+    MAX_LABEL_PART, Object, PROJECT_LABEL, REPORT_LABELS, WEIGHT_LABEL,
 };
 
 pub type Labels = BTreeMap<String, String>;
 
 /// Label with [`Details::revision`].
 pub const DETAILS_LABEL: &str = "weft.details";
-/// Label of a host that lists the cluster's containers (`weft up --docker-api`).
-pub const DOCKER_API_LABEL: &str = "weft.docker-api";
 /// Prefix of the labels that weft interprets.
 pub const WEFT_PREFIX: &str = "weft.";
 /// Most bytes in the keys and values of one container's labels.
@@ -94,19 +92,25 @@ fn encoded_size(key: &str, value: &str) -> usize {
 impl Details {
     /// Drops the longest labels until the rest is within [`MAX_LABEL_BYTES`], and notes that.
     pub fn limit_labels(&mut self) {
-        let (mut total, count) = (label_bytes(&self.labels), self.labels.len());
+        let mut total = label_bytes(&self.labels);
         if total <= MAX_LABEL_BYTES {
             return;
         }
-        let mut labels = Vec::from_iter(std::mem::take(&mut self.labels));
+
+        let count = self.labels.len();
+        let mut labels: Vec<_> = std::mem::take(&mut self.labels).into_iter().collect();
         labels.sort_by_key(|(key, value)| key.len() + value.len());
         let mut longest = None;
-        while let Some((key, value)) = labels.pop_if(|_| total > MAX_LABEL_BYTES) {
+        while total > MAX_LABEL_BYTES
+            && let Some((key, value)) = labels.pop()
+        {
             total -= key.len() + value.len();
             longest.get_or_insert(format!("{key:.100}"));
         }
+
         let why = format!(
-            "a container can have {} KiB of labels, so weft left out {} of its {count}, the longest first",
+            "a container can have {} KiB of labels, so weft left out {} of its {count}, the \
+             longest first",
             MAX_LABEL_BYTES >> 10,
             count - labels.len()
         );
@@ -118,69 +122,90 @@ impl Details {
     /// it adds [`common_labels`], then those with the `selected` keys, and then some plain ones,
     /// which `weft ps` shows on all hosts.
     pub fn apply_to(&self, endpoint: &mut Endpoint, selected: &BTreeSet<String>) {
-        let reports = [HEALTH_LABEL, GROUPS_LABEL].map(|key| endpoint.labels.remove_entry(key));
-        endpoint.labels.retain(|key, _| is_interpreted(key));
-        endpoint
-            .labels
-            .insert(DETAILS_LABEL.to_owned(), format!("{:x}", self.revision));
-        let mut size = Object::Endpoint(endpoint.clone())
-            .encode(Lineage::default())
-            .len();
-        let reported = reports
+        let mut labels = endpoint.labels.to_map();
+        let reports = REPORT_LABELS.map(|key| labels.remove_entry(key));
+        labels.retain(|key, _| is_interpreted(key));
+        endpoint.labels = labels.into();
+        endpoint.set_details_revision(self.revision);
+
+        let report_sizes = reports
             .iter()
             .flatten()
             .map(|(key, value)| encoded_size(key, value));
-        let max = MAX_VALUE.min(RECORD_VALUE.saturating_sub(reported.sum()));
-        let mut add = |(key, value): (&String, &String), max: usize| {
-            if !endpoint.labels.contains_key(key) && size + encoded_size(key, value) <= max {
-                size += encoded_size(key, value);
-                endpoint.labels.insert(key.clone(), value.clone());
-            }
+        let max = MAX_VALUE.min(RECORD_VALUE.saturating_sub(report_sizes.sum()));
+        let mut record = GrowingRecord {
+            labels: endpoint.labels.to_map(),
+            size: endpoint.record_size(),
         };
-        let others = || {
-            self.labels
-                .iter()
-                .filter(|(key, _)| !key.starts_with(WEFT_PREFIX))
-        };
+
         let common = common_labels().filter_map(|key| self.labels.get_key_value(key));
-        for label in common.chain(others().filter(|(key, _)| selected.contains(*key))) {
-            add(label, max);
+        let selected = self
+            .user_labels()
+            .filter(|(key, _)| selected.contains(*key));
+        for (key, value) in common.chain(selected) {
+            record.add_within(max, key, value);
         }
-        let plain = others().filter(|(key, value)| {
-            is_plain_label(key)
-                && is_plain_label(value)
-                && !TOOLS.iter().any(|prefix| key.starts_with(prefix))
-        });
-        // Rules mostly use short ones, which are then in force at once.
-        let mut plain = Vec::from_iter(plain);
-        plain.sort_by_key(|(key, value)| key.len() + value.len());
-        for label in plain.into_iter().take(MAX_LABEL_COUNT) {
-            add(label, max.saturating_sub(SPARE));
+        for (key, value) in self.plain_labels().into_iter().take(MAX_LABEL_COUNT) {
+            record.add_within(max.saturating_sub(SPARE), key, value);
         }
-        endpoint.labels.extend(reports.into_iter().flatten());
+
+        record.labels.extend(reports.into_iter().flatten());
+        endpoint.labels = record.labels.into();
+    }
+
+    fn user_labels(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.labels
+            .iter()
+            .filter(|(key, _)| !key.starts_with(WEFT_PREFIX))
+    }
+
+    /// Returns the user's plain labels, the shortest first. Rules mostly use short ones, which are
+    /// then in force at once.
+    fn plain_labels(&self) -> Vec<(&String, &String)> {
+        let mut labels: Vec<_> = self
+            .user_labels()
+            .filter(|(key, value)| is_plain_label(key) && is_plain_label(value))
+            .filter(|(key, _)| !TOOLS.iter().any(|prefix| key.starts_with(prefix)))
+            .collect();
+        labels.sort_by_key(|(key, value)| key.len() + value.len());
+        labels
+    }
+}
+
+/// The labels of a record, and the size of its whole value in bytes.
+struct GrowingRecord {
+    labels: Labels,
+    size: usize,
+}
+
+impl GrowingRecord {
+    /// Adds a label, unless the record has the key or would exceed `max` bytes.
+    fn add_within(&mut self, max: usize, key: &str, value: &str) {
+        let size = self.size + encoded_size(key, value);
+        if size <= max && !self.labels.contains_key(key) {
+            self.size = size;
+            self.labels.insert(key.to_owned(), value.to_owned());
+        }
     }
 }
 
 impl Endpoint {
-    /// Whether its record leaves this many bytes, besides the room for draining and the result of a
-    /// check.
-    pub fn has_room(&self, bytes: usize) -> bool {
+    fn record_size(&self) -> usize {
         Object::Endpoint(self.clone())
             .encode(Lineage::default())
             .len()
-            + bytes
-            <= MAX_VALUE
     }
 
-    /// `None` while the container is stopped or not yet described, and on older hosts.
-    pub fn details_revision(&self) -> Option<u64> {
-        u64::from_str_radix(self.labels.get(DETAILS_LABEL)?, 16).ok()
+    /// Whether its record leaves this many bytes, besides the room for draining and the result of a
+    /// check.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.record_size() + bytes <= MAX_VALUE
     }
 
     /// Whether it has neither names nor labels, like a stopped container.
     pub fn is_blank(&self) -> bool {
-        let is_report = |key: &String| [HEALTH_LABEL, GROUPS_LABEL].contains(&key.as_str());
-        self.names.is_empty() && self.labels.keys().all(is_report)
+        let mut keys = self.labels.keys();
+        self.names.is_empty() && keys.all(|key| REPORT_LABELS.contains(&key.as_str()))
     }
 }
 

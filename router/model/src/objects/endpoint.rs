@@ -1,13 +1,22 @@
-//! Endpoints: containers and hosts with an address in the overlay.
+//! Endpoints: containers, hosts and external machines with an address in the overlay.
 
-use std::collections::BTreeMap;
+mod codec;
+mod labels;
+mod role;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::Limits;
+use self::codec::Declaration;
+pub use self::codec::EXTERNAL_LABELS;
+pub(super) use self::codec::REPORT_LABELS;
+pub use self::labels::EndpointLabels;
+pub use self::role::{OutsideServer, Role};
 use super::network::default_network;
-use super::{GROUPS_LABEL, HEALTH_LABEL};
+use super::{Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, Rate};
+use crate::underlay::HostName;
 use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId};
 
 /// Most names of one endpoint.
@@ -154,11 +163,12 @@ pub struct CheckRequest {
     pub which: Which,
 }
 
-/// Kind of an endpoint.
+/// Kind of an endpoint in records and in JSON, where no variant can be added. Features use the
+/// [`Role`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EndpointKind {
-    /// A container, or a process in a network namespace of its own.
+    /// Every role other than a host.
     Container,
     /// A host (`weft0`), which has an address but no names.
     Host,
@@ -177,24 +187,21 @@ pub struct Endpoint {
     /// IPv4 address. The IPv6 address is derived from it
     /// ([`AddressPlan::v6`](crate::AddressPlan::v6)).
     pub ip: Ipv4Addr,
-    /// Labels for selectors.
-    pub labels: BTreeMap<String, String>,
+    pub labels: EndpointLabels,
 }
 
-/// Labels in which a host reports about its endpoints. Users can't set them.
-const REPORTS: [&str; 2] = [HEALTH_LABEL, GROUPS_LABEL];
+/// Options of `weft up` that a host announces in its own endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostSettings {
+    /// Ports of the host's own programs that the cluster may use.
+    pub open_ports: OpenPorts,
+    /// DNS names under which other hosts reach it.
+    pub names: Vec<HostName>,
+    /// The host lists the cluster's containers (`--docker-api`).
+    pub has_docker_api: bool,
+}
 
 impl Endpoint {
-    /// Replaces the reports by those of `before`, the same endpoint with other labels.
-    pub fn keep_reports(&mut self, before: Option<&Self>) {
-        for label in REPORTS {
-            match before.and_then(|before| before.labels.get(label)) {
-                Some(text) => drop(self.labels.insert(label.to_owned(), text.clone())),
-                None => drop(self.labels.remove(label)),
-            }
-        }
-    }
-
     /// A container in network `default` without names and labels.
     pub fn new(id: EndpointId, node: NodeId, ip: Ipv4Addr) -> Self {
         Self {
@@ -204,24 +211,128 @@ impl Endpoint {
             names: Vec::new(),
             network: default_network(),
             ip,
-            labels: BTreeMap::new(),
+            labels: EndpointLabels::default(),
         }
     }
 
     /// Its first name, or else its id.
     pub fn called(&self) -> Label {
-        let id = || Label::parse(&self.id.to_string()).expect("hexadecimal digits are a label");
-        self.names.first().cloned().unwrap_or_else(id)
+        match self.names.first() {
+            Some(name) => name.clone(),
+            None => Label::parse(&self.id.to_string()).expect("hexadecimal digits are a label"),
+        }
+    }
+
+    /// Withdraws everything for which its host needs the right to publish: an external role,
+    /// published ports and a declared service.
+    pub fn deny_publishing(&mut self) {
+        self.set_external(None);
+        self.set_published_ports(&[]);
+        self.clear_declared_service();
+    }
+
+    /// Settings of a host. Empty for other endpoints, whatever their labels say.
+    pub fn host_settings(&self) -> &HostSettings {
+        static EMPTY: HostSettings = HostSettings {
+            open_ports: OpenPorts::new(),
+            names: Vec::new(),
+            has_docker_api: false,
+        };
+        match self.role() {
+            Role::Host => &self.labels.fields().host,
+            Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => &EMPTY,
+        }
+    }
+
+    /// Whether it marks a host that is removed from the cluster when it stops or vanishes.
+    pub fn is_ephemeral(&self) -> bool {
+        self.labels.fields().is_ephemeral
     }
 
     pub fn is_pod(&self) -> bool {
-        self.labels.contains_key(POD_LABEL)
+        self.labels.fields().is_pod
+    }
+
+    /// Name of its compose project.
+    pub fn project(&self) -> Option<&str> {
+        self.labels.fields().project.as_deref()
+    }
+
+    /// Revision of its [`Details`](super::Details). `None` while the container is stopped or not
+    /// yet described, and on older hosts.
+    pub fn details_revision(&self) -> Option<u64> {
+        self.labels.fields().details_revision
+    }
+
+    pub fn health(&self) -> &Health {
+        &self.labels.fields().health
+    }
+
+    /// Result of the container engine's own health check. Ready if there is none.
+    pub fn engine_health(&self) -> Condition {
+        self.labels.fields().engine_health
+    }
+
+    /// Multicast groups that it has joined.
+    pub fn groups(&self) -> &Groups {
+        static EMPTY: Groups = Groups::Listed(BTreeSet::new());
+        self.labels.fields().groups.as_ref().unwrap_or(&EMPTY)
+    }
+
+    /// Whether its host reports any multicast groups for it.
+    pub fn has_groups(&self) -> bool {
+        self.labels.fields().groups.is_some()
+    }
+
+    /// Whether it has a list of host ports to publish, even an invalid one.
+    pub fn requests_ports(&self) -> bool {
+        self.labels.fields().published_ports.is_some()
+    }
+
+    /// Host ports that it publishes by itself. An invalid list has none.
+    pub fn published_ports(&self) -> &[ContainerPorts] {
+        self.valid_published_ports().unwrap_or_default()
+    }
+
+    pub(super) fn valid_published_ports(&self) -> Option<&[ContainerPorts]> {
+        self.labels
+            .fields()
+            .published_ports
+            .as_ref()?
+            .as_deref()
+            .ok()
+    }
+
+    /// Its bandwidth limits, without invalid ones.
+    pub fn limits(&self) -> Limits {
+        self.labels.fields().limits
+    }
+
+    /// Rate at which it may send multicast and broadcast packets.
+    pub fn multicast_limit(&self) -> Rate {
+        self.labels
+            .fields()
+            .multicast_limit
+            .unwrap_or(Rate::MULTICAST)
+    }
+
+    /// The first of its limits that is invalid.
+    pub fn limit_error(&self) -> Option<&LimitError> {
+        self.labels.fields().limit_error.as_ref()
+    }
+
+    /// Name of the service that it declares, as the user wrote it.
+    pub fn declared_service(&self) -> Option<&str> {
+        self.declaration().service.as_deref()
+    }
+
+    pub(crate) fn declaration(&self) -> &Declaration {
+        &self.labels.fields().declaration
     }
 
     /// Names with dots, in lower case.
     pub fn full_names(&self) -> impl Iterator<Item = &str> {
-        let label = self.labels.get(FULL_NAMES_LABEL);
-        label.into_iter().flat_map(|names| names.split(','))
+        self.labels.fields().full_names.iter().map(String::as_str)
     }
 
     pub fn has_name(&self, name: &str) -> bool {
@@ -242,7 +353,8 @@ impl Endpoint {
         (id, node, kind, names, network, ip, labels)
     }
 
-    pub(super) fn read((id, node, kind, names, network, ip, labels): Stored) -> Self {
+    pub(super) fn read(stored: Stored) -> Self {
+        let (id, node, kind, names, network, ip, labels) = stored;
         Self {
             id,
             node,
@@ -263,7 +375,7 @@ type Stored = (
     Vec<EndpointName>,
     NetworkName,
     Ipv4Addr,
-    BTreeMap<String, String>,
+    EndpointLabels,
 );
 
 /// Key of an endpoint's record.
@@ -295,7 +407,7 @@ pub struct EndpointRow {
     pub limits: Limits,
     /// Absent while it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub state: Option<super::Condition>,
+    pub state: Option<Condition>,
     /// Its host is down. The row shows the last known state.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lost: bool,

@@ -6,14 +6,8 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::Endpoint;
-
 /// Label with the groups, separated by commas.
 pub const GROUPS_LABEL: &str = "weft.groups";
-/// Longest list in bytes. The endpoint's record has other content, too.
-const LONGEST: usize = 200;
-/// Stands for all groups in the place of a longer list.
-const WILDCARD: &str = "*";
 
 /// Groups of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,31 +19,6 @@ pub enum Groups {
 }
 
 impl Groups {
-    /// Reads an endpoint's label. Invalid entries are ignored.
-    pub fn of(endpoint: &Endpoint) -> Self {
-        match endpoint.labels.get(GROUPS_LABEL).map(String::as_str) {
-            None => Self::Listed(BTreeSet::new()),
-            Some(WILDCARD) => Self::Every,
-            Some(text) => {
-                let groups = text.split(',').filter_map(|group| group.parse().ok());
-                Self::Listed(groups.filter(|group| must_be_joined(*group)).collect())
-            }
-        }
-    }
-
-    /// Text of the label; `None` without groups.
-    pub fn label(&self) -> Option<String> {
-        let groups = match self {
-            Self::Listed(groups) if groups.is_empty() => return None,
-            Self::Listed(groups) => groups.iter().map(IpAddr::to_string),
-            Self::Every => return Some(WILDCARD.to_owned()),
-        };
-        let text = groups.collect::<Vec<_>>().join(",");
-        Some(text)
-            .filter(|text| text.len() <= LONGEST)
-            .or(Some(WILDCARD.to_owned()))
-    }
-
     /// Whether the endpoint gets packets to this address.
     pub fn has(&self, group: IpAddr) -> bool {
         match self {
@@ -82,19 +51,21 @@ const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 /// Whether this is a group that programs join. Kernels join the others by themselves: those of
 /// routers, and those for neighbour discovery (RFC 4291 §2.7.1) and for reports of groups (RFC 3376
 /// §4.2.14, RFC 3810 §5.2.14).
-fn must_be_joined(ip: IpAddr) -> bool {
+pub(super) fn must_be_joined(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_multicast() && !matches!(ip.octets(), [224, 0, 0, 0..=2 | 22]),
         IpAddr::V6(ip) => {
             let [first, .., sixth, seventh, last] = ip.segments();
             // Packets with scope 1 never leave their host, and scope 0 is reserved.
             let leaves_host = ip.is_multicast() && first & 0xf > 1;
+
             let middle_is_zero = ip.segments()[1..5].iter().all(|part| *part == 0);
             let is_kernels = match (sixth, seventh) {
                 (0, 0) => matches!(last, 1 | 2 | 0x16 | 0x6a),
                 (1, 0xff00..) => true,
                 _ => false,
             };
+
             // Group IDs are reserved only without the T flag (RFC 4291 §2.7).
             let is_permanent = first & 0x10 == 0;
             leaves_host && !(is_permanent && middle_is_zero && is_kernels)
@@ -107,6 +78,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::objects::Endpoint;
     use crate::{EndpointId, NodeId};
 
     fn ip(text: &str) -> IpAddr {
@@ -152,7 +124,9 @@ mod tests {
 
     #[test]
     fn an_endpoint_gets_the_groups_in_its_label_and_those_for_all() {
-        let groups = Groups::of(&with("224.0.0.251,ff02::fb,nonsense,10.0.0.1"));
+        let groups = with("224.0.0.251,ff02::fb,nonsense,10.0.0.1")
+            .groups()
+            .clone();
         for group in ["224.0.0.251", "ff02::fb", "224.0.0.1", "255.255.255.255"] {
             assert!(groups.has(ip(group)), "{group}");
         }
@@ -162,13 +136,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_label_never_loses_a_group(bytes in proptest::collection::btree_set(any::<[u8; 3]>(), 0..40)) {
-            let joined: BTreeSet<IpAddr> = bytes.into_iter().map(|[a, b, c]| [239, a, b, c].into()).collect();
+        fn a_label_never_loses_a_group(
+            bytes in proptest::collection::btree_set(any::<[u8; 3]>(), 0..40),
+        ) {
+            let joined: BTreeSet<IpAddr> =
+                bytes.into_iter().map(|[a, b, c]| [239, a, b, c].into()).collect();
             let label = Groups::Listed(joined.clone()).label();
             prop_assert_eq!(label.is_none(), joined.is_empty());
             let label = label.unwrap_or_default();
-            prop_assert!(label.len() <= LONGEST);
-            let read = Groups::of(&with(&label));
+            prop_assert!(label.len() <= Groups::MAX_LABEL);
+            let read = with(&label).groups().clone();
             prop_assert!(joined.iter().all(|group| read.has(*group)));
         }
     }

@@ -10,8 +10,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Endpoint;
-use crate::{Label, ServiceName};
+use crate::ServiceName;
 
 pub const HEALTH_LABEL: &str = "weft.health";
 /// Label with a [`Condition`] by the engine's own health check. Absent while that passes, and
@@ -19,10 +18,6 @@ pub const HEALTH_LABEL: &str = "weft.health";
 pub const ENGINE_HEALTH_LABEL: &str = "weft.engine-health";
 /// Longest reason of a failed check, in bytes. The endpoint's record has other content, too.
 const MAX_WHY: usize = 80;
-/// Stands for all services in the place of a name.
-const ALL: &str = "*";
-/// Entry of a container whose servers listen on IPv4 only.
-const IPV4_ONLY: &str = "ipv4-only";
 
 /// Whether a backend can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,7 +34,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    const ALL: [Condition; 4] = [
+    pub(super) const ALL: [Condition; 4] = [
         Condition::Starting,
         Condition::Ready,
         Condition::Failing,
@@ -76,7 +71,7 @@ impl CheckResult {
     pub fn failing(why: &str) -> Self {
         Self {
             condition: Condition::Failing,
-            why: Some(plain(why)),
+            why: Some(short_reason(why)),
         }
     }
 
@@ -120,103 +115,23 @@ pub struct Health {
     pub services: BTreeMap<ServiceName, HealthState>,
 }
 
-impl Endpoint {
-    /// Replaces or removes the health label.
-    pub fn set_health(&mut self, label: Option<String>) {
-        match label {
-            Some(text) => drop(self.labels.insert(HEALTH_LABEL.to_owned(), text)),
-            None => drop(self.labels.remove(HEALTH_LABEL)),
-        }
-    }
-}
-
 impl Health {
-    /// Reads the health label. Unreadable entries are ignored.
-    pub fn of(endpoint: &Endpoint) -> Self {
-        let label = endpoint.labels.get(HEALTH_LABEL);
-        label.map(|text| Self::read(text)).unwrap_or_default()
-    }
-
-    /// Whether all TCP servers of a container listen on IPv4 only, according to its host.
-    pub fn is_ipv4_only(endpoint: &Endpoint) -> bool {
-        let label = endpoint.labels.get(HEALTH_LABEL);
-        label.is_some_and(|text| text.split(';').any(|entry| entry == IPV4_ONLY))
-    }
-
-    fn read(text: &str) -> Self {
-        let mut health = Self::default();
-        for entry in text.split(';') {
-            health.ipv4_only |= entry == IPV4_ONLY;
-            let Some((about, state)) = read_entry(entry) else {
-                continue;
-            };
-            match about {
-                ALL if state.result.condition == Condition::Draining => {
-                    health.draining = Some(state.since.unwrap_or_default());
-                }
-                name => {
-                    if let Ok(name) = Label::parse(name) {
-                        health.services.insert(name, state);
-                    }
-                }
-            }
-        }
-        health
-    }
-
-    /// Text of the label; `None` if there is nothing to report. `reasons` includes why checks
-    /// failed.
-    pub fn label(&self, reasons: bool) -> Option<String> {
-        let draining = self.draining.map(|since| {
-            let condition = Condition::Draining;
-            format!("{ALL}={condition}@{since}")
-        });
-        let services = self.services.iter().map(|(name, state)| {
-            let HealthState { result, since } = state;
-            let since = since.unwrap_or_default();
-            let why = result.why.as_deref().filter(|_| reasons);
-            let why = why.map(|why| format!(":{}", plain(why)));
-            let condition = result.condition;
-            format!("{name}={condition}@{since}{}", why.unwrap_or_default())
-        });
-        let ipv4_only = self.ipv4_only.then(|| IPV4_ONLY.to_owned());
-        let entries = draining.into_iter().chain(ipv4_only).chain(services);
-        let entries: Vec<String> = entries.collect();
-        (!entries.is_empty()).then(|| entries.join(";"))
-    }
-
     /// Sets the results of all checks. A result that is unchanged keeps its beginning.
-    pub fn set_results(&mut self, found: BTreeMap<ServiceName, CheckResult>, now: u64) {
+    pub fn set_results(&mut self, results: BTreeMap<ServiceName, CheckResult>, now: u64) {
         let before = std::mem::take(&mut self.services);
-        let with_since = |(name, result): (ServiceName, CheckResult)| {
-            let same = before.get(&name);
-            let same = same.filter(|old| old.result.condition == result.condition);
-            let since = same.map_or(Some(now), |old| old.since);
-            (name, HealthState { result, since })
-        };
-        self.services = found.into_iter().map(with_since).collect();
+        for (name, result) in results {
+            let since = match before.get(&name) {
+                Some(old) if old.result.condition == result.condition => old.since,
+                _ => Some(now),
+            };
+            self.services.insert(name, HealthState { result, since });
+        }
     }
-}
-
-/// Parses an entry such as `web=failing@1766230000:connection refused`.
-fn read_entry(entry: &str) -> Option<(&str, HealthState)> {
-    let (about, rest) = entry.split_once('=')?;
-    let (word, rest) = rest.split_once('@')?;
-    let (since, why) = match rest.split_once(':') {
-        Some((since, why)) => (since, Some(plain(why))),
-        None => (rest, None),
-    };
-    let condition = Condition::ALL.into_iter().find(|c| c.word() == word)?;
-    let state = HealthState {
-        result: CheckResult { condition, why },
-        since: since.parse().ok(),
-    };
-    Some((about, state))
 }
 
 /// Reduces a text of a program or another host to one short line without control characters and
 /// separators.
-pub(super) fn plain(text: &str) -> String {
+pub(super) fn short_reason(text: &str) -> String {
     let mut plain: String = text
         .chars()
         .map(|c| if c == ';' || c.is_control() { ' ' } else { c })
@@ -229,6 +144,7 @@ pub(super) fn plain(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Label;
 
     fn name(text: &str) -> ServiceName {
         Label::parse(text).unwrap()

@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::service::parse_port;
-use super::{Endpoint, EndpointKind};
+use super::service::{PortError, PortFault, parse_port};
 use crate::Proto;
 
 /// Label with the open ports, separated by commas.
@@ -41,21 +40,21 @@ pub type OpenPorts = BTreeSet<OpenPort>;
 const FOR_HOSTS: &str = "@hosts";
 
 /// Parses `PORT[/udp][@hosts]`.
-pub fn parse_host_port(text: &str) -> Result<OpenPort, String> {
+pub fn parse_host_port(text: &str) -> Result<OpenPort, PortError> {
     let (port, guest) = match text.strip_suffix(FOR_HOSTS) {
         Some(port) => (port, Guest::Hosts),
         None => (text, Guest::Containers),
     };
-    let wanted =
-        || format!("\"{text}\": use a single port, such as 5432, 53/udp or 2377{FOR_HOSTS}");
-    let read = parse_port(port).map_err(|error| if port == text { error } else { wanted() })?;
-    if port.contains(':') {
-        return Err(wanted());
-    }
+
+    let parsed = match parse_port(port) {
+        Ok(parsed) if !port.contains(':') => parsed,
+        Err(error) if guest == Guest::Containers => return Err(error),
+        Ok(_) | Err(_) => return Err(PortFault::NotAHostPort.in_text(text)),
+    };
     Ok(OpenPort {
         guest,
-        proto: read.proto,
-        port: read.port,
+        proto: parsed.proto,
+        port: parsed.port,
     })
 }
 
@@ -73,19 +72,10 @@ pub fn write_host_ports(ports: &OpenPorts) -> String {
     texts.collect::<Vec<_>>().join(",")
 }
 
-/// Ports that the host of this endpoint opens. Unreadable entries open nothing.
-pub fn host_ports(endpoint: &Endpoint) -> OpenPorts {
-    let label = match endpoint.kind {
-        EndpointKind::Host => endpoint.labels.get(ALLOW_LABEL),
-        EndpointKind::Container => None,
-    };
-    let ports = label.into_iter().flat_map(|label| label.split(','));
-    ports.flat_map(parse_host_port).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::objects::{Endpoint, EndpointKind};
     use crate::{EndpointId, NodeId};
 
     #[test]
@@ -97,9 +87,9 @@ mod tests {
         let label = write_host_ports(&ports);
         assert_eq!(label, "53,5432,53/udp,53@hosts,7946/udp@hosts");
         endpoint.labels.insert(ALLOW_LABEL.to_owned(), label);
-        assert_eq!(host_ports(&endpoint), OpenPorts::new());
+        assert_eq!(endpoint.host_settings().open_ports, OpenPorts::new());
         endpoint.kind = EndpointKind::Host;
-        assert_eq!(host_ports(&endpoint), ports);
+        assert_eq!(endpoint.host_settings().open_ports, ports);
     }
 
     #[test]

@@ -73,8 +73,10 @@ impl Rate {
 
     pub fn from_bits(per_second: u64) -> Result<Self, RateError> {
         let rate = Self(per_second);
-        let is_valid = (Self::MIN..=Self::MAX).contains(&rate);
-        is_valid.then_some(rate).ok_or(RateError::Range)
+        if !(Self::MIN..=Self::MAX).contains(&rate) {
+            return Err(RateError::Range);
+        }
+        Ok(rate)
     }
 
     /// Bits per second.
@@ -92,12 +94,14 @@ impl FromStr for Rate {
         let text = text.trim();
         let end = text.find(|c: char| !c.is_ascii_digit() && c != '.');
         let (number, unit) = text.split_at(end.unwrap_or(text.len()));
+
         let unit = unit.trim().to_ascii_lowercase();
         let unit = unit.strip_suffix("/s").unwrap_or(&unit);
         let (factor, rest) = match UNITS.iter().find(|(prefix, _)| unit.starts_with(prefix)) {
             Some((prefix, factor)) => (*factor, &unit[prefix.len()..]),
             None => (1, unit),
         };
+
         match rest {
             "" if factor == 1 && scaled(number, 1).is_some() => {
                 Err(RateError::Unit(number.chars().take(20).collect()))
@@ -128,6 +132,7 @@ impl fmt::Display for Rate {
         let unit = UNITS.iter().find(|(_, factor)| self.0 >= *factor);
         let (prefix, factor) = unit.copied().unwrap_or(("", 1));
         write!(f, "{}", self.0 / factor)?;
+
         let rest = self.0 % factor;
         if rest > 0 {
             // Factors are powers of ten, so the rest has as many digits as the factor has zeros.
@@ -139,7 +144,7 @@ impl fmt::Display for Rate {
 }
 
 impl Limits {
-    /// Reads the limits in an endpoint's labels. Also checks its [`multicast_limit`].
+    /// Reads the limits in the labels of a request. Also checks the limit for multicast.
     pub fn of(labels: &BTreeMap<String, String>) -> Result<Self, LimitError> {
         read(labels, LIMIT_MULTICAST_LABEL)?;
         Ok(Self {
@@ -149,11 +154,10 @@ impl Limits {
     }
 
     /// Reads the limits in labels, without invalid ones.
-    pub fn valid(labels: &BTreeMap<String, String>) -> Self {
-        let valid = |label| read(labels, label).ok().flatten();
+    pub(super) fn valid(labels: &BTreeMap<String, String>) -> Self {
         Self {
-            egress: valid(LIMIT_EGRESS_LABEL),
-            ingress: valid(LIMIT_INGRESS_LABEL),
+            egress: read(labels, LIMIT_EGRESS_LABEL).unwrap_or_default(),
+            ingress: read(labels, LIMIT_INGRESS_LABEL).unwrap_or_default(),
         }
     }
 
@@ -166,12 +170,6 @@ impl Limits {
         let both = LIMIT_LABELS.into_iter().zip([self.egress, self.ingress]);
         both.filter_map(|(label, rate)| Some((label.to_owned(), rate?.to_string())))
     }
-}
-
-/// Returns how much multicast the endpoint with these labels may send.
-pub fn multicast_limit(labels: &BTreeMap<String, String>) -> Rate {
-    let limit = read(labels, LIMIT_MULTICAST_LABEL).ok().flatten();
-    limit.unwrap_or(Rate::MULTICAST)
 }
 
 fn read(
@@ -194,6 +192,15 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::objects::Endpoint;
+    use crate::{EndpointId, NodeId};
+
+    fn multicast_limit(labels: &BTreeMap<String, String>) -> Rate {
+        let mut endpoint =
+            Endpoint::new(EndpointId([1; 8]), NodeId([1; 32]), [10, 32, 0, 1].into());
+        endpoint.labels = labels.clone().into();
+        endpoint.multicast_limit()
+    }
 
     fn bits(text: &str) -> Result<u64, RateError> {
         text.parse().map(Rate::bits)

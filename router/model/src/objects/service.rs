@@ -30,14 +30,14 @@ pub use declared::{
 };
 pub(super) use ports::parse_port;
 pub use ports::{
-    ForwardedPorts, Publish, Published, PublishedAt, PublishedPort, ServiceKey, ServicePort, Span,
-    parse_ports, publish_at,
+    ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,
+    ServiceKey, ServicePort, Span, parse_ports, publish_at,
 };
 pub use rules::{MAX_DESCRIPTION, ServiceError};
 pub use stored::Birth;
 pub use stored::{ServiceExtras, ServiceRecord};
 
-use super::endpoint::{Endpoint, EndpointKind, PROJECT_LABEL};
+use super::endpoint::{Endpoint, PROJECT_LABEL, Role};
 use super::health::Condition;
 use crate::{EndpointId, Label, NodeId, Proto, ServiceName};
 
@@ -149,12 +149,13 @@ impl Service {
     }
 
     /// Whether backends get a PROXY protocol header on this port of theirs.
-    pub fn puts_header_before(&self, target: u16) -> bool {
-        let mut ports = self.spec.ports.iter();
-        let is_it = |port: &ServicePort| {
-            Span::new(port.proto, port.target, port.count).has(Proto::Tcp, target)
-        };
-        self.has_proxy_protocol() && ports.any(is_it)
+    pub fn has_proxy_header_on(&self, target: u16) -> bool {
+        self.has_proxy_protocol()
+            && self
+                .spec
+                .ports
+                .iter()
+                .any(|port| Span::new(port.proto, port.target, port.count).has(Proto::Tcp, target))
     }
 
     /// Whether it stands for ports that containers publish by themselves.
@@ -164,24 +165,30 @@ impl Service {
 
     /// Whether `endpoint` is one of its backends.
     pub fn selects(&self, endpoint: &Endpoint) -> bool {
-        if endpoint.kind != EndpointKind::Container || endpoint.is_lan() {
-            return false;
+        match endpoint.role() {
+            Role::Container | Role::Outside(_) | Role::Device(_) => {}
+            Role::Host | Role::Lan(_) => return false,
         }
+
         let ServiceSpec { name, selector, .. } = &self.spec;
-        let has = |(key, value): (&String, &String)| match endpoint.labels.get(key) {
-            Some(own) if key == PUBLISH_LABEL => container_ports::publishes_all(own, value),
-            own => own == Some(value),
-        };
         if selector.is_empty() {
             return endpoint.names.contains(name);
         }
         // Containers that publish the same port aren't necessarily replicas of each other.
-        let is_replica = || {
-            let is_called = endpoint.names.contains(name) || endpoint.called() == *name;
-            let project = endpoint.labels.get(PROJECT_LABEL);
-            is_called && project == selector.get(PROJECT_LABEL)
-        };
-        (!self.is_of_containers() || is_replica()) && selector.iter().all(has)
+        if self.is_of_containers() && !self.has_name_and_project_of(endpoint) {
+            return false;
+        }
+
+        selector.iter().all(|(key, value)| {
+            endpoint.labels.get(key) == Some(value)
+                || (key == PUBLISH_LABEL && container_ports::publishes_all(endpoint, value))
+        })
+    }
+
+    fn has_name_and_project_of(&self, endpoint: &Endpoint) -> bool {
+        let ServiceSpec { name, selector, .. } = &self.spec;
+        let has_name = endpoint.names.contains(name) || endpoint.called() == *name;
+        has_name && endpoint.project() == selector.get(PROJECT_LABEL).map(String::as_str)
     }
 }
 
@@ -210,7 +217,7 @@ pub struct BackendRow {
     /// Name of its host.
     pub node: Label,
     /// Its weight among the backends.
-    #[serde(default = "usual_weight")]
+    #[serde(default = "default_weight")]
     pub weight: u16,
     /// `starting`, `ready`, `failing` or `draining`.
     pub state: Condition,
@@ -226,7 +233,7 @@ pub struct BackendRow {
     pub last_failure: Option<String>,
 }
 
-fn usual_weight() -> u16 {
+fn default_weight() -> u16 {
     1
 }
 
@@ -264,7 +271,8 @@ impl PublishConflict {
         (&self.node, &self.proto, &self.port, &self.owner)
     }
 
-    pub(super) fn read((node, proto, port, owner): StoredConflict) -> Self {
+    pub(super) fn read(stored: StoredConflict) -> Self {
+        let (node, proto, port, owner) = stored;
         Self {
             node,
             proto,

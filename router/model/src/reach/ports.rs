@@ -95,10 +95,11 @@ fn meets(place: &Published, span: Span) -> bool {
 
 /// Looks up a port among published ones. Those for a specific address come before those for any,
 /// and single ports before ranges.
-pub fn at_place<T>(
+pub fn published_at<T>(
     places: &BTreeMap<Published, T>,
     to: IpAddr,
-    (proto, port): (Proto, u16),
+    proto: Proto,
+    port: u16,
 ) -> Option<&T> {
     // Ranges are sorted behind all single ports.
     let ranges = || {

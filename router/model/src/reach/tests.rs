@@ -1,11 +1,9 @@
-use std::collections::BTreeMap;
-
 use super::*;
 use crate::PeerNumber;
 use crate::host::LocalFacts;
 use crate::objects::PolicyMode;
-use crate::objects::{NetworkView, Rule, ServiceSpec};
-use crate::{AddressPlan, ClusterId, Generation, Label};
+use crate::objects::{EndpointKind, NetworkView, PublishConflict, Rule, ServiceSpec};
+use crate::{AddressPlan, ClusterId, Generation, Label, Proto};
 
 fn label(text: &str) -> Label {
     Label::parse(text).unwrap()
@@ -43,7 +41,7 @@ fn attached(n: u8, kind: EndpointKind, ip: [u8; 4], name: &str) -> Endpoint {
         names: vec![label(name)],
         network: label("default"),
         ip: ip.into(),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Selection, View};
-use crate::objects::{Endpoint, Liveness, Service};
+use crate::objects::{Endpoint, Liveness, Role, Service};
 
 impl View {
     /// Returns the view for names and policies, in which awaited endpoints still exist. Outside
@@ -16,7 +16,10 @@ impl View {
         let mut view = Self::clone(self);
         let awaited = view
             .awaited
-            .extract_if(.., |e| !e.is_outside() && !e.is_lan());
+            .extract_if(.., |endpoint| match endpoint.role() {
+                Role::Host | Role::Container | Role::Device(_) => true,
+                Role::Outside(_) | Role::Lan(_) => false,
+            });
         view.endpoints.extend(awaited);
         view.endpoints.sort_by_key(|e| (e.id, e.node));
         view.selection = Selection::stored();

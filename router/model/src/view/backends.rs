@@ -4,26 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use crate::objects::{
-    Abilities, CheckResult, Condition, ENGINE_HEALTH_LABEL, Health, HealthState, TargetState,
-};
-use crate::objects::{Endpoint, EndpointKind, Liveness, Service};
+use crate::objects::{Abilities, CheckResult, Condition, HealthState};
+use crate::objects::{Endpoint, Liveness, Service};
 use crate::{EndpointId, NodeId};
 
 /// Hosts whose containers are all being drained. The host's own endpoint has that mark.
 pub fn drained_nodes(endpoints: &[Endpoint]) -> BTreeSet<NodeId> {
-    let hosts = endpoints.iter().filter(|e| e.kind == EndpointKind::Host);
-    let drained = hosts.filter(|host| Health::of(host).draining.is_some());
+    let hosts = endpoints.iter().filter(|e| e.is_host());
+    let drained = hosts.filter(|host| host.health().draining.is_some());
     drained.map(|host| host.node).collect()
 }
 
 /// The state of an outside target that its gateway can't reach.
 fn unreachable(endpoint: &Endpoint) -> Option<HealthState> {
-    let why = endpoint
-        .is_outside()
-        .then(|| TargetState::of(endpoint).failure)??;
+    let why = endpoint.target_state().failure.as_ref()?;
     Some(HealthState {
-        result: CheckResult::failing(&why),
+        result: CheckResult::failing(why),
         since: None,
     })
 }
@@ -83,7 +79,7 @@ impl View {
 
     /// State of a backend.
     pub fn health_of(&self, service: &Service, endpoint: &Endpoint) -> HealthState {
-        match Health::of(endpoint).draining {
+        match endpoint.health().draining {
             None if !self.draining.contains(&endpoint.node) => self.checked(service, endpoint),
             since => HealthState {
                 since,
@@ -104,7 +100,7 @@ impl View {
         if service.spec.health.is_none() || !self.understands(&endpoint.node, Abilities::HEALTH) {
             return HealthState::just(Condition::Ready);
         }
-        let found = Health::of(endpoint).services.remove(&service.spec.name);
+        let found = endpoint.health().services.get(&service.spec.name).cloned();
         found.unwrap_or_else(|| HealthState::just(Condition::Starting))
     }
 
@@ -113,17 +109,12 @@ impl View {
         if let Some(state) = unreachable(endpoint) {
             return state;
         }
-        if let Some(own) = endpoint
-            .own_check()
-            .filter(|_| self.understands(&endpoint.node, Abilities::DETAILS))
+        if self.understands(&endpoint.node, Abilities::DETAILS)
+            && let Some(own) = endpoint.own_check()
         {
             return self.checked(&own, endpoint);
         }
-        HealthState::just(match endpoint.labels.get(ENGINE_HEALTH_LABEL) {
-            None => Condition::Ready,
-            Some(word) if word == Condition::Starting.word() => Condition::Starting,
-            Some(_) => Condition::Failing,
-        })
+        HealthState::just(endpoint.engine_health())
     }
 
     /// Returns the worst condition of each endpoint that is not ready, by draining, its own check
@@ -155,7 +146,7 @@ impl View {
 
     /// Whether the endpoint should get no new connections.
     pub fn is_draining(&self, endpoint: &Endpoint) -> bool {
-        self.draining.contains(&endpoint.node) || Health::of(endpoint).draining.is_some()
+        self.draining.contains(&endpoint.node) || endpoint.health().draining.is_some()
     }
 
     /// Whether the service has backends, but none of them passes its check.
@@ -177,9 +168,9 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
 
     use super::*;
+    use crate::objects::EndpointKind;
     use crate::objects::{Check, HEALTH_LABEL, HealthCheck, WhenUnready};
     use crate::objects::{Member, ServicePort, ServiceSpec};
     use crate::{AddressPlan, ClusterId, EndpointId, Label, Proto};
@@ -207,7 +198,7 @@ mod tests {
             let ip = [10, 32, 0, number].into();
             let mut endpoint = Endpoint::new(EndpointId([number; 8]), node, ip);
             endpoint.names = vec![Label::parse("web").unwrap()];
-            endpoint.labels = BTreeMap::from([(HEALTH_LABEL.to_owned(), given.to_owned())]);
+            endpoint.labels = [(HEALTH_LABEL.to_owned(), given.to_owned())].into();
             view.endpoints.push(endpoint);
         }
         view

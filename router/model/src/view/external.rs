@@ -7,7 +7,7 @@ use ipnet::IpNet;
 
 use super::View;
 use crate::PeerNumber;
-use crate::objects::{Endpoint, TargetState};
+use crate::objects::Endpoint;
 
 /// Metadata services that are not link-local: of Alibaba Cloud, Azure, Oracle Cloud, AWS, Google
 /// Cloud and Akamai.
@@ -53,7 +53,7 @@ impl View {
         let rank = |e: &Endpoint| {
             (
                 !self.answers(&e.node),
-                TargetState::of(e).failure.is_some(),
+                e.target_state().failure.is_some(),
                 self.is_draining(e),
             )
         };
@@ -101,26 +101,20 @@ impl View {
     /// Maps the cluster addresses of this host's outside targets to their real ones. There is no
     /// translation between IP versions.
     pub fn translations(&self) -> BTreeMap<IpAddr, IpAddr> {
-        let all = self
-            .own_externals()
-            .filter(|e| e.is_outside())
-            .flat_map(|e| {
-                let addresses = TargetState::of(e)
-                    .addresses
-                    .into_iter()
-                    .filter(|to| self.forbidden_target(*to).is_none());
-                addresses.map(|to| {
-                    (
-                        if to.is_ipv4() {
-                            e.ip.into()
-                        } else {
-                            self.plan.v6(e.ip).into()
-                        },
-                        to,
-                    )
-                })
-            });
-        all.collect()
+        let mut translations = BTreeMap::new();
+        for target in self.own_externals() {
+            for &real in &target.target_state().addresses {
+                if self.forbidden_target(real).is_some() {
+                    continue;
+                }
+                let in_cluster = match real {
+                    IpAddr::V4(_) => target.ip.into(),
+                    IpAddr::V6(_) => self.plan.v6(target.ip).into(),
+                };
+                translations.insert(in_cluster, real);
+            }
+        }
+        translations
     }
 
     /// The LAN with this machine. Two sites may use the same subnet, so this host's comes first.
@@ -151,7 +145,7 @@ impl View {
         let lans = lans
             .filter_map(|e| Some((self.member(&e.node)?.number, e.subnets())))
             .filter(|(peer, _)| peer.0 != 0);
-        lans.flat_map(|(peer, subnets)| subnets.into_iter().map(move |net| (peer, net)))
+        lans.flat_map(|(peer, subnets)| subnets.iter().map(move |&net| (peer, net)))
             .collect()
     }
 }

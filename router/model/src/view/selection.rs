@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{Endpoint, EndpointKind, Groups, Selector, Service, is_for_all};
+use crate::objects::{Endpoint, Groups, Selector, Service, is_for_all};
 
 /// The index of a view, built when it is first needed. Only the core's views keep it, because
 /// nobody changes them. A copy may be changed, so it scans everything.
@@ -99,8 +99,7 @@ impl View {
 
     /// Containers of all networks that are members of a multicast group.
     pub fn members_of(&self, group: IpAddr) -> Vec<&Endpoint> {
-        let is_member =
-            |e: &&Endpoint| e.kind == EndpointKind::Container && Groups::of(e).has(group);
+        let is_member = |e: &&Endpoint| e.is_workload() && e.groups().has(group);
         let index = self.selection.0.as_ref().filter(|_| !is_for_all(group));
         let Some(index) = index else {
             return self.endpoints.iter().filter(is_member).collect();
@@ -143,7 +142,7 @@ impl View {
             Selector::Unrestricted => self.closed_network(endpoint.ip).is_none(),
             Selector::Outside(_) | Selector::Internet | Selector::Host(_) => false,
         };
-        is_selected && endpoint.kind == EndpointKind::Container
+        is_selected && endpoint.is_workload()
     }
 
     /// Services with published ports, in the order of [`Self::balanced`].
@@ -171,9 +170,7 @@ impl Index {
         let mut index = Self::default();
         let places = (0u32..).zip(endpoints);
         index.by_address = places.map(|(place, e)| (e.ip, place)).collect();
-        let containers = (0u32..)
-            .zip(endpoints)
-            .filter(|(_, e)| e.kind == EndpointKind::Container);
+        let containers = (0u32..).zip(endpoints).filter(|(_, e)| e.is_workload());
         for (place, endpoint) in containers {
             let names = endpoint.names.iter().map(Label::as_str);
             for name in names.chain(endpoint.full_names()) {
@@ -188,14 +185,14 @@ impl Index {
                     .or_default()
                     .push(place);
             }
-            for (key, value) in &endpoint.labels {
+            for (key, value) in endpoint.labels.iter() {
                 let label = (key.clone(), value.clone());
                 index.by_label.entry(label).or_default().push(place);
             }
-            match Groups::of(endpoint) {
+            match endpoint.groups() {
                 Groups::Every => index.in_every_group.push(place),
                 Groups::Listed(groups) => {
-                    for group in groups {
+                    for &group in groups {
                         index.by_group.entry(group).or_default().push(place);
                     }
                 }

@@ -264,7 +264,7 @@ fn attachment(host: &mut Host) -> (EndpointId, Vec<u8>) {
         own_name_servers: true,
         again: Again {
             engine: Engine::Podman,
-            labels: endpoint.labels.clone(),
+            labels: endpoint.labels.to_map(),
         },
         kept_for: "89abcdef".repeat(8),
     };

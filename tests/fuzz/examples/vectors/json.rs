@@ -11,7 +11,7 @@ use weft_model::diagnostics::bench::{FarEnd, Served};
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::PairTraffic;
 use weft_model::diagnostics::{
-    DetailsPart, Observations, PathCheck, Question, Readers, Role, Step,
+    DetailsPart, Observations, PathCheck, PathRole, Question, Readers, Step,
 };
 use weft_model::events::Event;
 use weft_model::objects::{DetachRequest, UnmatchedRow, Which};
@@ -36,12 +36,12 @@ pub(crate) fn exchanged() -> Vec<Json> {
 
 fn questions() -> Vec<Question> {
     let to = IpAddr::from(SHOP);
-    let begins = |name: Option<&str>, traffic| Role::Begins {
+    let begins = |name: Option<&str>, traffic| PathRole::Begins {
         name: name.map(str::to_owned),
         to,
         traffic,
     };
-    let answers = |back, traffic, through| Role::Answers {
+    let answers = |back, traffic, through| PathRole::Answers {
         back,
         traffic,
         through,
@@ -55,7 +55,7 @@ fn questions() -> Vec<Question> {
             Some((label("shop"), 80)),
         ),
         answers(None, Traffic::Echo, None),
-        Role::Passes,
+        PathRole::Passes,
     ];
     let paths = parts.map(|part| {
         Question::Way(PathCheck {

@@ -40,7 +40,7 @@ fn endpoint(number: u8, kind: EndpointKind) -> Object {
         names,
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, number),
-        labels: BTreeMap::from([("tier".to_owned(), "front".to_owned())]),
+        labels: [("tier".to_owned(), "front".to_owned())].into(),
     })
 }
 

@@ -1,6 +1,5 @@
 //! DNS: queries from clients, and answers from a host's resolver.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
 
@@ -30,7 +29,7 @@ fn view() -> View {
         names: names.iter().map(|name| label(name)).collect(),
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     };
     let mut endpoints = vec![endpoint(1, &["db", "store"]), endpoint(2, &["web"])];
     // Exceeds the size of a reply without EDNS.

@@ -21,7 +21,7 @@ use weft_model::objects::{
     Abilities, BoundName, Endpoint, EndpointKind, Kind, MAX_ADDRESSES, NameSpec, Object,
     PUBLISH_LABEL, Service, ServiceError, ServiceSpec, endpoint_key, label_key,
 };
-use weft_model::underlay::{HostName, NAMES_LABEL};
+use weft_model::underlay::HostName;
 use weft_model::{EndpointId, EndpointName, ErrorKind, Label, NetworkName, NodeId, Now};
 
 /// Longest lifetime of a token: thirty days.
@@ -115,8 +115,10 @@ impl Cluster {
                 names,
                 labels,
             } => {
-                let replace =
-                    |endpoint: &mut Endpoint| (endpoint.names, endpoint.labels) = (names, labels);
+                let replace = |endpoint: &mut Endpoint| {
+                    endpoint.names = names;
+                    endpoint.labels = labels.into();
+                };
                 self.describe(now, id, &which, replace, out);
             }
             Command::Relabel {
@@ -272,7 +274,7 @@ impl Cluster {
             names: request.names,
             network: request.network,
             ip,
-            labels: request.labels,
+            labels: request.labels.into(),
         };
         endpoint.keep_reports(None);
         let then = vec![Then::Reply(id, Reply::Attached(endpoint.clone()))];
@@ -665,9 +667,8 @@ impl Cluster {
 
     fn host_names(&self, node: &NodeId) -> Vec<HostName> {
         let mut endpoints = self.catalog.endpoints_of(node);
-        let host = endpoints.find(|endpoint| endpoint.kind == EndpointKind::Host);
-        let label = host.and_then(|host| host.labels.get(NAMES_LABEL));
-        label.map_or_else(Vec::new, |label| HostName::read_all(label))
+        let host = endpoints.find(|endpoint| endpoint.is_host());
+        host.map_or_else(Vec::new, |host| host.host_settings().names.clone())
     }
 }
 

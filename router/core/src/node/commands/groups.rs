@@ -4,7 +4,7 @@ use crate::node::cluster::Cluster;
 use crate::node::durable::Then;
 use crate::node::io::{Output, Reply};
 use crate::node::requests::fail;
-use weft_model::objects::{GROUPS_LABEL, Groups, Object};
+use weft_model::objects::{Groups, Object};
 use weft_model::{EndpointId, Now};
 
 impl Cluster {
@@ -21,16 +21,11 @@ impl Cluster {
             Ok(endpoint) => endpoint,
             Err(error) => return out.push(Output::Reply(id, Err(error))),
         };
-        match groups.label() {
-            Some(label) => drop(endpoint.labels.insert(GROUPS_LABEL.to_owned(), label)),
-            None => drop(endpoint.labels.remove(GROUPS_LABEL)),
-        }
+        endpoint.set_groups(groups);
         let mut written = self.write(now, &Object::Endpoint(endpoint.clone()));
-        if written.is_err()
-            && let Some(label) = Groups::Every.label()
-        {
+        if written.is_err() {
             // The record may have no room for a list.
-            endpoint.labels.insert(GROUPS_LABEL.to_owned(), label);
+            endpoint.set_groups(&Groups::Every);
             written = self.write(now, &Object::Endpoint(endpoint));
         }
         match written {

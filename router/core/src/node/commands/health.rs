@@ -79,12 +79,12 @@ impl Cluster {
             Ok(endpoint) => endpoint,
             Err(error) => return out.push(Output::Reply(id, Err(error))),
         };
-        let mut health = Health::of(&endpoint);
+        let mut health = endpoint.health().clone();
         change(&mut health, self.time(now).0 / 1_000_000);
         let mut written = Err(CommandError::new(ErrorKind::Conflict, ""));
         // Without the reasons the label is shorter, if the record would become too long.
         for reasons in [true, false] {
-            endpoint.set_health(health.label(reasons));
+            endpoint.set_health(&health, reasons);
             written = self.write(now, &Object::Endpoint(endpoint.clone()));
             if written.is_ok() {
                 break;

@@ -8,7 +8,7 @@ use crate::node::cluster::Cluster;
 use crate::node::io::Output;
 use crate::roster::Roster;
 use crate::store::{Batch, Stored, Table};
-use weft_model::objects::{Endpoint, EndpointKind, Object, is_declared};
+use weft_model::objects::{Endpoint, Object, is_declared};
 use weft_model::{AddressPlan, Generation, NodeId, Now, WallMicros};
 
 /// State that a host takes along to another cluster.
@@ -32,7 +32,7 @@ impl Moving {
             return Err(why);
         }
         let mine = catalog.endpoints_of(me);
-        let endpoints = mine.filter(|e| e.kind == EndpointKind::Container).cloned();
+        let endpoints = mine.filter(|e| e.is_workload()).cloned();
         let mut moving = Self {
             endpoints: endpoints.collect(),
             stored: Stored::default(),

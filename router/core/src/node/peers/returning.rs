@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use crate::node::cluster::Cluster;
 use crate::node::io::Request;
 use crate::node::requests::Purpose;
-use weft_model::objects::{Abilities, EndpointKind, Liveness};
+use weft_model::objects::{Abilities, Liveness};
 use weft_model::{NodeId, Now};
 
 impl Cluster {
@@ -19,7 +19,7 @@ impl Cluster {
         let has_containers = self
             .catalog
             .endpoints_of(&peer)
-            .any(|endpoint| endpoint.kind == EndpointKind::Container);
+            .any(|endpoint| endpoint.is_workload());
         if has_containers && !self.peers.membership.is_sparse() {
             self.peers.returning.insert(peer);
             self.request_routes(now, peer);

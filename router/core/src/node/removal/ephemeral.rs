@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::node::cluster::Cluster;
 use crate::node::io::Output;
 use crate::roster::{MemberKeys, Rights};
-use weft_model::objects::{EPHEMERAL_LABEL, EndpointKind, PendingRemoval};
+use weft_model::objects::PendingRemoval;
 use weft_model::{NodeId, Now};
 
 /// How long such a member may be down.
@@ -49,7 +49,7 @@ impl Cluster {
 
     fn is_ephemeral(&self, id: &NodeId) -> bool {
         let mut endpoints = self.catalog.endpoints_of(id);
-        let host = endpoints.find(|endpoint| endpoint.kind == EndpointKind::Host);
-        host.is_some_and(|host| host.labels.contains_key(EPHEMERAL_LABEL))
+        let host = endpoints.find(|endpoint| endpoint.is_host());
+        host.is_some_and(|host| host.is_ephemeral())
     }
 }

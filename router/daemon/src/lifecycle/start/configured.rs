@@ -319,7 +319,7 @@ async fn wait_until_greeted(core: &Core) {
 
 /// Returns the host's own address in the cluster: the previous one or a new one.
 async fn host_address(core: &Core, view: &View, is_ephemeral: bool) -> Result<Ipv4Addr> {
-    let own = |e: &&Endpoint| e.node == view.me && e.kind == EndpointKind::Host;
+    let own = |e: &&Endpoint| e.node == view.me && e.is_host();
     if let Some(endpoint) = view.endpoints.iter().find(own) {
         return Ok(endpoint.ip);
     }

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 use weft_kernel::WeftNetns;
 use weft_model::host::{LocalFacts, TcpPhase, Tracked};
-use weft_model::objects::EndpointKind;
 use weft_model::view::View;
 
 /// Seconds from the first probe to each repeat. The host translates the packets of a connection
@@ -38,7 +37,7 @@ fn entered_through_host(view: &View, flow: &Tracked) -> bool {
     flow.to != flow.translated_to
         && view.overlay_ip(flow.client.ip()).is_none_or(|ip| {
             let client = view.endpoint_at(ip);
-            client.is_some_and(|client| client.kind == EndpointKind::Host)
+            client.is_some_and(|client| client.is_host())
         })
 }
 

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use weft_model::objects::{CheckResult, Condition, Endpoint, Health, HealthCheck, Service};
+use weft_model::objects::{CheckResult, Condition, Endpoint, HealthCheck, Service};
 use weft_model::view::View;
 use weft_model::{Backoff, EndpointId, ServiceName};
 
@@ -81,11 +81,11 @@ impl Schedule {
             watched.extend(Watched::of(now, service, endpoint, before).map(|w| (key, w)));
         };
         for service in checked {
-            for endpoint in own_endpoints(view).filter(|e| service.selects(e)) {
+            for endpoint in view.own_endpoints().filter(|e| service.selects(e)) {
                 watch(service, endpoint);
             }
         }
-        for endpoint in own_endpoints(view) {
+        for endpoint in view.own_endpoints() {
             if let Some(own) = endpoint.own_check() {
                 watch(&own, endpoint);
             }
@@ -171,7 +171,7 @@ impl Schedule {
     ) -> Vec<(EndpointId, BTreeMap<ServiceName, CheckResult>)> {
         let changes = |endpoint: &Endpoint| {
             let found = self.found(endpoint.id);
-            let reported = Health::of(endpoint).services;
+            let reported = &endpoint.health().services;
             let is_reported = |(name, result): (&ServiceName, &CheckResult)| {
                 let reported = reported.get(name);
                 reported.is_some_and(|reported| result.is_reported_by(&reported.result))
@@ -179,7 +179,7 @@ impl Schedule {
             let all_reported = found.len() == reported.len() && found.iter().all(is_reported);
             (!all_reported).then_some((endpoint.id, found))
         };
-        own_endpoints(view).filter_map(changes).collect()
+        view.own_endpoints().filter_map(changes).collect()
     }
 
     /// Returns the results for an endpoint. Backends without a result yet are left out.
@@ -192,10 +192,6 @@ impl Schedule {
     }
 }
 
-fn own_endpoints(view: &View) -> impl Iterator<Item = &Endpoint> {
-    view.endpoints.iter().filter(|e| e.node == view.me)
-}
-
 impl Watched {
     /// A new daemon continues with the last reported state.
     fn of(
@@ -205,8 +201,8 @@ impl Watched {
         before: Option<Self>,
     ) -> Option<Self> {
         let health = service.spec.health.clone()?;
-        let port = health.asks_port(&service.spec.ports);
-        let wants_header = port.is_some_and(|port| service.puts_header_before(port));
+        let port = health.checked_port(&service.spec.ports);
+        let wants_header = port.is_some_and(|port| service.has_proxy_header_on(port));
         let ip = endpoint.ip;
         if let Some(before) = before {
             let is_same = (before.ip, before.port, before.wants_header, &before.health)
@@ -226,7 +222,7 @@ impl Watched {
                 ..before
             });
         }
-        let reported = Health::of(endpoint).services.remove(&service.spec.name);
+        let reported = endpoint.health().services.get(&service.spec.name).cloned();
         let starting = CheckResult {
             condition: Condition::Starting,
             why: None,

@@ -59,7 +59,7 @@ fn view() -> View {
             names: vec![],
             network: Label::parse("default").unwrap(),
             ip: BACKEND.ip,
-            labels: BTreeMap::new(),
+            labels: Default::default(),
         }],
         networks: vec![
             network("default", "10.32.0.0/16"),

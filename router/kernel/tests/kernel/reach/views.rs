@@ -1,6 +1,6 @@
 //! Generated clusters, as seen by one of their hosts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -222,7 +222,7 @@ fn endpoint(host: u8, kind: EndpointKind, ip: Ipv4Addr, name: &str) -> Endpoint 
         names: vec![label(name)],
         network: label("default"),
         ip,
-        labels: BTreeMap::new(),
+        labels: Default::default(),
     }
 }
 

@@ -147,7 +147,7 @@ impl HealthCheck {
         if self.timeout_ms == 0 || self.timeout_ms > self.interval_ms {
             return Err(CheckError::Timeout);
         }
-        match (self.port, self.asks_port(ports)) {
+        match (self.port, self.checked_port(ports)) {
             (Some(0), _) => Err(CheckError::PortZero),
             (_, None) if self.check != Check::Engine => Err(CheckError::NoPort),
             _ => Ok(()),
@@ -156,7 +156,7 @@ impl HealthCheck {
 
     /// Port of the backends that is checked: the first port, or the lowest one if there are port
     /// ranges, because publishing a part of a range splits it.
-    pub fn asks_port(&self, ports: &[ServicePort]) -> Option<u16> {
+    pub fn checked_port(&self, ports: &[ServicePort]) -> Option<u16> {
         let tcp = || ports.iter().filter(|port| port.proto == Proto::Tcp);
         let has_row = tcp().any(|port| port.count > 1);
         let mut targets = tcp().map(|port| port.target);
@@ -319,12 +319,12 @@ mod tests {
         let udp = [ServicePort::new(Proto::Udp, 53)];
         let both = [udp[0].clone(), ServicePort::new(Proto::Tcp, 53).to(5353)];
         assert_eq!(tcp.examine(&udp), Err(CheckError::NoPort));
-        assert_eq!(tcp.asks_port(&both), Some(5353));
+        assert_eq!(tcp.checked_port(&both), Some(5353));
         let apart = [
             ServicePort::new(Proto::Tcp, 8005),
             ServicePort::new(Proto::Tcp, 8000).times(5),
         ];
-        assert_eq!(tcp.asks_port(&apart), Some(8000));
+        assert_eq!(tcp.checked_port(&apart), Some(8000));
         let port = Some(8080);
         assert_eq!(
             HealthCheck {

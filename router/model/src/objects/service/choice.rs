@@ -65,8 +65,11 @@ impl Service {
             endpoint.names.iter().partition(|n| **n == self.spec.name);
         let mut names = own.into_iter().chain(general);
         let given = weights.and_then(|weights| names.find_map(|n| weights.get(n)));
-        let labelled = || endpoint.labels.get(WEIGHT_LABEL)?.parse().ok();
-        let weight = given.copied().or_else(labelled).unwrap_or(1);
+
+        let weight = given
+            .copied()
+            .or(endpoint.declaration().weight)
+            .unwrap_or(1);
         weight.min(MAX_WEIGHT)
     }
 

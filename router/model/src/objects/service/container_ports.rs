@@ -10,16 +10,13 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-use super::ports::{fits, parse_addr, parse_span, split_proto};
+use super::ports::{MAX_PER_CONTAINER, PortError, PortFault, parse_addr, parse_span, split_proto};
 use super::{Choice, Prefer, Published, Service, ServicePort, ServiceSpec, Span, ports};
-use crate::objects::{Endpoint, EndpointKind, PROJECT_LABEL};
+use crate::objects::{Endpoint, PROJECT_LABEL};
 use crate::{Label, NodeId, Proto};
 
 /// Label with these ports, separated by commas.
 pub const PUBLISH_LABEL: &str = "weft.publish";
-/// Most ports that one container may publish, without ranges that keep their numbers. Each of those
-/// counts as one.
-const MAX: usize = 256;
 
 /// Consecutive host ports that are forwarded to as many ports of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,42 +52,47 @@ impl ContainerPorts {
     }
 
     /// Host ports to listen on.
-    pub fn places(self) -> Vec<Published> {
+    pub fn host_ports(self) -> Vec<Published> {
         let port = self.behind(self.port);
-        let places = ports::published(std::slice::from_ref(&port));
-        places.map(|(place, _)| place).collect()
+        let published = ports::published(std::slice::from_ref(&port));
+        published.map(|(host_port, _)| host_port).collect()
     }
-}
 
-/// Parses `[ADDR:]PORT[-LAST]:TARGET[-LAST][/udp]`.
-impl FromStr for ContainerPorts {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, PortFault> {
         let (rest, proto) = split_proto(text)?;
         let mut parts = rest.rsplitn(3, ':');
         let target = parts.next().unwrap_or_default();
-        let port = parts.next().ok_or_else(|| {
-            format!("\"{text}\": use [ADDR:]HOSTPORT:PORT[/udp], such as 8080:80")
-        })?;
-        let addr = parts.next().map(|a| parse_addr(a, text)).transpose()?;
+        let port = parts.next().ok_or(PortFault::NotAMapping)?;
+        let addr = parts.next().map(parse_addr).transpose()?;
         // Container engines write 0.0.0.0 or :: for all addresses.
         let addr = addr.filter(|addr| !addr.is_unspecified());
-        let (port, ports) = parse_span(port, text)?;
-        let (target, targets) = parse_span(target, text)?;
+
+        let (port, ports) = parse_span(port)?;
+        let (target, targets) = parse_span(target)?;
         if ports != targets {
-            return Err(format!(
-                "\"{text}\": {ports} host ports can't be forwarded to {targets} container ports"
-            ));
+            return Err(PortFault::ContainerCount { ports, targets });
         }
-        let read = Self {
+
+        let parsed = Self {
             proto,
             addr,
             port,
             target,
             count: ports,
         };
-        fits(read.behind(port), text).map(|_| read)
+        if parsed.behind(port).needs_too_many_rules() {
+            return Err(PortFault::TooManyRules);
+        }
+        Ok(parsed)
+    }
+}
+
+/// Parses `[ADDR:]PORT[-LAST]:TARGET[-LAST][/udp]`.
+impl FromStr for ContainerPorts {
+    type Err = PortError;
+
+    fn from_str(text: &str) -> Result<Self, PortError> {
+        Self::parse(text).map_err(|fault| fault.in_text(text))
     }
 }
 
@@ -101,8 +103,10 @@ impl fmt::Display for ContainerPorts {
             Some(IpAddr::V4(ip)) => write!(f, "{ip}:")?,
             None => {}
         }
-        let numbers = |first| Span::new(self.proto, first, self.count).numbers();
-        write!(f, "{}:{}", numbers(self.port), numbers(self.target))?;
+
+        let host = Span::new(self.proto, self.port, self.count);
+        let container = Span::new(self.proto, self.target, self.count);
+        write!(f, "{}:{}", host.numbers(), container.numbers())?;
         match self.proto {
             Proto::Tcp => Ok(()),
             Proto::Udp => write!(f, "/udp"),
@@ -111,17 +115,16 @@ impl fmt::Display for ContainerPorts {
 }
 
 /// Parses the label.
-pub fn read_container_ports(label: &str) -> Result<Vec<ContainerPorts>, String> {
+pub fn read_container_ports(label: &str) -> Result<Vec<ContainerPorts>, PortError> {
     let parts = label.split(',').map(str::trim).filter(|p| !p.is_empty());
     let ports: Vec<ContainerPorts> = parts.map(str::parse).collect::<Result<_, _>>()?;
-    let all: usize = ports
+
+    let count: usize = ports
         .iter()
         .map(|p| p.behind(p.port).forwarded_ports().count())
         .sum();
-    if all > MAX {
-        return Err(format!(
-            "a container can publish at most {MAX} host ports, not {all}"
-        ));
+    if count > MAX_PER_CONTAINER {
+        return Err(PortError::TooMany(count));
     }
     Ok(ports)
 }
@@ -140,35 +143,36 @@ pub fn write_container_ports(ports: &[ContainerPorts]) -> String {
             _ => rows.push(*port),
         }
     }
+
     let texts: Vec<String> = rows.iter().map(ContainerPorts::to_string).collect();
     texts.join(",")
 }
 
 fn follows(row: &ContainerPorts, next: &ContainerPorts) -> bool {
-    let after = |first: u16| first.checked_add(row.count);
     (row.proto, row.addr) == (next.proto, next.addr)
-        && after(row.port) == Some(next.port)
-        && after(row.target) == Some(next.target)
+        && row.port.checked_add(row.count) == Some(next.port)
+        && row.target.checked_add(row.count) == Some(next.target)
         && row.count.checked_add(next.count).is_some()
 }
 
-/// Whether a container with the label `own` publishes all ports of the label `wanted`.
-pub(super) fn publishes_all(own: &str, wanted: &str) -> bool {
-    let includes = || {
-        let (own, wanted) = (
-            read_container_ports(own).ok()?,
-            read_container_ports(wanted).ok()?,
-        );
-        Some(
-            wanted
-                .iter()
-                .all(|part| own.iter().any(|all| all.includes(part))),
-        )
+/// Whether the endpoint publishes all ports in `wanted`, the value of a service's selector.
+pub(super) fn publishes_all(endpoint: &Endpoint, wanted: &str) -> bool {
+    let Some(own) = endpoint.valid_published_ports() else {
+        return false;
     };
-    own == wanted || includes() == Some(true)
+    let Ok(wanted) = read_container_ports(wanted) else {
+        return false;
+    };
+    wanted
+        .iter()
+        .all(|part| own.iter().any(|range| range.includes(part)))
 }
 
 impl ContainerPorts {
+    fn is_on_loopback(&self) -> bool {
+        self.addr.is_some_and(|ip| ip.is_loopback())
+    }
+
     /// Equal for ranges that forward the ports which they have in common to the same ones.
     fn mapping(&self) -> (Proto, Option<IpAddr>, u16) {
         (self.proto, self.addr, self.target.wrapping_sub(self.port))
@@ -187,11 +191,10 @@ impl ContainerPorts {
         let mut next = self.port;
         ends.into_iter().map(move |last| {
             let port = std::mem::replace(&mut next, last.wrapping_add(1));
-            let (target, count) = (self.target + (port - self.port), last - port + 1);
             Self {
                 port,
-                target,
-                count,
+                target: self.target + (port - self.port),
+                count: last - port + 1,
                 ..self
             }
         })
@@ -204,13 +207,10 @@ impl ContainerPorts {
 fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
     let mut whole = Vec::new();
     let mut ends: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
-    for endpoint in endpoints
-        .iter()
-        .filter(|e| e.kind == EndpointKind::Container)
-    {
-        for ports in endpoint.published_ports() {
+    for endpoint in endpoints.iter().filter(|e| e.is_workload()) {
+        for &ports in endpoint.published_ports() {
             for name in &endpoint.names {
-                let key = (endpoint.labels.get(PROJECT_LABEL), name, ports.mapping());
+                let key = (endpoint.project(), name, ports.mapping());
                 ends.entry(key)
                     .or_default()
                     .extend([ports.port - 1, ports.last()]);
@@ -218,8 +218,9 @@ fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
             whole.push((endpoint, ports));
         }
     }
+
     let split = whole.into_iter().flat_map(|(endpoint, ports)| {
-        let project = endpoint.labels.get(PROJECT_LABEL);
+        let project = endpoint.project();
         let names = endpoint.names.iter();
         let inside = names.flat_map(|name| {
             ends[&(project, name, ports.mapping())].range(ports.port..ports.last())
@@ -230,16 +231,6 @@ fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
     split.collect()
 }
 
-impl Endpoint {
-    /// Host ports that it publishes by itself. An invalid label has none.
-    pub fn published_ports(&self) -> Vec<ContainerPorts> {
-        let label = self.labels.get(PUBLISH_LABEL);
-        label
-            .and_then(|label| read_container_ports(label).ok())
-            .unwrap_or_default()
-    }
-}
-
 /// Ports that the same containers share. The order of the fields is that of precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group<'a> {
@@ -247,26 +238,28 @@ struct Group<'a> {
     name: Label,
     /// Text of `ports`.
     label: String,
-    project: Option<&'a String>,
+    project: Option<&'a str>,
     ports: Vec<ContainerPorts>,
 }
 
 fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     let requests = requests(endpoints);
-    let project = |endpoint: &'a Endpoint| endpoint.labels.get(PROJECT_LABEL);
     let mut sharing: BTreeMap<_, usize> = BTreeMap::new();
     for &(endpoint, ports) in &requests {
         for name in &endpoint.names {
-            *sharing.entry((project(endpoint), name, ports)).or_default() += 1;
+            *sharing
+                .entry((endpoint.project(), name, ports))
+                .or_default() += 1;
         }
     }
+
     let mut members: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for (endpoint, ports) in requests {
-        // Use the name that most of them have, and the first of several such names.
+        // Use the name that most containers share, and the first of several such names.
         let names = endpoint.names.iter().rev();
-        let name = names.max_by_key(|name| sharing[&(project(endpoint), *name, ports)]);
+        let name = names.max_by_key(|name| sharing[&(endpoint.project(), *name, ports)]);
         let key = (
-            project(endpoint),
+            endpoint.project(),
             name.cloned().unwrap_or_else(|| endpoint.called()),
             ports,
         );
@@ -275,6 +268,7 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
             .or_default()
             .push((endpoint.id, endpoint.node == *me));
     }
+
     let mut shared: BTreeMap<_, Vec<ContainerPorts>> = BTreeMap::new();
     for ((project, name, ports), members) in members {
         shared
@@ -282,12 +276,17 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
             .or_default()
             .push(ports);
     }
+
     let groups = shared
         .into_iter()
         .map(|((project, name, members), ports)| Group {
             is_elsewhere: !members.iter().any(|(_, is_here)| *is_here),
             name,
-            label: Vec::from_iter(ports.iter().map(ContainerPorts::to_string)).join(","),
+            label: ports
+                .iter()
+                .map(ContainerPorts::to_string)
+                .collect::<Vec<_>>()
+                .join(","),
             project,
             ports,
         });
@@ -299,50 +298,55 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
 /// the container.
 pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]) -> Vec<Service> {
     let mut taken = Taken::default();
-    let service = |Group {
-                       is_elsewhere,
-                       name,
-                       label,
-                       project,
-                       ports,
-                   }| {
-        // Each host has its own loopback addresses, so these ports are published only on the
-        // container's host.
-        let is_loopback = |ports: &ContainerPorts| ports.addr.is_some_and(|ip| ip.is_loopback());
-        let prefer = if ports.iter().all(is_loopback) {
-            Prefer::Local
-        } else {
-            Prefer::Any
-        };
-        let ports = ports
-            .into_iter()
-            .filter(|ports| !is_elsewhere || !is_loopback(ports));
-        let ports = ports.filter_map(|ports| {
-            let inside = taken.take(ports.proto, ports.port, ports.count)?;
-            // Skip those with too many rules.
-            fits(ports.behind(inside), "").ok()
-        });
-        let ports: Vec<ServicePort> = ports.collect();
-        if ports.is_empty() {
-            return None;
+    let mut services = Vec::new();
+    for group in groups(me, endpoints) {
+        let ports = group.reserve_ports(&mut taken);
+        if !ports.is_empty() {
+            services.push(group.into_spec(ports).at(vip));
         }
-        let mut selector = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
-        selector.extend(project.map(|project| (PROJECT_LABEL.to_owned(), project.to_owned())));
-        let choice = Choice {
-            prefer,
-            ..Choice::default()
-        };
-        let spec = ServiceSpec {
-            selector,
-            choice: (prefer != Prefer::Any).then_some(choice),
-            ..ServiceSpec::new(name, ports)
-        };
-        Some(spec.at(vip))
-    };
-    groups(me, endpoints)
-        .into_iter()
-        .filter_map(service)
-        .collect()
+    }
+    services
+}
+
+impl Group<'_> {
+    /// Reserves ports on the shared virtual address. Skips ranges that find no room, or would need
+    /// too many rules.
+    fn reserve_ports(&self, taken: &mut Taken) -> Vec<ServicePort> {
+        let mut reserved = Vec::new();
+        for ports in &self.ports {
+            // Each host has its own loopback addresses, so these ports are published only on the
+            // container's host.
+            if self.is_elsewhere && ports.is_on_loopback() {
+                continue;
+            }
+            let Some(first) = taken.take(ports.proto, ports.port, ports.count) else {
+                continue;
+            };
+
+            let port = ports.behind(first);
+            if !port.needs_too_many_rules() {
+                reserved.push(port);
+            }
+        }
+        reserved
+    }
+
+    fn into_spec(self, ports: Vec<ServicePort>) -> ServiceSpec {
+        let mut spec = ServiceSpec::new(self.name, ports);
+        spec.selector.insert(PUBLISH_LABEL.to_owned(), self.label);
+        if let Some(project) = self.project {
+            spec.selector
+                .insert(PROJECT_LABEL.to_owned(), project.to_owned());
+        }
+
+        if self.ports.iter().all(ContainerPorts::is_on_loopback) {
+            spec.choice = Some(Choice {
+                prefer: Prefer::Local,
+                ..Choice::default()
+            });
+        }
+        spec
+    }
 }
 
 /// Ports in use on the shared virtual address: the last port of each range by its first one.
@@ -355,22 +359,23 @@ impl Taken {
     fn take(&mut self, proto: Proto, preferred: u16, count: u16) -> Option<u16> {
         let more = count.saturating_sub(1);
         let is_preferred_free = self
-            .before(proto, preferred, preferred.saturating_add(more))
+            .overlapping(proto, preferred, preferred.saturating_add(more))
             .is_none();
         let mut first = if is_preferred_free {
             preferred
         } else {
             u16::MAX - more
         };
-        while let Some(in_the_way) = self.before(proto, first, first.saturating_add(more)) {
-            first = in_the_way.checked_sub(count).filter(|first| *first > 0)?;
+
+        while let Some(occupied) = self.overlapping(proto, first, first.saturating_add(more)) {
+            first = occupied.checked_sub(count).filter(|first| *first > 0)?;
         }
         self.0.insert((proto, first), first.saturating_add(more));
         Some(first)
     }
 
     /// First port of a range in use that overlaps these ports.
-    fn before(&self, proto: Proto, first: u16, last: u16) -> Option<u16> {
+    fn overlapping(&self, proto: Proto, first: u16, last: u16) -> Option<u16> {
         let mut below = self.0.range((proto, 0)..=(proto, last));
         let ((_, begins), ends) = below.next_back()?;
         (*ends >= first).then_some(*begins)
@@ -390,7 +395,7 @@ mod tests {
         let mut endpoint = Endpoint::new(EndpointId([id; 8]), node, [10, 32, 0, id].into());
         endpoint.names = vec![Label::parse(name).unwrap()];
         let label = (PUBLISH_LABEL.to_owned(), ports.to_owned());
-        endpoint.labels = BTreeMap::from([label]);
+        endpoint.labels = [label].into();
         endpoint
     }
 

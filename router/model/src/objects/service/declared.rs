@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::ports::parse_ports;
-use super::{Check, ContainerPorts, HealthCheck, PUBLISH_LABEL, Service, ServicePort, ServiceSpec};
+use super::{Check, ContainerPorts, HealthCheck, PortError, Service, ServicePort, ServiceSpec};
 use crate::objects::Endpoint;
 use crate::{Label, ServiceName};
 
@@ -35,17 +35,17 @@ pub fn is_declared(service: &ServiceSpec) -> bool {
 pub fn declared_services(endpoints: &[Endpoint]) -> BTreeMap<ServiceName, Vec<ServicePort>> {
     let mut services: BTreeMap<ServiceName, Vec<ServicePort>> = BTreeMap::new();
     for endpoint in endpoints {
-        let name = endpoint.labels.get(SERVICE_LABEL);
+        let name = endpoint.declared_service();
         let Some(name) = name.and_then(|name| Label::parse(name).ok()) else {
             continue;
         };
         let ports = services.entry(name).or_default();
-        let listed = endpoint.labels.get(PORTS_LABEL).map_or("", String::as_str);
         // Invalid lists are ignored: another host accepted them, or somebody wrote them by hand.
-        for port in read_declared_ports(listed).unwrap_or_default() {
-            add(ports, port);
+        for port in endpoint.declaration().ports.iter().flatten() {
+            add(ports, port.clone());
         }
     }
+
     services.retain(|_, ports| !ports.is_empty());
     for ports in services.values_mut() {
         ports.sort();
@@ -55,31 +55,30 @@ pub fn declared_services(endpoints: &[Endpoint]) -> BTreeMap<ServiceName, Vec<Se
 
 /// Health check that containers declare for a service: the first valid one.
 pub fn declared_check(endpoints: &[Endpoint], service: &ServiceName) -> Option<Check> {
-    let selector = declared_selector(service);
-    let declares = |e: &&Endpoint| selector.iter().all(|(k, v)| e.labels.get(k) == Some(v));
-    let mut checks = endpoints
+    endpoints
         .iter()
-        .filter(declares)
-        .filter_map(|e| e.labels.get(CHECK_LABEL)?.parse().ok());
-    checks.find(|check| *check != Check::None)
+        .filter(|endpoint| endpoint.declared_service() == Some(service.as_str()))
+        .filter_map(|endpoint| endpoint.declaration().check.clone())
+        .find(|check| *check != Check::None)
 }
 
 impl Endpoint {
     /// Returns a stand-in for a service with the check of a container that declares no service. The
     /// check uses the first port of `weft.ports`, or else the first published one.
     pub fn own_check(&self) -> Option<Service> {
-        let check: Check = self.labels.get(CHECK_LABEL)?.parse().ok()?;
-        let ports = [PORTS_LABEL, PUBLISH_LABEL]
-            .into_iter()
-            .find_map(|key| self.labels.get(key));
-        let ports = read_declared_ports(ports.map_or("", String::as_str)).ok()?;
-        let needs_port = !matches!(check, Check::Engine | Check::None);
-        let health = HealthCheck::new(check);
-        if self.labels.contains_key(SERVICE_LABEL)
-            || (needs_port && health.asks_port(&ports).is_none())
-        {
+        let declaration = self.declaration();
+        if declaration.service.is_some() {
             return None;
         }
+        let check = declaration.check.clone()?;
+        let ports = declaration.check_ports.clone()?;
+
+        let needs_port = !matches!(check, Check::Engine | Check::None);
+        let health = HealthCheck::new(check);
+        if needs_port && health.checked_port(&ports).is_none() {
+            return None;
+        }
+
         let spec = ServiceSpec {
             health: Some(health).filter(|health| health.check != Check::None),
             ..ServiceSpec::new(Label::parse(OWN_CHECK).ok()?, ports)
@@ -88,7 +87,7 @@ impl Endpoint {
     }
 }
 
-pub fn read_declared_ports(text: &str) -> Result<Vec<ServicePort>, String> {
+pub fn read_declared_ports(text: &str) -> Result<Vec<ServicePort>, PortError> {
     let mut ports = Vec::new();
     let parts = text.split(',').map(str::trim);
     for part in parts.filter(|part| !part.is_empty()) {
@@ -105,8 +104,7 @@ pub fn read_declared_ports(text: &str) -> Result<Vec<ServicePort>, String> {
 
 /// Adds a port, or only its published host ports if the service has it already.
 fn add(ports: &mut Vec<ServicePort>, port: ServicePort) {
-    let is_it = |p: &&mut ServicePort| p.span() == port.span();
-    match ports.iter_mut().find(is_it) {
+    match ports.iter_mut().find(|known| known.span() == port.span()) {
         None => ports.push(port),
         Some(known) => {
             known.publish.extend(port.publish);

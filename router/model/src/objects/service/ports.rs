@@ -10,6 +10,8 @@ use crate::Proto;
 
 /// Most ports of a range that is forwarded to other port numbers: each port needs rules of its own.
 pub(super) const MAX_MOVED: u16 = 256;
+/// Most ports that one container may publish. A range that keeps its numbers counts as one.
+pub(super) const MAX_PER_CONTAINER: usize = 256;
 
 /// A port or a port range of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -97,6 +99,11 @@ impl ServicePort {
     /// range.
     pub(super) fn is_even(&self) -> bool {
         self.target == self.port && self.publish.iter().all(|at| at.port == self.port)
+    }
+
+    /// Whether the range would need a rule for each of too many ports.
+    pub(super) fn needs_too_many_rules(&self) -> bool {
+        self.count > MAX_MOVED && !self.is_even()
     }
 
     /// Ports forwarded by one rule: the whole range or each port.
@@ -278,6 +285,7 @@ pub fn publish_at(ports: &mut Vec<ServicePort>, requested: ContainerPorts) -> bo
             next.push(port.clone());
             continue;
         };
+
         let last = wanted.last.min(span.last);
         if span.first < first {
             next.push(port.part(span.first, first - span.first));
@@ -290,6 +298,7 @@ pub fn publish_at(ports: &mut Vec<ServicePort>, requested: ContainerPorts) -> bo
         }
         found += u32::from(count);
     }
+
     let has_all = found == u32::from(requested.count);
     if has_all {
         *ports = next;
@@ -297,78 +306,116 @@ pub fn publish_at(ports: &mut Vec<ServicePort>, requested: ContainerPorts) -> bo
     has_all
 }
 
+/// Error for ports that a user wrote.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PortError {
+    #[error("\"{text}\": {fault}")]
+    Invalid { text: String, fault: PortFault },
+    #[error("a container can publish at most {MAX_PER_CONTAINER} host ports, not {0}")]
+    TooMany(usize),
+}
+
+/// Reason why the text of one port or range is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PortFault {
+    #[error("\"{0}\" is not a port from 1 to 65535")]
+    Number(String),
+    #[error("\"{0}\" is neither tcp nor udp")]
+    Protocol(String),
+    #[error("\"{0}\" is not an IP address")]
+    Address(String),
+    #[error("{last} is less than {first}")]
+    Reversed { first: u16, last: u16 },
+    #[error("{ports} ports can't be forwarded to {targets} ports of the backends")]
+    BackendCount { ports: u16, targets: u16 },
+    #[error("{ports} host ports can't be forwarded to {targets} container ports")]
+    ContainerCount { ports: u16, targets: u16 },
+    #[error(
+        "a range of more than {MAX_MOVED} ports must have the same numbers on both sides, such as \
+         10000-20000:10000-20000"
+    )]
+    TooManyRules,
+    #[error("use a single port, such as 80")]
+    NotSingle,
+    #[error("use [ADDR:]HOSTPORT:PORT[/udp], such as 8080:80")]
+    NotAMapping,
+    #[error("use a single port, such as 5432, 53/udp or 2377@hosts")]
+    NotAHostPort,
+}
+
+impl PortFault {
+    pub(in crate::objects) fn in_text(self, text: &str) -> PortError {
+        PortError::Invalid {
+            text: text.to_owned(),
+            fault: self,
+        }
+    }
+}
+
 /// Parses `P[-LAST][:TARGET[-LAST]][/udp]`, the value of `weft service create --port`.
-pub fn parse_ports(text: &str) -> Result<ServicePort, String> {
-    let (numbers, proto) = split_proto(text)?;
-    let (port, target) = numbers.split_once(':').unwrap_or((numbers, numbers));
-    let (port, ports) = parse_span(port, text)?;
-    let (target, targets) = parse_span(target, text)?;
-    let read = ServicePort::new(proto, port).to(target).times(ports);
-    if ports == targets {
-        fits(read, text)
-    } else {
-        Err(format!(
-            "\"{text}\": {ports} ports can't be forwarded to {targets} ports of the backends"
-        ))
-    }
-}
-
-/// Refuses a range that would need a rule for each of too many ports.
-pub(super) fn fits(port: ServicePort, text: &str) -> Result<ServicePort, String> {
-    if port.count > MAX_MOVED && !port.is_even() {
-        Err(format!(
-            "\"{text}\": a range of more than {MAX_MOVED} ports must have the same numbers on both sides, such as 10000-20000:10000-20000"
-        ))
-    } else {
-        Ok(port)
-    }
-}
-
-/// Parses `8000` or `8000-8010` to the first port and the number of ports.
-pub(super) fn parse_span(ports: &str, text: &str) -> Result<(u16, u16), String> {
-    let (first, last) = ports.split_once('-').unwrap_or((ports, ports));
-    let (first, last) = (port_number(first, text)?, port_number(last, text)?);
-    match last.checked_sub(first) {
-        Some(more) => Ok((first, more.saturating_add(1))),
-        None => Err(format!("\"{text}\": {last} is less than {first}")),
-    }
+pub fn parse_ports(text: &str) -> Result<ServicePort, PortError> {
+    parse_service_port(text).map_err(|fault| fault.in_text(text))
 }
 
 /// Like [`parse_ports`], for a single port.
-pub(in crate::objects) fn parse_port(text: &str) -> Result<ServicePort, String> {
-    let read = parse_ports(text)?;
-    if read.count == 1 {
-        Ok(read)
-    } else {
-        Err(format!("\"{text}\": use a single port, such as 80"))
+pub(in crate::objects) fn parse_port(text: &str) -> Result<ServicePort, PortError> {
+    let port = parse_ports(text)?;
+    if port.count != 1 {
+        return Err(PortFault::NotSingle.in_text(text));
+    }
+    Ok(port)
+}
+
+fn parse_service_port(text: &str) -> Result<ServicePort, PortFault> {
+    let (numbers, proto) = split_proto(text)?;
+    let (port, target) = numbers.split_once(':').unwrap_or((numbers, numbers));
+    let (port, ports) = parse_span(port)?;
+    let (target, targets) = parse_span(target)?;
+    if ports != targets {
+        return Err(PortFault::BackendCount { ports, targets });
+    }
+
+    let port = ServicePort::new(proto, port).to(target).times(ports);
+    if port.needs_too_many_rules() {
+        return Err(PortFault::TooManyRules);
+    }
+    Ok(port)
+}
+
+/// Parses `8000` or `8000-8010` to the first port and the number of ports.
+pub(super) fn parse_span(text: &str) -> Result<(u16, u16), PortFault> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first = parse_number(first)?;
+    let last = parse_number(last)?;
+    match last.checked_sub(first) {
+        Some(more) => Ok((first, more.saturating_add(1))),
+        None => Err(PortFault::Reversed { first, last }),
     }
 }
 
-pub(super) fn parse_addr(addr: &str, text: &str) -> Result<IpAddr, String> {
-    let bare = addr
+pub(super) fn parse_addr(text: &str) -> Result<IpAddr, PortFault> {
+    let bare = text
         .strip_prefix('[')
-        .and_then(|a| a.strip_suffix(']'))
-        .unwrap_or(addr);
+        .and_then(|rest| rest.strip_suffix(']'))
+        .unwrap_or(text);
     bare.parse()
-        .map_err(|_| format!("\"{text}\": \"{addr}\" is not an IP address"))
+        .map_err(|_| PortFault::Address(text.to_owned()))
 }
 
-pub(super) fn split_proto(text: &str) -> Result<(&str, Proto), String> {
+pub(super) fn split_proto(text: &str) -> Result<(&str, Proto), PortFault> {
     let Some((rest, proto)) = text.split_once('/') else {
         return Ok((text, Proto::Tcp));
     };
     match proto.to_ascii_lowercase().as_str() {
         "tcp" => Ok((rest, Proto::Tcp)),
         "udp" => Ok((rest, Proto::Udp)),
-        _ => Err(format!("\"{text}\": \"{proto}\" is neither tcp nor udp")),
+        _ => Err(PortFault::Protocol(proto.to_owned())),
     }
 }
 
-pub(super) fn port_number(port: &str, text: &str) -> Result<u16, String> {
-    match port.parse::<u16>() {
-        Ok(0) | Err(_) => Err(format!(
-            "\"{text}\": \"{port}\" is not a port from 1 to 65535"
-        )),
+fn parse_number(text: &str) -> Result<u16, PortFault> {
+    match text.parse::<u16>() {
+        Ok(0) | Err(_) => Err(PortFault::Number(text.to_owned())),
         Ok(number) => Ok(number),
     }
 }

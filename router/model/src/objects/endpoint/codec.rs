@@ -1,0 +1,368 @@
+//! Decodes weft's own labels into typed fields, and encodes changed fields.
+//!
+//! An endpoint's record can't get new fields, but every version keeps its labels. So everything
+//! that was added after the first release is a label. Values that users also type, such as ports
+//! and rates, have their text form beside their type.
+//!
+//! Invariants:
+//! * Decoding never fails, and never changes the text. A record is written again as it was read,
+//!   with the labels and values that this version does not understand.
+//! * Setting a field replaces only the labels of that field.
+//! * The key of a label decides about the role, even if its value is unreadable.
+
+use std::collections::BTreeSet;
+use std::str::FromStr;
+
+use ipnet::IpNet;
+
+use super::{Endpoint, FULL_NAMES_LABEL, HostSettings, OutsideServer, POD_LABEL, PROJECT_LABEL};
+use crate::Label;
+use crate::objects::groups::must_be_joined;
+use crate::objects::health::short_reason;
+use crate::objects::{
+    ALLOW_FROM_LABEL, ALLOW_LABEL, CHECK_LABEL, Check, CheckResult, Condition, ContainerPorts,
+    DETAILS_LABEL, ENGINE_HEALTH_LABEL, EPHEMERAL_LABEL, External, GROUPS_LABEL, Groups,
+    HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, Labels, LimitError, Limits,
+    OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe, PublicKey, Rate, SERVICE_LABEL,
+    Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port, read_allow_from,
+    read_container_ports, read_declared_ports, write_container_ports, write_host_ports,
+};
+use crate::underlay::{HostName, NAMES_LABEL};
+
+const DOCKER_API_LABEL: &str = "weft.docker-api";
+const OUTSIDE_LABEL: &str = "weft.outside";
+const LAN_LABEL: &str = "weft.lan";
+const WIREGUARD_LABEL: &str = "weft.wireguard";
+const ADDRESSES_LABEL: &str = "weft.outside.addresses";
+const PROBE_LABEL: &str = "weft.outside.probe";
+const FAILURE_LABEL: &str = "weft.outside.failure";
+/// Labels that only `weft attach` and the gateway may set.
+pub const EXTERNAL_LABELS: [&str; 6] = [
+    OUTSIDE_LABEL,
+    LAN_LABEL,
+    WIREGUARD_LABEL,
+    ADDRESSES_LABEL,
+    PROBE_LABEL,
+    FAILURE_LABEL,
+];
+/// Labels in which a host reports about its endpoints. Users can't set them.
+pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LABEL];
+
+/// Stands for all services in the health label, and for all groups in the label of groups.
+const WILDCARD: &str = "*";
+/// Entry in the health label of a container whose servers listen on IPv4 only.
+const IPV4_ONLY: &str = "ipv4-only";
+
+/// The meaning of an endpoint's labels. The methods of [`Endpoint`] describe each field.
+pub(super) struct Fields {
+    pub(super) external: Option<ExternalRole>,
+    pub(super) host: HostSettings,
+    pub(super) is_ephemeral: bool,
+    pub(super) is_pod: bool,
+    pub(super) project: Option<String>,
+    pub(super) full_names: Vec<String>,
+    pub(super) details_revision: Option<u64>,
+    pub(super) health: Health,
+    pub(super) engine_health: Condition,
+    pub(super) groups: Option<Groups>,
+    pub(super) published_ports: Option<Result<Vec<ContainerPorts>, PortError>>,
+    pub(super) limits: Limits,
+    pub(super) multicast_limit: Option<Rate>,
+    pub(super) limit_error: Option<LimitError>,
+    pub(super) declaration: Declaration,
+}
+
+pub(super) enum ExternalRole {
+    Outside(OutsideServer),
+    Lan(Vec<IpNet>),
+    Device(Option<PublicKey>),
+}
+
+/// What a container declares about itself as a server.
+pub(crate) struct Declaration {
+    /// Name of its service, as the user wrote it.
+    pub(crate) service: Option<String>,
+    pub(crate) ports: Result<Vec<ServicePort>, PortError>,
+    pub(crate) check: Option<Check>,
+    /// Ports for a check without a service: the declared ones, or else the published ones. `None`
+    /// if their label is invalid.
+    pub(crate) check_ports: Option<Vec<ServicePort>>,
+    pub(crate) weight: Option<u16>,
+    /// Clients that it admits, each with the ports that it may use. An invalid label admits nobody.
+    pub(crate) clients: Vec<(Selector, Option<Span>)>,
+}
+
+impl Fields {
+    pub(super) fn decode(labels: &Labels) -> Self {
+        Self {
+            external: decode_external(labels),
+            host: decode_host(labels),
+            is_ephemeral: labels.contains_key(EPHEMERAL_LABEL),
+            is_pod: labels.contains_key(POD_LABEL),
+            project: labels.get(PROJECT_LABEL).cloned(),
+            full_names: parse_list(labels, FULL_NAMES_LABEL),
+            details_revision: text(labels, DETAILS_LABEL)
+                .and_then(|hex| u64::from_str_radix(hex, 16).ok()),
+            health: text(labels, HEALTH_LABEL)
+                .map(Health::read)
+                .unwrap_or_default(),
+            engine_health: decode_engine_health(labels),
+            groups: text(labels, GROUPS_LABEL).map(Groups::read),
+            published_ports: text(labels, PUBLISH_LABEL).map(read_container_ports),
+            limits: Limits::valid(labels),
+            multicast_limit: parse(labels, LIMIT_MULTICAST_LABEL),
+            limit_error: Limits::of(labels).err(),
+            declaration: decode_declaration(labels),
+        }
+    }
+}
+
+/// No version writes more than one role. If a record has several, the first one here counts.
+fn decode_external(labels: &Labels) -> Option<ExternalRole> {
+    if labels.contains_key(OUTSIDE_LABEL) {
+        Some(ExternalRole::Outside(OutsideServer {
+            target: parse(labels, OUTSIDE_LABEL),
+            state: decode_target_state(labels),
+        }))
+    } else if labels.contains_key(LAN_LABEL) {
+        let subnets = parse_list(labels, LAN_LABEL);
+        Some(ExternalRole::Lan(IpNet::aggregate(&subnets)))
+    } else if labels.contains_key(WIREGUARD_LABEL) {
+        Some(ExternalRole::Device(parse(labels, WIREGUARD_LABEL)))
+    } else {
+        None
+    }
+}
+
+fn decode_target_state(labels: &Labels) -> TargetState {
+    TargetState {
+        addresses: parse_list(labels, ADDRESSES_LABEL),
+        probe: text(labels, PROBE_LABEL).map(|port| port.parse().map_or(Probe::Ping, Probe::Port)),
+        failure: text(labels, FAILURE_LABEL).map(short_reason),
+    }
+}
+
+fn decode_host(labels: &Labels) -> HostSettings {
+    HostSettings {
+        open_ports: items(labels, ALLOW_LABEL)
+            .flat_map(parse_host_port)
+            .collect(),
+        names: text(labels, NAMES_LABEL).map_or_else(Vec::new, HostName::read_all),
+        has_docker_api: labels.contains_key(DOCKER_API_LABEL),
+    }
+}
+
+fn decode_engine_health(labels: &Labels) -> Condition {
+    match text(labels, ENGINE_HEALTH_LABEL) {
+        None => Condition::Ready,
+        Some(word) if word == Condition::Starting.word() => Condition::Starting,
+        Some(_) => Condition::Failing,
+    }
+}
+
+fn decode_declaration(labels: &Labels) -> Declaration {
+    let ports = text(labels, PORTS_LABEL);
+    let check_ports = ports.or(text(labels, PUBLISH_LABEL));
+    let clients = text(labels, ALLOW_FROM_LABEL).unwrap_or_default();
+
+    Declaration {
+        service: labels.get(SERVICE_LABEL).cloned(),
+        ports: read_declared_ports(ports.unwrap_or_default()),
+        check: parse(labels, CHECK_LABEL),
+        check_ports: read_declared_ports(check_ports.unwrap_or_default()).ok(),
+        weight: parse(labels, WEIGHT_LABEL),
+        clients: read_allow_from(clients).unwrap_or_default(),
+    }
+}
+
+impl Endpoint {
+    /// Gives it an external role without a report, or makes it a container. The DNS name of an
+    /// outside target also becomes the endpoint's full name.
+    pub fn set_external(&mut self, external: Option<&External>) {
+        for key in EXTERNAL_LABELS {
+            self.labels.set(key, None);
+        }
+
+        match external {
+            None => {}
+            Some(External::Outside(target)) => {
+                self.labels.set(OUTSIDE_LABEL, Some(target.to_string()));
+                if let OutsideTarget::Name(name) = target {
+                    self.labels.set(FULL_NAMES_LABEL, Some(name.to_string()));
+                }
+            }
+            Some(External::Lan(subnets)) => self.labels.set(LAN_LABEL, Some(join(subnets))),
+            Some(External::Wireguard(key)) => {
+                self.labels.set(WIREGUARD_LABEL, Some(key.to_string()))
+            }
+        }
+    }
+
+    pub fn set_target_state(&mut self, state: &TargetState) {
+        let addresses = non_empty(join(&state.addresses));
+        let probe = state.probe.map(|probe| match probe {
+            Probe::Port(port) => port.to_string(),
+            Probe::Ping => "ping".to_owned(),
+        });
+        let failure = state.failure.as_deref().map(short_reason);
+
+        self.labels.set(ADDRESSES_LABEL, addresses);
+        self.labels.set(PROBE_LABEL, probe);
+        self.labels.set(FAILURE_LABEL, failure);
+    }
+
+    pub fn set_host_settings(&mut self, settings: &HostSettings) {
+        let open_ports = non_empty(write_host_ports(&settings.open_ports));
+        let names = non_empty(HostName::write_all(&settings.names));
+        let docker_api = settings.has_docker_api.then(|| "on".to_owned());
+
+        self.labels.set(ALLOW_LABEL, open_ports);
+        self.labels.set(NAMES_LABEL, names);
+        self.labels.set(DOCKER_API_LABEL, docker_api);
+    }
+
+    /// Stores the health. Without the reasons of failed checks it needs less room in the record.
+    pub fn set_health(&mut self, health: &Health, with_reasons: bool) {
+        self.labels.set(HEALTH_LABEL, health.label(with_reasons));
+    }
+
+    pub fn set_groups(&mut self, groups: &Groups) {
+        self.labels.set(GROUPS_LABEL, groups.label());
+    }
+
+    pub fn set_published_ports(&mut self, ports: &[ContainerPorts]) {
+        self.labels
+            .set(PUBLISH_LABEL, non_empty(write_container_ports(ports)));
+    }
+
+    pub(super) fn clear_declared_service(&mut self) {
+        self.labels.set(SERVICE_LABEL, None);
+    }
+
+    pub(in crate::objects) fn set_details_revision(&mut self, revision: u64) {
+        self.labels
+            .set(DETAILS_LABEL, Some(format!("{revision:x}")));
+    }
+
+    /// Replaces health and groups by those of `before`, the same endpoint with other labels.
+    pub fn keep_reports(&mut self, before: Option<&Self>) {
+        for key in REPORT_LABELS {
+            let report = before.and_then(|before| before.labels.get(key));
+            self.labels.set(key, report.cloned());
+        }
+    }
+}
+
+impl Health {
+    /// Parses the label. Unreadable entries are ignored.
+    pub(in crate::objects) fn read(text: &str) -> Self {
+        let mut health = Self::default();
+        for entry in text.split(';') {
+            health.ipv4_only |= entry == IPV4_ONLY;
+            let Some((subject, state)) = read_health_entry(entry) else {
+                continue;
+            };
+
+            if subject == WILDCARD && state.result.condition == Condition::Draining {
+                health.draining = Some(state.since.unwrap_or_default());
+            } else if let Ok(service) = Label::parse(subject) {
+                health.services.insert(service, state);
+            }
+        }
+        health
+    }
+
+    /// Text of the label; `None` if there is nothing to report.
+    pub fn label(&self, with_reasons: bool) -> Option<String> {
+        let mut entries = Vec::new();
+        if let Some(since) = self.draining {
+            entries.push(format!("{WILDCARD}={}@{since}", Condition::Draining));
+        }
+        if self.ipv4_only {
+            entries.push(IPV4_ONLY.to_owned());
+        }
+
+        for (service, HealthState { result, since }) in &self.services {
+            let since = since.unwrap_or_default();
+            let mut entry = format!("{service}={}@{since}", result.condition);
+            if with_reasons && let Some(why) = &result.why {
+                entry.push(':');
+                entry.push_str(&short_reason(why));
+            }
+            entries.push(entry);
+        }
+        non_empty(entries.join(";"))
+    }
+}
+
+/// Parses an entry such as `web=failing@1766230000:connection refused`.
+fn read_health_entry(entry: &str) -> Option<(&str, HealthState)> {
+    let (subject, rest) = entry.split_once('=')?;
+    let (word, rest) = rest.split_once('@')?;
+    let (since, why) = match rest.split_once(':') {
+        Some((since, why)) => (since, Some(short_reason(why))),
+        None => (rest, None),
+    };
+
+    let condition = Condition::ALL.into_iter().find(|c| c.word() == word)?;
+    let state = HealthState {
+        result: CheckResult { condition, why },
+        since: since.parse().ok(),
+    };
+    Some((subject, state))
+}
+
+impl Groups {
+    /// Longest list in bytes. The endpoint's record has other content, too.
+    pub(in crate::objects) const MAX_LABEL: usize = 200;
+
+    /// Parses the label. Invalid entries are ignored.
+    fn read(text: &str) -> Self {
+        if text == WILDCARD {
+            return Self::Every;
+        }
+        let addresses = text.split(',').filter_map(|group| group.parse().ok());
+        let groups: BTreeSet<_> = addresses.filter(|group| must_be_joined(*group)).collect();
+        Self::Listed(groups)
+    }
+
+    /// Text of the label; `None` without groups. A list that is too long becomes [`Self::Every`].
+    pub fn label(&self) -> Option<String> {
+        if let Self::Listed(groups) = self {
+            let list = join(groups);
+            if list.len() <= Self::MAX_LABEL {
+                return non_empty(list);
+            }
+        }
+        Some(WILDCARD.to_owned())
+    }
+}
+
+fn text<'a>(labels: &'a Labels, key: &str) -> Option<&'a str> {
+    labels.get(key).map(String::as_str)
+}
+
+fn parse<T: FromStr>(labels: &Labels, key: &str) -> Option<T> {
+    labels.get(key)?.parse().ok()
+}
+
+fn items<'a>(labels: &'a Labels, key: &str) -> impl Iterator<Item = &'a str> {
+    labels.get(key).into_iter().flat_map(|list| list.split(','))
+}
+
+/// Parses the items of a list, and skips unreadable ones.
+fn parse_list<T: FromStr>(labels: &Labels, key: &str) -> Vec<T> {
+    items(labels, key).flat_map(str::parse).collect()
+}
+
+fn join(items: impl IntoIterator<Item = impl ToString>) -> String {
+    let texts: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    texts.join(",")
+}
+
+fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+#[cfg(test)]
+mod tests;
