@@ -8,7 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use weft_model::control::LEFT;
+use weft_model::control::DEFERRED_DETACH_DIR;
 use weft_model::objects::{DetachRequest, Detached, Which};
 
 use crate::socket::{self, Failure};
@@ -25,7 +25,7 @@ pub(crate) fn detach(socket: &Path, which: Which) -> Result<(), Failure> {
     let Some(folder) = socket.parent().filter(|folder| folder.is_dir()) else {
         return Ok(());
     };
-    let note = write(&folder.join(LEFT), &request).map_err(|e| {
+    let note = write(&folder.join(DEFERRED_DETACH_DIR), &request).map_err(|e| {
         Failure::Unavailable(format!(
             "{away} (and the request can't be saved for later: {e})"
         ))

@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use weft_model::control::OF_PODMAN;
+use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, AttachRequest, Attached, LIMIT_LABELS, NetworkRow, NetworkSpec,
     PUBLISH_LABEL, Target, Which, default_network,
@@ -248,7 +248,10 @@ impl Options {
 impl Call {
     /// Returns the daemon's key for the attachment.
     fn key(&self) -> String {
-        format!("{OF_PODMAN}{}/{}", self.network.name, self.container_id)
+        format!(
+            "{PODMAN_ID_PREFIX}{}/{}",
+            self.network.name, self.container_id
+        )
     }
 }
 

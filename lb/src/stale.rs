@@ -54,7 +54,7 @@ pub fn may_move_flows(old: &LbPlan, new: &LbPlan) -> bool {
         let (before, now) = (published(old), published(new));
         let around = |plan: &LbPlan| {
             (
-                plan.publishing.retained.clone(),
+                plan.publishing.occupied.clone(),
                 plan.publishing.at.clone(),
                 plan.host_addrs.clone(),
             )
@@ -150,7 +150,7 @@ impl<'a> CurrentRules<'a> {
         }
         let at = reach::published_at(&self.plan.published, to.ip(), proto, to.port())?;
         match at.is_range() {
-            true if self.plan.publishing.retained.contains(&(proto, to.port())) => None,
+            true if self.plan.publishing.occupied.contains(&(proto, to.port())) => None,
             true => Some((at.vip, to.port())),
             false => Some((at.vip, at.port)),
         }

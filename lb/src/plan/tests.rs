@@ -199,7 +199,7 @@ fn a_port_range_is_one_rule_and_spares_the_host_s_own_ports() {
     let web = Arc::make_mut(&mut view.services[1]);
     web.spec.ports.push(rtp.published(None, 10_000));
     let mut local = local(&view);
-    local.publishing.retained = [(Proto::Udp, 10_053)].into();
+    local.publishing.occupied = [(Proto::Udp, 10_053)].into();
     let plan = plan(&view, &local);
     let range = plan.services.last_key_value().unwrap().0;
     assert_eq!((range.port, range.count), (10_000, 10_001));

@@ -81,7 +81,7 @@ fn own(plan: &LbPlan) -> Vec<String> {
         let (at, any): (Vec<_>, Vec<_>) = some.partition(|(place, _)| place.addr.is_some());
         at.into_iter().chain(any).map(lead)
     };
-    let retained = but_for(&plan.publishing.retained);
+    let retained = but_for(&plan.publishing.occupied);
     rules![
         "fib daddr type != local return",
         of(false),
@@ -187,7 +187,7 @@ fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Opti
 /// it.
 fn range_chain(plan: &LbPlan, table: &mut Table, name: &str, rows: Vec<String>) -> Option<String> {
     (!rows.is_empty()).then(|| {
-        table.chain(name, rules![but_for(&plan.publishing.retained), rows]);
+        table.chain(name, rules![but_for(&plan.publishing.occupied), rows]);
         format!("jump {name}")
     })
 }

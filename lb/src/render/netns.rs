@@ -200,7 +200,7 @@ fn nat(plan: &LbPlan, table: &mut Table) {
         let ranges = ranges
             .iter()
             .map(|((ip, span), at)| to_chain(*ip, *span, at));
-        let ranges = rules![but_for(&plan.publishing.retained), ranges];
+        let ranges = rules![but_for(&plan.publishing.occupied), ranges];
         table.chain("lb_leg_ranges", ranges);
         rules.push("jump lb_leg_ranges".to_owned());
     }

@@ -23,7 +23,7 @@ pub(super) fn on_host(plan: &LbPlan, elsewhere: &[String], table: &mut Table) {
         "ct direction reply return",
         "fib daddr type != local return",
         elsewhere.to_vec(),
-        but_for(&plan.publishing.retained),
+        but_for(&plan.publishing.occupied),
     ];
     // As in the translation, ports at one address come first.
     let at_one = plan.published.keys().filter(|place| place.addr.is_some());

@@ -20,7 +20,7 @@ use tracing::{info, warn};
 use weft_core::node::{Command, CommandError, Reply};
 use weft_core::store::Batch;
 use weft_kernel::{Host, VethSpec, WeftNetns};
-use weft_model::control::OF_PODMAN;
+use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, AttachRequest, Attached, Detached, EXTERNAL_LABELS, Endpoint, EndpointKind,
     Labels, Limits, MAX_NAMES, PUBLISH_LABEL, Which, default_network, is_interpreted,
@@ -292,7 +292,7 @@ impl Attacher {
         } else {
             None
         };
-        let asks_podman = |id: &String| id.starts_with(OF_PODMAN);
+        let asks_podman = |id: &String| id.starts_with(PODMAN_ID_PREFIX);
         if request.container_id.as_ref().is_some_and(asks_podman) {
             // Podman itself holds the ports of this container.
             self.publisher

@@ -118,7 +118,7 @@ impl Core {
         question: &Question,
     ) -> Result<T, String> {
         let mut first = std::pin::pin!(self.ask_member(node, question));
-        if matches!(question, Question::Way(_)) {
+        if matches!(question, Question::CheckPath(_)) {
             // A path test may wait for its own timeout, and a second test must not run beside it.
             return match first.await {
                 Ok(answer) => Ok(answer),

@@ -14,7 +14,7 @@ use weft_dns::{
 };
 use weft_kernel::WeftNetns;
 use weft_model::AddressPlan;
-use weft_model::control::Questions;
+use weft_model::control::DnsCounters;
 use weft_model::view::View;
 
 use crate::core_thread::Core;
@@ -162,9 +162,9 @@ impl NameServerState {
     }
 
     /// Returns the number of queries by result.
-    pub fn questions(&self) -> Questions {
+    pub fn questions(&self) -> DnsCounters {
         let counts = self.counters.snapshot();
-        Questions {
+        DnsCounters {
             from_cluster: counts.from_cluster,
             from_cache: counts.from_cache,
             forwarded: counts.forwarded,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use weft_carrier::{Counters, Dropped, PeerTraffic};
 use weft_kernel::CarrierTraffic;
 use weft_model::carrier::{Carrier, VxlanView, Why};
-use weft_model::control::{FastRow, PathRow, PeerRow};
+use weft_model::control::{FastPathCounters, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
     BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
@@ -266,7 +266,7 @@ pub fn add_fast_path(
         let macs = [peer_mac(member.number), vxlan_mac(&member.id)];
         if macs.iter().any(|mac| led_to.contains(mac)) {
             let taken = || macs.iter().filter_map(|mac| fast.get(mac));
-            row.fast_path = Some(FastRow {
+            row.fast_path = Some(FastPathCounters {
                 tx_packets: taken().map(|fast| fast.tx_packets).sum(),
                 rx_packets: taken().map(|fast| fast.rx_packets).sum(),
             });

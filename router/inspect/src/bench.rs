@@ -34,7 +34,7 @@ use weft_model::diagnostics::bench::{
 };
 use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
-use weft_model::{ErrorKind, NodeId, is_meant};
+use weft_model::{ErrorKind, NodeId, refers_to_node};
 
 use measure::{Plan, measure};
 use traffic::Key;
@@ -188,16 +188,16 @@ impl Bencher {
     /// Returns the row of a peer, or an error if it can't be measured.
     async fn find_reachable(&self, view: &View, name: &str) -> Result<PeerRow, ApiError> {
         let me = view.me();
-        if me.is_some_and(|me| is_meant(name, &me.name, &me.id.short())) {
+        if me.is_some_and(|me| refers_to_node(name, &me.name, &me.id.short())) {
             let text = format!("{name} is this host; choose another one from: weft peers");
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
         let named = view.members.iter();
-        let named = named.filter(|member| is_meant(name, &member.name, &member.id.short()));
+        let named = named.filter(|member| refers_to_node(name, &member.name, &member.id.short()));
         self.core.connect(&named.collect::<Vec<_>>()).await;
         let peers = self.core.peers().await;
         let rows = rows::peers(view, &peers, &self.packets.counters()).into_iter();
-        let mut named = rows.filter(|row| is_meant(name, &row.name, &row.node));
+        let mut named = rows.filter(|row| refers_to_node(name, &row.name, &row.node));
         let row = named.next().ok_or_else(|| {
             let text = format!("there is no node {name}; see: weft peers");
             ApiError::new(ErrorKind::NotFound, text)

@@ -231,7 +231,7 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     let seen = if node == view.me {
         check::run(&tracer, check, Origin::Own).await
     } else if view.understands(&node, Abilities::DIAGNOSTICS) {
-        let question = Asked::Way(check);
+        let question = Asked::CheckPath(check);
         tracer.core.ask_with_retry(node, &question).await.map(plain)
     } else {
         let step = match &check.part {

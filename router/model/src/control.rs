@@ -20,11 +20,11 @@ pub const MAX_BODY: usize = 1 << 20;
 pub const SOCKET: &str = "weft.sock";
 /// Prefix of a container's id if podman's network driver sent the request. podman has opened the
 /// container's ports on its host by then. No CNI configuration has a name with a colon.
-pub const OF_PODMAN: &str = "netavark:";
+pub const PODMAN_ID_PREFIX: &str = "netavark:";
 /// Directory beside the socket. While no daemon runs, each
 /// [`DetachRequest`](crate::objects::DetachRequest) is stored there as a file `*.json`, which the
 /// next daemon processes first.
-pub const LEFT: &str = "left";
+pub const DEFERRED_DETACH_DIR: &str = "left";
 
 /// An error: one line with the cause and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +115,7 @@ pub struct Status {
     pub drops: BTreeMap<String, u64>,
     /// DNS queries by result.
     #[serde(default)]
-    pub questions: Questions,
+    pub questions: DnsCounters,
     /// Members with an older weft. Features that all members must support wait for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub held_back_by: Vec<Label>,
@@ -133,7 +133,7 @@ pub struct Status {
 
 /// DNS queries since the daemon's start, by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Questions {
+pub struct DnsCounters {
     /// Answered from the cluster's names.
     #[serde(rename = "own")]
     pub from_cluster: u64,
@@ -216,7 +216,7 @@ pub struct PeerRow {
     /// Number of these packets that the kernel forwarded directly between a container and a
     /// carrier; absent if it never does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fast_path: Option<FastRow>,
+    pub fast_path: Option<FastPathCounters>,
     /// Dropped packets and datagrams to or from the peer, by reason.
     #[serde(default)]
     pub drops: BTreeMap<String, u64>,
@@ -236,7 +236,7 @@ pub struct PeerRow {
 
 /// Packets that the kernel forwarded directly. A super-packet counts as one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FastRow {
+pub struct FastPathCounters {
     pub tx_packets: u64,
     pub rx_packets: u64,
 }

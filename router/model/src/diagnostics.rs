@@ -83,7 +83,8 @@ pub struct Step {
 #[serde(rename_all = "kebab-case")]
 pub enum Question {
     /// Observations along a path. The answer is [`Observations`].
-    Way(PathCheck),
+    #[serde(rename = "way")]
+    CheckPath(PathCheck),
     /// Events after this one. The answer is the next few [`Event`](crate::events::Event)s.
     Events {
         /// Number of the last known event.
@@ -96,7 +97,8 @@ pub enum Question {
     },
     /// Traffic of the containers on that host. The answer is the next few
     /// [`PairTraffic`](placement::PairTraffic)s.
-    Talks {
+    #[serde(rename = "talks")]
+    Traffic {
         /// Continue after this pair of addresses.
         after: Option<(Ipv4Addr, Option<Ipv4Addr>)>,
     },

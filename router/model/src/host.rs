@@ -59,7 +59,7 @@ pub struct Publishing {
     /// weft serves the host's own processes instead.
     pub redirected: BTreeMap<Published, u16>,
     /// Ports within published ranges that programs of this host use.
-    pub retained: BTreeSet<(Proto, u16)>,
+    pub occupied: BTreeSet<(Proto, u16)>,
 }
 
 /// Facts about one host.
@@ -146,7 +146,7 @@ impl LocalFacts {
                 ports: published
                     .filter(|place| place.is_range() || !taken.contains(&(place.proto, place.port)))
                     .collect(),
-                retained: taken,
+                occupied: taken,
                 ..Publishing::default()
             },
             ..LocalFacts::default()

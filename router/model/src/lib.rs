@@ -47,7 +47,9 @@ pub mod wire;
 pub use backoff::Backoff;
 pub use error_kind::ErrorKind;
 pub use id::{ClusterId, EndpointId, Generation, NodeId, PeerNumber};
-pub use name::{EndpointName, Label, NameError, NetworkName, NodeName, ServiceName, is_meant};
+pub use name::{
+    EndpointName, Label, NameError, NetworkName, NodeName, ServiceName, refers_to_node,
+};
 pub use plan::{AddressPlan, RangeError};
 pub use proto::Proto;
 pub use secret::{Secret, same};

@@ -96,7 +96,7 @@ impl<'de> Deserialize<'de> for Label {
 /// A node's name. Several nodes may have the same one; their keys differ.
 pub type NodeName = Label;
 /// Whether a user means this node: by its name in any case, or by its short id.
-pub fn is_meant(given: &str, name: &NodeName, short_id: &str) -> bool {
+pub fn refers_to_node(given: &str, name: &NodeName, short_id: &str) -> bool {
     name.as_str().eq_ignore_ascii_case(given) || short_id.eq_ignore_ascii_case(given)
 }
 /// An endpoint's name. Several endpoints may have the same one, which a service then balances

@@ -16,7 +16,7 @@ use weft_model::objects::{
     ExternalRequest, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, NodeRow, Rekeying,
     RemoveRequest, Removed, ServiceRow, ServiceSpec, Which, default_network,
 };
-use weft_model::{EndpointId, Label, ServiceName, is_meant};
+use weft_model::{EndpointId, Label, ServiceName, refers_to_node};
 
 use super::cluster_args::Switch;
 use super::environment::{Environment, need_root};
@@ -246,7 +246,7 @@ fn path(args: &PathArgs, client: &Client) -> anyhow::Result<()> {
         return mesh::mesh(args.json, client);
     };
     let rows: Vec<PeerRow> = client.get("/v1/peers")?;
-    let is_it = |row: &&PeerRow| is_meant(peer, &row.name, &row.node);
+    let is_it = |row: &&PeerRow| refers_to_node(peer, &row.name, &row.node);
     let row = rows.iter().find(is_it);
     let row = row.with_context(|| format!("there is no other node {peer}; see: weft peers"))?;
     show::data(args.json.json, row, show::paths);

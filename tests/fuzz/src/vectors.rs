@@ -326,13 +326,13 @@ pub fn again(name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
 pub enum Json {
     /// A member's question to another.
     Question(Question),
-    /// Answer to [`Question::Way`].
+    /// Answer to [`Question::CheckPath`].
     Way(Observations),
     /// Answer to [`Question::Events`]; a line of `events.jsonl` is one of them.
     Events(Vec<Event>),
     /// Answer to [`Question::Paths`].
     Paths(Vec<Reached>),
-    /// Answer to [`Question::Talks`].
+    /// Answer to [`Question::Traffic`].
     Talks(Vec<PairTraffic>),
     /// Answer to [`Question::Open`].
     Open(usize),

@@ -21,13 +21,13 @@ impl Daemon {
         let question = serde_json::from_slice(&question)
             .map_err(|_| "an older weft runs here, which does not know the query".to_owned())?;
         match question {
-            Question::Way(check) => {
+            Question::CheckPath(check) => {
                 let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
                 self.tracer().await.check_for_member(check).await.map(fit)
             }
             Question::Events { after } => Ok(self.event_log.events_for_member(after)),
             Question::Paths { after } => Ok(self.peers().paths_for_member(after).await),
-            Question::Talks { after } => {
+            Question::Traffic { after } => {
                 let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
                 self.flows().traffic_for_member(after).await
             }

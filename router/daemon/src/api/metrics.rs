@@ -28,7 +28,7 @@ use tracing::{debug, info, warn};
 use weft_host::error::ApiError;
 use weft_host::reconcile::unmatched::UnmatchedRows;
 use weft_host::warning::DaemonWarning;
-use weft_model::control::{PeerRow, Questions, Status};
+use weft_model::control::{DnsCounters, PeerRow, Status};
 use weft_model::objects::{Liveness, NetworkRow, Published, ServiceRow};
 use weft_model::reach;
 use weft_model::view::View;
@@ -265,9 +265,9 @@ fn of_host(registry: &mut Registry, status: &Status) {
     }
 }
 
-fn of_questions(registry: &mut Registry, questions: Questions) {
+fn of_questions(registry: &mut Registry, questions: DnsCounters) {
     let requests = counters(registry, "dns_questions", "DNS queries, by result");
-    let Questions {
+    let DnsCounters {
         from_cluster,
         from_cache,
         forwarded,

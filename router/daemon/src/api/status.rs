@@ -5,7 +5,7 @@ use weft_host::address_owner::node_name;
 use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
 use weft_host::warning::{DaemonWarning, causes, to_warning};
-use weft_model::control::{Questions, Starting, Status, Warning};
+use weft_model::control::{DnsCounters, Starting, Status, Warning};
 use weft_model::objects::{Abilities, Member};
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
@@ -22,7 +22,7 @@ pub(super) struct Seen {
     /// Warnings of attachments, disk and other parts.
     pub(super) others: Vec<DaemonWarning>,
     pub(crate) drops: Vec<(Dropped, u64)>,
-    pub(super) questions: Questions,
+    pub(super) questions: DnsCounters,
 }
 
 pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {

@@ -16,7 +16,7 @@ use weft_model::objects::{
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
 
-use super::{Attacher, OF_PODMAN, engines};
+use super::{Attacher, PODMAN_ID_PREFIX, engines};
 use crate::containers::attachments::{Attachment, Namespace};
 use crate::core_thread::Clock;
 use crate::engine;
@@ -104,7 +104,10 @@ fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
 
 /// Returns the engine that has more labels than the request had. podman passes none to its plugins.
 fn engine_with_labels(attachment: &Attachment) -> Option<Engine> {
-    let is_podman = attachment.container_id.as_ref()?.starts_with(OF_PODMAN)
+    let is_podman = attachment
+        .container_id
+        .as_ref()?
+        .starts_with(PODMAN_ID_PREFIX)
         || matches!(&attachment.target, Target::Netns(path) if path.starts_with(PODMAN_NETNS));
     attachment.engine().or(is_podman.then_some(Engine::Podman))
 }

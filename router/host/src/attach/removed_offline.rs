@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use tracing::{info, warn};
-use weft_model::control::LEFT;
+use weft_model::control::DEFERRED_DETACH_DIR;
 use weft_model::objects::DetachRequest;
 
 use super::Attacher;
@@ -12,7 +12,9 @@ use super::Attacher;
 impl Attacher {
     /// Detaches them. Must be called before anything is attached.
     pub async fn detach_removed(&self, run_dir: &Path) {
-        let notes = fs::read_dir(run_dir.join(LEFT)).into_iter().flatten();
+        let notes = fs::read_dir(run_dir.join(DEFERRED_DETACH_DIR))
+            .into_iter()
+            .flatten();
         for note in notes.flatten().map(|entry| entry.path()) {
             let text = fs::read(&note).unwrap_or_default();
             // Even if detaching fails, because the same container may be attached again later.

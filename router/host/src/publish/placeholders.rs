@@ -210,7 +210,7 @@ impl Placeholders {
             at: self.addresses.clone(),
             relayed: self.respects_firewall,
             redirected: self.redirected(),
-            retained: self.ranges.occupied(),
+            occupied: self.ranges.occupied(),
         }
     }
 

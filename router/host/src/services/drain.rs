@@ -15,7 +15,7 @@ use weft_model::objects::{
     Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind, Label, NodeId, Proto, is_meant};
+use weft_model::{EndpointId, ErrorKind, Label, NodeId, Proto, refers_to_node};
 
 use super::Services;
 use crate::address_owner::node_name;
@@ -353,7 +353,7 @@ fn one<'a>(
 fn node(view: &View, requested: Option<&str>) -> Result<Chosen, ApiError> {
     let is_it = |id: &NodeId| match requested {
         None => *id == view.me,
-        Some(requested) => is_meant(requested, &node_name(view, id), &id.short()),
+        Some(requested) => refers_to_node(requested, &node_name(view, id), &id.short()),
     };
     let mut hosts = view.endpoints.iter().filter(|e| e.is_host());
     let host = hosts.find(|e| is_it(&e.node)).ok_or_else(|| {

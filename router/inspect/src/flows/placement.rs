@@ -40,7 +40,7 @@ impl Flows {
     ) -> Result<Placement, ApiError> {
         let view = self.core.current_view()?;
         let all: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
-        let next = |_, last: Option<&PairTraffic>| Question::Talks {
+        let next = |_, last: Option<&PairTraffic>| Question::Traffic {
             after: last.map(|last| (last.here, last.there)),
         };
         let (pairs, reached) = tokio::join!(

@@ -7,7 +7,7 @@ use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
 use weft_model::objects::{Endpoint, Member};
 use weft_model::tap::{Tap, TapRequest};
 use weft_model::view::View;
-use weft_model::{ErrorKind, Label, is_meant};
+use weft_model::{ErrorKind, Label, refers_to_node};
 
 use crate::events::{EventKind, EventLog};
 
@@ -63,7 +63,7 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
         let text = format!("{given} is on {host}: run weft tap there, or weft tap {host} here");
         return refused(ErrorKind::Conflict, text);
     }
-    let is_host = |m: &&Member| is_meant(given, &m.name, &m.id.short());
+    let is_host = |m: &&Member| refers_to_node(given, &m.name, &m.id.short());
     match view.members.iter().find(is_host) {
         Some(host) if host.id != view.me => Ok(Found {
             of: format!("host {}", host.name),

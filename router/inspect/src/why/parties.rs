@@ -9,7 +9,7 @@ use weft_model::explain::{Attempt, Facts};
 use weft_model::objects::{BoundName, Domain, Endpoint, Liveness, Member, Role, Service};
 use weft_model::reach::Traffic;
 use weft_model::view::{Away, View};
-use weft_model::{Label, is_meant, reach};
+use weft_model::{Label, reach, refers_to_node};
 
 use super::fault::Fault;
 
@@ -245,7 +245,7 @@ fn service_called<'a>(view: &'a View, name: &str) -> Option<&'a Service> {
 
 fn host_called<'a>(view: &'a View, name: &str) -> Option<&'a Member> {
     let mut members = view.members.iter();
-    members.find(|m| is_meant(name, &m.name, &m.id.short()))
+    members.find(|m| refers_to_node(name, &m.name, &m.id.short()))
 }
 
 fn unknown(view: &View, input: &str) -> Fault {

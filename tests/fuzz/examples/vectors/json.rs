@@ -58,7 +58,7 @@ fn questions() -> Vec<Question> {
         PathRole::Passes,
     ];
     let paths = parts.map(|part| {
-        Question::Way(PathCheck {
+        Question::CheckPath(PathCheck {
             endpoint: ENDPOINT,
             part,
         })
@@ -70,11 +70,11 @@ fn questions() -> Vec<Question> {
         Question::Paths {
             after: Some(identity(2).id().short()),
         },
-        Question::Talks { after: None },
-        Question::Talks {
+        Question::Traffic { after: None },
+        Question::Traffic {
             after: Some((WEB, None)),
         },
-        Question::Talks {
+        Question::Traffic {
             after: Some((WEB, Some(SHOP))),
         },
         Question::Open { endpoint: None },
