@@ -14,24 +14,23 @@
 //! back everything that depends on it until [`Input::Persisted`]. `handle` and `expire` return
 //! quickly and never block.
 
+mod admission;
+mod changes;
 mod cleanup;
 mod cluster;
 mod commands;
-mod derived;
-#[cfg(feature = "deviations")]
-mod deviate;
 mod durable;
 mod entry;
-mod events;
-mod in_force;
 pub(crate) mod io;
 mod lifecycle;
 mod naming;
+mod pause;
 mod peers;
-mod queries;
+mod purpose;
 mod rekeying;
 mod removal;
 mod repair;
+mod replica;
 mod requests;
 mod space;
 mod time;
@@ -43,18 +42,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 #[cfg(feature = "deviations")]
-pub use deviate::Deviation;
+pub use cluster::deviate::Deviation;
 pub use entry::meta::{MetaError, cluster_of, range_of};
 pub use entry::moving::holds;
 pub use io::{
-    Command, CommandError, Input, JoinFailure, NodeConfig, Output, Reply, Start, TableSize, Tunnel,
+    Command, CommandError, Input, JoinFailure, Named, NodeConfig, Output, Reply, Start, TableSize,
+    Tunnel,
 };
 
-pub use naming::Named;
-
+#[cfg(feature = "fuzz")]
+pub(crate) use admission::tokens::Uses;
 pub(crate) use entry::meta::Meta;
 #[cfg(feature = "fuzz")]
-pub(crate) use entry::{meta::Row, meta::Welcome, tokens::Uses};
+pub(crate) use entry::meta::{Row, Welcome};
 
 use crate::catalog::Catalog;
 use crate::clocks::Wall;
@@ -87,9 +87,13 @@ enum Phase {
         stored: Stored,
         waits_for: u64,
     },
-    /// Requests members to admit this node. If the host was alone in a cluster before, `Moving` is
-    /// the state that it takes along.
-    Joining(Box<Joining>, Past, Option<Box<Moving>>),
+    /// Requests members to admit this node.
+    Joining {
+        joining: Box<Joining>,
+        past: Past,
+        /// State that the host takes along, if it was alone in a cluster before.
+        moving: Option<Box<Moving>>,
+    },
     /// Admitted. The state that makes this node a member is being written to disk.
     Entering {
         meta: Box<Meta>,
@@ -140,12 +144,14 @@ impl Node {
         else {
             return;
         };
+
         let Some(generation) = entry::meta::next_generation(&stored, wall) else {
             let why = "the state directory can't be read: the number of starts is damaged";
             let failure = JoinFailure::Refused(why.to_owned());
             return out.push(Output::JoinFailed(failure));
         };
         self.generation = generation;
+
         let waits_for = self.next_persist;
         self.next_persist += 1;
         out.push(Output::Persist(
@@ -178,9 +184,9 @@ impl Node {
             }
             input => match &mut self.phase {
                 Phase::Member(cluster) => cluster.handle(now, input, out),
-                Phase::Joining(joining, ..) => {
+                Phase::Joining { joining, .. } => {
                     joining.handle(now, input, out);
-                    self.on_joining(now, out);
+                    self.on_joining(out);
                 }
                 _ => refuse(input, out),
             },
@@ -191,9 +197,9 @@ impl Node {
     pub fn expire(&mut self, now: Now, out: &mut Vec<Output>) {
         match &mut self.phase {
             Phase::Member(cluster) => cluster.expire(now, out),
-            Phase::Joining(joining, ..) => {
+            Phase::Joining { joining, .. } => {
                 joining.expire(now, out);
-                self.on_joining(now, out);
+                self.on_joining(out);
             }
             _ => {}
         }
@@ -203,8 +209,16 @@ impl Node {
     pub fn deadline(&self) -> Option<Now> {
         match &self.phase {
             Phase::Member(cluster) => cluster.deadline(),
-            Phase::Joining(joining, ..) => joining.deadline(),
+            Phase::Joining { joining, .. } => joining.deadline(),
             _ => None,
+        }
+    }
+
+    /// Misbehaves, if the node is a member.
+    #[cfg(feature = "deviations")]
+    pub fn deviate(&mut self, now: Now, what: Deviation, out: &mut Vec<Output>) {
+        if let Phase::Member(cluster) = &mut self.phase {
+            cluster.deviate(now, what, out);
         }
     }
 
@@ -218,12 +232,17 @@ impl Node {
 
     /// Sessions and paths for the carrier.
     pub fn tunnels(&self) -> Vec<Tunnel> {
-        self.member().map(Cluster::tunnels).unwrap_or_default()
+        self.member().map_or_else(Vec::new, |cluster| {
+            view::tunnels(cluster.replica(), cluster.peers(), cluster.ring())
+        })
     }
 
     /// The sessions that use UDP without a relay: their local index, and the addresses.
     pub fn udp_paths(&self) -> BTreeSet<(u32, UdpEnds)> {
-        let sessions = self.member().into_iter().flat_map(|c| c.sessions.peers());
+        let sessions = self
+            .member()
+            .into_iter()
+            .flat_map(|cluster| cluster.peers().sessions().peers());
         let paths = sessions.filter_map(|session| {
             let ends = session.path?.direct()?.ends()?;
             Some((session.transport.local_index(), ends))
@@ -233,47 +252,46 @@ impl Node {
 
     /// Local indices of the sessions with joining nodes.
     pub fn joiners(&self) -> Vec<u32> {
-        let responder = self.member().map(|cluster| &cluster.admissions.responder);
-        responder.map_or_else(Vec::new, |responder| responder.indices().collect())
+        self.member()
+            .map_or_else(Vec::new, |cluster| cluster.admissions().joiners())
     }
 
     /// Recognises handshakes from outside the cluster. `None` before the node is a member.
     pub fn guard(&self) -> Option<Arc<Guard>> {
-        self.member()
-            .map(|cluster| cluster.admissions.guard.clone())
+        self.member().map(|cluster| cluster.admissions().guard())
     }
 
     /// State of all peers, as `weft peers` shows it.
     pub fn peers(&self, now: Now) -> Vec<PeerView> {
         self.member()
-            .map_or_else(Vec::new, |cluster| cluster.peers(now))
+            .map_or_else(Vec::new, |cluster| view::peer_views(now, cluster.peers()))
     }
 
     /// Number of members that are not down, including this node.
     pub fn live_members(&self) -> usize {
         self.member()
-            .map_or(0, |cluster| cluster.peers.membership.alive().len() + 1)
+            .map_or(0, |cluster| cluster.peers().membership().alive().len() + 1)
     }
 
     /// Layout of the address range; `None` before the node is a member.
     pub fn plan(&self) -> Option<AddressPlan> {
-        self.member().map(|cluster| cluster.space.plan)
+        self.member().map(|cluster| cluster.replica().plan)
     }
 
     /// Datagrams of handshakes that were dropped unread, because this node was far behind.
     pub fn shed_handshakes(&self) -> u64 {
         self.member().map_or(0, |cluster| {
-            cluster.sessions.drops().of(DropReason::Overdue)
+            cluster.peers().sessions().drops().of(DropReason::Overdue)
         })
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.member().map(|cluster| cluster.meta.cluster)
+        self.member().map(|cluster| cluster.replica().meta.cluster)
     }
 
     /// Digest of roster and catalog. Nodes with the same records have the same digest.
     pub fn digest(&self) -> Option<u64> {
-        self.member().map(Cluster::digest)
+        self.member().map(|cluster| cluster.replica().digest())
     }
 
     /// Sequence up to which this node has the log of `writer` without gaps.
@@ -284,28 +302,27 @@ impl Node {
 
     /// All records; `None` before the node is a member.
     pub fn catalog(&self) -> Option<&Catalog> {
-        self.member().map(|cluster| &cluster.catalog)
+        self.member().map(|cluster| &cluster.replica().catalog)
     }
 
     /// Whether all members announce these abilities. Until then no node may use them.
     pub fn all_understand(&self, wanted: Abilities) -> bool {
         self.member()
-            .is_some_and(|cluster| cluster.all_understand(wanted))
+            .is_some_and(|cluster| cluster.peers().all_understand(wanted, cluster.replica()))
     }
 
     pub fn roster(&self) -> Option<&Roster> {
-        self.member().map(Cluster::roster)
+        self.member().map(|cluster| cluster.replica().roster())
     }
 
     /// Owners of the parts of the address range; `None` before the node is a member.
     pub fn ring(&self) -> Option<&Ring> {
-        self.member().map(|cluster| &cluster.space.ring)
+        self.member().map(Cluster::ring)
     }
 
     /// Generation of the current start.
     pub fn generation(&self) -> Generation {
-        self.member()
-            .map_or(self.generation, |cluster| cluster.life.generation())
+        self.member().map_or(self.generation, Cluster::generation)
     }
 
     /// Sizes of collections that other nodes or programs could make grow, each with its limit.
@@ -338,6 +355,7 @@ impl Node {
         }
     }
 
+    /// Enters the next phase once the batch that this phase waits for is durable.
     fn on_begun(&mut self, now: Now, out: &mut Vec<Output>) {
         match std::mem::replace(&mut self.phase, Phase::Dead) {
             Phase::Starting {
@@ -357,22 +375,25 @@ impl Node {
                 stored,
                 ..
             } => {
-                let moving = match Moving::from(&stored, &self.me.id()) {
+                let moving = match Moving::restore(&stored, &self.me.id()) {
                     Ok(moving) => moving.map(Box::new),
                     Err(why) => {
                         let why = format!("this host's own cluster {why}");
                         return out.push(Output::JoinFailed(JoinFailure::Refused(why)));
                     }
                 };
+
                 let random = self.random.fork();
                 let joining = Joining::new(
                     &self.me,
                     &self.config,
-                    (*token, in_use),
+                    *token,
+                    in_use,
                     self.generation,
                     random,
                     now,
                 );
+
                 // A key that was used before wrote records, which must come back first. In another
                 // cluster it wrote none.
                 let past = if key_is_new || moving.is_some() {
@@ -380,7 +401,11 @@ impl Node {
                 } else {
                     Past::Unsure
                 };
-                self.phase = Phase::Joining(Box::new(joining), past, moving);
+                self.phase = Phase::Joining {
+                    joining: Box::new(joining),
+                    past,
+                    moving,
+                };
                 self.expire(now, out);
             }
             Phase::Starting {
@@ -388,7 +413,7 @@ impl Node {
                 stored,
                 ..
             } => match Meta::restore(&stored) {
-                Ok(meta) => self.become_member(now, meta, (&stored, past), Vec::new(), out),
+                Ok(meta) => self.become_member(now, meta, &stored, past, Vec::new(), out),
                 Err(error) => {
                     let why = format!("the state directory can't be read: {error}");
                     out.push(Output::JoinFailed(JoinFailure::Refused(why)));
@@ -397,24 +422,23 @@ impl Node {
             Phase::Entering {
                 meta, past, moving, ..
             } => {
-                let (endpoints, retained) = moving.map_or_else(Default::default, |moving| {
-                    let Moving {
-                        endpoints,
-                        stored: retained,
-                        ..
-                    } = *moving;
-                    (endpoints, retained)
-                });
-                self.become_member(now, *meta, (&retained, past), endpoints, out);
+                let moving = moving.unwrap_or_default();
+                self.become_member(now, *meta, &moving.stored, past, moving.endpoints, out);
             }
             other => self.phase = other,
         }
     }
 
-    fn on_joining(&mut self, _now: Now, out: &mut Vec<Output>) {
-        let Phase::Joining(joining, past, moving) = &mut self.phase else {
+    fn on_joining(&mut self, out: &mut Vec<Output>) {
+        let Phase::Joining {
+            joining,
+            past,
+            moving,
+        } = &mut self.phase
+        else {
             return;
         };
+
         let past = *past;
         match joining.take_outcome() {
             None => {}
@@ -440,11 +464,13 @@ impl Node {
     ) {
         let waits_for = self.next_persist;
         self.next_persist += 1;
+
         // One transaction: at any moment the host is in exactly one of the two clusters.
         let left_behind = moving.as_ref().map(|moving| moving.left_behind.clone());
         let mut batch = left_behind.unwrap_or_default();
         batch.append(meta.batch());
         out.push(Output::Persist(waits_for, batch));
+
         self.phase = Phase::Entering {
             meta: Box::new(meta),
             past,
@@ -457,15 +483,17 @@ impl Node {
         &mut self,
         now: Now,
         meta: Meta,
-        (stored, past): (&Stored, Past),
+        stored: &Stored,
+        past: Past,
         brought_along: Vec<Endpoint>,
         out: &mut Vec<Output>,
     ) {
         if !meta.roster.is_member(&self.me.id()) {
-            let why = "this node was removed from its cluster, or left it; to join one anew run: weft reset, then weft up \
-                       --join TOKEN";
+            let why = "this node was removed from its cluster, or left it; to join one anew run: \
+                weft reset, then weft up --join TOKEN";
             return out.push(Output::JoinFailed(JoinFailure::Refused(why.to_owned())));
         }
+
         let cluster = Cluster::new(
             self.me.clone(),
             self.config.clone(),
@@ -478,10 +506,10 @@ impl Node {
             now,
             out,
         );
+
         match cluster {
             Ok(mut cluster) => {
-                cluster.sync.know_own_log(past);
-                cluster.life.bring_along(brought_along);
+                cluster.set_past(past, brought_along);
                 self.phase = Phase::Member(Box::new(cluster));
                 out.extend([Output::Tunnels, Output::View]);
                 self.expire(now, out);

@@ -1,85 +1,88 @@
-//! A member of a cluster. It connects the state machines: each appends its events to a buffer of
-//! its own, and [`Cluster::pump`] passes them on until all buffers are empty. So no machine calls
-//! another one.
+//! A member of a cluster. [`Cluster`] owns the member's parts and routes between them. No part
+//! knows it: a part gets the state that it reads, and returns what is to be written or sent.
+//!
+//! Each state machine appends its events to a buffer, and [`Cluster::pump`] passes them on until
+//! all buffers are empty. So no machine calls another one.
+
+mod addresses;
+mod commands;
+#[cfg(feature = "deviations")]
+pub(super) mod deviate;
+mod events;
+mod members;
+mod requests;
+mod upkeep;
+mod writes;
 
 use std::net::{IpAddr, SocketAddr};
 
+use super::admission::Admissions;
+use super::changes::Changes;
+use super::cleanup::{Cleanup, spare_lost_records};
+use super::commands::occupancy::Occupancy;
 use super::durable::Writing;
-use super::entry::admission::Admissions;
 use super::entry::meta::{Meta, MetaError};
-use super::io::{Input, NodeConfig, Output, TableSize};
-use super::lifecycle::Life;
-use super::naming::{Named, own_name};
+use super::io::{Answer, Input, Named, NodeConfig, Output, TableSize, fail};
+use super::lifecycle::Lifecycle;
+use super::naming::{follow_machine_name, own_name};
+use super::pause::Pause;
 use super::peers::Peers;
 use super::removal::Removals;
+use super::repair::Repairs;
+use super::replica::Replica;
 use super::requests::{MAX_CHECKS, MAX_WAITING, Requests};
-use super::space::{Space, ring_of};
+use super::space::Space;
+use super::time::clock_warnings;
 use super::upkeep::{MAX_WARNINGS, Upkeep};
-use super::view::Changes;
-use crate::carriers;
+use super::view;
+use super::waits::{all_waits, usage_of_limits};
 use crate::carriers::{Carriers, Esp};
 use crate::catalog::Catalog;
 use crate::clocks::{Clocks, Wall};
 use crate::crypto::Random;
 use crate::identity::Identity;
-use crate::ipam::Allocator;
-use crate::membership::{Membership, MembershipEvent};
-use crate::roster::Roster;
-use crate::session::join::{JoinEvent, is_join_index};
-use crate::session::{MAX_HALF_OPEN, MAX_SESSIONS, SessionConfig, SessionEvent, Sessions};
+use crate::ipam::Ring;
+use crate::membership::Membership;
+use crate::session::join::is_join_index;
+use crate::session::{MAX_HALF_OPEN, MAX_SESSIONS, SessionConfig, Sessions, Trust};
 use crate::store::Stored;
-use crate::sync::{MAX_JOBS, Sync, SyncEvent};
+use crate::sync::{MAX_JOBS, Past, Sync, SyncEvent};
 use crate::vm::VmGeneration;
+use weft_model::objects::{Endpoint, services_of_containers};
 use weft_model::path::Path;
-use weft_model::underlay::UnderlayAddr;
+use weft_model::view::{Selection, View, drained_nodes};
 use weft_model::wire::{DataHeader, DatagramType, Message};
-use weft_model::{AddressPlan, Generation, NodeId, Now};
+use weft_model::{AddressPlan, Generation, NodeId, Now, WallMicros};
 
-/// Events of the state machines that [`Cluster::pump`] has not passed on yet.
-#[derive(Default)]
-pub(super) struct Events {
-    pub(super) sessions: Vec<SessionEvent>,
-    pub(super) membership: Vec<MembershipEvent>,
-    pub(super) sync: Vec<SyncEvent>,
-    pub(super) joins: Vec<JoinEvent>,
-    pub(super) carriers: Vec<carriers::Event>,
-}
-
-impl Events {
-    pub(super) fn is_empty(&self) -> bool {
-        self.sessions.is_empty()
-            && self.membership.is_empty()
-            && self.sync.is_empty()
-            && self.joins.is_empty()
-            && self.carriers.is_empty()
-    }
-}
-
-/// The state of a member. Each part's file documents it; methods that need several parts are
-/// methods of `Cluster`.
 pub(super) struct Cluster {
     // This node.
-    pub(super) me: Identity,
-    pub(super) config: NodeConfig,
-    pub(super) life: Life,
+    config: NodeConfig,
+    lifecycle: Lifecycle,
+    random: Random,
+
     // Shared by all members.
-    pub(super) meta: Meta,
-    pub(super) catalog: Catalog,
-    pub(super) clocks: Clocks,
-    pub(super) space: Space,
+    replica: Replica,
+    clocks: Clocks,
+    space: Space,
+
     // Other nodes.
-    pub(super) sessions: Sessions,
-    pub(super) peers: Peers,
-    pub(super) sync: Sync,
-    pub(super) admissions: Admissions,
+    peers: Peers,
+    sync: Sync,
+    sync_events: Vec<SyncEvent>,
+    admissions: Admissions,
+    removals: Removals,
+
     // Work that is not finished.
-    pub(super) events: Events,
-    pub(super) writing: Writing,
-    pub(super) requests: Requests,
-    pub(super) removals: Removals,
-    pub(super) upkeep: Upkeep,
-    pub(super) changes: Changes,
-    pub(super) random: Random,
+    writing: Writing,
+    requests: Requests,
+    changes: Changes,
+    pause: Pause,
+
+    // Periodic work.
+    upkeep: Upkeep,
+    cleanup: Cleanup,
+    repairs: Repairs,
+    occupancy: Occupancy,
 }
 
 impl Cluster {
@@ -103,6 +106,7 @@ impl Cluster {
         let plan = AddressPlan::new(meta.range, &meta.cluster).map_err(|_| MetaError::Damaged)?;
         let mut catalog = Catalog::new(id, meta.cluster, plan, generation);
         catalog.restore(stored, wall.micros(now));
+
         let (name, naming) = own_name(&config, &catalog, &meta, stored, &id);
         let config = NodeConfig {
             // From now on `named` says whether the node follows the machine's name.
@@ -113,6 +117,7 @@ impl Cluster {
             name,
             ..config
         };
+
         let session_config = SessionConfig {
             cluster: meta.cluster,
             secrets: meta.secrets.clone(),
@@ -134,55 +139,142 @@ impl Cluster {
         );
         let membership = Membership::new(id, generation, random.fork(), now);
         let sync = Sync::new(id, random.fork(), now);
-        let ring = ring_of(&meta, &catalog);
-        let allocator = Allocator::new(id, plan, ring.clone(), stored, now);
-        let others = meta.roster.members().map(|member| member.id);
-        let others = others.filter(|other| *other != id).collect();
-        let mut cluster = Self {
-            space: Space::new(plan, ring, allocator),
-            clocks: Clocks::new(id, wall, now),
-            peers: Peers::new(membership, carriers, others, stored, now),
+        let replica = Replica {
             me,
-            config,
-            life: Life::new(generation),
             meta,
             catalog,
-            sessions,
+            plan,
+        };
+
+        let mut cluster = Self {
+            space: Space::restore(&replica, stored, now),
+            clocks: Clocks::new(id, wall, now),
+            peers: Peers::new(sessions, membership, carriers, &replica, stored, now),
+            config,
+            lifecycle: Lifecycle::new(generation),
+            replica,
             sync,
+            sync_events: Vec::new(),
             admissions,
-            events: Events::default(),
             writing: Writing::new(next_persist),
             requests: Requests::default(),
             removals: Removals::restore(stored),
             upkeep: Upkeep::new(now),
             changes: Changes::default(),
+            pause: Pause::default(),
+            cleanup: Cleanup::default(),
+            repairs: Repairs::default(),
+            occupancy: Occupancy::default(),
             random,
         };
-        for peer in cluster.meta.remembered_peers() {
-            cluster.update_addresses(now, peer);
-        }
-        cluster.persist(now, naming, Vec::new(), out);
-        let pruned = cluster.catalog.prune(&cluster.meta.roster);
-        cluster.persist(now, pruned, Vec::new(), out);
-        cluster.on_roster(now, out);
-        cluster.on_catalog(now, out);
-        let likely = cluster.likely_peers();
-        cluster.peers.membership.set_likely(likely);
+        cluster.writing.store(naming, out);
+        cluster.apply_stored(now, out);
         Ok(cluster)
     }
 
-    pub(super) fn digest(&self) -> u64 {
-        self.catalog.digest() ^ self.meta.roster.digest().rotate_left(17)
+    /// Brings all parts up to date with the records on disk.
+    fn apply_stored(&mut self, now: Now, out: &mut Vec<Output>) {
+        for peer in self.replica.meta.remembered_peers() {
+            self.peers.update_addresses(now, peer, &self.replica);
+        }
+
+        self.writing.store(self.replica.prune(), out);
+        self.on_roster(now, out);
+        self.on_catalog(now, out);
+
+        let electorate = self
+            .space
+            .succession(&self.replica)
+            .electorate(&self.replica.id());
+        let voters = electorate.map(|all| all.newest().voters.clone());
+        self.peers.set_likely(voters, self.replica.roster());
     }
 
-    pub(super) fn roster(&self) -> &Roster {
-        &self.meta.roster
+    /// Sets how much this node knows of its own log, and the containers that it brings from a
+    /// former cluster.
+    pub(super) fn set_past(&mut self, past: Past, brought_along: Vec<Endpoint>) {
+        self.sync.know_own_log(past);
+        self.lifecycle.bring_along(brought_along);
+    }
+
+    pub(super) fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    pub(super) fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    pub(super) fn admissions(&self) -> &Admissions {
+        &self.admissions
+    }
+
+    pub(super) fn ring(&self) -> &Ring {
+        self.space.ring()
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.lifecycle.generation()
+    }
+
+    pub(super) fn relays(&self) -> bool {
+        self.config.relay && self.replica.roster().may_relay(&self.replica.id())
+    }
+
+    pub(super) fn view(&mut self) -> View {
+        let services = self.replica.services();
+        let Self {
+            replica,
+            peers,
+            space,
+            lifecycle,
+            ..
+        } = &*self;
+        let ring = space.ring();
+
+        let hidden = view::hidden(replica, peers);
+        let endpoints = replica.catalog.endpoints(&hidden);
+        let endpoints = view::validated(endpoints, replica, ring, lifecycle);
+        let awaited = view::awaited(&hidden, replica, peers);
+        let vip = replica.plan.container_ports4();
+
+        View {
+            revision: self.changes.revision(),
+            me: replica.id(),
+            cluster: replica.meta.cluster,
+            starting: (!lifecycle.is_ready()).then(|| self.sync.ready_by()),
+            plan: replica.plan,
+            members: view::members(lifecycle.generation(), replica, peers, ring),
+            container_ports: services_of_containers(&replica.id(), vip, &endpoints),
+            away: view::away(&hidden, replica),
+            awaited: view::validated(awaited, replica, ring, lifecycle),
+            may_be_cut_off: peers.outages().may_be_cut_off(),
+            draining: drained_nodes(&endpoints),
+            endpoints,
+            services,
+            names: replica.catalog.names(),
+            conflicts: replica.catalog.conflicts(&hidden),
+            networks: self.occupancy.networks(replica, space),
+            rules: replica.catalog.rules(),
+            policy_writers: replica.catalog.policy_writers(),
+            advertised: view::advertised(replica),
+            admissions: view::admissions(replica),
+            blocked: view::blocked(replica, ring),
+            vxlan: peers.carriers().view(),
+            abilities: peers.abilities(replica),
+            clocks: clock_warnings(&self.clocks, replica),
+            strains: peers.strains(replica),
+            waits: all_waits(replica, peers, space),
+            usage: usage_of_limits(replica, space),
+            selection: Selection::stored(),
+        }
     }
 
     pub(super) fn sizes(&self) -> Vec<TableSize> {
-        let members = self.roster().members().count();
+        let members = self.replica.roster().members().count();
         let (waiting, checks) = self.requests.sizes();
-        let (links, half_open) = self.sessions.sizes();
+        let (links, half_open) = self.peers.sessions().sizes();
+
         let size = |what, size, limit| TableSize { what, size, limit };
         vec![
             size("requests waiting for answers", waiting, MAX_WAITING),
@@ -194,7 +286,11 @@ impl Cluster {
                 self.peers.receiver_count(),
                 members * MAX_SESSIONS,
             ),
-            size("alarms sent once", self.upkeep.alarm_count(), MAX_WARNINGS),
+            size(
+                "alarms sent once",
+                self.upkeep.warning_count(),
+                MAX_WARNINGS,
+            ),
             size("peers known to sync", self.sync.peers_known(), members),
             size(
                 "sync jobs queued for peers",
@@ -206,146 +302,123 @@ impl Cluster {
 
     pub(super) fn handle(&mut self, now: Now, input: Input<'_>, out: &mut Vec<Output>) {
         self.clocks.now = now;
+
         match input {
             Input::Datagram { from, bytes } => self.on_datagram(now, from, bytes, out),
-            Input::Opened {
-                local_index,
-                from,
-                kind,
-                body,
-            } => {
-                self.sessions.handle_opened(
-                    now,
-                    local_index,
-                    from,
-                    (kind, body),
-                    &mut self.meta.roster,
-                    &mut self.events.sessions,
-                );
+            Input::Opened { .. }
+            | Input::Wanted(_)
+            | Input::WantedForOther(_)
+            | Input::Moved { .. }
+            | Input::PathMtu { .. }
+            | Input::ConnectionLost(_)
+            | Input::Probe(_)
+            | Input::VxlanDevices(_)
+            | Input::Esp(_)
+            | Input::EspPort { .. }
+            | Input::VxlanProbe { .. } => {
+                self.peers.handle(now, input, &mut self.replica.meta.roster)
             }
-            Input::WantedForOther(number) => {
-                if let Some(peer) = self.peers.numbers.peer(number) {
-                    let (trust, events) = (&self.meta.roster, &mut self.events.sessions);
-                    self.sessions.dial_for_other(now, &peer, trust, events);
-                }
-            }
-            Input::Wanted(number) => {
-                if let Some(peer) = self.peers.numbers.peer(number) {
-                    self.sessions.on_wanted(
-                        now,
-                        &peer,
-                        &self.meta.roster,
-                        &mut self.events.sessions,
-                    );
-                }
-            }
-            Input::Moved { local_index, from } => {
-                self.sessions.handle_moved(
-                    now,
-                    local_index,
-                    from,
-                    &self.meta.roster,
-                    &mut self.events.sessions,
-                );
-            }
-            Input::Persisted(id) => self.on_persisted(now, id, out),
-            Input::DiskRefuses(why) => self.on_disk(why, out),
-            Input::DiskLags => self.on_records(now, out),
-            Input::PathMtu { addr, mtu } => {
-                self.sessions
-                    .limit_mtu(addr, mtu, &mut self.events.sessions);
-            }
-            Input::ConnectionLost(with) => {
-                self.sessions
-                    .lose_connection(now, with, &mut self.events.sessions)
-            }
-            Input::MachineName(name) => self.on_machine_name(now, name, out),
-            Input::Found { peer, at } => self.on_found(now, peer, &at),
-            Input::Probe(peer) => self.sessions.probe(now, &peer, &mut self.events.sessions),
-            Input::Seek(links) => self.search(now, &links),
-            Input::PathSource { addr, source } => self.set_path_source(addr, source),
-            Input::VxlanDevices(devices) => {
-                self.peers
-                    .carriers
-                    .set_devices(now, devices, &mut self.events.carriers)
-            }
-            Input::Esp(state) => self
+            Input::Found { peer, at } => self.peers.on_found(now, peer, &at, &self.replica),
+            Input::Seek(links) => self
                 .peers
-                .carriers
-                .set_esp(now, state, &mut self.events.carriers),
-            Input::EspPort { peer, from } => {
-                self.peers
-                    .carriers
-                    .set_esp_port(now, peer, from, &mut self.events.carriers)
+                .search(now, &links, &self.replica, &mut self.random),
+            Input::PathSource { addr, source } => {
+                self.peers.set_path_source(addr, source, &mut self.changes)
             }
-            Input::VxlanProbe { from, nonce } => {
-                self.peers
-                    .carriers
-                    .on_probe(now, from, nonce, &mut self.events.carriers);
+            Input::Persisted(id) => {
+                let steps = self.writing.on_persisted(id);
+                self.perform(now, steps, out);
+            }
+            Input::DiskRefuses(why) => self.writing.on_disk(why, out),
+            Input::DiskLags => self.on_records(now, out),
+            Input::MachineName(name) => {
+                if let Some(batch) = follow_machine_name(&mut self.config, name) {
+                    self.writing.store(batch, out);
+                    self.write_node_info(now, out);
+                }
             }
             Input::Command(id, command) => {
                 self.end_pause(now, out);
-                self.on_command(now, id, command, out);
+                if let Err(error) = self.on_command(now, id, command, out) {
+                    fail(id, error, out);
+                }
             }
             Input::PublishChecked { request, owner } => {
-                self.on_publish_checked(now, request, owner)
+                let answer = owner.map_or(Answer::Granted, |owner| {
+                    Answer::Held(owner.chars().take(120).collect())
+                });
+                self.on_checked(now, request, &answer);
             }
-            Input::InForce { request, refusal } => self.on_in_force(now, request, refusal),
-            Input::Queried { request, answer } => self.on_queried(now, request, answer),
-            Input::Conflicts(list) => self.set_conflicts(now, list, out),
+            Input::InForce { request, refusal } => {
+                self.on_checked(now, request, &refusal.map_or(Answer::Granted, Answer::No));
+            }
+            Input::Queried { request, answer } => {
+                self.on_checked(now, request, &answer.map_or_else(Answer::No, Answer::Data));
+            }
+            Input::Conflicts(list) => {
+                let has_changed = self.upkeep.set_conflicts(list);
+                if has_changed {
+                    self.write_conflicts(now, out);
+                }
+            }
             Input::Leave => self.leave(now, out),
-            Input::Snapshot(seed, vm) => {
-                self.rekey(now, seed, vm);
-                self.spare_records_after_snapshot(now, out);
-            }
+            Input::Snapshot(seed, vm) => self.on_snapshot(now, seed, vm, out),
             Input::Wall(_) | Input::HostAddrs { .. } => {}
         }
+
         self.pump(now, out);
     }
 
     pub(super) fn expire(&mut self, now: Now, out: &mut Vec<Output>) {
         self.clocks.now = now;
-        self.sessions
-            .expire(now, &self.meta.roster, &mut self.events.sessions);
-        self.admissions
-            .responder
-            .expire(now, &mut self.events.joins);
-        self.expire_membership(now);
-        self.peers.carriers.expire(now, &mut self.events.carriers);
+        self.peers
+            .expire(now, self.replica.roster(), &mut self.changes);
+        self.admissions.expire(now);
         self.with_sync(now, |sync, stores, out| sync.expire(now, stores, out));
-        if self.upkeep.pause.deadline().is_some_and(|at| at <= now) {
+
+        if self.pause.deadline().is_some_and(|at| at <= now) {
             self.end_pause(now, out);
         }
         self.expire_space(now, out);
         self.finish_removals(now, out);
-        let rested = self.space.allocator.expire(now);
-        self.persist(now, rested, Vec::new(), out);
+        self.writing.store(self.space.expire_rests(now), out);
         self.expire_requests(now, out);
-        self.catalog.exclude_old_tombstones(self.time(now));
+
+        self.replica.catalog.exclude_old_tombstones(self.time(now));
         self.correct_stamps(now, out);
-        self.changes.mark_view_if(self.peers.expire(now));
+        self.peers.expire_grace_periods(now, &mut self.changes);
         self.run_housekeeping(now, out);
         self.repair(now, out);
         self.check_catalog(now, out);
+
         self.pump(now, out);
     }
 
     pub(super) fn deadline(&self) -> Option<Now> {
+        let catalog_check = if self.lifecycle.is_ready() {
+            self.upkeep.deadline()
+        } else {
+            None
+        };
+
         [
-            self.sessions.deadline(),
-            self.admissions.responder.deadline(),
+            self.admissions.deadline(),
             self.sync.deadline(),
             self.requests.deadline(),
             self.space.deadline(),
             self.removals.deadline(),
             self.peers.deadline(),
-            self.upkeep.deadline().filter(|_| self.life.is_ready()),
-            self.upkeep.pause.deadline(),
-            self.repair_deadline(),
+            catalog_check,
+            self.pause.deadline(),
+            self.repairs.deadline(&self.replica.catalog),
         ]
         .into_iter()
         .flatten()
         .min()
+    }
+
+    pub(super) fn set_clock(&mut self, now: Now, own: Wall) {
+        self.changes.mark_view_if(self.clocks.set_own(now, own));
     }
 
     pub(super) fn set_host_addrs(
@@ -355,97 +428,101 @@ impl Cluster {
         underlay: Vec<SocketAddr>,
         out: &mut Vec<Output>,
     ) {
-        self.sessions.set_own_addresses(&host);
-        self.config.host_addrs = host;
-        if std::mem::replace(&mut self.config.underlay, underlay) != self.config.underlay {
-            self.sessions.on_moved(now, &mut self.events.sessions);
+        self.peers.set_host_addrs(&host);
+        if underlay != self.config.underlay {
+            self.peers.on_moved(now);
         }
+        self.config.host_addrs = host;
+        self.config.underlay = underlay;
+
         self.write_node_info(now, out);
         self.pump(now, out);
     }
 
-    fn on_datagram(&mut self, now: Now, from: Path, bytes: &mut [u8], out: &mut Vec<Output>) {
-        match (DatagramType::of(bytes), from) {
-            (Some(DatagramType::JoinInit), Path::Direct(addr)) => {
-                self.on_join_datagram(now, addr, bytes)
-            }
-            (Some(DatagramType::Data), Path::Direct(addr))
-                if DataHeader::parse(bytes).is_some_and(|h| is_join_index(h.receiver)) =>
-            {
-                self.on_join_datagram(now, addr, bytes);
-            }
-            _ => self.on_session_datagram(now, from, bytes, out),
-        }
+    /// The cluster's time.
+    fn time(&self, now: Now) -> WallMicros {
+        self.clocks.time(now)
     }
 
-    /// Handles a datagram of a session. A handshake may carry a chain of roster records that admits
-    /// a node, or that forks a chain known here.
-    fn on_session_datagram(
-        &mut self,
-        now: Now,
-        from: Path,
-        bytes: &mut [u8],
-        out: &mut Vec<Output>,
-    ) {
-        if self.peers.membership.is_backlogged(now) && self.sessions.shed_handshake(bytes) {
+    /// The cluster's time, in seconds since 1970.
+    fn seconds(&self, now: Now) -> u64 {
+        self.time(now).0 / 1_000_000
+    }
+
+    /// Whether this start has had the same records as a peer at some time.
+    fn has_caught_up(&self) -> bool {
+        self.sync.agreed().is_some()
+    }
+
+    /// Whether the node may write records by itself.
+    fn may_write(&self) -> bool {
+        self.lifecycle.is_ready() && !self.lifecycle.is_leaving() && self.replica.is_member()
+    }
+
+    fn send(&mut self, now: Now, to: &NodeId, message: &Message) {
+        self.peers.send(now, to, message, self.replica.roster());
+    }
+
+    fn on_datagram(&mut self, now: Now, from: Path, bytes: &mut [u8], out: &mut Vec<Output>) {
+        if let Path::Direct(addr) = from
+            && is_of_joiner(bytes)
+        {
+            self.admissions.handle_datagram(
+                now,
+                self.seconds(now),
+                addr,
+                bytes,
+                &self.replica.meta.secrets,
+            );
             return;
         }
 
-        let known = self.meta.roster.forks().len();
-        self.sessions.handle_datagram(
-            now,
-            from,
-            bytes,
-            &mut self.meta.roster,
-            &mut self.events.sessions,
-        );
+        let is_dropped = self.peers.shed_handshake(now, bytes);
+        if is_dropped {
+            return;
+        }
+
+        // A handshake may carry a chain of roster records that admits a node, or that forks a chain
+        // known here.
+        let known_forks = self.replica.roster().forks().len();
+        self.peers
+            .handle_datagram(now, from, bytes, &mut self.replica.meta.roster);
         self.sync
-            .report_forks(known, &self.meta.roster, &mut self.events.sync);
-        if let Some(mut batch) = self.meta.roster.take_updates() {
-            batch.append(self.catalog.prune(&self.meta.roster));
-            self.persist(now, batch, Vec::new(), out);
+            .report_forks(known_forks, self.replica.roster(), &mut self.sync_events);
+
+        if let Some(mut batch) = self.replica.meta.roster.take_updates() {
+            batch.append(self.replica.prune());
+            self.writing.store(batch, out);
             self.on_members_changed(now, out);
             self.on_catalog(now, out);
         }
     }
 
-    fn rekey(&mut self, now: Now, seed: [u8; 32], vm: VmGeneration) {
+    fn on_snapshot(&mut self, now: Now, seed: [u8; 32], vm: VmGeneration, out: &mut Vec<Output>) {
         self.random = Random::from_seed(seed);
-        let fresh = (self.random.fork(), vm);
-        self.admissions.responder.renew(self.random.fork(), vm);
-        self.sessions
-            .rekey_all(now, fresh, &self.meta.roster, &mut self.events.sessions);
-    }
+        self.peers
+            .rekey(now, self.random.fork(), vm, self.replica.roster());
+        self.admissions.rekey(self.random.fork(), vm);
 
-    fn on_join_datagram(&mut self, now: Now, from: UnderlayAddr, bytes: &mut [u8]) {
-        let seconds = self.time(now).0 / 1_000_000;
-        self.admissions.responder.handle(
-            now,
-            seconds,
-            from,
-            bytes,
-            &self.meta.secrets,
-            &mut self.events.joins,
-        );
-    }
-
-    pub(super) fn send(&mut self, now: Now, to: &NodeId, message: &Message) {
-        if self.meta.roster.is_member(to) {
-            self.sessions.send(
-                now,
-                to,
-                message,
-                &self.meta.roster,
-                &mut self.events.sessions,
-            );
-        }
+        let batch = spare_lost_records(self.time(now), &mut self.replica);
+        self.writing.store(batch, out);
     }
 
     fn leave(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.life.leave();
-        self.peers.membership.leave(&mut self.events.membership);
+        self.lifecycle.leave();
+        self.peers.leave();
         self.pump(now, out);
         out.push(Output::Left);
+    }
+}
+
+fn is_of_joiner(datagram: &[u8]) -> bool {
+    match DatagramType::of(datagram) {
+        Some(DatagramType::JoinInit) => true,
+        Some(DatagramType::Data) => {
+            DataHeader::parse(datagram).is_some_and(|header| is_join_index(header.receiver))
+        }
+        _ => false,
     }
 }
 

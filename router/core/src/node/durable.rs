@@ -7,24 +7,19 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
-use super::CommandError;
-use super::cluster::Cluster;
-use super::commands::dispatch::AttachRequest;
-use super::io::{Answer, Output, Reply};
-use crate::catalog::Written;
+use super::io::{Answer, CommandError, Output, Reply, fail};
+use super::purpose::PendingAttach;
+use super::requests::Caller;
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::record::Record;
-use crate::roster::Issued;
-use crate::session::join::{JoinHandle, Verdict};
+use crate::session::join::JoinHandle;
 use crate::store::Batch;
-use weft_model::objects::{Kind, Object};
-use weft_model::{ErrorKind, Generation, NodeId, Now};
+use weft_model::{Generation, NodeId};
 
 /// A request for an address that another member owns.
 pub(super) struct AddressRequest {
-    pub(super) command: u64,
-    pub(super) request: AttachRequest,
+    pub(super) attach: PendingAttach,
     pub(super) ip: Ipv4Addr,
     pub(super) owner: NodeId,
 }
@@ -41,12 +36,7 @@ pub(super) enum Then {
     /// Send a roster record to the peers.
     PublishRoster(Vec<u8>),
     /// Answer another member's request.
-    Answer {
-        to: NodeId,
-        /// The member's number for the request.
-        id: u64,
-        answer: Answer,
-    },
+    Answer(Caller, Answer),
     /// Request an address from its owner. The batch makes sure that the address rests here also
     /// after a restart.
     RequestFromOwner(AddressRequest),
@@ -80,202 +70,68 @@ impl Writing {
         self.refusal.as_deref()
     }
 
-    /// Keeps `then` until the batch is durable. While the disk accepts no writes, commands fail at
-    /// once instead.
-    fn hold(&mut self, id: u64, then: Vec<Then>, out: &mut Vec<Output>) {
-        let then: Vec<Then> = match &self.refusal {
-            Some(why) => then
-                .into_iter()
-                .filter_map(|step| step.or_refuse(why, out))
-                .collect(),
-            None => then,
-        };
-        if !then.is_empty() {
-            self.waiting.entry(id).or_default().extend(then);
+    /// Queues a batch that no step waits for.
+    pub(super) fn store(&mut self, batch: Batch, out: &mut Vec<Output>) {
+        if !batch.is_empty() {
+            out.push(Output::Persist(self.next, batch));
+            self.next += 1;
         }
     }
-}
 
-impl Then {
-    /// Fails a waiting command. Returns all other steps, which must still be taken.
-    fn or_refuse(self, why: &str, out: &mut Vec<Output>) -> Option<Then> {
-        let (id, text) = match self {
-            Then::Reply(id, _) => (id, format!("{why}; what was asked for is done then")),
-            Then::RequestFromOwner(request) => (request.command, why.to_owned()),
-            _ => return Some(self),
-        };
-        let error = CommandError::new(ErrorKind::Unavailable, text);
-        out.push(Output::Reply(id, Err(error)));
-        None
-    }
-}
-
-impl Cluster {
-    /// Queues a batch and takes the steps in `then` once it is durable. An empty batch is durable
-    /// as soon as all earlier ones are.
-    pub(super) fn persist(
+    /// Queues a batch, and keeps `then` until it is durable. An empty batch is durable as soon as
+    /// all earlier ones are. Returns the steps that need not wait.
+    #[must_use]
+    pub(super) fn queue(
         &mut self,
-        now: Now,
         batch: Batch,
         then: Vec<Then>,
         out: &mut Vec<Output>,
-    ) {
+    ) -> Vec<Then> {
         if mutation::is_on(Mutation::ActBeforePersisted) && !batch.is_empty() {
-            let id = self.writing.next;
-            self.writing.next += 1;
-            out.push(Output::Persist(id, batch));
-            return self.perform(now, then, out);
+            self.store(batch, out);
+            return then;
         }
-        if batch.is_empty() {
+
+        if !batch.is_empty() {
+            self.hold(self.next, then, out);
+            self.store(batch, out);
+        } else if self.done == self.next {
+            return then;
+        } else {
             // Nothing to write, but these steps must not overtake earlier ones.
-            return if self.writing.done == self.writing.next {
-                self.perform(now, then, out)
-            } else {
-                self.writing.hold(self.writing.next - 1, then, out)
-            };
+            self.hold(self.next - 1, then, out);
         }
-        let id = self.writing.next;
-        self.writing.next += 1;
-        self.writing.hold(id, then, out);
-        out.push(Output::Persist(id, batch));
+        Vec::new()
+    }
+
+    /// Returns the steps that have waited for this batch.
+    #[must_use]
+    pub(super) fn on_persisted(&mut self, id: u64) -> Vec<Then> {
+        self.done = id + 1;
+        self.waiting.remove(&id).unwrap_or_default()
     }
 
     /// The disk stopped accepting writes, or accepts them again.
     pub(super) fn on_disk(&mut self, refusal: Option<String>, out: &mut Vec<Output>) {
-        self.writing.refusal = refusal;
-        for (id, then) in std::mem::take(&mut self.writing.waiting) {
-            self.writing.hold(id, then, out);
+        self.refusal = refusal;
+        for (id, then) in std::mem::take(&mut self.waiting) {
+            self.hold(id, then, out);
         }
     }
 
-    /// Writes an object, publishes it, and then takes the steps in `then`.
-    pub(super) fn put(
-        &mut self,
-        now: Now,
-        object: &Object,
-        then: Vec<Then>,
-        out: &mut Vec<Output>,
-    ) -> Result<(), CommandError> {
-        let written = self.write(now, object)?;
-        self.publish(now, written, then, out);
-        Ok(())
-    }
-
-    /// Writes an object to the catalog. The caller must publish the result.
-    pub(super) fn write(&mut self, now: Now, object: &Object) -> Result<Written, CommandError> {
-        let wall = self.time(now);
-        let mut written = self
-            .catalog
-            .put(object, &self.me, wall)
-            .map_err(|error| CommandError::new(ErrorKind::Conflict, error.to_string()))?;
-        if mutation::is_on(Mutation::ForgetGrants) && matches!(object, Object::Grant(_)) {
-            written.batch = Batch::new();
-        }
-        Ok(written)
-    }
-
-    /// Removes an object, publishes that, and then takes the steps in `then`.
-    pub(super) fn remove(
-        &mut self,
-        now: Now,
-        kind: Kind,
-        key: &[u8],
-        then: Vec<Then>,
-        out: &mut Vec<Output>,
-    ) -> Result<(), CommandError> {
-        let wall = self.time(now);
-        let written = self
-            .catalog
-            .remove(kind, key, &self.me, wall)
-            .map_err(|error| CommandError::new(ErrorKind::Conflict, error.to_string()))?;
-        self.publish(now, written, then, out);
-        Ok(())
-    }
-
-    pub(super) fn publish(
-        &mut self,
-        now: Now,
-        written: Written,
-        then: Vec<Then>,
-        out: &mut Vec<Output>,
-    ) {
-        self.hold_back(&written);
-        let mut all = vec![Then::Publish(written.records)];
-        all.extend(then);
-        self.persist(now, written.batch, all, out);
-    }
-
-    fn hold_back(&mut self, written: &Written) {
-        if !mutation::is_on(Mutation::TellBeforeSynced) {
-            self.catalog.hold_back(&written.records);
-        }
-    }
-
-    /// Queues the roster record that admits a node together with the node's first addresses. Both
-    /// go into one batch: addresses granted to a node that was never admitted, because the power
-    /// failed in between, would be lost.
-    pub(super) fn publish_admission(
-        &mut self,
-        now: Now,
-        mut admission: Issued,
-        donations: Vec<Written>,
-        then: Then,
-        out: &mut Vec<Output>,
-    ) {
-        let mut all = Vec::new();
-        for donation in donations {
-            self.hold_back(&donation);
-            admission.change.batch.append(donation.batch);
-            all.push(Then::Publish(donation.records));
-        }
-        all.push(then);
-        self.publish_roster(now, admission, all, out);
-    }
-
-    /// Queues a roster record of this node. Peers receive it once it is durable.
-    pub(super) fn publish_roster(
-        &mut self,
-        now: Now,
-        issued: Issued,
-        then: Vec<Then>,
-        out: &mut Vec<Output>,
-    ) {
-        self.meta.roster.hold_back(&issued.bytes);
-        let mut all = vec![Then::PublishRoster(issued.bytes)];
-        all.extend(then);
-        self.persist(now, issued.change.batch, all, out);
-    }
-
-    pub(super) fn on_persisted(&mut self, now: Now, id: u64, out: &mut Vec<Output>) {
-        self.writing.done = id + 1;
-        if let Some(then) = self.writing.waiting.remove(&id) {
-            self.perform(now, then, out);
-        }
-    }
-
-    pub(super) fn perform(&mut self, now: Now, then: Vec<Then>, out: &mut Vec<Output>) {
+    /// Keeps `then` until the batch is durable. While the disk accepts no writes, commands fail at
+    /// once instead.
+    fn hold(&mut self, id: u64, then: Vec<Then>, out: &mut Vec<Output>) {
         for step in then {
-            match step {
-                Then::Publish(records) => {
-                    if let Some(last) = records.last() {
-                        self.catalog.on_synced(last);
-                    }
-                    self.sync.on_local(now, &records, &mut self.events.sync);
-                    self.on_catalog(now, out);
+            match (&self.refusal, step) {
+                (Some(why), Then::Reply(command, _)) => {
+                    let text = format!("{why}; what was asked for is done then");
+                    fail(command, CommandError::unavailable(text), out);
                 }
-                Then::Reply(id, reply) => {
-                    self.show_changes(out);
-                    out.push(Output::Reply(id, Ok(reply)));
+                (Some(why), Then::RequestFromOwner(request)) => {
+                    fail(request.attach.command, CommandError::unavailable(why), out);
                 }
-                Then::Welcome(handle) => self.welcome(handle),
-                Then::AcceptJoin(handle) => self.answer_join(now, handle, Verdict::Accepted),
-                Then::PublishRoster(record) => {
-                    self.meta.roster.on_synced(&record);
-                    self.sync.on_roster(&record, &mut self.events.sync);
-                }
-                Then::Answer { to, id, answer } => self.answer(now, &to, id, &answer),
-                Then::RequestFromOwner(request) => self.request_address(now, request, out),
-                Then::BecomeLater(generation) => self.become_later(now, generation, out),
+                (_, step) => self.waiting.entry(id).or_default().push(step),
             }
         }
     }

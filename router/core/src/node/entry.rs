@@ -1,7 +1,5 @@
-//! Joining a cluster, and admitting other nodes.
+//! How a node becomes a member: it founds a cluster, joins one, or moves from one to another.
 
-pub(super) mod admission;
 pub(super) mod joining;
 pub(super) mod meta;
 pub(super) mod moving;
-pub(super) mod tokens;

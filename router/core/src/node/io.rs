@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use ipnet::{IpNet, Ipv4Net};
 
-use super::naming::Named;
 use crate::carriers::{Devices, Esp};
 use crate::crypto::Cipher;
 use crate::store::Batch;
@@ -19,7 +18,7 @@ use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
     BoundName, CheckResult, Endpoint, EndpointKind, Groups, NameSpec, NetworkSpec, NetworkView,
-    OccupiedPort, PolicyChange, PublishedPort, Service, ServiceSpec,
+    OccupiedPort, PolicyChange, PublishedPort, Service, ServiceSpec, WriteError,
 };
 use weft_model::path::Path;
 use weft_model::underlay::{HostName, UnderlayAddr};
@@ -28,6 +27,17 @@ use weft_model::{
     EndpointId, EndpointName, ErrorKind, NetworkName, NodeId, NodeName, PeerNumber, ServiceName,
     WallMicros,
 };
+
+/// Origin of a node's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Named {
+    /// Set by a person. It replaces the node's previous name.
+    ByPerson,
+    /// The machine's name.
+    ByMachine,
+    /// A placeholder: the machine has no name at the moment.
+    ByNobody,
+}
 
 /// Configuration that a node starts with.
 #[derive(Clone, Debug)]
@@ -417,6 +427,42 @@ impl CommandError {
             text: text.into(),
         }
     }
+
+    pub(super) fn conflict(cause: impl ToString) -> Self {
+        Self::new(ErrorKind::Conflict, cause.to_string())
+    }
+
+    pub(super) fn unavailable(text: impl Into<String>) -> Self {
+        Self::new(ErrorKind::Unavailable, text)
+    }
+
+    pub(super) fn too_many_requests() -> Self {
+        Self::unavailable("too many requests wait already; try again")
+    }
+
+    pub(super) fn no_such(what: &str, name: &impl std::fmt::Display) -> Self {
+        Self::new(
+            ErrorKind::NotFound,
+            format!("there is no {what} \"{name}\""),
+        )
+    }
+
+    pub(super) fn no_network(name: &NetworkName) -> Self {
+        let text =
+            format!("there is no network \"{name}\"; create it with: weft network create {name}");
+        Self::new(ErrorKind::NotFound, text)
+    }
+}
+
+impl From<WriteError> for CommandError {
+    fn from(error: WriteError) -> Self {
+        Self::conflict(error)
+    }
+}
+
+/// Answers a command with an error.
+pub(super) fn fail(command: u64, error: CommandError, out: &mut Vec<Output>) {
+    out.push(Output::Reply(command, Err(error)));
 }
 
 /// Size of a collection that other nodes or programs could make grow.

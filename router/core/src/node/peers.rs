@@ -1,40 +1,67 @@
-//! State that this host keeps of its peers, besides their sessions.
+//! This host's peers: the sessions and carriers that reach them, their addresses, and whether they
+//! are alive.
+//!
+//! [`Peers`] owns the state machines for sessions, membership and carriers. Their events collect in
+//! [`PeerEvents`] until the caller takes them.
 
-pub(super) mod addresses;
-pub(super) mod carriers;
+mod abilities;
+mod addresses;
+mod carriers;
 mod large;
-pub(super) mod lost;
-pub(super) mod numbers;
+mod liveness;
+mod lost;
+mod numbers;
 mod outages;
+mod reflexive;
 mod returning;
-mod strain;
-pub(super) mod unheard;
+mod sessions;
+mod unheard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
+use super::changes::Changes;
+use super::io::{Input, Output};
+use super::replica::Replica;
 use crate::carriers::Carriers;
-use crate::membership::Membership;
+use crate::crypto::Random;
+use crate::membership::{Membership, MembershipEvent};
+use crate::mutation;
+use crate::mutation::Mutation;
+use crate::roster::Roster;
 use crate::session::transport::Transport;
-use crate::store::Stored;
-use addresses::Reflexive;
+use crate::session::{SessionEvent, Sessions};
+use crate::store::{Batch, Stored};
 use numbers::Numbers;
 use outages::Outages;
+use reflexive::Reflexive;
 use unheard::Unheard;
-use weft_model::objects::Liveness;
 use weft_model::underlay::UnderlayAddr;
-use weft_model::{NodeId, Now};
+use weft_model::warning::ClusterWarning;
+use weft_model::{Generation, NodeId, Now};
 
-/// How long a member must be down before others stop counting on it. Longer than a reboot.
-const ABSENT_AFTER: Duration = Duration::from_secs(600);
+#[derive(Default)]
+pub(super) struct PeerEvents {
+    pub(super) sessions: Vec<SessionEvent>,
+    pub(super) membership: Vec<MembershipEvent>,
+    pub(super) carriers: Vec<crate::carriers::Event>,
+}
+
+impl PeerEvents {
+    pub(super) fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.membership.is_empty() && self.carriers.is_empty()
+    }
+}
 
 pub(super) struct Peers {
-    pub(super) membership: Membership,
-    pub(super) carriers: Carriers,
-    pub(super) numbers: Numbers,
-    pub(super) outages: Outages,
+    own_id: NodeId,
+    sessions: Sessions,
+    membership: Membership,
+    carriers: Carriers,
+    events: PeerEvents,
+    numbers: Numbers,
+    outages: Outages,
     /// Sessions that still accept packets, by their local index.
     receivers: BTreeMap<u32, Arc<Transport>>,
     /// Peers that this host has not heard for more than a second.
@@ -42,7 +69,7 @@ pub(super) struct Peers {
     unheard: Unheard,
     /// Members that are down, and since when this start knows.
     down_since: BTreeMap<NodeId, Now>,
-    /// Those of them that have been down for [`ABSENT_AFTER`].
+    /// Members that have been down for longer than a reboot takes.
     absent: BTreeSet<NodeId>,
     /// Peers that are alive again, but may not be able to answer connections yet.
     returning: BTreeSet<NodeId>,
@@ -56,15 +83,22 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(
+        sessions: Sessions,
         membership: Membership,
         carriers: Carriers,
-        others: BTreeSet<NodeId>,
+        replica: &Replica,
         stored: &Stored,
         now: Now,
     ) -> Self {
+        let own_id = replica.id();
+        let others: BTreeSet<NodeId> = replica.member_ids().filter(|id| *id != own_id).collect();
+
         Self {
+            own_id,
+            sessions,
             membership,
             carriers,
+            events: PeerEvents::default(),
             numbers: Numbers::restore(stored),
             outages: Outages::new(others.iter().copied(), now),
             receivers: BTreeMap::new(),
@@ -79,108 +113,169 @@ impl Peers {
         }
     }
 
-    pub(super) fn liveness(&self, id: &NodeId) -> Liveness {
-        match self.membership.liveness(id) {
-            Liveness::Alive if self.silent.contains(id) => Liveness::Silent,
-            liveness => liveness,
+    pub(super) fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub(super) fn membership(&self) -> &Membership {
+        &self.membership
+    }
+
+    pub(super) fn carriers(&self) -> &Carriers {
+        &self.carriers
+    }
+
+    pub(super) fn numbers(&self) -> &Numbers {
+        &self.numbers
+    }
+
+    pub(super) fn outages(&self) -> &Outages {
+        &self.outages
+    }
+
+    pub(super) fn take_events(&mut self) -> PeerEvents {
+        std::mem::take(&mut self.events)
+    }
+
+    /// Handles the inputs that concern only sessions and carriers, and ignores all others.
+    pub(super) fn handle(&mut self, now: Now, input: Input<'_>, roster: &mut Roster) {
+        let events = &mut self.events;
+        match input {
+            Input::Opened {
+                local_index,
+                from,
+                kind,
+                body,
+            } => {
+                self.sessions.handle_opened(
+                    now,
+                    local_index,
+                    from,
+                    (kind, body),
+                    roster,
+                    &mut events.sessions,
+                );
+            }
+            Input::WantedForOther(number) => {
+                if let Some(peer) = self.numbers.peer(number) {
+                    self.sessions
+                        .dial_for_other(now, &peer, roster, &mut events.sessions);
+                }
+            }
+            Input::Wanted(number) => {
+                if let Some(peer) = self.numbers.peer(number) {
+                    self.sessions
+                        .on_wanted(now, &peer, roster, &mut events.sessions);
+                }
+            }
+            Input::Moved { local_index, from } => {
+                self.sessions
+                    .handle_moved(now, local_index, from, roster, &mut events.sessions);
+            }
+            Input::PathMtu { addr, mtu } => {
+                self.sessions.limit_mtu(addr, mtu, &mut events.sessions)
+            }
+            Input::ConnectionLost(with) => {
+                self.sessions
+                    .lose_connection(now, with, &mut events.sessions)
+            }
+            Input::Probe(peer) => self.sessions.probe(now, &peer, &mut events.sessions),
+            Input::VxlanDevices(devices) => {
+                self.carriers
+                    .set_devices(now, devices, &mut events.carriers)
+            }
+            Input::Esp(state) => self.carriers.set_esp(now, state, &mut events.carriers),
+            Input::EspPort { peer, from } => {
+                self.carriers
+                    .set_esp_port(now, peer, from, &mut events.carriers)
+            }
+            Input::VxlanProbe { from, nonce } => {
+                self.carriers
+                    .on_probe(now, from, nonce, &mut events.carriers)
+            }
+            _ => {}
         }
     }
 
-    /// Liveness as other parts of weft see it. They would drop a peer's services as soon as it is
-    /// down, so a peer that this start has not heard yet is not down for the first seconds.
-    pub(super) fn shown_liveness(&self, id: &NodeId) -> Liveness {
-        match self.liveness(id) {
-            Liveness::Down if self.unheard.contains(id) => Liveness::Unheard,
-            Liveness::Alive if self.returning.contains(id) => Liveness::Silent,
-            liveness => liveness,
-        }
-    }
+    /// Runs the timers of the state machines, and passes this host's own slowness on to the
+    /// sessions.
+    pub(super) fn expire(&mut self, now: Now, roster: &Roster, changes: &mut Changes) {
+        self.sessions.expire(now, roster, &mut self.events.sessions);
 
-    /// Notes which members are down. Returns whether the absent ones changed.
-    pub(super) fn count_absence(&mut self, now: Now, members: Vec<NodeId>) -> bool {
-        let down = members
-            .into_iter()
-            .filter(|id| self.shown_liveness(id) == Liveness::Down);
-        self.down_since = down
-            .map(|id| (id, self.down_since.get(&id).copied().unwrap_or(now)))
-            .collect();
-        let absent = BTreeSet::from_iter(self.down_for(now, ABSENT_AFTER));
-        std::mem::replace(&mut self.absent, absent) != self.absent
-    }
+        let membership = &mut self.membership;
+        let was_overloaded = membership.is_overloaded();
+        membership.expire(now, &mut self.events.membership);
 
-    /// Members that have been down for at least this long, to the minute.
-    pub(super) fn down_for(&self, now: Now, time: Duration) -> Vec<NodeId> {
-        let long = self
-            .down_since
-            .iter()
-            .filter(|(_, since)| since.plus(time) <= now);
-        long.map(|(id, _)| *id).collect()
-    }
+        self.sessions.set_isolated(membership.is_isolated(now));
+        self.sessions.set_stretch(membership.stretch());
+        changes.mark_view_if(membership.is_overloaded() != was_overloaded);
 
-    pub(super) fn is_absent(&self, id: &NodeId) -> bool {
-        self.absent.contains(id)
-    }
-
-    /// Peers that are not down.
-    pub(super) fn alive(&self) -> BTreeSet<NodeId> {
-        self.membership.alive().map(|(id, _)| id).collect()
-    }
-
-    pub(super) fn add_receiver(&mut self, transport: Arc<Transport>) {
-        self.receivers.insert(transport.local_index(), transport);
-    }
-
-    pub(super) fn remove_receiver(&mut self, local_index: u32) {
-        self.receivers.remove(&local_index);
-    }
-
-    /// Number of sessions that still accept packets, of all peers.
-    pub(super) fn receiver_count(&self) -> usize {
-        self.receivers.len()
-    }
-
-    pub(super) fn receivers_by_peer(&self) -> BTreeMap<NodeId, Vec<Arc<Transport>>> {
-        let mut by_peer: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
-        for transport in self.receivers.values() {
-            let of_peer = by_peer.entry(transport.peer()).or_default();
-            of_peer.push(transport.clone());
-        }
-        by_peer
-    }
-
-    /// Returns whether that changed anything.
-    pub(super) fn set_silent(&mut self, peer: NodeId, is_silent: bool) -> bool {
-        if is_silent {
-            self.silent.insert(peer)
-        } else {
-            self.silent.remove(&peer)
-        }
-    }
-
-    /// Returns whether this start has only just heard the peer for the first time.
-    pub(super) fn on_alive(&mut self, peer: &NodeId) -> bool {
-        self.down_since.remove(peer);
-        self.absent.remove(peer);
-        self.outages.on_up(peer);
-        self.unheard.remove(peer)
-    }
-
-    /// Time until which members that this start has not heard may be up or down.
-    pub(super) fn unheard_until(&self) -> Option<Now> {
-        self.unheard.deadline()
-    }
-
-    /// Returns whether the view changes: peers count as down, or are no longer awaited.
-    pub(super) fn expire(&mut self, now: Now) -> bool {
-        self.unheard.expire(now) | self.outages.expire(now)
+        self.carriers.expire(now, &mut self.events.carriers);
     }
 
     pub(super) fn deadline(&self) -> Option<Now> {
-        let [membership, carriers] = [self.membership.deadline(), self.carriers.deadline()];
-        let unheard = self.unheard.deadline();
-        [membership, carriers, unheard, self.outages.deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.sessions.deadline(),
+            self.membership.deadline(),
+            self.carriers.deadline(),
+            self.unheard.deadline(),
+            self.outages.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    /// Makes a member a peer. Returns the batch that stores its number, if the number is new.
+    pub(super) fn add(
+        &mut self,
+        id: NodeId,
+        roster: &Roster,
+        out: &mut Vec<Output>,
+    ) -> Option<Batch> {
+        self.membership.add_seed(id);
+
+        let assigned = self.numbers.assign(id, |holder| {
+            roster.is_member(holder) || !self.sessions.is_at_rest(holder)
+        });
+        let Some((_, batch)) = assigned else {
+            out.push(Output::ClusterWarning(ClusterWarning::TooManyPeers));
+            return None;
+        };
+        batch
+    }
+
+    /// Peers that are no members any more: removed nodes, and nodes whose admission is void.
+    pub(super) fn strangers(&self, roster: &Roster) -> BTreeSet<NodeId> {
+        self.sessions
+            .linked()
+            .chain(self.membership.known())
+            .filter(|id| *id != self.own_id && !roster.is_member(id))
+            .collect()
+    }
+
+    pub(super) fn forget(&mut self, now: Now, id: NodeId) {
+        self.membership.remove(now, id, &mut self.events.membership);
+        if !mutation::is_on(Mutation::KeepSessions) {
+            self.sessions.forget_peer(&id, &mut self.events.sessions);
+        }
+    }
+
+    /// Notifies the peers that this node stops.
+    pub(super) fn leave(&mut self) {
+        self.membership.leave(&mut self.events.membership);
+    }
+
+    /// Continues as a later start of this node.
+    pub(super) fn become_later(
+        &mut self,
+        now: Now,
+        later: Generation,
+        random: Random,
+        roster: &Roster,
+    ) {
+        self.membership = Membership::new(self.own_id, later, random, now);
+        self.sessions
+            .set_generation(now, later, roster, &mut self.events.sessions);
     }
 }

@@ -5,9 +5,7 @@
 
 use std::time::Duration;
 
-use super::cluster::Cluster;
-use super::io::Output;
-use weft_model::warning::ClusterWarning;
+use crate::catalog::Catalog;
 use weft_model::{Backoff, Now};
 
 /// Delay between two repairs. It doubles with each repair that follows soon.
@@ -22,35 +20,17 @@ pub(super) struct Repairs {
 }
 
 impl Repairs {
-    fn put_off(&mut self, now: Now) {
+    pub(super) fn deadline(&self, catalog: &Catalog) -> Option<Now> {
+        catalog.needs_repair().then_some(self.due)
+    }
+
+    pub(super) fn put_off(&mut self, now: Now) {
         self.pause = if now.since(self.due) < self.pause {
             BACKOFF.after(self.pause)
         } else {
             PAUSE
         };
         self.due = now.plus(self.pause);
-    }
-}
-
-impl Cluster {
-    pub(super) fn repair(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.repair_deadline().is_none_or(|due| now < due) {
-            return;
-        }
-        self.upkeep.repairs.put_off(now);
-        let wall = self.time(now);
-        match self.catalog.repair(&self.me, wall) {
-            Ok(written) => self.publish(now, written, Vec::new(), out),
-            Err(why) => out.push(Output::ClusterWarning(
-                ClusterWarning::RecordsNotRewritten { why },
-            )),
-        }
-    }
-
-    pub(super) fn repair_deadline(&self) -> Option<Now> {
-        self.catalog
-            .needs_repair()
-            .then_some(self.upkeep.repairs.due)
     }
 }
 

@@ -2,11 +2,17 @@
 //! promises to honour the voters that other nodes recorded, notes removals, and takes over the
 //! parts of removed nodes. [`crate::voters`] has the rules. Every step is a record: it is durable
 //! before others see it, and members that were away receive it later.
+//!
+//! [`Space`] decides, and returns the objects to write. It learns of its own records like of all
+//! others, in [`Space::update`].
 
+mod claims;
 mod destroyed;
 pub(super) mod donations;
 mod inheritance;
-pub(super) mod reuse;
+mod intervals;
+mod locks;
+mod shortage;
 mod succession;
 mod wanted;
 
@@ -14,43 +20,59 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use super::cluster::Cluster;
+use ipnet::Ipv4Net;
+
 use super::entry::meta::Meta;
-use super::io::Output;
+use super::io::Request;
+use super::peers::Peers;
+use super::purpose::{AttachRequest, Reuse};
+use super::replica::Replica;
+use super::requests::Caller;
 use crate::catalog::{Catalog, Changes};
-use crate::ipam::{Allocator, Interval, Ring, size, subtract};
+use crate::ipam::{Allocator, ExactError, Interval, Ring};
 use crate::roster::Status;
-use crate::store::Batch;
-use crate::thresholds::Thresholds;
-use crate::voters::Electorate;
+use crate::store::{Batch, Stored};
 use destroyed::Destroyed;
-use donations::SpaceRequest;
 use inheritance::Unfinished;
-use weft_model::objects::{Endpoint, Kind, Liveness, MAX_LOCKED, MAX_VOTERS, Object, Vote, Voters};
-use weft_model::waits::Wait;
-use weft_model::warning::ClusterWarning;
+use succession::Succession;
+use weft_model::objects::Kind;
 use weft_model::{AddressPlan, EndpointId, NetworkName, NodeId, Now};
 
 /// Shortest time between two sets of voters, so that ten hosts that join together need one new set,
 /// not ten.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long an address may lie in another node's part before this node gives it up. This one
-/// applies if the part was taken by force, or if another node confirmed the owner.
-const LOST_FOR_SURE: Duration = Duration::from_secs(2);
-/// The same, if no other node confirmed the owner.
-const LOST: Duration = Duration::from_secs(60);
-/// Most pieces of the range that a node claims at a time.
-const CLAIMS: usize = 64;
-/// Fewest voters of which one can fail.
-const MIN_VOTERS: usize = 3;
+
+/// Why there is no address for an attachment.
+pub(super) enum NoAddress {
+    NoNetwork,
+    Exhausted(Ipv4Net),
+    Exact(ExactError),
+}
+
+/// A member's request that waits for this node's voters.
+#[derive(Debug)]
+pub(super) struct SpaceRequest {
+    caller: Caller,
+    wanted: Request,
+    deadline: Now,
+}
+
+/// Revisions of everything that decides which promises this node owes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PromiseInputs {
+    forced_votes: Option<u64>,
+    own_votes: u64,
+    sets: u64,
+    roster: u64,
+}
 
 /// The address range: its owners according to the records, and this node's use of its own part.
 #[derive(Debug)]
 pub(super) struct Space {
-    pub(super) plan: AddressPlan,
+    plan: AddressPlan,
     /// Owners according to the records. [`Allocator::ring`] is ahead of it.
-    pub(super) ring: Ring,
-    pub(super) allocator: Allocator,
+    ring: Ring,
+    allocator: Allocator,
     /// Revision of grants and votes, and digest and revision of the roster, for which the ring was
     /// checked.
     checked: Option<(u64, u64, u64)>,
@@ -61,10 +83,10 @@ pub(super) struct Space {
     /// Ring for which this node last claimed its former addresses, if it has changed since.
     former_ring: Option<Ring>,
     /// `None` if all removals must be checked again.
-    pub(super) unfinished: Option<Unfinished>,
+    unfinished: Option<Unfinished>,
     /// Earliest time for a new set of voters.
     next_set: Now,
-    /// When to run [`Cluster::maintain_space`].
+    /// When the next round of maintenance is due.
     due: Option<Now>,
     /// Time since which this node has waited for a part of the default network.
     waits_since: Option<Now>,
@@ -80,14 +102,16 @@ pub(super) struct Space {
     lost: BTreeMap<EndpointId, Now>,
     /// Number of these endpoints, per network, for which this node has found no other address.
     stranded: BTreeMap<NetworkName, usize>,
-    /// Revisions of votes by force, of own votes, of sets of voters and of the roster, for which no
-    /// promise was missing.
-    promised: Option<(Option<u64>, u64, u64, u64)>,
+    /// The inputs for which no promise was missing.
+    promised: Option<PromiseInputs>,
 }
 
 impl Space {
-    /// `ring` is the one on disk.
-    pub(super) fn new(plan: AddressPlan, ring: Ring, allocator: Allocator) -> Self {
+    pub(super) fn restore(replica: &Replica, stored: &Stored, now: Now) -> Self {
+        let plan = replica.plan;
+        let ring = ring_of(&replica.meta, &replica.catalog);
+        let allocator = Allocator::new(replica.id(), plan, ring.clone(), stored, now);
+
         Self {
             plan,
             allocator,
@@ -111,15 +135,108 @@ impl Space {
         }
     }
 
-    pub(super) fn deadline(&self) -> Option<Now> {
-        let [due, rested] = [self.due, self.allocator.deadline()];
-        due.into_iter().chain(rested).min()
+    pub(super) fn ring(&self) -> &Ring {
+        &self.ring
     }
 
-    /// Time since which the node has waited for a part of the default network, from the first call
-    /// on.
-    pub(super) fn waits_since(&mut self, now: Now) -> Now {
-        *self.waits_since.get_or_insert(now)
+    pub(super) fn allocator(&self) -> &Allocator {
+        &self.allocator
+    }
+
+    pub(super) fn succession<'a>(&'a self, replica: &'a Replica) -> Succession<'a> {
+        let roster = replica.roster();
+        Succession::new(
+            roster,
+            &replica.catalog,
+            &self.ring,
+            self.destroyed.among_removed(roster),
+        )
+    }
+
+    pub(super) fn deadline(&self) -> Option<Now> {
+        self.due.into_iter().chain(self.allocator.deadline()).min()
+    }
+
+    /// Schedules a round of maintenance for `at` or earlier.
+    pub(super) fn wake(&mut self, at: Now) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    pub(super) fn is_due(&self, now: Now) -> bool {
+        self.due.is_some_and(|due| due <= now)
+    }
+
+    /// Replaces the time of the next round of maintenance.
+    pub(super) fn reschedule(&mut self, due: Option<Now>) {
+        self.due = due;
+    }
+
+    /// Allocates the address for an attachment.
+    pub(super) fn find_address(
+        &mut self,
+        request: &AttachRequest,
+        replica: &Replica,
+    ) -> Result<Ipv4Addr, NoAddress> {
+        let net = replica
+            .network(&request.network)
+            .ok_or(NoAddress::NoNetwork)?;
+        match request.ip {
+            None => self
+                .allocator
+                .allocate(&net)
+                .map_err(|_| NoAddress::Exhausted(net)),
+            Some(ip) => self
+                .allocator
+                .allocate_exact(ip, &net)
+                .map(|()| ip)
+                .map_err(NoAddress::Exact),
+        }
+    }
+
+    pub(super) fn another_address(
+        &mut self,
+        network: &NetworkName,
+        replica: &Replica,
+    ) -> Option<Ipv4Addr> {
+        let net = replica.network(network)?;
+        self.allocator.allocate(&net).ok()
+    }
+
+    pub(super) fn allocate_vip(&mut self) -> Option<Ipv4Addr> {
+        self.allocator.allocate_vip().ok()
+    }
+
+    /// Frees an address. It rests before it is used again.
+    pub(super) fn release(&mut self, now: Now, ip: Ipv4Addr) -> Batch {
+        self.allocator.release(ip, now)
+    }
+
+    /// Notes that this node is about to request the address from its owner.
+    pub(super) fn seek(&mut self, ip: Ipv4Addr) -> Batch {
+        self.allocator.seek(ip)
+    }
+
+    pub(super) fn hold_block(&mut self, net: Ipv4Net) {
+        self.allocator.hold_block(net);
+    }
+
+    pub(super) fn drop_block(&mut self, net: &Ipv4Net) {
+        self.allocator.drop_block(net);
+    }
+
+    pub(super) fn expire_rests(&mut self, now: Now) -> Batch {
+        self.allocator.expire(now)
+    }
+
+    /// Whether released addresses rest, and all live members are able to confirm their [`Reuse`].
+    pub(super) fn can_reuse(&self, net: &Ipv4Net, replica: &Replica, peers: &Peers) -> bool {
+        self.allocator.has_resting(net) && peers.confirming(replica) == peers.alive()
+    }
+
+    pub(super) fn end_rest(&mut self, reuse: &Reuse) -> Batch {
+        let is_for_member = reuse.attach.is_none();
+        self.allocator
+            .end_rest(&reuse.net, reuse.released_by, is_for_member)
     }
 
     /// Updates the owners of addresses and the addresses in use after these changes of the catalog.
@@ -133,11 +250,14 @@ impl Space {
         changes: &Changes,
     ) -> (bool, Batch) {
         let owners_changed = self.update_ring(meta, catalog);
-        let revoked = || meta.roster.revoked().keys().copied();
-        let counted = self.counted_without.take();
-        let counted = counted.filter(|ids| !owners_changed || ids.iter().copied().eq(revoked()));
+        let revoked = meta.roster.revoked();
+        let counted = self
+            .counted_without
+            .take()
+            .filter(|ids| !owners_changed || ids.iter().eq(revoked.keys()));
         let is_outdated = counted.is_none();
-        let removed = counted.unwrap_or_else(|| revoked().collect());
+        let removed = counted.unwrap_or_else(|| revoked.keys().copied().collect());
+
         let batch = if is_outdated || changes.has_shared(Kind::NETWORK) {
             let used = catalog.used_addresses(&removed);
             let networks = catalog.network_blocks();
@@ -148,8 +268,11 @@ impl Space {
                 let networks = catalog.network_blocks();
                 batch = self.allocator.set_ring(now, &self.ring, &networks);
             }
-            let used = |ip: &Ipv4Addr| (*ip, catalog.is_held(*ip, &removed));
-            batch.append(self.allocator.mark(now, changes.addresses.iter().map(used)));
+            let usage = changes
+                .addresses
+                .iter()
+                .map(|ip| (*ip, catalog.is_held(*ip, &removed)));
+            batch.append(self.allocator.mark(now, usage));
             batch
         };
         debug_assert!(
@@ -157,6 +280,7 @@ impl Space {
                 || self.allocator.in_use().eq(catalog.used_addresses(&removed)),
             "one by one or all at once, the same addresses are in use"
         );
+
         self.counted_without = Some(removed);
         (owners_changed, batch)
     }
@@ -170,6 +294,7 @@ impl Space {
         }
         self.checked = seen;
         self.destroyed.update(catalog, &meta.roster);
+
         let made_of = Some((catalog.grants_revision(), roster));
         if self.computed_from != made_of {
             self.computed_from = made_of;
@@ -181,370 +306,6 @@ impl Space {
         }
         true
     }
-
-    /// Has [`Cluster::maintain_space`] called at `at` or earlier.
-    pub(super) fn wake(&mut self, at: Now) {
-        self.due = Some(self.due.map_or(at, |due| due.min(at)));
-    }
-}
-
-impl Cluster {
-    /// Runs all steps. Called after every change of roster or catalog.
-    pub(super) fn maintain_space(&mut self, now: Now, out: &mut Vec<Output>) {
-        if !self.may_write() {
-            return;
-        }
-        self.classify_removals(now, out);
-        self.witness_removals(now, out);
-        self.reclaim_granted(now, out);
-        self.take_back(now, out);
-        self.promise(now, out);
-        self.inherit(now, out);
-        self.readdress(now, out);
-        self.advance_removals(now, out);
-        self.update_locks();
-        self.record_voters(now, out);
-        self.update_locks();
-        self.retry_requests(now, out);
-    }
-
-    pub(super) fn expire_space(&mut self, now: Now, out: &mut Vec<Output>) {
-        // The records that wait may change who owns which addresses.
-        if self.space.due.is_some_and(|due| due <= now) {
-            if let Some(end) = self.upkeep.pause.deadline() {
-                self.space.due = Some(end);
-                return;
-            }
-            self.space.due = None;
-            self.maintain_space(now, out);
-        }
-    }
-
-    pub(super) fn is_member(&self) -> bool {
-        self.roster().is_member(&self.me.id())
-    }
-
-    /// Removed nodes. No node may use their addresses until they are taken over.
-    pub(super) fn removed(&self) -> BTreeSet<NodeId> {
-        self.roster().revoked().keys().copied().collect()
-    }
-
-    /// Claims addresses that fell back to a removed node. A removal names the last valid record of
-    /// the removed node, as far as the remover knew. Addresses granted to this node by a later
-    /// record are in use here, and the giver's voters never locked them, so this node claims them.
-    fn reclaim_granted(&mut self, now: Now, out: &mut Vec<Output>) {
-        let Some(before) = self.space.former_ring.take() else {
-            return;
-        };
-        let mut lost = Vec::new();
-        for (start, last) in before.parts(&self.me.id()) {
-            for part in self.space.ring.owners_of(start, last) {
-                if self.roster().revoked().contains_key(&part.owner) {
-                    lost.push((part.first, part.last));
-                }
-            }
-        }
-        lost.retain(|part| !self.gave_away_since(*part, &before));
-        self.claim(now, lost.into_iter().take(CLAIMS), out);
-    }
-
-    /// Records that this node owns these parts.
-    fn claim(
-        &mut self,
-        now: Now,
-        parts: impl IntoIterator<Item = Interval>,
-        out: &mut Vec<Output>,
-    ) {
-        for (start, last) in parts {
-            let grant = self.space.ring.takeover(start, last, self.me.id(), false);
-            let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
-        }
-    }
-
-    /// Whether this node has granted any of these addresses to others after `before`, which may
-    /// come from an old disk.
-    fn gave_away_since(&self, (start, last): Interval, before: &Ring) -> bool {
-        let next = before.takeover(start, last, self.me.id(), false);
-        let grants = self.catalog.grants();
-        let mut own = grants.iter().filter(|(by, _)| *by == self.me.id());
-        own.any(|(_, grant)| {
-            let overlaps = grant.start <= last && start <= grant.last;
-            overlaps && grant.to != self.me.id() && grant.version >= next.version
-        })
-    }
-
-    /// Takes back addresses granted to nodes that the roster no longer knows, because the branch of
-    /// a forked chain that admitted them is void. This node must agree with others first: after
-    /// restoring an old disk it may not know all members yet.
-    fn take_back(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.roster().forks().is_empty() {
-            return;
-        }
-        let me = self.me.id();
-        let donations = self.catalog.grants();
-        let donations = donations
-            .iter()
-            .filter(|(by, grant)| *by == me && self.roster().status(&grant.to) == Status::Unknown);
-        let parts = donations.flat_map(|(_, grant)| {
-            let stored = self.space.ring.parts(&grant.to);
-            intersect(&stored, &[(grant.start, grant.last)])
-        });
-        let parts: Vec<Interval> = parts.take(CLAIMS).collect();
-        if parts.is_empty() {
-            return;
-        }
-        if self.sync.agreed().is_none() {
-            return self.space.wake(now.plus(SETTLE));
-        }
-        self.claim(now, parts, out);
-    }
-
-    /// Promises to honour the sets of voters that other nodes recorded.
-    fn promise(&mut self, now: Now, out: &mut Vec<Output>) {
-        let me = self.me.id();
-        let known = (
-            self.space.destroyed.revision,
-            self.catalog.own_votes_revision(),
-            self.catalog.sets_revision(),
-            self.roster().revision(),
-        );
-        if self.space.promised == Some(known) {
-            return;
-        }
-        self.space.promised = Some(known);
-        let succession = self.succession();
-        let requests = self.roster().members().filter_map(|owner| {
-            Some((
-                owner.id,
-                succession.electorate(&owner.id)?.wants_promise_of(&me)?,
-            ))
-        });
-        for (owner, version) in Vec::from_iter(requests) {
-            let vote = self.own_vote(&owner);
-            if vote.gone.is_none() && vote.seen < version {
-                self.space.promised = None;
-                let vote = Vote {
-                    seen: version,
-                    ..vote
-                };
-                let _ = self.put(now, &Object::Vote(vote), Vec::new(), out);
-            }
-        }
-    }
-
-    pub(super) fn own_vote(&self, subject: &NodeId) -> Vote {
-        let key = subject.0;
-        match self.catalog.own_object(&self.me.id(), Kind::VOTE, &key) {
-            Some(Object::Vote(vote)) => vote,
-            _ => Vote {
-                subject: *subject,
-                seen: 0,
-                gone: None,
-                upto: 0,
-            },
-        }
-    }
-
-    /// Moves own endpoints to new addresses where the ring gives their addresses to another node.
-    /// That happens if both sides of a split took a removed node's part by force, and the other
-    /// side's claim won. The containers keep running.
-    ///
-    /// A node that was restored from a backup knows its endpoints before it knows the grants of
-    /// their addresses. So the loss must last for a while, or be confirmed by other nodes.
-    fn readdress(&mut self, now: Now, out: &mut Vec<Output>) {
-        let before = std::mem::take(&mut self.space.lost);
-        let mut stranded = BTreeMap::new();
-        for (owner, endpoint) in self.own_endpoints_elsewhere() {
-            let since = before.get(&endpoint.id).copied().unwrap_or(now);
-            let agreed = self.sync.agreed().is_some_and(|at| at > since);
-            let timeout = if agreed || self.space.ring.was_forced(endpoint.ip) {
-                LOST_FOR_SURE
-            } else {
-                LOST
-            };
-            if now.since(since) < timeout {
-                self.space.lost.insert(endpoint.id, since);
-                self.space.due = Some(now.plus(LOST_FOR_SURE));
-                continue;
-            }
-            let old = endpoint.ip;
-            let Some(ip) = self.another_address(&endpoint.network) else {
-                self.space.lost.insert(endpoint.id, since);
-                *stranded.entry(endpoint.network).or_default() += 1;
-                self.space.wake(now.plus(SETTLE));
-                continue;
-            };
-            out.push(Output::ClusterWarning(ClusterWarning::AddressTaken {
-                endpoint: endpoint.id,
-                names: endpoint.names.clone(),
-                old,
-                ip,
-                owner: self.describe_node(&owner),
-            }));
-            let moved = Endpoint { ip, ..endpoint };
-            let _ = self.put(now, &Object::Endpoint(moved), Vec::new(), out);
-        }
-
-        for network in stranded.keys() {
-            self.request_more_space(now, network);
-        }
-        self.changes.mark_view_if(self.space.stranded != stranded);
-        self.space.stranded = stranded;
-    }
-
-    pub(super) fn address_waits(&self) -> impl Iterator<Item = Wait> {
-        self.space
-            .stranded
-            .iter()
-            .map(|(network, endpoints)| Wait::AddressesMissing {
-                network: network.clone(),
-                endpoints: *endpoints,
-            })
-    }
-
-    /// Own endpoints whose addresses belong to other nodes, with the owners.
-    fn own_endpoints_elsewhere(&self) -> Vec<(NodeId, Endpoint)> {
-        let others = |ip| {
-            self.space
-                .ring
-                .owner(ip)
-                .filter(|owner| *owner != self.me.id())
-        };
-        let mine = self.catalog.endpoints_of(&self.me.id());
-        mine.filter_map(|endpoint| Some((others(endpoint.ip)?, endpoint.clone())))
-            .collect()
-    }
-
-    pub(in crate::node) fn another_address(&mut self, network: &NetworkName) -> Option<Ipv4Addr> {
-        let net = self.network(network)?;
-        self.space.allocator.allocate(&net).ok()
-    }
-
-    /// Tells the allocator which addresses it must not give away, because the voters lock them.
-    fn update_locks(&mut self) {
-        let (me, succession) = (self.me.id(), self.succession());
-        let (voters, locked) = (succession.voters(&me), succession.locked(&me));
-        let is_up = |id: &&NodeId| **id == me || self.peers.liveness(id) != Liveness::Down;
-        let thrifty = !voters.is_empty() && voters.iter().filter(is_up).count() * 2 <= voters.len();
-        self.space.allocator.set_locked(locked, thrifty);
-        let roster = self.roster();
-        let hosts = roster.members().len() + roster.revoked().len();
-        let gone = hosts.saturating_sub(self.peers.membership.alive().len() + 1);
-        let has_turnover = gone >= Thresholds::current().turnover_hosts;
-        self.space.allocator.set_turnover(has_turnover);
-    }
-
-    /// Records a new set of voters for this node's part, if the set should change.
-    fn record_voters(&mut self, now: Now, out: &mut Vec<Output>) {
-        let me = self.me.id();
-        let succession = self.succession();
-        let own = succession.electorate(&me);
-        let settled = own
-            .as_ref()
-            .is_none_or(|own| own.is_settled(succession.votes_on(me)));
-        let urgent = !self.space.wanted.is_empty();
-        if !settled {
-            return;
-        }
-        // With fewer than three voters, nobody can take over without `--force`.
-        let few = own.as_ref().map_or(1, |own| own.newest().voters.len());
-        let can_grow = few < MIN_VOTERS && self.peers.alive().len() >= few;
-        if now < self.space.next_set && !urgent && !can_grow {
-            self.space.wake(self.space.next_set);
-            return;
-        }
-        let before = own.as_ref().map(Electorate::newest).cloned();
-        let voters = self.choose_voters(before.as_ref());
-        if voters.len() < 2 {
-            return;
-        }
-        let keeps_voters = before
-            .as_ref()
-            .is_some_and(|before| before.voters == voters);
-        let keeps_locks = before
-            .as_ref()
-            .is_some_and(|before| self.are_locks_useful(&before.locked));
-        if keeps_voters && keeps_locks && !urgent {
-            return;
-        }
-        self.space.next_set = now.plus(SETTLE);
-        let locked = self.choose_locks();
-        let set = Voters {
-            version: before.as_ref().map_or(0, |before| before.version) + 1,
-            base: before.as_ref().map_or(0, |before| before.version),
-            voters,
-            locked,
-        };
-        if before.is_some_and(|before| before.voters == set.voters && before.locked == set.locked) {
-            return;
-        }
-        let _ = self.put(now, &Object::Voters(set), Vec::new(), out);
-    }
-
-    /// Chooses this node, then its present voters, then other members that are up. Absent voters
-    /// are dropped while a majority can still agree to that.
-    fn choose_voters(&self, before: Option<&Voters>) -> Vec<NodeId> {
-        let old = before
-            .into_iter()
-            .flat_map(|before| before.voters.iter().copied());
-        let (absent, old): (Vec<NodeId>, Vec<NodeId>) =
-            old.partition(|id| self.peers.is_absent(id));
-        // If the set changes anyway, members that are up take the places of those that are down.
-        let changes = old.iter().any(|id| !self.roster().may_vote(id));
-        let has_others = self.roster().members().len() > MAX_VOTERS;
-        let (down, old): (Vec<NodeId>, Vec<NodeId>) = old
-            .into_iter()
-            .partition(|id| changes && has_others && self.is_down(id));
-        let mut voters = vec![self.me.id()];
-        let add = |voters: &mut Vec<NodeId>, limit: usize, ids: Vec<NodeId>| {
-            for id in ids {
-                if voters.len() < limit && !voters.contains(&id) && self.roster().may_vote(&id) {
-                    voters.push(id);
-                }
-            }
-        };
-        add(&mut voters, MAX_VOTERS, old);
-        if voters.len() < MAX_VOTERS {
-            let mut live = Vec::from_iter(self.peers.alive());
-            live.sort_by_key(|id| self.roster().member(id).map(|member| member.depth));
-            add(&mut voters, MAX_VOTERS, live);
-        }
-        add(&mut voters, MAX_VOTERS, down);
-        add(&mut voters, MIN_VOTERS, absent);
-        voters
-    }
-
-    /// Locks everything but the requested addresses, those that the next request would get, and the
-    /// spare ones.
-    fn choose_locks(&self) -> Vec<Interval> {
-        let mut open: Vec<Interval> = self.space.wanted.iter().copied().collect();
-        let networks = self.catalog.network_blocks();
-        open.extend(self.space.allocator.reserves(&networks));
-        open.extend(self.space.allocator.spares(&networks));
-        let mut locked = subtract(&self.space.ring.parts(&self.me.id()), &open);
-        if locked.len() > MAX_LOCKED {
-            locked.sort_by_key(|(start, last)| std::cmp::Reverse(last - start));
-            locked.truncate(MAX_LOCKED);
-            locked.sort_unstable();
-        }
-        locked
-    }
-
-    /// Whether the locks are still useful: they must leave some addresses to grant, and cover most
-    /// of the others.
-    fn are_locks_useful(&self, locked: &[Interval]) -> bool {
-        let parts = self.space.ring.parts(&self.me.id());
-        let all: u64 = parts.iter().copied().map(size).sum();
-        let open: u64 = subtract(&parts, locked).into_iter().map(size).sum();
-        let gives = self
-            .space
-            .allocator
-            .reserves(&self.catalog.network_blocks())
-            .iter()
-            .all(|reserve| !subtract(&[*reserve], locked).is_empty());
-        // A new set leaves half of the addresses unlocked.
-        gives && open * 8 <= all * 5
-    }
 }
 
 /// Computes the owners of the address range. It ignores grants to nodes that never became members,
@@ -552,41 +313,10 @@ impl Cluster {
 pub(super) fn ring_of(meta: &Meta, catalog: &Catalog) -> Ring {
     let mut grants = catalog.grants();
     grants.retain(|(giver, grant)| !meta.roster.was_never_admitted(&grant.to, giver));
+
     let mut removed: BTreeSet<NodeId> = meta.roster.revoked().keys().copied().collect();
     // A grant to a node that the roster no longer knows returns to the giver.
     let strangers = grants.iter().map(|(_, grant)| grant.to);
     removed.extend(strangers.filter(|id| meta.roster.status(id) == Status::Unknown));
     Ring::compute(meta.roster.founder(), meta.range, &grants, &removed)
-}
-
-/// Returns the addresses of `parts` that also lie in `of`.
-pub(super) fn intersect(parts: &[Interval], of: &[Interval]) -> Vec<Interval> {
-    let mut both = Vec::new();
-    for (start, last) in parts {
-        for (from, to) in of {
-            let (first, end) = (*start.max(from), *last.min(to));
-            if first <= end {
-                both.push((first, end));
-            }
-        }
-    }
-    both
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn intervals_are_subtracted_and_intersected() {
-        let parts = [(10, 20), (30, 40)];
-        assert_eq!(
-            subtract(&parts, &[(12, 13), (18, 32)]),
-            [(10, 11), (14, 17), (33, 40)]
-        );
-        assert_eq!(subtract(&parts, &[(0, 50)]), []);
-        assert_eq!(subtract(&parts, &[]), parts);
-        assert_eq!(subtract(&[(0, u32::MAX)], &[(5, u32::MAX)]), [(0, 4)]);
-        assert_eq!(intersect(&parts, &[(15, 35)]), [(15, 20), (30, 35)]);
-    }
 }

@@ -2,142 +2,109 @@
 
 use std::collections::BTreeSet;
 
-use super::networks::no_network;
 use crate::catalog::Written;
-use crate::node::cluster::Cluster;
-use crate::node::durable::Then;
-use crate::node::io::{CommandError, Output, Reply};
-use crate::node::requests::fail;
+use crate::node::io::CommandError;
+use crate::node::peers::Peers;
+use crate::node::replica::Replica;
 use weft_model::objects::{
     Abilities, Kind, ModeSpec, NetworkSettings, Object, PolicyChange, PolicyMode, WriteError,
 };
-use weft_model::{ErrorKind, NodeId, Now, WallMicros};
+use weft_model::{ErrorKind, WallMicros};
 
 /// Objects to write, and objects to remove after that.
 #[derive(Default)]
-struct Edits {
+pub(in crate::node) struct PolicyEdits {
     written: Vec<Object>,
     removed: Vec<Object>,
 }
 
-impl Cluster {
-    /// Makes all changes in one batch, or none.
-    pub(super) fn change_policy(
-        &mut self,
-        now: Now,
-        id: u64,
-        (changes, dry_run): (&[PolicyChange], bool),
-        out: &mut Vec<Output>,
-    ) {
-        let wall = self.time(now);
-        let edits = match self.edits(changes, wall) {
-            Ok(_) if dry_run => return out.push(Output::Reply(id, Ok(Reply::Done))),
-            Ok(edits) => edits,
-            Err(error) => return out.push(Output::Reply(id, Err(error))),
-        };
-        let mut write = || {
-            let mut all = Written::default();
-            for object in &edits.written {
-                all = all.and(self.catalog.put(object, &self.me, wall)?);
-            }
-            for object in &edits.removed {
-                all = all.and(
-                    self.catalog
-                        .remove(object.kind(), &object.key(), &self.me, wall)?,
-                );
-            }
-            Ok(all)
-        };
-        let written = write();
-        self.finish(now, id, written, out);
-    }
-
-    fn edits(&self, changes: &[PolicyChange], wall: WallMicros) -> Result<Edits, CommandError> {
-        let conflict = |text| CommandError::new(ErrorKind::Conflict, text);
-        let mut edits = Edits::default();
+impl PolicyEdits {
+    /// Checks that all of the changes can be made.
+    pub(in crate::node) fn prepare(
+        changes: &[PolicyChange],
+        wall: WallMicros,
+        replica: &Replica,
+        peers: &Peers,
+    ) -> Result<Self, CommandError> {
+        let mut edits = Self::default();
         let mut keys = BTreeSet::new();
+
         for change in changes {
             match change {
                 PolicyChange::Allow(rule) => {
-                    let is_extended = rule.kind() == Kind::EXTENDED_RULE;
-                    if let Some(why) = is_extended
-                        .then(|| self.unsupported(Abilities::EXTENDED_POLICY))
-                        .flatten()
+                    if rule.kind() == Kind::EXTENDED_RULE
+                        && let Err(why) = peers.require(Abilities::EXTENDED_POLICY, replica)
                     {
-                        return Err(conflict(format!("{rule}: {why}")));
+                        return Err(CommandError::conflict(format!("{rule}: {why}")));
                     }
-                    if !keys.insert(rule.key()) {
-                        return Err(conflict(format!(
+
+                    let is_new = keys.insert(rule.key());
+                    if !is_new {
+                        return Err(CommandError::conflict(format!(
                             "{rule}: another rule differs only in having - for _; keep one of them"
                         )));
                     }
                     edits.written.push(Object::Rule(rule.clone()));
                 }
                 PolicyChange::Remove(rule) => {
-                    let Some(stored) = self.catalog.shared_object(rule.kind(), &rule.key()) else {
+                    let Some(stored) = replica.catalog.shared_object(rule.kind(), &rule.key())
+                    else {
                         let text = format!("there is no rule \"{rule}\"; see: weft policy ls");
                         return Err(CommandError::new(ErrorKind::NotFound, text));
                     };
                     edits.removed.push(stored);
                 }
-                PolicyChange::Mode(set) => edits.written.extend(self.with_mode(set)?),
+                PolicyChange::Mode(spec) => edits.written.extend(with_mode(spec, replica, peers)?),
             }
         }
+
         // A rule with an underscore replaces its form with a hyphen, which has the same key.
         edits.removed.retain(|rule| !keys.contains(&rule.key()));
-        let room = self
+        replica
             .catalog
-            .check_room(&edits.written, &edits.removed, wall);
-        room.map_err(|error| conflict(error.to_string()))?;
+            .check_room(&edits.written, &edits.removed, wall)?;
         Ok(edits)
     }
 
-    /// Returns the network's new settings, or `None` if it has this mode.
-    fn with_mode(
+    /// Makes all changes in one batch.
+    pub(in crate::node) fn write(
         &self,
-        ModeSpec { network, mode }: &ModeSpec,
-    ) -> Result<Option<Object>, CommandError> {
-        if self.network(network).is_none() {
-            return Err(CommandError::new(ErrorKind::NotFound, no_network(network)));
+        wall: WallMicros,
+        replica: &mut Replica,
+    ) -> Result<Written, WriteError> {
+        let mut all = Written::default();
+        for object in &self.written {
+            all = all.and(replica.catalog.put(object, &replica.me, wall)?);
         }
-        if let Some(why) = self
-            .unsupported(Abilities::POLICY)
-            .filter(|_| *mode == PolicyMode::Enforce)
-        {
-            return Err(CommandError::new(ErrorKind::Conflict, why));
+        for object in &self.removed {
+            let removal =
+                replica
+                    .catalog
+                    .remove(object.kind(), &object.key(), &replica.me, wall)?;
+            all = all.and(removal);
         }
-        let present = self.catalog.network_settings(network);
-        let settings = NetworkSettings {
-            policy: *mode,
-            ..present
-        };
-        Ok((settings != present).then(|| self.catalog.settings_object(network, settings)))
+        Ok(all)
+    }
+}
+
+/// Returns the network's new settings, or `None` if it has this mode.
+fn with_mode(
+    spec: &ModeSpec,
+    replica: &Replica,
+    peers: &Peers,
+) -> Result<Option<Object>, CommandError> {
+    let ModeSpec { network, mode } = spec;
+    if replica.network(network).is_none() {
+        return Err(CommandError::no_network(network));
+    }
+    if *mode == PolicyMode::Enforce {
+        peers.require(Abilities::POLICY, replica)?;
     }
 
-    /// Publishes a change, and replies when it is stored.
-    pub(super) fn finish(
-        &mut self,
-        now: Now,
-        id: u64,
-        written: Result<Written, WriteError>,
-        out: &mut Vec<Output>,
-    ) {
-        match written {
-            Ok(written) => self.publish(now, written, vec![Then::Reply(id, Reply::Done)], out),
-            Err(error) => fail(id, ErrorKind::Conflict, error.to_string(), out),
-        }
-    }
-
-    /// Error message if a member's version lacks an ability.
-    pub(in crate::node) fn unsupported(&self, wanted: Abilities) -> Option<String> {
-        let abilities = self.abilities().into_iter();
-        let older = abilities.filter(|(_, known)| !known.has(wanted));
-        let older: BTreeSet<NodeId> = older.map(|(id, _)| id).collect();
-        (!older.is_empty()).then(|| {
-            format!(
-                "{} runs a version of weft that can't do this; upgrade it first",
-                self.names_of(&older)
-            )
-        })
-    }
+    let present = replica.catalog.network_settings(network);
+    let settings = NetworkSettings {
+        policy: *mode,
+        ..present
+    };
+    Ok((settings != present).then(|| replica.catalog.settings_object(network, settings)))
 }

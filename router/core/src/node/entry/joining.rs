@@ -3,14 +3,13 @@
 use super::meta::{Meta, Welcome};
 use crate::crypto::Random;
 use crate::identity::Identity;
-use crate::node::io::{CommandError, Input, JoinFailure, NodeConfig, Output};
+use crate::node::io::{CommandError, Input, JoinFailure, NodeConfig, Output, fail};
 use crate::session::join::{JoinConfig, Joiner, JoinerEvent};
 use crate::token::Token;
 use weft_model::in_use::InUse;
 use weft_model::path::Path;
 use weft_model::underlay::UnderlayAddr;
-use weft_model::wire;
-use weft_model::{ErrorKind, Generation, NodeId, Now};
+use weft_model::{Generation, NodeId, Now, wire};
 
 pub(in crate::node) struct Joining {
     me: NodeId,
@@ -23,7 +22,8 @@ impl Joining {
     pub(in crate::node) fn new(
         identity: &Identity,
         config: &NodeConfig,
-        (token, in_use): (Token, Vec<InUse>),
+        token: Token,
+        in_use: Vec<InUse>,
         generation: Generation,
         random: Random,
         now: Now,
@@ -35,6 +35,7 @@ impl Joining {
             in_use,
         };
         let joiner = Joiner::new(identity.clone(), token, join, random, now);
+
         Self {
             me: identity.id(),
             joiner,
@@ -60,10 +61,7 @@ impl Joining {
             }
             Input::Command(id, _) => {
                 let text = "this host is still joining a cluster; check with: weft status";
-                out.push(Output::Reply(
-                    id,
-                    Err(CommandError::new(ErrorKind::Unavailable, text)),
-                ));
+                fail(id, CommandError::unavailable(text), out);
             }
             Input::Leave => out.push(Output::Left),
             _ => {}
@@ -109,22 +107,23 @@ impl Joining {
         }
     }
 
-    fn welcome(
+    pub(in crate::node) fn welcome(
         &self,
         bytes: &[u8],
         member: NodeId,
         addr: UnderlayAddr,
     ) -> Result<Meta, JoinFailure> {
-        let refused = |why: String| {
-            JoinFailure::Refused(format!("the member's welcome can't be used: {why}"))
-        };
-        let mut welcome: Welcome =
-            wire::decode_long(bytes).map_err(|error| refused(error.to_string()))?;
+        let mut welcome: Welcome = wire::decode_long(bytes).map_err(unusable_welcome)?;
+
         // The address that just worked comes first.
         match welcome.seeds.iter_mut().find(|(id, _)| *id == member) {
             Some((_, addresses)) => addresses.insert(0, addr),
             None => welcome.seeds.push((member, vec![addr])),
         }
-        Meta::welcomed(welcome, &self.me).map_err(|error| refused(error.to_string()))
+        Meta::welcomed(welcome, &self.me).map_err(unusable_welcome)
     }
+}
+
+fn unusable_welcome(why: impl std::fmt::Display) -> JoinFailure {
+    JoinFailure::Refused(format!("the member's welcome can't be used: {why}"))
 }

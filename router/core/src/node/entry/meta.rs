@@ -6,16 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::crypto::Random;
 use crate::identity::Identity;
-use crate::mutation;
 use crate::mutation::Mutation;
 use crate::node::io::NodeConfig;
 use crate::roster::{Roster, RosterError};
 use crate::secrets::Secrets;
-use crate::store;
 use crate::store::{Batch, Later, Stored, Table};
+use crate::{mutation, store};
 use weft_model::underlay::UnderlayAddr;
-use weft_model::wire;
-use weft_model::{ClusterId, Generation, NodeId, Secret, WallMicros};
+use weft_model::{ClusterId, Generation, NodeId, Secret, WallMicros, wire};
 
 const GENERATION: &[u8] = b"generation";
 const CLUSTER: &[u8] = b"cluster";
@@ -60,7 +58,7 @@ pub(crate) struct Welcome {
     /// The founding record comes first.
     pub(in crate::node) roster: Vec<Vec<u8>>,
     /// Addresses of members.
-    pub(super) seeds: Vec<(NodeId, Vec<UnderlayAddr>)>,
+    pub(in crate::node) seeds: Vec<(NodeId, Vec<UnderlayAddr>)>,
 }
 
 /// A member's knowledge of its cluster apart from the catalog.
@@ -72,7 +70,7 @@ pub(crate) struct Meta {
     /// Roster records that are not on disk yet.
     unwritten: Batch,
     /// Addresses of members, for members without a record, or with a wrong one.
-    pub(super) seeds: Vec<(NodeId, Vec<UnderlayAddr>)>,
+    seeds: Vec<(NodeId, Vec<UnderlayAddr>)>,
 }
 
 impl Meta {
@@ -102,6 +100,7 @@ impl Meta {
         if !roster.is_member(me) {
             return Err(MetaError::Missing);
         }
+
         Ok(Self {
             cluster: welcome.cluster,
             secrets: Secret::new(welcome.secret).into(),
@@ -116,13 +115,15 @@ impl Meta {
     pub(in crate::node) fn restore(stored: &Stored) -> Result<Self, MetaError> {
         let row = row_of(stored)?.ok_or(MetaError::Missing)?;
         let roster = Roster::restore(row.cluster, stored)?;
+
         let mut secrets = Secrets::from(Secret::new(row.secret));
         if let Some(bytes) = stored.get(Table::Cluster, &[SECRETS]) {
             let later: Vec<[u8; 32]> = wire::decode(bytes).map_err(|_| MetaError::Damaged)?;
-            later
-                .into_iter()
-                .for_each(|secret| secrets.add(Secret::new(secret)));
+            for secret in later {
+                secrets.add(Secret::new(secret));
+            }
         }
+
         Ok(Self {
             cluster: row.cluster,
             secrets,
@@ -169,6 +170,7 @@ impl Meta {
         self.secrets = secrets;
         let later = self.secrets.all().skip(1).map(|secret| *secret.expose());
         let later: Vec<[u8; 32]> = later.collect();
+
         let mut batch = self.row();
         let row = (!later.is_empty()).then(|| wire::encode(&later));
         batch.0.push((Table::Cluster.key(&[SECRETS]), row));
@@ -209,6 +211,7 @@ fn row_of(stored: &Stored) -> Result<Option<Row>, MetaError> {
             None => Ok(None),
         };
     };
+
     let row: Row = wire::decode_long(row).map_err(|_| MetaError::Damaged)?;
     match row.version {
         VERSION => Ok(Some(row)),
@@ -225,6 +228,7 @@ pub(in crate::node) fn next_generation(stored: &Stored, wall: WallMicros) -> Opt
     if mutation::is_on(Mutation::ReuseGeneration) {
         return Some(Generation(last.unwrap_or(wall.0 / 1_000_000)));
     }
+
     let next = last.unwrap_or(0).checked_add(1)?;
     Some(Generation(next.max(wall.0 / 1_000_000)))
 }

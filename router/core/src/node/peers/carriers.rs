@@ -1,33 +1,37 @@
-//! Connects [`crate::carriers`] to the rest of a member: passes on sessions, paths and members, and
-//! handles the carriers' events.
+//! Passes sessions, paths and members on to [`crate::carriers`], and handles the carriers' events.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
+use super::Peers;
 use crate::carriers::{Event, Facts, SessionKeys};
-use crate::node::cluster::Cluster;
+use crate::node::changes::Changes;
 use crate::node::io::Output;
+use crate::roster::Roster;
 use weft_model::layout::vxlan_mac;
 use weft_model::path::Path;
-use weft_model::wire;
 use weft_model::wire::Message;
-use weft_model::{NodeId, Now, PeerNumber};
+use weft_model::{NodeId, Now, PeerNumber, wire};
 
-impl Cluster {
-    pub(in crate::node) fn set_path_source(&mut self, addr: SocketAddr, source: IpAddr) {
-        if self.peers.carriers.is_on()
-            && self.peers.path_source.insert(addr, source) != Some(source)
-        {
-            self.changes.mark_tunnels();
+impl Peers {
+    pub(in crate::node) fn set_path_source(
+        &mut self,
+        addr: SocketAddr,
+        source: IpAddr,
+        changes: &mut Changes,
+    ) {
+        if self.carriers.is_on() {
+            let before = self.path_source.insert(addr, source);
+            changes.mark_tunnels_if(before != Some(source));
         }
     }
 
     /// Passes sessions, paths and members to the carriers.
-    pub(in crate::node) fn update_carriers(&mut self, now: Now) {
-        let members = self.roster().members();
-        let peers = members.filter(|member| member.id != self.me.id());
-        let numbered = peers.filter_map(|peer| Some((self.peers.numbers.of(&peer.id)?, peer.id)));
-        let owners = mac_owners(self.me.id(), numbered.collect(), vxlan_mac);
+    pub(in crate::node) fn update_carriers(&mut self, now: Now, roster: &Roster) {
+        let peers = roster.members().filter(|member| member.id != self.own_id);
+        let numbered = peers.filter_map(|peer| Some((self.numbers.of(&peer.id)?, peer.id)));
+        let owners = mac_owners(self.own_id, numbered.collect(), vxlan_mac);
+
         let facts: Vec<Facts> = self
             .sessions
             .peers()
@@ -35,7 +39,7 @@ impl Cluster {
                 let path = session.path.and_then(Path::udp);
                 Some(Facts {
                     peer: session.peer,
-                    number: self.peers.numbers.of(&session.peer)?,
+                    number: self.numbers.of(&session.peer)?,
                     generation: session.generation,
                     lists_subnets: session.capabilities.plain_vxlan,
                     esp: session.capabilities.esp,
@@ -45,36 +49,42 @@ impl Cluster {
                         keys: keys.clone(),
                     }),
                     path,
-                    source: path.and_then(|p| self.peers.path_source.get(&p).copied()),
+                    source: path.and_then(|p| self.path_source.get(&p).copied()),
                     path_mtu: session.path_mtu,
                     mac_taken: owners.get(&vxlan_mac(&session.peer)) != Some(&session.peer),
                 })
             })
-            .filter(|facts| self.roster().is_member(&facts.peer))
+            .filter(|facts| roster.is_member(&facts.peer))
             .collect();
+
         let paths: Vec<SocketAddr> = facts.iter().filter_map(|facts| facts.path).collect();
-        self.peers
-            .path_source
-            .retain(|addr, _| paths.contains(addr));
-        self.peers
-            .carriers
+        self.path_source.retain(|addr, _| paths.contains(addr));
+        self.carriers
             .set_peers(now, facts, &mut self.events.carriers);
     }
 
     pub(in crate::node) fn on_carrier_message(&mut self, now: Now, peer: NodeId, message: &[u8]) {
-        let carriers = &mut self.peers.carriers;
+        let carriers = &mut self.carriers;
         carriers.on_message(now, peer, message, &mut self.events.carriers);
+
         // The kernel's carriers need the same addresses in both directions. If both hosts followed,
         // they could swap forever.
-        if peer < self.me.id() {
+        if peer < self.own_id {
             self.sessions.follow(&peer, carriers.offered_address(&peer));
         }
     }
 
-    pub(in crate::node) fn on_carrier(&mut self, now: Now, event: Event, out: &mut Vec<Output>) {
+    pub(in crate::node) fn on_carrier(
+        &mut self,
+        now: Now,
+        event: Event,
+        roster: &Roster,
+        changes: &mut Changes,
+        out: &mut Vec<Output>,
+    ) {
         match event {
             Event::Send { to, message } => {
-                self.send(now, &to, &Message::Carrier(wire::encode(&message)));
+                self.send(now, &to, &Message::Carrier(wire::encode(&message)), roster);
             }
             Event::Probe {
                 host,
@@ -84,12 +94,12 @@ impl Cluster {
             } => out.push(Output::VxlanProbe {
                 host,
                 to,
-                from: vxlan_mac(&self.me.id()),
+                from: vxlan_mac(&self.own_id),
                 nonce,
                 length,
             }),
             Event::Renew { peer } => self.sessions.renew(now, &peer),
-            Event::Changed => self.changes.mark_view(),
+            Event::Changed => changes.mark_view(),
         }
     }
 }

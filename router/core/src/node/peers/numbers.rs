@@ -22,7 +22,7 @@ impl Numbers {
 
     /// Returns the number of `peer`. A new number comes with the batch that stores it. `None` if
     /// all 4,094 numbers are in use.
-    pub(in crate::node) fn assign(
+    pub(super) fn assign(
         &mut self,
         peer: NodeId,
         is_in_use: impl Fn(&NodeId) -> bool,
@@ -30,18 +30,22 @@ impl Numbers {
         if let Some(number) = self.0.get(&peer) {
             return Some((*number, None));
         }
+
         let mut batch = Batch::new();
         if self.0.len() >= MAX.into() {
-            for id in Vec::from_iter(self.0.keys().copied().filter(|id| !is_in_use(id))) {
+            let unused: Vec<NodeId> = self.0.keys().copied().filter(|id| !is_in_use(id)).collect();
+            for id in unused {
                 self.0.remove(&id);
                 batch.delete(Table::PeerNumbers.key(&[&id.0]));
             }
         }
+
         let mut is_taken = [false; MAX as usize + 1];
         for taken in self.0.values() {
             is_taken[usize::from(taken.0.min(MAX))] = true;
         }
         let free = PeerNumber((1..=MAX).find(|number| !is_taken[usize::from(*number)])?);
+
         self.0.insert(peer, free);
         batch.put(Table::PeerNumbers.key(&[&peer.0]), free.0.to_be_bytes());
         Some((free, Some(batch)))
@@ -51,7 +55,7 @@ impl Numbers {
         self.0.get(peer).copied()
     }
 
-    pub(in crate::node) fn peer(&self, number: PeerNumber) -> Option<NodeId> {
+    pub(super) fn peer(&self, number: PeerNumber) -> Option<NodeId> {
         self.0
             .iter()
             .find(|(_, n)| **n == number)

@@ -3,53 +3,42 @@
 
 use std::time::Duration;
 
-use crate::node::cluster::Cluster;
-use crate::node::io::Output;
-use crate::roster::{MemberKeys, Rights};
-use weft_model::objects::PendingRemoval;
+use crate::node::peers::Peers;
+use crate::node::replica::Replica;
+use crate::roster::Rights;
+use weft_model::objects::Endpoint;
 use weft_model::{NodeId, Now};
 
 /// How long such a member may be down.
 const TIMEOUT: Duration = Duration::from_secs(3600);
 
-impl Cluster {
-    pub(in crate::node) fn remove_vanished(&mut self, now: Now, out: &mut Vec<Output>) {
-        let is_down = |id: &NodeId| self.is_down(id);
-        // One member is enough. If it does not act, it is down itself soon.
-        let is_able = |member: &&MemberKeys| {
-            let is_up = member.id == self.me.id() || !is_down(&member.id);
-            is_up && member.rights.has(Rights::REVOKE)
-        };
-        let first = self.roster().members().find(is_able);
-        if first.map(|member| member.id) != Some(self.me.id()) {
-            return;
-        }
-        // The smaller side of a split must not remove the other one.
-        let permanent = self.roster().voters().filter(|id| !self.is_ephemeral(id));
-        let (down, up): (Vec<NodeId>, Vec<NodeId>) = permanent.partition(is_down);
-        if up.len() <= down.len() && self.peers.alive().len() * 2 < self.roster().members().count()
-        {
-            return;
-        }
-        for subject in self.peers.down_for(now, TIMEOUT) {
-            let removal = PendingRemoval {
-                subject,
-                is_forced: false,
-                is_for_other: false,
-            };
-            // After an error, the next check tries again.
-            if self.is_ephemeral(&subject)
-                && self.roster().is_member(&subject)
-                && self.request_removal(now, removal, out).is_ok()
-            {
-                self.after_removal(now, out);
-            }
-        }
+/// Returns the members that have been down for too long, if it is this node's task to remove the
+/// ephemeral ones.
+pub(in crate::node) fn vanished_members(now: Now, replica: &Replica, peers: &Peers) -> Vec<NodeId> {
+    // One member is enough. If it does not act, it is down itself soon.
+    let first = replica
+        .roster()
+        .members()
+        .find(|member| !peers.is_down(&member.id) && member.rights.has(Rights::REVOKE));
+    if first.map(|member| member.id) != Some(replica.id()) {
+        return Vec::new();
     }
 
-    fn is_ephemeral(&self, id: &NodeId) -> bool {
-        let mut endpoints = self.catalog.endpoints_of(id);
-        let host = endpoints.find(|endpoint| endpoint.is_host());
-        host.is_some_and(|host| host.is_ephemeral())
+    // The smaller side of a split must not remove the other one.
+    let permanent = replica
+        .roster()
+        .voters()
+        .filter(|id| !is_ephemeral(id, replica));
+    let (down, up): (Vec<NodeId>, Vec<NodeId>) = permanent.partition(|id| peers.is_down(id));
+    if up.len() <= down.len() && peers.alive().len() * 2 < replica.roster().members().count() {
+        return Vec::new();
     }
+
+    peers.down_for(now, TIMEOUT)
+}
+
+pub(in crate::node) fn is_ephemeral(id: &NodeId, replica: &Replica) -> bool {
+    replica
+        .host_endpoint(id)
+        .is_some_and(Endpoint::is_ephemeral)
 }

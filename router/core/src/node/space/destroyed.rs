@@ -13,13 +13,17 @@ pub(super) struct Destroyed {
     /// Subjects of all votes by force.
     declared: BTreeSet<NodeId>,
     /// The catalog's revision of those votes.
-    pub(super) revision: Option<u64>,
+    revision: Option<u64>,
     /// The removed ones among them, and the roster's revision.
     removed: Option<(BTreeSet<NodeId>, u64)>,
 }
 
 impl Destroyed {
-    pub(super) fn update(&mut self, catalog: &Catalog, roster: &Roster) {
+    pub(in crate::node) fn revision(&self) -> Option<u64> {
+        self.revision
+    }
+
+    pub(in crate::node) fn update(&mut self, catalog: &Catalog, roster: &Roster) {
         let revision = Some(catalog.forced_votes_revision());
         if self.revision != revision {
             *self = Self {
@@ -32,6 +36,7 @@ impl Destroyed {
             crate::mutation::is_any_on() || self.declared == catalog.destroyed(),
             "the set of destroyed nodes depends on votes by force alone"
         );
+
         if let Cow::Owned(removed) = self.among_removed(roster) {
             self.removed = Some((removed, roster.revision()));
         }
@@ -42,7 +47,7 @@ impl Destroyed {
         match &self.removed {
             Some((removed, revision)) if *revision == roster.revision() => Cow::Borrowed(removed),
             _ => {
-                let removed = BTreeSet::from_iter(roster.revoked().keys().copied());
+                let removed: BTreeSet<NodeId> = roster.revoked().keys().copied().collect();
                 Cow::Owned(&self.declared & &removed)
             }
         }

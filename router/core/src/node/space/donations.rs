@@ -3,13 +3,13 @@
 
 use ipnet::Ipv4Net;
 
+use super::{Space, SpaceRequest};
 use crate::ipam::{Exhausted, NoDonation};
-use crate::node::cluster::Cluster;
-use crate::node::durable::Then;
-use crate::node::io::{Answer, Output, Request};
-use crate::node::requests::Purpose;
-use crate::store::Batch;
-use weft_model::objects::{Grant, Object};
+use crate::node::io::Request;
+use crate::node::peers::Peers;
+use crate::node::replica::Replica;
+use crate::node::requests::{Caller, Requests};
+use weft_model::objects::Grant;
 use weft_model::{NodeId, Now};
 
 /// How long a request may wait. The requesting member gives up after five seconds.
@@ -17,168 +17,139 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
 /// Most requests that may wait at a time.
 const MAX_WAITING: usize = 64;
 
-/// A member's request that waits for this node's voters.
-#[derive(Debug)]
-pub(in crate::node) struct SpaceRequest {
-    from: NodeId,
-    id: u64,
-    wanted: Request,
-    deadline: Now,
+/// The decision on a member's request for addresses.
+pub(in crate::node) enum Donation {
+    Granted(Vec<Grant>),
+    /// The text is the answer to the member.
+    Refused(String),
+    /// The request waits until the voters unlock the addresses.
+    Locked,
+    /// The request waits until released addresses of this network may be reused.
+    Resting(Ipv4Net),
 }
 
-impl Cluster {
-    /// Handles a member's request for addresses.
-    pub(in crate::node) fn on_space_request(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        id: u64,
-        wanted: Request,
-        out: &mut Vec<Output>,
-    ) {
-        let request = SpaceRequest {
-            from,
-            id,
+impl SpaceRequest {
+    pub(in crate::node) fn new(now: Now, caller: Caller, wanted: Request) -> Self {
+        Self {
+            caller,
             wanted,
             deadline: now.plus(TIMEOUT),
-        };
-        if let Some(request) = self.grant_or_keep(now, request, out) {
-            if self.space.requests.len() >= MAX_WAITING {
-                let why = "too many nodes are requesting addresses".to_owned();
-                return self.answer(now, &from, id, &Answer::No(why));
-            }
-            self.space.wake(now);
-            self.space.requests.push(request);
         }
     }
 
-    /// Retries waiting requests, since locks may have changed.
-    pub(super) fn retry_requests(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.space.requests.is_empty() {
-            return;
-        }
-        self.space.wanted.clear();
-        for request in std::mem::take(&mut self.space.requests) {
-            if !self.roster().is_member(&request.from) {
-                continue;
-            }
-            match self.grant_or_keep(now, request, out) {
-                Some(request) if request.deadline <= now => {
-                    let why = "its voters did not agree in time";
-                    self.answer(now, &request.from, request.id, &Answer::No(why.to_owned()));
-                }
-                waiting => self.space.requests.extend(waiting),
-            }
-        }
-        if let Some(deadline) = self
-            .space
-            .requests
-            .iter()
-            .map(|request| request.deadline)
-            .min()
-        {
-            self.space.wake(deadline);
-        }
+    pub(in crate::node) fn caller(&self) -> Caller {
+        self.caller
     }
 
-    fn grant_or_keep(
+    pub(in crate::node) fn is_overdue(&self, now: Now) -> bool {
+        self.deadline <= now
+    }
+}
+
+impl Space {
+    pub(in crate::node) fn donate_to_newcomer(&mut self, id: NodeId) -> Vec<Grant> {
+        self.allocator.donation_for_newcomer(id)
+    }
+
+    pub(in crate::node) fn has_room_for_request(&self) -> bool {
+        self.requests.len() < MAX_WAITING
+    }
+
+    /// Keeps a request that must wait, at most until its deadline.
+    pub(in crate::node) fn keep_request(&mut self, request: SpaceRequest) {
+        self.wake(request.deadline);
+        self.requests.push(request);
+    }
+
+    /// Returns the waiting requests for a new decision.
+    pub(in crate::node) fn take_requests(&mut self) -> Vec<SpaceRequest> {
+        if !self.requests.is_empty() {
+            self.wanted.clear();
+        }
+        std::mem::take(&mut self.requests)
+    }
+
+    /// Decides on a request. Returns `None` if it is not about addresses.
+    pub(in crate::node) fn donate(
         &mut self,
         now: Now,
-        request: SpaceRequest,
-        out: &mut Vec<Output>,
-    ) -> Option<SpaceRequest> {
-        let asker = (request.from, request.deadline <= now);
-        let donation = match &request.wanted {
+        request: &SpaceRequest,
+        replica: &Replica,
+        peers: &Peers,
+        own_requests: &Requests,
+    ) -> Option<Donation> {
+        let to = request.caller.node;
+        let grants = match &request.wanted {
             Request::Address(ip) => self
-                .space
                 .allocator
-                .donate_exact(*ip, request.from)
-                .map(one),
-            Request::Space { vips: true } => self.donate(self.space.plan.vips(), asker),
-            Request::Space { vips: false } => self.donate(self.space.plan.default_network(), asker),
-            Request::SpaceIn(net) if self.catalog.network_blocks().contains(net) => {
-                self.donate(*net, asker)
+                .donate_exact(*ip, to)
+                .map(|grant| vec![grant]),
+            Request::Space { vips: true } => self.donate_from(now, self.plan.vips(), request),
+            Request::Space { vips: false } => {
+                self.donate_from(now, self.plan.default_network(), request)
+            }
+            Request::SpaceIn(net) if replica.catalog.network_blocks().contains(net) => {
+                self.donate_from(now, *net, request)
             }
             Request::SpaceIn(net) => {
                 let why = format!("it has no network {net}");
-                self.answer(now, &request.from, request.id, &Answer::No(why));
-                return None;
+                return Some(Donation::Refused(why));
             }
-            Request::Block(net) => match self.requested_overlap(net) {
-                None => self.space.allocator.donate_block(net, request.from),
+            Request::Block(net) => match own_requests.requested_overlap(net) {
+                None => self.allocator.donate_block(net, to),
                 Some(own) => {
                     let why = format!("it is creating the network {own} itself");
-                    self.answer(now, &request.from, request.id, &Answer::No(why));
-                    return None;
+                    return Some(Donation::Refused(why));
                 }
             },
             _ => return None,
         };
-        match donation {
-            Ok(grants) => self.grant(now, request.from, request.id, grants, out),
+
+        Some(match grants {
+            Ok(grants) => Donation::Granted(grants),
             Err(NoDonation::Guarded(start, last)) => {
-                self.space.wanted.insert((start, last));
-                return Some(request);
+                self.wanted.insert((start, last));
+                Donation::Locked
             }
             Err(NoDonation::Exhausted(Exhausted(net)))
-                if now < request.deadline && self.should_reuse_for(&request.from, &net) =>
+                if !request.is_overdue(now) && self.should_reuse_for(&to, &net, replica, peers) =>
             {
-                if !self
-                    .requests
-                    .wait_for(|purpose| matches!(purpose, Purpose::Reuse(_)))
-                {
-                    self.request_reuse(now, net, None, out);
-                }
-                return Some(request);
+                Donation::Resting(net)
             }
-            Err(error) => {
-                self.answer(
-                    now,
-                    &request.from,
-                    request.id,
-                    &Answer::No(error.to_string()),
-                );
-            }
-        }
-        None
+            Err(error) => Donation::Refused(error.to_string()),
+        })
     }
 
-    fn donate(
+    fn donate_from(
         &mut self,
+        now: Now,
         net: Ipv4Net,
-        (to, is_overdue): (NodeId, bool),
+        request: &SpaceRequest,
     ) -> Result<Vec<Grant>, NoDonation> {
-        let allocator = &mut self.space.allocator;
-        match allocator.donate(&net, to) {
-            Err(guarded @ NoDonation::Guarded(..)) if is_overdue => {
-                allocator.donate_spare(&net, to).ok_or(guarded)
+        let to = request.caller.node;
+        let grant = match self.allocator.donate(&net, to) {
+            Err(guarded @ NoDonation::Guarded(..)) if request.is_overdue(now) => {
+                self.allocator.donate_spare(&net, to).ok_or(guarded)?
             }
-            donation => donation,
-        }
-        .map(one)
+            donation => donation?,
+        };
+        Ok(vec![grant])
     }
 
     /// Whether this node should free released addresses for a member. Not for one with a similar
     /// share, which has released ones of its own: they would pass addresses back and forth.
-    fn should_reuse_for(&self, member: &NodeId, net: &Ipv4Net) -> bool {
-        let free = self.space.allocator.free_by_owner(net);
-        let of = |id: &NodeId| free.get(id).copied().unwrap_or(0);
-        *net != self.space.plan.vips() && of(&self.me.id()) > 2 * of(member) && self.can_reuse(net)
+    fn should_reuse_for(
+        &self,
+        member: &NodeId,
+        net: &Ipv4Net,
+        replica: &Replica,
+        peers: &Peers,
+    ) -> bool {
+        let free = self.allocator.free_by_owner(net);
+        let free_here = free.get(&replica.id()).copied().unwrap_or(0);
+        let free_there = free.get(member).copied().unwrap_or(0);
+        *net != self.plan.vips()
+            && free_here > 2 * free_there
+            && self.can_reuse(net, replica, peers)
     }
-
-    fn grant(&mut self, now: Now, to: NodeId, id: u64, grants: Vec<Grant>, out: &mut Vec<Output>) {
-        for grant in grants {
-            if let Err(error) = self.put(now, &Object::Grant(grant), Vec::new(), out) {
-                return self.answer(now, &to, id, &Answer::No(error.text));
-            }
-        }
-        // An empty batch: the answer follows everything that was queued before.
-        let answer = Answer::Granted;
-        let then = vec![Then::Answer { to, id, answer }];
-        self.persist(now, Batch::new(), then, out);
-    }
-}
-
-fn one(grant: Grant) -> Vec<Grant> {
-    vec![grant]
 }

@@ -3,14 +3,13 @@
 //! hundreds of these.
 
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
 
-use super::ring_of;
-use crate::ipam::Interval;
-use crate::node::cluster::Cluster;
-use crate::node::io::Output;
-use weft_model::objects::{Kind, Liveness, Object, Vote};
-use weft_model::{NodeId, Now};
+use super::succession::Succession;
+use crate::ipam::{Interval, Ring};
+use crate::node::peers::Peers;
+use crate::node::replica::Replica;
+use weft_model::NodeId;
+use weft_model::objects::{Liveness, Vote};
 
 /// Removals that further records may advance. Valid for one ring.
 #[derive(Debug)]
@@ -29,188 +28,169 @@ struct Removal {
     parts: Vec<Interval>,
 }
 
-impl Cluster {
-    pub(super) fn inherit(&mut self, now: Now, out: &mut Vec<Output>) {
-        if self.roster().revoked().is_empty() {
-            return;
-        }
-        let roster_revision = self.roster().revision();
-        let mut silent = Vec::from_iter(self.roster().members().map(|member| member.id));
-        silent.retain(|id| *id != self.me.id() && self.peers.liveness(id) == Liveness::Down);
-        let all = match self.space.unfinished.take() {
+/// One pass over the removals. The caller must write the [`Notes`] before it calls
+/// [`Self::take_over`].
+pub(in crate::node) struct Inheritance {
+    /// Removals of nodes whose valid records have all arrived.
+    known: Unfinished,
+    unknown: Vec<Removal>,
+}
+
+/// Changes of this node's votes on removed nodes.
+#[derive(Default)]
+pub(in crate::node) struct Notes {
+    /// Subjects of the votes that no member needs any more.
+    pub(in crate::node) obsolete: Vec<NodeId>,
+    pub(in crate::node) new: Vec<Vote>,
+}
+
+/// The addresses that pass to this node.
+#[derive(Default)]
+pub(in crate::node) struct Takeover {
+    /// Nodes whose parts are taken by force.
+    pub(in crate::node) destroyed: Vec<NodeId>,
+    pub(in crate::node) inherited: Vec<Interval>,
+}
+
+impl Inheritance {
+    pub(in crate::node) fn new(
+        last: Option<Unfinished>,
+        ring: &Ring,
+        replica: &Replica,
+        peers: &Peers,
+    ) -> Self {
+        let roster_revision = replica.roster().revision();
+        let silent: Vec<NodeId> = replica
+            .member_ids()
+            .filter(|id| *id != replica.id() && peers.liveness(id) == Liveness::Down)
+            .collect();
+        let all = match last {
             Some(last) if last.roster_revision == roster_revision && last.silent == silent => {
                 last.removals
             }
-            _ => self.all_removals(),
+            _ => all_removals(ring, replica),
         };
+
         // A vote from before a backup was restored says nothing about what this node knows now.
-        let (known, unknown): (Vec<_>, Vec<_>) = all
+        let (removals, unknown) = all
             .into_iter()
-            .partition(|removal| self.knows_all_of(removal));
-        self.note_removals(now, &known, &silent, out);
-        let mut removals = self.take_over(now, known, &silent, out);
-        // The missing records of an owner may name other removed nodes as its voters.
-        if unknown.iter().all(|removal| removal.parts.is_empty()) {
-            removals.extend(unknown);
-            self.space.unfinished = Some(Unfinished {
+            .partition(|removal| knows_all_of(removal, replica));
+        Self {
+            known: Unfinished {
                 roster_revision,
                 silent,
                 removals,
-            });
+            },
+            unknown,
         }
     }
 
-    /// Takes over all parts of a removed node by force. The ring is computed again, because the
-    /// removal may have made earlier takeovers valid.
-    pub(in crate::node) fn take_by_force(
-        &mut self,
-        now: Now,
-        subject: &NodeId,
-        out: &mut Vec<Output>,
-    ) {
-        let ring = ring_of(&self.meta, &self.catalog);
-        for (start, last) in ring.parts(subject) {
-            // Otherwise short-lived hosts would pass more and more pieces on to each other, with a
-            // permanent grant each time.
-            let donor = self
-                .last_live_donor(start)
-                .filter(|_| self.roster().is_old());
-            let grant = ring.takeover(start, last, donor.unwrap_or(self.me.id()), true);
-            let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
-        }
-    }
-
-    /// Returns the last live member that granted this address to another node.
-    fn last_live_donor(&self, ip: u32) -> Option<NodeId> {
-        let grants = self.catalog.grants().into_iter().filter(|(by, grant)| {
-            (grant.start..=grant.last).contains(&ip)
-                && grant.to != *by
-                && self.roster().is_member(by)
-                && self.peers.liveness(by) == Liveness::Alive
-        });
-        grants
-            .max_by_key(|(_, grant)| (grant.epoch, grant.version))
-            .map(|(by, _)| by)
-    }
-
-    fn all_removals(&self) -> Vec<Removal> {
-        let mut parts = self.space.ring.parts_by_owner();
-        let others = self
-            .roster()
-            .revoked()
-            .iter()
-            .filter(|(id, _)| **id != self.me.id());
-        let removals = others.map(|(id, revoked)| Removal {
-            subject: *id,
-            last_sequence: revoked.last_sequence,
-            parts: parts.remove(id).unwrap_or_default(),
-        });
-        removals.collect()
-    }
-
-    /// Whether this node has all valid records of a removed node, including its roster records.
-    fn knows_all_of(&self, removal: &Removal) -> bool {
-        self.catalog.state_of(&removal.subject).complete >= removal.last_sequence
-            && self.roster().knows_admissions_of(&removal.subject)
-    }
-
-    /// Records removals, and deletes the notes that no member needs any more. This node must have
-    /// claimed everything that the removed nodes granted to it.
-    fn note_removals(
-        &mut self,
-        now: Now,
-        removals: &[Removal],
-        silent: &[NodeId],
-        out: &mut Vec<Output>,
-    ) {
-        let (catalog, ring, succession) = (&self.catalog, &self.space.ring, self.succession());
+    /// Returns the votes that record the removals. This node must have claimed everything that the
+    /// removed nodes granted to it.
+    pub(in crate::node) fn notes(&self, succession: &Succession<'_>, replica: &Replica) -> Notes {
         // Others may still wait for votes on a removed node that is a voter.
-        let voters = LazyCell::new(|| {
-            let sets = ring
-                .owners()
-                .into_iter()
-                .flat_map(|owner| catalog.sets_of(&owner));
-            BTreeSet::from_iter(sets.flat_map(|set| &set.voters))
-        });
-        let (mut notes, mut obsolete) = (Vec::new(), Vec::new());
+        let voters = LazyCell::new(|| succession.all_voters());
+        let silent = &self.known.silent;
+
+        let mut notes = Notes::default();
         for Removal {
             subject,
             last_sequence,
             parts,
-        } in removals
+        } in &self.known.removals
         {
-            let vote = self.own_vote(subject);
-            if parts.is_empty() && self.roster().is_old() && succession.is_destroyed(subject) {
+            let vote = replica.own_vote(subject);
+            if parts.is_empty() && replica.roster().is_old() && succession.is_destroyed(subject) {
                 // It is no voter any more, and promises to it are void.
                 if vote
                     .gone
                     .map_or(vote.seen > 0, |version| version != Vote::BY_FORCE)
                 {
-                    obsolete.push(subject);
+                    notes.obsolete.push(*subject);
                 }
             } else if parts.is_empty() && !voters.contains(subject) {
                 if vote.gone.is_some_and(|version| version != Vote::BY_FORCE) {
-                    obsolete.push(subject);
+                    notes.obsolete.push(*subject);
                 }
             } else if !vote.notes(*last_sequence)
-                && !succession.can_note_later(&self.me.id(), subject, silent)
+                && !succession.can_note_later(&replica.id(), subject, silent)
             {
                 let version = succession.electorate(subject).map_or(0, |electorate| {
                     electorate.current(succession.votes_on(*subject)).version
                 });
-                notes.push(Vote {
+                notes.new.push(Vote {
                     gone: vote.gone.or(Some(version.max(vote.seen))),
                     upto: *last_sequence,
                     ..vote
                 });
             }
         }
-        for subject in obsolete {
-            let _ = self.remove(now, Kind::VOTE, &subject.0, Vec::new(), out);
-        }
-        for note in notes {
-            let _ = self.put(now, &Object::Vote(note), Vec::new(), out);
-        }
+        notes
     }
 
-    /// Takes over the parts that this node inherits. Returns the removals whose parts may pass on
-    /// without the `silent` members.
-    fn take_over(
+    /// Returns the parts that this node inherits. Keeps only the removals whose parts may pass on
+    /// without the silent members.
+    pub(in crate::node) fn take_over(
         &mut self,
-        now: Now,
-        mut removals: Vec<Removal>,
-        silent: &[NodeId],
-        out: &mut Vec<Output>,
-    ) -> Vec<Removal> {
-        let succession = self.succession();
-        let (mut destroyed, mut inherited) = (Vec::new(), Vec::new());
-        removals.retain(
-            |Removal {
-                 subject,
-                 last_sequence,
-                 parts,
-             }| {
-                if parts.is_empty() {
-                    return false;
-                }
-                let vote = self.own_vote(subject);
-                // Another member may have granted it addresses after it was declared destroyed.
-                if vote.gone == Some(Vote::BY_FORCE) {
-                    destroyed.push(*subject);
-                } else if succession.waits_for_any(silent, subject)
-                    && !succession.may_be_locked(subject, parts)
-                {
-                    return false;
-                } else if vote.notes(*last_sequence) && succession.is_heir(&self.me.id(), subject) {
-                    inherited.extend(succession.free_parts(subject).unwrap_or_default());
-                }
-                true
-            },
-        );
-        for subject in destroyed {
-            self.take_by_force(now, &subject, out);
+        succession: &Succession<'_>,
+        replica: &Replica,
+    ) -> Takeover {
+        let mut takeover = Takeover::default();
+        for removal in std::mem::take(&mut self.known.removals) {
+            let subject = &removal.subject;
+            if removal.parts.is_empty() {
+                continue;
+            }
+
+            let vote = replica.own_vote(subject);
+            // Another member may have granted it addresses after it was declared destroyed.
+            if vote.gone == Some(Vote::BY_FORCE) {
+                takeover.destroyed.push(*subject);
+            } else if succession.waits_for_any(&self.known.silent, subject)
+                && !succession.may_be_locked(subject, &removal.parts)
+            {
+                continue;
+            } else if vote.notes(removal.last_sequence)
+                && succession.is_heir(&replica.id(), subject)
+            {
+                takeover
+                    .inherited
+                    .extend(succession.free_parts(subject).unwrap_or_default());
+            }
+            self.known.removals.push(removal);
         }
-        self.claim(now, inherited, out);
-        removals
+        takeover
     }
+
+    /// Returns the removals for the next pass, or `None` if it must check all of them.
+    pub(super) fn into_unfinished(mut self) -> Option<Unfinished> {
+        // The missing records of an owner may name other removed nodes as its voters.
+        if self.unknown.iter().any(|removal| !removal.parts.is_empty()) {
+            return None;
+        }
+
+        self.known.removals.extend(self.unknown);
+        Some(self.known)
+    }
+}
+
+fn all_removals(ring: &Ring, replica: &Replica) -> Vec<Removal> {
+    let mut parts = ring.parts_by_owner();
+    let others = replica
+        .roster()
+        .revoked()
+        .iter()
+        .filter(|(id, _)| **id != replica.id());
+    let removals = others.map(|(id, revoked)| Removal {
+        subject: *id,
+        last_sequence: revoked.last_sequence,
+        parts: parts.remove(id).unwrap_or_default(),
+    });
+    removals.collect()
+}
+
+/// Whether this node has all valid records of a removed node, including its roster records.
+fn knows_all_of(removal: &Removal, replica: &Replica) -> bool {
+    replica.catalog.state_of(&removal.subject).complete >= removal.last_sequence
+        && replica.roster().knows_admissions_of(&removal.subject)
 }

@@ -4,14 +4,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::intersect;
+use super::intervals::intersect;
 use crate::catalog::Catalog;
 use crate::ipam::{Interval, Ring};
-use crate::node::cluster::Cluster;
 use crate::roster::Roster;
 use crate::voters::Electorate;
 use weft_model::NodeId;
-use weft_model::objects::{Vote, Voters};
+use weft_model::objects::Vote;
 
 /// A snapshot of the facts that the rules depend on.
 pub(in crate::node) struct Succession<'a> {
@@ -29,19 +28,32 @@ pub(in crate::node) struct MissingVotes {
     pub(in crate::node) needed: usize,
 }
 
-impl Cluster {
-    pub(in crate::node) fn succession(&self) -> Succession<'_> {
-        let roster = self.roster();
-        Succession {
+impl<'a> Succession<'a> {
+    pub(in crate::node) fn new(
+        roster: &'a Roster,
+        catalog: &'a Catalog,
+        ring: &'a Ring,
+        destroyed: Cow<'a, BTreeSet<NodeId>>,
+    ) -> Self {
+        Self {
             roster,
-            catalog: &self.catalog,
-            ring: &self.space.ring,
-            destroyed: self.space.destroyed.among_removed(roster),
+            catalog,
+            ring,
+            destroyed,
         }
     }
-}
 
-impl<'a> Succession<'a> {
+    /// Voters in any set of any owner.
+    pub(super) fn all_voters(&self) -> BTreeSet<NodeId> {
+        self.ring
+            .owners()
+            .into_iter()
+            .flat_map(|owner| self.catalog.sets_of(&owner))
+            .flat_map(|set| &set.voters)
+            .copied()
+            .collect()
+    }
+
     /// The voters of an owner's part of the range.
     pub(in crate::node) fn electorate(&self, owner: &NodeId) -> Option<Electorate<'a>> {
         self.catalog.electorate(owner, &self.destroyed)
@@ -49,8 +61,9 @@ impl<'a> Succession<'a> {
 
     /// The voters of an owner's set in force; empty if it has none.
     pub(in crate::node) fn voters(&self, owner: &NodeId) -> Vec<NodeId> {
-        let current = |all: Electorate<'_>| all.current(self.votes_on(*owner)).voters.clone();
-        self.electorate(owner).map(current).unwrap_or_default()
+        self.electorate(owner)
+            .map(|all| all.current(self.votes_on(*owner)).voters.clone())
+            .unwrap_or_default()
     }
 
     /// Nodes whose sets and votes may still decide about addresses: members, owners, their voters,
@@ -58,8 +71,9 @@ impl<'a> Succession<'a> {
     pub(in crate::node) fn deciding(&self) -> BTreeSet<NodeId> {
         let mut nodes = self.ring.owners();
         nodes.extend(self.roster.members().map(|member| member.id));
+
         for _ in 0..2 {
-            let electorates = Vec::from_iter(nodes.iter().filter_map(|id| self.electorate(id)));
+            let electorates: Vec<_> = nodes.iter().filter_map(|id| self.electorate(id)).collect();
             nodes.extend(
                 electorates
                     .iter()
@@ -72,15 +86,13 @@ impl<'a> Succession<'a> {
 
     /// Addresses that an owner must not grant.
     pub(in crate::node) fn locked(&self, owner: &NodeId) -> Vec<Interval> {
-        let locked = |all: Electorate<'_>| all.locked(self.votes_on(*owner));
-        self.electorate(owner).map(locked).unwrap_or_default()
+        self.electorate(owner)
+            .map(|all| all.locked(self.votes_on(*owner)))
+            .unwrap_or_default()
     }
 
     /// Returns a function from a voter to its vote on `owner`.
-    pub(in crate::node) fn votes_on(
-        &self,
-        owner: NodeId,
-    ) -> impl Fn(&NodeId) -> Option<Vote> + use<'a> {
+    pub(super) fn votes_on(&self, owner: NodeId) -> impl Fn(&NodeId) -> Option<Vote> + use<'a> {
         let catalog = self.catalog;
         move |voter| catalog.vote(voter, &owner)
     }
@@ -103,6 +115,7 @@ impl<'a> Succession<'a> {
         let Some(set) = electorate.decided(votes, self.left_by_itself(subject)) else {
             return false;
         };
+
         let removed = self.roster.revoked();
         // The first voter inherits, unless it was removed itself and its own voters have confirmed
         // that.
@@ -129,6 +142,7 @@ impl<'a> Succession<'a> {
         let electorate = self.electorate(subject)?;
         let votes = self.votes_on(*subject);
         let set = electorate.decided(&votes, self.left_by_itself(subject))?;
+
         let parts = self.ring.parts(subject);
         if self.without_note_of(subject).next().is_none() {
             Some(parts)
@@ -140,10 +154,7 @@ impl<'a> Succession<'a> {
     /// Members that have not confirmed yet that they have all valid records of a removed node. If
     /// the node was removed twice, the removal that knew more of its records counts: a member that
     /// knows only the other one may not know yet which records it must keep.
-    pub(in crate::node) fn without_note_of(
-        &self,
-        subject: &NodeId,
-    ) -> impl Iterator<Item = NodeId> {
+    pub(super) fn without_note_of(&self, subject: &NodeId) -> impl Iterator<Item = NodeId> {
         let members = self.roster.members().map(|member| member.id);
         members.filter(|member| self.lacks_note(member, subject))
     }
@@ -176,18 +187,20 @@ impl<'a> Succession<'a> {
 
     /// Whether one of the owner's sets locks any of these addresses.
     pub(super) fn may_be_locked(&self, owner: &NodeId, parts: &[Interval]) -> bool {
-        let locks = |set: &Voters| !intersect(parts, &set.locked).is_empty();
-        self.electorate(owner)
-            .is_some_and(|all| all.sets().any(locks))
+        self.electorate(owner).is_some_and(|all| {
+            all.sets()
+                .any(|set| !intersect(parts, &set.locked).is_empty())
+        })
     }
 
-    pub(in crate::node) fn missing_votes(&self, subject: &NodeId) -> MissingVotes {
+    pub(super) fn missing_votes(&self, subject: &NodeId) -> MissingVotes {
         let Some(electorate) = self.electorate(subject) else {
             return MissingVotes {
                 voters: Vec::new(),
                 needed: 1,
             };
         };
+
         let vote = self.votes_on(*subject);
         let set = electorate.current(&vote);
         let (have, need) = electorate.tally(set, &vote, self.left_by_itself(subject));

@@ -3,12 +3,11 @@
 
 use std::time::Duration;
 
-use super::Node;
-use super::Phase;
-use super::cluster::Cluster;
-use super::io::Output;
+use super::Cluster;
 use crate::crypto::x25519_public;
-use crate::roster::Rights;
+use crate::identity::Identity;
+use crate::node::io::Output;
+use crate::roster::{Issued, Rights, Roster};
 use weft_model::objects::{Kind, Object};
 use weft_model::wire::Message;
 use weft_model::{Label, NodeId, Now, WallMicros};
@@ -36,31 +35,23 @@ pub enum Deviation {
     Say(Message),
 }
 
-impl Node {
-    /// Misbehaves, if the node is a member.
-    pub fn deviate(&mut self, now: Now, what: Deviation, out: &mut Vec<Output>) {
-        if let Phase::Member(cluster) = &mut self.phase {
-            cluster.deviate(now, what, out);
-        }
-    }
-}
-
 impl Cluster {
-    fn deviate(&mut self, now: Now, what: Deviation, out: &mut Vec<Output>) {
-        if !self.life.is_ready() {
+    pub(in crate::node) fn deviate(&mut self, now: Now, what: Deviation, out: &mut Vec<Output>) {
+        if !self.lifecycle.is_ready() {
             return;
         }
+
         match what {
             Deviation::Record {
                 kind,
                 key,
                 value,
                 ahead,
-            } => self.write_as_is(now, (Kind(kind), key), value, ahead, out),
+            } => self.write_as_is(now, Kind(kind), key, value, ahead, out),
             Deviation::Object(object, ahead) => {
                 let slot = (object.kind(), object.key());
-                let value = object.encode(self.catalog.lineage_of(&slot, self.time(now)));
-                self.write_as_is(now, slot, Some(value), ahead, out);
+                let value = object.encode(self.replica.catalog.lineage_of(&slot, self.time(now)));
+                self.write_as_is(now, object.kind(), object.key(), Some(value), ahead, out);
             }
             Deviation::Twins => self.write_twins(now, out),
             Deviation::Fork => self.fork_roster(now, out),
@@ -76,16 +67,21 @@ impl Cluster {
     fn write_as_is(
         &mut self,
         now: Now,
-        slot: (Kind, Vec<u8>),
+        kind: Kind,
+        key: Vec<u8>,
         value: Option<Vec<u8>>,
         ahead: Duration,
         out: &mut Vec<Output>,
     ) {
         let wall = self.time(now);
         let wall = WallMicros(wall.0.saturating_add(ahead.as_micros() as u64));
-        let written = self
-            .catalog
-            .write_as_is(&slot, value.as_deref(), &self.me, wall);
+
+        let written = self.replica.catalog.write_as_is(
+            &(kind, key),
+            value.as_deref(),
+            &self.replica.me,
+            wall,
+        );
         if let Ok(written) = written {
             self.publish(now, written, Vec::new(), out);
         }
@@ -95,10 +91,12 @@ impl Cluster {
     /// first.
     fn write_twins(&mut self, now: Now, out: &mut Vec<Output>) {
         let wall = self.time(now);
-        let mut copy = self.catalog.clone();
-        let slot = (Kind(0xe0), b"twin".to_vec());
-        let other = copy.write_as_is(&slot, Some(b"one"), &self.me, wall);
-        self.write_as_is(now, slot, Some(b"other".to_vec()), Duration::ZERO, out);
+        let mut copy = self.replica.catalog.clone();
+        let kind = Kind(0xe0);
+        let key = b"twin".to_vec();
+        let other = copy.write_as_is(&(kind, key.clone()), Some(b"one"), &self.replica.me, wall);
+        self.write_as_is(now, kind, key, Some(b"other".to_vec()), Duration::ZERO, out);
+
         let Some(other) = other
             .ok()
             .and_then(|written| written.records.into_iter().next())
@@ -109,15 +107,10 @@ impl Cluster {
     }
 
     fn fork_roster(&mut self, now: Now, out: &mut Vec<Output>) {
-        let mut copy = self.meta.roster.clone();
-        let admit = |roster: &mut crate::roster::Roster, number: u8| {
-            let name = Label::parse("nobody").ok()?;
-            let id = NodeId([number; 32]);
-            let noise = x25519_public(&[number; 32]);
-            let issued = roster.admit(&self.me, id, noise, name, Rights(0)).ok()?;
-            Some(issued)
-        };
-        let (one, other) = (admit(&mut copy, 0xd1), admit(&mut self.meta.roster, 0xd2));
+        let mut copy = self.replica.meta.roster.clone();
+        let one = admit_nobody(&mut copy, &self.replica.me, 0xd1);
+        let other = admit_nobody(&mut self.replica.meta.roster, &self.replica.me, 0xd2);
+
         if let (Some(one), Some(other)) = (one, other) {
             // Write the record to this node's own disk: without that, `on_synced` would never
             // release it to the peers.
@@ -131,8 +124,17 @@ impl Cluster {
         let mut bytes = vec![frame];
         bytes.extend_from_slice(&(record.len() as u16).to_be_bytes());
         bytes.extend_from_slice(record);
+
         for peer in self.peers.alive().into_iter().step_by(2) {
             self.send(now, &peer, &Message::Sync(bytes.clone()));
         }
     }
+}
+
+/// Admits a node that does not exist.
+fn admit_nobody(roster: &mut Roster, me: &Identity, number: u8) -> Option<Issued> {
+    let name = Label::parse("nobody").ok()?;
+    let id = NodeId([number; 32]);
+    let noise = x25519_public(&[number; 32]);
+    roster.admit(me, id, noise, name, Rights(0)).ok()
 }

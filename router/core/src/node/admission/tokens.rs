@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::store::{Batch, Stored, Table};
-use weft_model::NodeId;
 use weft_model::objects::{TokenUse, TokenUses};
-use weft_model::wire;
+use weft_model::{NodeId, wire};
 
 /// Most tokens that are remembered. The ones that expired first are dropped.
 const MAX: usize = 4096;
@@ -35,7 +34,8 @@ pub(super) fn recorded(uses: &TokenUses, token: &[u8; 16]) -> u32 {
 pub(super) fn with_use(
     mut uses: TokenUses,
     token: &[u8; 16],
-    (expiry, count): (u64, u32),
+    expiry: u64,
+    count: u32,
     seconds: u64,
 ) -> TokenUses {
     uses.tokens
@@ -43,6 +43,7 @@ pub(super) fn with_use(
     uses.tokens
         .sort_by_key(|used| std::cmp::Reverse(used.expiry));
     uses.tokens.truncate(PER_GROUP - 1);
+
     let id = std::array::from_fn(|at| token[at]);
     uses.tokens.push(TokenUse { id, expiry, count });
     uses
@@ -101,6 +102,7 @@ impl Tokens {
         if self.unreadable.contains(&token) {
             return Count::UsedUp;
         }
+
         let entry = self.known.entry(token).or_insert_with(|| Uses {
             expiry,
             by: BTreeSet::new(),
@@ -111,12 +113,12 @@ impl Tokens {
         if entry.by.len() >= uses as usize {
             return Count::UsedUp;
         }
+
         entry.by.insert(joiner);
         let mut rows = vec![(Table::SpentTokens.key(&[&token]), Some(wire::encode(entry)))];
-        rows.extend(
-            self.forget_oldest(&token)
-                .map(|old| (Table::SpentTokens.key(&[&old]), None)),
-        );
+        if let Some(oldest) = self.forget_oldest(&token) {
+            rows.push((Table::SpentTokens.key(&[&oldest]), None));
+        }
         Count::Counted(Some(Batch(rows)))
     }
 
@@ -124,6 +126,7 @@ impl Tokens {
         if self.known.len() <= MAX {
             return None;
         }
+
         let oldest = *self
             .known
             .iter()

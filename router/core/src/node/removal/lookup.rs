@@ -1,0 +1,66 @@
+//! Finds the node that an administrator wants to remove.
+
+use super::pending::pending_removals;
+use crate::node::io::CommandError;
+use crate::node::replica::Replica;
+use crate::node::space::Space;
+use weft_model::{ErrorKind, NodeId};
+
+/// Finds a member by its name or id, or else a removed node that still matters. Returns its id and
+/// name.
+pub(in crate::node) fn find_node(
+    text: &str,
+    replica: &Replica,
+    space: &Space,
+) -> Result<(NodeId, String), CommandError> {
+    let is_meant =
+        |id: &NodeId| replica.name_of(id) == text || id.to_string() == text || id.short() == text;
+    let mut meant: Vec<NodeId> = replica.member_ids().filter(is_meant).collect();
+    if meant.is_empty() {
+        let removed = replica.roster().revoked().keys().copied().filter(is_meant);
+        meant.extend(removed.filter(|id| still_matters(id, replica, space)));
+    }
+
+    match meant.as_slice() {
+        [] => Err(CommandError::new(
+            ErrorKind::NotFound,
+            format!("there is no node \"{text}\"; see: weft node ls"),
+        )),
+        [id] if *id == replica.id() => Err(CommandError::new(
+            ErrorKind::Invalid,
+            "this is the local node; to remove it run here: weft reset",
+        )),
+        [id] => Ok((*id, replica.name_of(id))),
+        several => {
+            let ids: Vec<String> = several.iter().map(NodeId::short).collect();
+            let text = format!(
+                "{} nodes are called \"{text}\"; use one of these ids: {}",
+                several.len(),
+                ids.join(", ")
+            );
+            Err(CommandError::conflict(text))
+        }
+    }
+}
+
+/// Whether a removed node owns addresses or is a voter, or another removal waits for approvals of
+/// its removal.
+fn still_matters(id: &NodeId, replica: &Replica, space: &Space) -> bool {
+    let succession = space.succession(replica);
+    if space.ring().has_parts(id)
+        || replica
+            .member_ids()
+            .any(|member| succession.voters(&member).contains(id))
+    {
+        return true;
+    }
+
+    let roster = replica.roster();
+    let removals = pending_removals(replica).into_iter().map(|(by, _)| by);
+    let mut requesters = removals.chain(roster.pending().iter().map(|p| p.issuer));
+    requesters.any(|by| {
+        roster
+            .last_revocation(&by)
+            .is_some_and(|(_, last)| last == *id)
+    })
+}
