@@ -10,18 +10,29 @@
 //! networks' address blocks from there, and tests compare the rules of all hosts with it
 //! (`tests/kernel/reach.rs`).
 //!
-//! | weft's namespace, chain | hook, priority | purpose |
-//! |---|---|---|
-//! | `base_raw` | prerouting, raw - 10 | containers, and peers over VXLAN, can only send from their own addresses and MAC; no neighbour discovery from containers or carriers |
-//! | `base_plain` | from `base_raw` | TCP between containers of one network is not tracked, except to or from backends of virtual IPs |
-//! | `base_crowd` | prerouting, dstnat - 20 | limits the number of open connections of each container (`filter/connection_limit.rs`) |
-//! | `base_lookups`, `base_answers` | from `base_plain`; output, raw | DNS over UDP to weft's name server is not tracked; queries to the host's resolvers are redirected to it (`filter/lookups.rs`) |
-//! | `base_dns` | prerouting, dstnat - 10 | the same redirection for DNS over TCP |
-//! | `base_errors`, `base_related` | output, mangle; from `base_forward` | ICMP errors reach other hosts, but not clients of virtual IPs (`filter/icmp_errors.rs`) |
-//! | `base_ended`, `base_ended_replies` | prerouting; output | see `filter/ended.rs` |
-//! | `base_mss` | from `base_forward` | clamps the TCP segment size to the routes of both directions, and to IPv6 paths with less than the minimum MTU |
-//! | `base_input` | input, filter | accepts only DNS, echo requests and replies |
-//! | `base_forward` | forward, filter | no transit between peers; from peers only traffic to this host's containers; containers reach each other only within a network |
+//! # Chains of weft's namespace
+//!
+//! Hook and priority, or the calling chain, are in parentheses.
+//!
+//! * `base_raw` (prerouting, raw - 10) lets containers, and peers over VXLAN, send only from their
+//!   own addresses and MAC. It drops neighbour discovery from containers and carriers.
+//! * `base_plain` (from `base_raw`) exempts TCP between containers of one network from tracking,
+//!   except to or from backends of virtual IPs.
+//! * `base_crowd` (prerouting, dstnat - 20) limits the number of open connections of each container
+//!   (`filter/connection_limit.rs`).
+//! * `base_lookups` (from `base_plain`) and `base_answers` (output, raw) exempt DNS over UDP to
+//!   weft's name server from tracking, and redirect queries for the host's resolvers to it
+//!   (`filter/lookups.rs`).
+//! * `base_dns` (prerouting, dstnat - 10) redirects DNS over TCP in the same way.
+//! * `base_errors` (output, mangle) and `base_related` (from `base_forward`) let ICMP errors reach
+//!   other hosts, but not clients of virtual IPs (`filter/icmp_errors.rs`).
+//! * `base_ended` (prerouting) and `base_ended_replies` (output) refuse connections to containers
+//!   that have ended (`filter/ended.rs`).
+//! * `base_mss` (from `base_forward`) clamps the TCP segment size to the routes of both directions,
+//!   and to IPv6 paths with less than the minimum MTU.
+//! * `base_input` (input, filter) accepts only DNS, echo requests and replies.
+//! * `base_forward` (forward, filter) drops transit between peers, which reach only this host's
+//!   containers. Containers reach each other only within a network.
 //!
 //! An ICMP error may refer to packets that took the fast path (`filter/fastpath.rs`), which
 //! connection tracking does not know. It is accepted if its sender's other packets would be. ICMP
@@ -31,15 +42,21 @@
 //! can't tell a packet that a virtual IP forwarded from one that was sent directly. So the policy
 //! relies on the cluster's hosts being honest.
 //!
-//! | host, chain | hook, priority | purpose |
-//! |---|---|---|
-//! | `base_raw` | prerouting, raw | jumps to `base_vxlan_in` |
-//! | `base_leak` | output, raw | traffic for the cluster never leaves by an uplink |
-//! | `base_vxlan_in`, `_sent`, `_through` | from `base_raw`; from `base_leak`; forward | accept VXLAN only from peers that agreed to it (`filter/vxlan.rs`) |
-//! | `base_input` | input, filter | from the overlay only echo requests, replies, and the ports of `base_open`; no spoofed overlay addresses from elsewhere |
-//! | `base_forward` | forward, filter | into the overlay only published ports and replies; traffic for the cluster never leaves by an uplink; segment sizes as above; the forwarding guard |
-//! | `base_egress` | postrouting, srcnat | masquerading; the forwarding guard |
-//! | `base_from_cluster`, `base_to_cluster` | from those | drop the ranges that the cluster claims ([`weft_model::claims`]) and ignore the rest |
+//! # Chains of the host
+//!
+//! * `base_raw` (prerouting, raw) jumps to `base_vxlan_in`.
+//! * `base_leak` (output, raw) keeps traffic for the cluster from leaving by an uplink.
+//! * `base_vxlan_in` (from `base_raw`), `base_vxlan_sent` (from `base_leak`) and
+//!   `base_vxlan_through` (forward) accept VXLAN only from peers that agreed to it
+//!   (`filter/vxlan.rs`).
+//! * `base_input` (input, filter) accepts only echo requests, replies, and the ports of `base_open`
+//!   from the overlay. It drops spoofed overlay addresses from elsewhere.
+//! * `base_forward` (forward, filter) lets only published ports and replies into the overlay, and
+//!   keeps traffic for the cluster from leaving by an uplink. It also clamps segment sizes and
+//!   applies the forwarding [`Guard`].
+//! * `base_egress` (postrouting, srcnat) masquerades, and applies the forwarding guard.
+//! * `base_from_cluster` and `base_to_cluster` (from the chains above) drop the ranges that the
+//!   cluster claims ([`weft_model::claims`]) and ignore the rest.
 //!
 //! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and
 //! `postrouting`. So each hook has at most one chain there. Chains of type `nat` only see the first
@@ -86,16 +103,15 @@ fn both(rule: impl Fn(Family) -> String) -> [String; 2] {
 /// Returns a rule for each IP version of the host's overlay address, if it has one. `end` is
 /// `saddr` or `daddr`.
 fn for_host(view: &View, host: Option<Ipv4Addr>, end: &str, rest: &str) -> Vec<String> {
-    let rules = host.into_iter().flat_map(|host| {
-        both(|family| {
-            format!(
-                "{} {end} {} {rest}",
-                family.ip,
-                family.address(&view.plan, host)
-            )
-        })
+    let Some(host) = host else {
+        return Vec::new();
+    };
+
+    let rules = both(|family| {
+        let address = family.address(&view.plan, host);
+        format!("{} {end} {address} {rest}", family.ip)
     });
-    rules.collect()
+    rules.into()
 }
 
 /// Adds the sets `{name}4` and `{name}6` with these addresses of the cluster.
@@ -118,18 +134,19 @@ fn host_sets(table: &mut Table, view: &View) {
 fn pair_sets(table: &mut Table, view: &View, name: &str, is_meant: impl Fn(&NetworkView) -> bool) {
     let mut networks = networks_apart(view);
     networks.retain(|(network, _)| is_meant(network));
+
     for family @ Family { version, addr, .. } in Family::BOTH {
-        let block = |net| family.block(&view.plan, net);
         let mut pairs = Vec::new();
         for (_, blocks) in &networks {
             for from in blocks {
-                pairs.extend(
-                    blocks
-                        .iter()
-                        .map(|to| format!("{} . {}", block(*from), block(*to))),
-                );
+                let from = family.block(&view.plan, *from);
+                for to in blocks {
+                    let to = family.block(&view.plan, *to);
+                    pairs.push(format!("{from} . {to}"));
+                }
             }
         }
+
         let types = format!("{addr} . {addr}");
         table.set(format!("{name}{version}"), SetKind::Interval, types, pairs);
     }

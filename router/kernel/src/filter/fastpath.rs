@@ -30,7 +30,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 use weft_model::admissions::{admissions, clients};
-use weft_model::host::{LocalFacts, LocalVeth};
+use weft_model::host::LocalFacts;
 use weft_model::layout::{UDP_CARRIER, UDP_CARRIER_MAC, container_mac, peer_mac, vxlan_carrier};
 use weft_model::nftables::{SetKind, Table};
 use weft_model::objects::{Liveness, Member, PolicyMode, Selector, Span};
@@ -70,6 +70,7 @@ impl FastMemory {
         self.translated
             .retain(|backend| known.contains(&backend.ip));
         self.translated.extend(backends);
+
         // Any host may translate an outside target's address. A device's connections are counted
         // for `weft top`.
         let devices = view.own_externals().filter(|e| e.is_device());
@@ -146,10 +147,30 @@ pub(crate) struct Allowed {
     pub(crate) server: Backend,
 }
 
-/// Most connections in the table. Others take the slow path.
+/// Maximum number of connections in the table. Others take the slow path.
 const MAX_ALLOWED: usize = 65_536;
 /// Ranges of more ports take the slow path.
 const MAX_PORTS: u16 = 64;
+
+/// Location of a client or server.
+struct Location {
+    ip: Ipv4Addr,
+    is_local: bool,
+    /// Index among the networks that enforce their policy.
+    network: Option<usize>,
+}
+
+impl Location {
+    fn of(ip: Ipv4Addr, local_ips: &BTreeSet<Ipv4Addr>, enforcing: &[Vec<Ipv4Net>]) -> Self {
+        Self {
+            ip,
+            is_local: local_ips.contains(&ip),
+            network: enforcing
+                .iter()
+                .position(|blocks| blocks.iter().any(|block| block.contains(&ip))),
+        }
+    }
+}
 
 /// Returns the connections between containers of this host and of others in networks that enforce
 /// their policy. `None` if no network has a policy.
@@ -158,43 +179,51 @@ fn allowed(view: &View, local: &LocalFacts) -> Option<BTreeSet<Allowed>> {
     if !networks.any(|network| network.policy != PolicyMode::Off) {
         return None;
     }
-    let here: BTreeSet<Ipv4Addr> = local.veths.iter().map(|veth| veth.ip).collect();
+
+    let local_ips: BTreeSet<Ipv4Addr> = local.veths.iter().map(|veth| veth.ip).collect();
     let enforcing = networks_apart(view).into_iter();
     let enforcing = enforcing.filter(|(network, _)| network.enforces());
     let enforcing: Vec<Vec<Ipv4Net>> = enforcing.map(|(_, blocks)| blocks).collect();
-    let network = |ip: Ipv4Addr| {
-        let mut networks = enforcing.iter();
-        networks.position(|blocks| blocks.iter().any(|block| block.contains(&ip)))
-    };
-    let placed = |ip: Ipv4Addr| (ip, here.contains(&ip), network(ip));
+
     let admissions = admissions(view);
     let clients = clients(view, &admissions)
         .into_iter()
         .map(|(from, clients)| {
-            let clients = clients.iter().map(|client| placed(client.ip));
+            let clients = clients
+                .iter()
+                .map(|client| Location::of(client.ip, &local_ips, &enforcing));
             (from, clients.collect())
         });
-    let clients: BTreeMap<&Selector, Vec<_>> = clients.collect();
-    let servers = admissions
-        .iter()
-        .map(|(ip, admissions)| (placed(*ip), admissions));
-    let servers = servers.filter(|((_, _, network), _)| network.is_some());
-    let connections = servers.flat_map(|((ip, is_here, network), admissions)| {
-        let clients = &clients;
-        admissions.iter().flat_map(move |admission| {
-            let clients = clients[&admission.from].iter();
-            let between = clients.filter(move |client| client.1 != is_here && client.2 == network);
-            between.flat_map(move |(client, ..)| {
-                tcp_ports(admission.ports).map(move |port| {
-                    let proto = Proto::Tcp;
-                    let server = Backend { ip, proto, port };
-                    let client = *client;
-                    Allowed { client, server }
-                })
-            })
-        })
-    });
-    Some(connections.take(MAX_ALLOWED).collect())
+    let clients: BTreeMap<&Selector, Vec<Location>> = clients.collect();
+
+    let mut connections = Vec::new();
+    'servers: for (ip, admissions) in &admissions {
+        let server = Location::of(*ip, &local_ips, &enforcing);
+        if server.network.is_none() {
+            continue;
+        }
+
+        for admission in admissions {
+            for client in &clients[&admission.from] {
+                if client.is_local == server.is_local || client.network != server.network {
+                    continue;
+                }
+
+                connections.extend(tcp_ports(admission.ports).map(|port| Allowed {
+                    client: client.ip,
+                    server: Backend {
+                        ip: server.ip,
+                        proto: Proto::Tcp,
+                        port,
+                    },
+                }));
+                if connections.len() >= MAX_ALLOWED {
+                    break 'servers;
+                }
+            }
+        }
+    }
+    Some(connections.into_iter().take(MAX_ALLOWED).collect())
 }
 
 fn tcp_ports(span: Option<Span>) -> impl Iterator<Item = u16> {
@@ -222,6 +251,7 @@ pub fn plan_fast_path(
     if routes.is_empty() || local.veths.is_empty() || local.kube_proxy {
         return None;
     }
+
     Some(FastPath {
         veths: veths(local, &blocks),
         carriers,
@@ -237,20 +267,23 @@ fn carriers(
     by_vxlan: &BTreeSet<&'static str>,
     blocks: &[(Ipv4Net, Place)],
 ) -> BTreeMap<&'static str, Segment> {
-    let segment = |carrier, mac| {
-        let owners = peers(view).flat_map(|peer| {
-            let mac = mac_of(view, peer, carrier);
-            mac.into_iter().flat_map(|mac| parts(peer, mac, blocks))
-        });
-        let owners = owners.collect();
-        (carrier, Segment { mac, owners })
-    };
-    let vxlan = view.vxlan.iter().flat_map(|vxlan| {
-        let devices = by_vxlan.iter();
-        devices.map(|device| segment(*device, vxlan.mac))
+    let udp = segment(view, UDP_CARRIER, UDP_CARRIER_MAC, blocks);
+    let mut carriers = BTreeMap::from([(UDP_CARRIER, udp)]);
+    if let Some(vxlan) = &view.vxlan {
+        for device in by_vxlan {
+            carriers.insert(*device, segment(view, device, vxlan.mac, blocks));
+        }
+    }
+    carriers
+}
+
+fn segment(view: &View, carrier: &str, mac: [u8; 6], blocks: &[(Ipv4Net, Place)]) -> Segment {
+    let owners = peers(view).flat_map(|peer| {
+        let mac = mac_of(view, peer, carrier);
+        mac.into_iter().flat_map(|mac| parts(peer, mac, blocks))
     });
-    let sealed = segment(UDP_CARRIER, UDP_CARRIER_MAC);
-    [sealed].into_iter().chain(vxlan).collect()
+    let owners = owners.collect();
+    Segment { mac, owners }
 }
 
 /// Prefixes of all peers that are alive.
@@ -259,25 +292,24 @@ fn routes(
     carriers: &BTreeMap<&'static str, Segment>,
     blocks: &[(Ipv4Net, Place)],
 ) -> Vec<(Ipv4Net, Route)> {
-    let route = |peer| {
+    let mut routes = Vec::new();
+    for peer in peers(view).filter(|peer| peer.liveness != Liveness::Down) {
         let (carrier, mtu) = path(peer, view.vxlan_peer(&peer.id));
-        let mac = mac_of(view, peer, carrier)?;
-        let is_there = carriers.contains_key(carrier);
-        mtu.filter(|_| is_there)
-            .map(|mtu| (peer, carrier, mac, mtu))
-    };
-    let alive = peers(view).filter(|peer| peer.liveness != Liveness::Down);
-    let routes = alive
-        .filter_map(route)
-        .flat_map(|(peer, carrier, mac, mtu)| {
-            let route = move |owner| Route {
-                carrier,
-                owner,
-                mtu,
-            };
-            parts(peer, mac, blocks).map(move |(net, owner)| (net, route(owner)))
-        });
-    routes.collect()
+        if carriers.contains_key(carrier)
+            && let Some(mtu) = mtu
+            && let Some(mac) = mac_of(view, peer, carrier)
+        {
+            for (net, owner) in parts(peer, mac, blocks) {
+                let route = Route {
+                    carrier,
+                    owner,
+                    mtu,
+                };
+                routes.push((net, route));
+            }
+        }
+    }
+    routes
 }
 
 /// All members except this host.
@@ -289,9 +321,8 @@ fn mac_of(view: &View, peer: &Member, carrier: &str) -> Option<[u8; 6]> {
     match carrier {
         UDP_CARRIER => Some(peer_mac(peer.number)),
         _ => {
-            let open = view.vxlan_peer(&peer.id);
-            let open = open.filter(|open| vxlan_carrier(open.addr) == carrier);
-            open.map(|open| open.mac)
+            let vxlan = view.vxlan_peer(&peer.id)?;
+            (vxlan_carrier(vxlan.addr) == carrier).then_some(vxlan.mac)
         }
     }
 }
@@ -305,7 +336,7 @@ fn parts(
     peer.prefixes.iter().flat_map(move |prefix| {
         blocks.iter().filter_map(move |(block, place)| {
             let owner = Owner { mac, place: *place };
-            Some((both(*prefix, *block)?, owner))
+            Some((intersection(*prefix, *block)?, owner))
         })
     })
 }
@@ -327,6 +358,7 @@ fn add_blocks(plan: &AddressPlan, net: Ipv4Net, network: u32, out: &mut Vec<(Ipv
     if block == plan.network_number(net.broadcast()) {
         return out.push((net, Place { network, block }));
     }
+
     // Never fails, since each address has one number.
     for half in net.subnets(net.prefix_len() + 1).into_iter().flatten() {
         add_blocks(plan, half, network, out);
@@ -334,26 +366,26 @@ fn add_blocks(plan: &AddressPlan, net: Ipv4Net, network: u32, out: &mut Vec<(Ipv
 }
 
 fn veths(local: &LocalFacts, blocks: &[(Ipv4Net, Place)]) -> BTreeMap<String, VethValue> {
-    let place = |ip: Ipv4Addr| blocks.iter().find(|(net, _)| net.contains(&ip));
-    let veth = |ip: Ipv4Addr| {
-        let (_, place) = place(ip)?;
-        Some(VethValue {
-            mac: container_mac(ip),
-            ip,
+    let mut veths = BTreeMap::new();
+    for veth in &local.veths {
+        if local.limits.contains_key(&veth.id) || local.externals.contains(&veth.id) {
+            continue;
+        }
+        let Some((_, place)) = blocks.iter().find(|(net, _)| net.contains(&veth.ip)) else {
+            continue;
+        };
+
+        let value = VethValue {
+            mac: container_mac(veth.ip),
+            ip: veth.ip,
             place: *place,
-        })
-    };
-    let is_slow = |veth: &&LocalVeth| {
-        local.limits.contains_key(&veth.id) || local.externals.contains(&veth.id)
-    };
-    let veths = local.veths.iter().filter(|veth| !is_slow(veth));
+        };
+        veths.insert(veth_name(&veth.id), value);
+    }
     veths
-        .filter_map(|l| Some((veth_name(&l.id), veth(l.ip)?)))
-        .collect()
 }
 
-/// Intersection of two networks.
-fn both(one: Ipv4Net, other: Ipv4Net) -> Option<Ipv4Net> {
+fn intersection(one: Ipv4Net, other: Ipv4Net) -> Option<Ipv4Net> {
     match (one.contains(&other), other.contains(&one)) {
         (true, _) => Some(other),
         (_, true) => Some(one),
@@ -362,7 +394,7 @@ fn both(one: Ipv4Net, other: Ipv4Net) -> Option<Ipv4Net> {
 }
 
 impl FastPath {
-    /// Is it a device of this carrier?
+    /// Whether the device is a carrier or a container interface of the fast path.
     pub(crate) fn has_device(&self, name: &str) -> bool {
         self.carriers.contains_key(name) || self.veths.contains_key(name)
     }

@@ -1,8 +1,9 @@
 //! Rules for outside targets (`weft attach --outside`).
 //!
 //! ```text
-//! client's host                      gateway: weft's namespace                gateway: host
-//! address of a working gateway  -->  policy; source: the name server's   -->  real address; masquerading
+//! client's host           gateway: weft's namespace        gateway: host
+//! address of a       -->  policy;                     -->  real address;
+//! working gateway         source: the name server's        masquerading
 //! ```
 //!
 //! The real address appears only after the policy, so a target is filtered like a container. The
@@ -23,21 +24,23 @@ const MAX_REQUESTED: u32 = 4096;
 
 /// Adds the sets and chains of weft's namespace.
 pub(super) fn netns_chains(table: &mut Table, view: &View) {
-    let targets = Vec::from_iter(view.outside_targets().map(|e| e.ip));
+    let targets: Vec<_> = view.outside_targets().map(|e| e.ip).collect();
     if targets.is_empty() {
         return;
     }
     address_sets(table, view, "base_targets", &targets);
+
     let failovers = view.failovers();
     let mut rules = vec![format!(
         "iifname {} return",
         carriers_text(view.vxlan.is_some())
     )];
     for family @ Family { ip, version, addr } in Family::BOTH {
-        let address = |ip| family.address(&view.plan, ip);
-        let moves = failovers
-            .iter()
-            .map(|(from, to)| format!("{} : {}", address(*from), address(to.ip)));
+        let moves = failovers.iter().map(|(from, to)| {
+            let from = family.address(&view.plan, *from);
+            let to = family.address(&view.plan, to.ip);
+            format!("{from} : {to}")
+        });
         table.set(
             format!("base_failover{version}"),
             SetKind::Map,
@@ -54,18 +57,20 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) {
         Policy::Accept,
         rules,
     );
+
     if is_gateway(view) {
         gateway_chains(table, view);
     }
 }
 
 fn gateway_chains(table: &mut Table, view: &View) {
-    let own = Vec::from_iter(
-        view.own_externals()
-            .filter(|e| e.is_outside())
-            .map(|e| e.ip),
-    );
+    let own: Vec<_> = view
+        .own_externals()
+        .filter(|e| e.is_outside())
+        .map(|e| e.ip)
+        .collect();
     address_sets(table, view, "base_own_targets", &own);
+
     let mut rules = Vec::new();
     for (family @ Family { ip, version, addr }, requested) in
         Family::BOTH.into_iter().zip(REQUESTED)
@@ -77,7 +82,8 @@ fn gateway_chains(table: &mut Table, view: &View) {
         );
         let source = family.address(&view.plan, view.plan.dns4());
         rules.extend(rules![
-            "{ip} daddr @base_own_targets{version} update @{requested} {{ {ip} daddr . tcp dport timeout 10s }}",
+            "{ip} daddr @base_own_targets{version} \
+             update @{requested} {{ {ip} daddr . tcp dport timeout 10s }}",
             "{ip} daddr @base_own_targets{version} snat {ip} to {source}",
         ]);
     }
@@ -87,10 +93,12 @@ fn gateway_chains(table: &mut Table, view: &View) {
         Policy::Accept,
         rules,
     );
-    // Like a container's, a target's replies to outside clients return through the host that these
-    // entered by.
+
+    // Replies to outside clients return through the host that the client connected to, as those of
+    // a container do.
     let mark = format!(
-        "iifname \"{HOST_VETH_FAR}\" ct direction reply meta mark set ct mark and {PEER_MARK_MASK:#x}"
+        "iifname \"{HOST_VETH_FAR}\" ct direction reply \
+         meta mark set ct mark and {PEER_MARK_MASK:#x}"
     );
     table.base_chain(
         "base_from_target",
@@ -107,10 +115,12 @@ fn is_gateway(view: &View) -> bool {
 /// Returns a rule for each IP version of this host's targets, if it has any. `end` is `saddr` or
 /// `daddr`.
 pub(super) fn for_own(view: &View, end: &str, rest: &str) -> Vec<String> {
-    let rules = is_gateway(view).then(|| {
-        both(|Family { ip, version, .. }| format!("{ip} {end} @base_own_targets{version} {rest}"))
-    });
-    rules.into_iter().flatten().collect()
+    if !is_gateway(view) {
+        return Vec::new();
+    }
+
+    both(|Family { ip, version, .. }| format!("{ip} {end} @base_own_targets{version} {rest}"))
+        .into()
 }
 
 /// Returns rules for connections through a service. A failover is a translation too, but must not
@@ -119,6 +129,7 @@ pub(super) fn through_service(view: &View, rest: &str) -> Vec<String> {
     if view.outside_targets().next().is_none() {
         return rules!["ct status dnat {rest}"];
     }
+
     both(|Family { ip, version, .. }| {
         format!("ct status dnat ct original {ip} daddr != @base_targets{version} {rest}")
     })
@@ -131,6 +142,7 @@ pub(super) fn host_chain(table: &mut Table, view: &View) {
     if !is_gateway(view) {
         return;
     }
+
     let translations = view.translations();
     let mut rules = rules!["iifname != \"{HOST_VETH}\" return"];
     for family @ Family { ip, version, addr } in Family::BOTH {
@@ -144,6 +156,7 @@ pub(super) fn host_chain(table: &mut Table, view: &View) {
             format!("{addr} : {addr}"),
             real,
         );
+
         let own = anonymous(
             view.own_externals()
                 .filter(|e| e.is_outside())
@@ -155,6 +168,7 @@ pub(super) fn host_chain(table: &mut Table, view: &View) {
             "{ip} daddr {own} reject with icmpx type host-unreachable",
         ]);
     }
+
     table.base_chain(
         "base_target",
         "nat hook prerouting priority dstnat - 5",

@@ -63,7 +63,7 @@ struct ProgramConfig {
 
 impl ProgramConfig {
     /// Whether a container interface and a carrier exist.
-    fn leads_anywhere(&self) -> bool {
+    fn has_both_ends(&self) -> bool {
         let FastPath {
             veths, carriers, ..
         } = &self.plan;
@@ -247,7 +247,7 @@ impl FastTable {
         match &self.state {
             State::Forbidden => return Err(forbidden()),
             State::Refused(before) if *before == config => return Ok(()),
-            _ if !config.leads_anywhere() => return self.withdraw_unless(weft_netns, None),
+            _ if !config.has_both_ends() => return self.withdraw_unless(weft_netns, None),
             _ => {}
         }
 

@@ -35,7 +35,7 @@ fn lay(view: &View, from: Option<&Endpoint>) -> Option<Programs> {
         *own = VETH;
     }
     let config = ProgramConfig { plan, devices };
-    let is_any = config.leads_anywhere();
+    let is_any = config.has_both_ends();
     is_any.then(|| Programs::load(&config, &FastCounters::default()).unwrap())
 }
 
