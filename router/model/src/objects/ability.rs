@@ -51,9 +51,10 @@ impl Abilities {
 
     /// Abilities that this node announces. A simulated older version knows no sweeps.
     pub fn announced() -> Abilities {
-        match super::older::is_current() {
-            true => Self::OURS,
-            false => Abilities(Self::OURS.0 & !Self::CLEANUP.0),
+        if super::older::is_current() {
+            Self::OURS
+        } else {
+            Abilities(Self::OURS.0 & !Self::CLEANUP.0)
         }
     }
 

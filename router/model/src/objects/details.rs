@@ -28,7 +28,7 @@ const MAX_VALUE: usize = RECORD_VALUE - 100;
 /// Labels that nothing uses leave this much more room for the host's reports.
 const SPARE: usize = 80;
 /// Prefixes of labels that tools create for their own use.
-const TOOLS: [&str; 6] = [
+const TOOL_PREFIXES: [&str; 6] = [
     "com.docker.",
     "desktop.docker.",
     "io.buildah.",
@@ -165,7 +165,7 @@ impl Details {
         let mut labels: Vec<_> = self
             .user_labels()
             .filter(|(key, value)| is_plain_label(key) && is_plain_label(value))
-            .filter(|(key, _)| !TOOLS.iter().any(|prefix| key.starts_with(prefix)))
+            .filter(|(key, _)| !TOOL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
             .collect();
         labels.sort_by_key(|(key, value)| key.len() + value.len());
         labels
@@ -232,7 +232,9 @@ mod tests {
     }
 
     fn crowded() -> Labels {
-        let mut labels = Labels::from_iter((0..40).map(|n| (format!("a{n}"), "true".to_owned())));
+        let mut labels: Labels = (0..40)
+            .map(|n| (format!("a{n}"), "true".to_owned()))
+            .collect();
         let clients = "a-rather-long-name-of-a-client:5432,".repeat(11);
         let more = [
             ("auth", "admin:$apr1$abc"),
@@ -278,10 +280,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_labels_fit_a_record(sizes in prop::collection::vec((1..300_usize, 0..400_usize), 0..30)) {
-            let labels = Labels::from_iter(sizes.iter().map(|(key, value)| ("k".repeat(*key), "v".repeat(*value))));
-            let selected = Vec::from_iter(labels.keys().step_by(2).map(String::as_str));
-            let encoded = Object::Endpoint(record(labels.clone(), &selected)).encode(Lineage::default());
+        fn any_labels_fit_a_record(
+            sizes in prop::collection::vec((1..300_usize, 0..400_usize), 0..30),
+        ) {
+            let labels: Labels =
+                sizes.iter().map(|(key, value)| ("k".repeat(*key), "v".repeat(*value))).collect();
+            let selected: Vec<&str> = labels.keys().step_by(2).map(String::as_str).collect();
+            let endpoint = record(labels.clone(), &selected);
+            let encoded = Object::Endpoint(endpoint).encode(Lineage::default());
             prop_assert!(encoded.len() <= MAX_VALUE);
         }
     }

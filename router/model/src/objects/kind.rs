@@ -4,12 +4,18 @@
 //! versions that don't know its kind. What an older version does with an unknown kind is therefore
 //! the rule for all kinds from 11 on:
 //!
-//! | kinds | valid record | digest of | right to publish | checkpoint of the writer | tombstone is kept |
-//! |---|---|---|---|---|---|
-//! | 1, 2, 3, 7 to 10 | each writer's | the writer | - | voids it | until the next checkpoint |
-//! | 4, 5, 6 | the last one | all cluster-wide objects | required, or it is refused | keeps it | until a sweep, or until all members have it |
-//! | 11 to 127 | the last one | the writer | required, or it is kept but ignored | keeps it | until a sweep |
-//! | 128 to 239, 0 | each writer's | the writer | - | keeps it | until a sweep |
+//! | kinds | valid record | digest of | without the right to publish |
+//! |---|---|---|---|
+//! | 1, 2, 3, 7 to 10 | each writer's | the writer | valid |
+//! | 4, 5, 6 | the last one | all cluster-wide objects | refused |
+//! | 11 to 127 | the last one | the writer | kept, but ignored |
+//! | 128 to 239, 0 | each writer's | the writer | valid |
+//!
+//! | kinds | checkpoint of the writer | tombstone is kept |
+//! |---|---|---|
+//! | 1, 2, 3, 7 to 10 | voids it | until the next checkpoint |
+//! | 4, 5, 6 | keeps it | until a sweep, or until all members have it |
+//! | 11 to 239, 0 | keeps it | until a sweep |
 //!
 //! A writer [sweeps](super::Sweep) only while all members support
 //! [`CLEANUP`](super::Abilities::CLEANUP).

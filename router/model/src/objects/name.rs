@@ -55,7 +55,8 @@ impl ManualName {
         (self.name.as_str(), &self.ip)
     }
 
-    pub(super) fn read((name, ip): Stored) -> Self {
+    pub(super) fn read(stored: Stored) -> Self {
+        let (name, ip) = stored;
         let name = name.into();
         Self { name, ip }
     }
@@ -82,12 +83,14 @@ impl BoundName {
         let Some((_, last)) = lower.rsplit_once('.') else {
             return Label::parse(&lower).map(Self::from);
         };
+
         if ["localhost", "arpa"].contains(&last) {
             return Err(NameError::Reserved(last.to_owned()));
         }
         if lower.len() > MAX_NAME {
             return Err(NameError::TooLong(lower.chars().take(64).collect()));
         }
+
         for part in lower.split('.') {
             match Label::parse(part) {
                 // Reserved labels are permitted in longer names, which can't be mistaken for the

@@ -73,7 +73,7 @@ pub enum NetworkError {
 impl NetworkSpec {
     /// Checks the request, and returns the addresses that it needs.
     pub fn block(&self, plan: &AddressPlan) -> Result<RequestedBlock, NetworkError> {
-        let (range, sizes) = (plan.range, plan.network_sizes());
+        let range = plan.range;
         if self.prefix_len.is_some() && self.subnet.is_some() {
             return Err(NetworkError::SizeAndSubnet);
         }
@@ -85,6 +85,8 @@ impl NetworkSpec {
                 return Err(NetworkError::OutOfRange { net, range });
             }
         }
+
+        let sizes = plan.network_sizes();
         let given = self.prefix_len.or(self.subnet.map(|net| net.prefix_len()));
         let size = given.unwrap_or(*sizes.end());
         if !sizes.contains(&size) {
@@ -95,6 +97,7 @@ impl NetworkSpec {
                 size,
             });
         }
+
         Ok(self
             .subnet
             .map_or(RequestedBlock::Size(size), RequestedBlock::Exact))
@@ -115,12 +118,12 @@ pub fn size_of(net: &Ipv4Net) -> u64 {
 /// warning it takes slightly more free ones to end it, so that it doesn't toggle.
 pub fn is_low(size: u64, free: u64, warned: bool) -> bool {
     let fifth = (size / 5).max(1);
-    let mark = if warned {
+    let threshold = if warned {
         (fifth + fifth.div_ceil(4)).min(size - 1)
     } else {
         fifth
     };
-    free <= mark
+    free <= threshold
 }
 
 /// A network besides `default`.
@@ -173,7 +176,8 @@ impl NetworkExtras {
         (&self.name, self.of, internal, policy, multicast)
     }
 
-    pub(super) fn read((name, of, internal, policy, multicast): StoredExtras) -> Self {
+    pub(super) fn read(stored: StoredExtras) -> Self {
+        let (name, of, internal, policy, multicast) = stored;
         let settings = NetworkSettings {
             internal,
             policy,
@@ -191,7 +195,8 @@ impl Network {
         (&self.name, &self.net)
     }
 
-    pub(super) fn read((name, net): Stored) -> Self {
+    pub(super) fn read(stored: Stored) -> Self {
+        let (name, net) = stored;
         Self { name, net }
     }
 }
@@ -211,7 +216,7 @@ pub struct NetworkView {
     pub used: u64,
     /// Number of addresses that this node can assign without requesting some from others.
     pub free_here: u64,
-    /// Less than a tenth of the addresses is free.
+    /// Few addresses are free, by [`is_low`].
     pub low: bool,
     /// No traffic enters or leaves the network, except to the name server, between a container and
     /// hosts, and what rules allow.
@@ -246,7 +251,7 @@ impl NetworkView {
         }
     }
 
-    /// Whether other traffic than that within the network needs a rule.
+    /// Whether traffic that enters or leaves the network needs a rule.
     pub fn is_closed(&self) -> bool {
         self.internal || self.enforces()
     }

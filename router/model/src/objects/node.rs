@@ -49,7 +49,8 @@ impl NodeInfo {
         (name, host_addrs, underlay, tcp_port, caps)
     }
 
-    pub(super) fn read((name, host_addrs, underlay, tcp_port, caps): Stored) -> Self {
+    pub(super) fn read(stored: Stored) -> Self {
+        let (name, host_addrs, underlay, tcp_port, caps) = stored;
         Self {
             name,
             host_addrs,

@@ -30,15 +30,14 @@ pub struct Rule {
     pub to: Servers,
 }
 
-/// What happens to traffic of a network's containers that no rule allows. The later one is
-/// stricter.
+/// Treatment of a network's traffic that no rule allows. Later variants are stricter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PolicyMode {
     /// Containers of one network reach each other.
     #[default]
     Off,
-    /// The same, but traffic that `Enforce` would refuse is recorded.
+    /// Like `Off`, but traffic that `Enforce` would refuse is recorded.
     Watch,
     /// It is refused, except DNS, traffic to and from hosts, and clients of published ports.
     Enforce,
@@ -176,34 +175,44 @@ impl Rule {
 
     /// Returns the command `weft policy VERB` for the rule, ready for a shell.
     pub fn command(&self, verb: &str) -> String {
-        let word = |text: String| {
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c);
-            match text.chars().all(is_plain) {
-                true => text,
-                false => format!("'{}'", text.replace('\'', r"'\''")),
-            }
-        };
-        let (from, to) = (word(self.from.to_string()), word(self.to.to_string()));
+        let from = shell_word(self.from.to_string());
+        let to = shell_word(self.to.to_string());
         format!("weft policy {verb} {from} {to}")
     }
 
     fn released_form(&self) -> Option<Self> {
-        let (at, ports) = (self.to.at.released_form()?, self.to.ports);
         Some(Self {
             from: self.from.released_form()?,
-            to: Servers { at, ports },
+            to: Servers {
+                at: self.to.at.released_form()?,
+                ports: self.to.ports,
+            },
         })
+    }
+}
+
+/// Quotes a text if a shell would interpret it.
+fn shell_word(text: String) -> String {
+    let is_plain = text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c));
+    if is_plain {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }
 
 impl ServersByPort {
     /// Returns a rule for each port.
     pub fn rules(self, from: &Selector) -> Vec<Rule> {
-        let rule = |to| Rule {
-            from: from.clone(),
-            to,
-        };
-        self.0.into_iter().map(rule).collect()
+        self.0
+            .into_iter()
+            .map(|to| Rule {
+                from: from.clone(),
+                to,
+            })
+            .collect()
     }
 }
 

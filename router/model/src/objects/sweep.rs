@@ -20,7 +20,7 @@ pub struct Sweep {
     pub part: u8,
     /// Sequences that this part is about.
     pub covered: Range<u64>,
-    /// Those of them that are valid, in order.
+    /// Valid sequences among the covered ones, in order.
     valid: Vec<Range<u64>>,
 }
 
@@ -36,8 +36,10 @@ pub(super) struct StoredSweep {
 impl Sweep {
     /// Returns the parts that void all sequences below `end` except the `valid` ones.
     pub fn parts(valid: impl IntoIterator<Item = u64>, end: u64) -> Vec<Self> {
-        let single = |sequence: u64| sequence..sequence.saturating_add(1);
-        Self::sparing(valid.into_iter().map(single).collect(), end, 0)
+        let ranges = valid
+            .into_iter()
+            .map(|sequence| sequence..sequence.saturating_add(1));
+        Self::sparing(ranges.collect(), end, 0)
     }
 
     /// Returns the parts that void all sequences below `end` except the `valid` ranges, which may
@@ -53,25 +55,32 @@ impl Sweep {
             }
         }
 
-        let empty = |part, start| Self {
-            part,
-            covered: start..end,
-            valid: Vec::new(),
-        };
-        let (mut parts, mut last, mut bytes) = (Vec::new(), empty(first_part, 0), 0);
+        let mut parts = Vec::new();
+        let mut last = Self::voiding_all(first_part, 0..end);
+        let mut bytes = 0;
         for run in runs {
             if bytes > PART_BYTES {
                 last.covered.end = run.start;
-                let next = empty(last.part.saturating_add(1), run.start);
-                parts.push(std::mem::replace(&mut last, next));
+                let next = Self::voiding_all(last.part.saturating_add(1), run.start..end);
+                parts.push(last);
+                last = next;
                 bytes = 0;
             }
+
             let before = last.valid.last().map_or(last.covered.start, |run| run.end);
             bytes += wire::encode(&(run.start - before, run.end - run.start)).len();
             last.valid.push(run);
         }
         parts.push(last);
         parts
+    }
+
+    fn voiding_all(part: u8, covered: Range<u64>) -> Self {
+        Self {
+            part,
+            covered,
+            valid: Vec::new(),
+        }
     }
 
     pub fn voids(&self, sequence: u64) -> bool {
@@ -98,30 +107,34 @@ impl Sweep {
     }
 
     pub(super) fn stored(&self) -> StoredSweep {
-        let mut at = self.covered.start;
-        let lengths = |run: &Range<u64>| {
-            let void = run.start - std::mem::replace(&mut at, run.end);
-            (void, run.end - run.start)
-        };
+        let mut runs = Vec::with_capacity(self.valid.len());
+        let mut end = self.covered.start;
+        for run in &self.valid {
+            runs.push((run.start - end, run.end - run.start));
+            end = run.end;
+        }
+
         StoredSweep {
             part: self.part,
             start: self.covered.start,
             end: self.covered.end,
-            runs: self.valid.iter().map(lengths).collect(),
+            runs,
         }
     }
 
     pub(super) fn read(stored: &StoredSweep) -> Option<Self> {
-        let mut at = stored.start;
-        let run = |(void, valid): &(u64, u64)| {
-            let start = at.checked_add(*void)?;
-            at = start.checked_add(*valid)?;
-            Some(start..at)
-        };
+        let mut valid = Vec::new();
+        let mut end = stored.start;
+        for &(void_count, valid_count) in &stored.runs {
+            let start = end.checked_add(void_count)?;
+            end = start.checked_add(valid_count)?;
+            valid.push(start..end);
+        }
+
         Some(Self {
             part: stored.part,
             covered: stored.start..stored.end,
-            valid: stored.runs.iter().map(run).collect::<Option<_>>()?,
+            valid,
         })
     }
 }

@@ -11,13 +11,14 @@ pub enum WriteError {
     TooLarge,
     /// This node has too many records.
     #[error(
-        "this host has too many objects (10,000 records, 4 MiB); use another host, and see: weft status"
+        "this host has too many objects (10,000 records, 4 MiB); use another host, and see: weft \
+         status"
     )]
     Full,
     /// This node's records of later kinds have reached the limit of the first release.
     #[error(
-        "this host has no room for more rules, dotted names and service options (64 KiB); use another host, and see: \
-         weft status"
+        "this host has no room for more rules, dotted names and service options (64 KiB); use \
+         another host, and see: weft status"
     )]
     FullOfDescriptions,
     /// Grants can't be removed.

@@ -61,16 +61,20 @@ impl FromStr for Domain {
 
     fn from_str(text: &str) -> Result<Self, DomainError> {
         let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
-        let is_label = |label: &str| {
-            let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-            (1..=MAX_LABEL).contains(&label.len()) && label.bytes().all(is_plain)
-        };
         let mut labels = name.strip_prefix("*.").unwrap_or(&name).split('.');
-        match name.len() <= MAX_NAME && name.contains('.') && labels.all(is_label) {
-            true => Ok(Self(name)),
-            false => Err(DomainError(text.chars().take(MAX_NAME).collect())),
+        if name.len() <= MAX_NAME && name.contains('.') && labels.all(is_label) {
+            Ok(Self(name))
+        } else {
+            Err(DomainError(text.chars().take(MAX_NAME).collect()))
         }
     }
+}
+
+fn is_label(text: &str) -> bool {
+    (1..=MAX_LABEL).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 impl TryFrom<String> for Domain {

@@ -80,11 +80,13 @@ pub enum RuleError {
     #[error("{0:?}: use @internet, or @host/NAME for the programs of a host")]
     Keyword(String),
     #[error(
-        "{0:?}: wildcards are for names outside of the cluster; for its containers, use network=NAME"
+        "{0:?}: wildcards are for names outside of the cluster; for its containers, use \
+         network=NAME"
     )]
     Wildcard(String),
     #[error(
-        "{0:?}: a comma means that all conditions must hold, and these exclude each other; write a rule for each"
+        "{0:?}: a comma means that all conditions must hold, and these exclude each other; write a \
+         rule for each"
     )]
     Contradiction(String),
 }
@@ -142,12 +144,9 @@ impl Selector {
 
 impl From<Domain> for Selector {
     fn from(name: Domain) -> Self {
-        match name
-            .in_cluster()
-            .filter(|own| own.as_str() == name.as_str())
-        {
-            Some(own) => Self::Name(own),
-            None => Self::Domain(name),
+        match name.in_cluster() {
+            Some(own) if own.as_str() == name.as_str() => Self::Name(own),
+            _ => Self::Domain(name),
         }
     }
 }
@@ -174,13 +173,14 @@ fn destination(text: &str) -> Result<Selector, RuleError> {
     if let Some(host) = text.strip_prefix(HOST) {
         return Ok(Selector::Host(host.parse()?));
     }
-    let is_address = |text: &str| outside(text.trim_start_matches('[')).is_some();
+
+    let has_prefix_length = text
+        .split_once('/')
+        .is_some_and(|(ip, _)| outside(ip.trim_start_matches('[')).is_some());
     match text {
         INTERNET => Ok(Selector::Internet),
         _ if text.starts_with('@') || text == "*" => Err(RuleError::Keyword(text.to_owned())),
-        _ if text.split_once('/').is_some_and(|(ip, _)| is_address(ip)) => {
-            Err(RuleError::Prefix(text.to_owned()))
-        }
+        _ if has_prefix_length => Err(RuleError::Prefix(text.to_owned())),
         _ => name(text),
     }
 }
@@ -189,6 +189,7 @@ fn name(text: &str) -> Result<Selector, RuleError> {
     let lower = text.to_ascii_lowercase();
     let lower = lower.strip_suffix('.').unwrap_or(&lower);
     let is_of_cluster = !lower.contains('.') || lower.ends_with(".weft.internal");
+
     match (is_of_cluster, lower.contains('*')) {
         (true, true) => Err(RuleError::Wildcard(text.to_owned())),
         (false, true) => Ok(Selector::Domain(text.parse()?)),
@@ -201,14 +202,14 @@ fn label(key: &str, value: &str) -> Result<Selector, RuleError> {
     if key == NETWORK {
         return Ok(Selector::Network(value.parse()?));
     }
-    let is_plain = |part: &str| {
-        let is_odd = |c: char| c.is_whitespace() || c.is_control();
-        !part.is_empty() && !part.contains(is_odd)
-    };
-    match is_plain(key) && is_plain(value) {
-        true => Ok(Selector::Label(key.to_owned(), value.to_owned())),
-        false => Err(RuleError::Label(format!("{key}={value}"))),
+    if !is_word(key) || !is_word(value) {
+        return Err(RuleError::Label(format!("{key}={value}")));
     }
+    Ok(Selector::Label(key.to_owned(), value.to_owned()))
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control())
 }
 
 fn conditions(text: &str) -> Result<Selector, RuleError> {
@@ -229,9 +230,11 @@ fn outside(text: &str) -> Option<IpNet> {
         .strip_prefix('[')
         .and_then(|text| text.strip_suffix(']'));
     let text = inner.unwrap_or(text);
-    let one = || text.parse().map(|ip: IpAddr| IpNet::from(ip));
-    let net: IpNet = text.parse().or_else(|_| one()).ok()?;
-    Some(net.trunc())
+
+    match text.parse::<IpNet>() {
+        Ok(net) => Some(net.trunc()),
+        Err(_) => text.parse::<IpAddr>().ok().map(IpNet::from),
+    }
 }
 
 impl fmt::Display for Selector {
@@ -259,6 +262,7 @@ fn split_ports(text: &str) -> Result<(Selector, Option<&str>), RuleError> {
     if text.contains("://") && !text.contains('=') {
         return Err(RuleError::Url(text.to_owned()));
     }
+
     let split = text.rsplit_once(':').filter(|(at, port)| {
         // The value of a label may contain a colon, as an IPv6 address does.
         let is_value = at.contains('=') && !port.starts_with(|c: char| c.is_ascii_digit());
@@ -271,12 +275,14 @@ fn split_ports(text: &str) -> Result<(Selector, Option<&str>), RuleError> {
 }
 
 fn with_ports(at: Selector, ports: Option<&str>) -> Result<Servers, RuleError> {
-    let span = |text: &str| match parse_ports(text) {
-        Ok(port) => Ok(port.span()),
-        Err(_) => Err(RuleError::Port(text.to_owned())),
+    let Some(text) = ports else {
+        return Ok(Servers { at, ports: None });
     };
-    let ports = ports.map(span).transpose()?;
-    Ok(Servers { at, ports })
+    let port = parse_ports(text).map_err(|_| RuleError::Port(text.to_owned()))?;
+    Ok(Servers {
+        at,
+        ports: Some(port.span()),
+    })
 }
 
 impl FromStr for Servers {
@@ -296,6 +302,7 @@ impl FromStr for ServersByPort {
         let Some(ports) = ports else {
             return Ok(Self(vec![Servers { at, ports: None }]));
         };
+
         let ports = ports.split(',');
         let all = ports.map(|port| with_ports(at.clone(), Some(port)));
         all.collect::<Result<_, _>>().map(Self)
@@ -309,6 +316,7 @@ impl fmt::Display for Servers {
             (Selector::Outside(IpNet::V6(_)), Some(_)) => write!(f, "[{}]", self.at)?,
             (at, Some(_)) => at.fmt(f)?,
         }
+
         match &self.ports {
             Some(span) if span.proto == Proto::Tcp => write!(f, ":{}", span.numbers()),
             Some(span) => write!(f, ":{span}"),

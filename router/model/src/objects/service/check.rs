@@ -86,23 +86,26 @@ fn default_timeout() -> u32 {
 pub enum CheckError {
     /// Not a known kind of check.
     #[error(
-        "\"{0}\" is not a health check; use tcp, http:/path, http:/path=200, https:/path, grpc, grpc:SERVICE or engine"
+        "\"{0}\" is not a health check; use tcp, http:/path, http:/path=200, https:/path, grpc, \
+         grpc:SERVICE or engine"
     )]
     Unknown(String),
     /// Commands aren't supported: everyone who may create services could run programs on all hosts.
     #[error(
-        "a service can't have programs run on other hosts; give the command to the container's engine \
-         (docker run --health-cmd CMD) and say: --health engine"
+        "a service can't have programs run on other hosts; give the command to the container's \
+         engine (docker run --health-cmd CMD) and say: --health engine"
     )]
     Exec,
     /// The path can't be sent in a request.
     #[error(
-        "\"{0}\" is not a valid path; it must begin with / and contain no spaces or control characters"
+        "\"{0}\" is not a valid path; it must begin with / and contain no spaces or control \
+         characters"
     )]
     Path(String),
     /// A URL would choose the host to check, but each backend is checked itself.
     #[error(
-        "\"{0}\" is a URL, but each backend is checked itself: give only the path, such as http:/ready, and another port with --health-port"
+        "\"{0}\" is a URL, but each backend is checked itself: give only the path, such as \
+         http:/ready, and another port with --health-port"
     )]
     Url(String),
     /// Not a name of a gRPC service.
@@ -136,17 +139,19 @@ impl HealthCheck {
     }
 
     /// Checks that it is valid for a service with these ports.
-    pub(super) fn examine(&self, ports: &[ServicePort]) -> Result<(), CheckError> {
+    pub(super) fn validate(&self, ports: &[ServicePort]) -> Result<(), CheckError> {
         if self.check == Check::None {
             return Ok(());
         }
-        self.check.examine()?;
+
+        self.check.validate()?;
         if !INTERVAL_MS.contains(&self.interval_ms) {
             return Err(CheckError::Interval);
         }
         if self.timeout_ms == 0 || self.timeout_ms > self.interval_ms {
             return Err(CheckError::Timeout);
         }
+
         match (self.port, self.checked_port(ports)) {
             (Some(0), _) => Err(CheckError::PortZero),
             (_, None) if self.check != Check::Engine => Err(CheckError::NoPort),
@@ -157,21 +162,22 @@ impl HealthCheck {
     /// Port of the backends that is checked: the first port, or the lowest one if there are port
     /// ranges, because publishing a part of a range splits it.
     pub fn checked_port(&self, ports: &[ServicePort]) -> Option<u16> {
-        let tcp = || ports.iter().filter(|port| port.proto == Proto::Tcp);
-        let has_row = tcp().any(|port| port.count > 1);
-        let mut targets = tcp().map(|port| port.target);
-        let usual = if has_row {
+        let tcp = ports.iter().filter(|port| port.proto == Proto::Tcp);
+        let has_range = tcp.clone().any(|port| port.count > 1);
+
+        let mut targets = tcp.map(|port| port.target);
+        let default = if has_range {
             targets.min()
         } else {
             targets.next()
         };
-        self.port.or(usual)
+        self.port.or(default)
     }
 }
 
 impl Check {
     /// Applies the rules of [`FromStr`] to values from JSON or from later versions.
-    fn examine(&self) -> Result<(), CheckError> {
+    fn validate(&self) -> Result<(), CheckError> {
         match self.to_string().parse::<Self>() {
             Ok(same) if same == *self => Ok(()),
             Ok(_) => Err(CheckError::Unknown(self.to_string())),
@@ -188,6 +194,7 @@ impl FromStr for Check {
         if text.len() > MAX_CHECK {
             return Err(CheckError::Long);
         }
+
         let (kind, rest) = match text.split_once(':') {
             Some((kind, rest)) => (kind, Some(rest)),
             None => (text, None),
@@ -206,27 +213,35 @@ impl FromStr for Check {
 }
 
 fn http(tls: bool, text: &str) -> Result<Check, CheckError> {
-    let status = text.rsplit_once('=').and_then(|(path, status)| {
-        let is_status = |number: &u16| (100..600).contains(number);
-        Some((path, status.parse().ok().filter(is_status)?))
-    });
-    let (path, status) = match status {
-        Some((path, status)) => (path, Some(status)),
-        None => (text, None),
-    };
+    let (path, status) = split_status(text);
+
     if path.starts_with("//") {
         return Err(CheckError::Url(path.to_owned()));
     }
     if !path.starts_with('/') || !path.bytes().all(|b| b.is_ascii_graphic()) {
         return Err(CheckError::Path(path.to_owned()));
     }
+
     let path = path.to_owned();
     Ok(Check::Http { tls, path, status })
 }
 
+/// Splits `/path=200`. Any other suffix belongs to the path.
+fn split_status(text: &str) -> (&str, Option<u16>) {
+    if let Some((path, status)) = text.rsplit_once('=')
+        && let Ok(status @ 100..600) = status.parse::<u16>()
+    {
+        (path, Some(status))
+    } else {
+        (text, None)
+    }
+}
+
 fn grpc(service: &str) -> Result<Check, CheckError> {
-    let fits = |b: u8| b.is_ascii_alphanumeric() || b"._-/".contains(&b);
-    if service.bytes().all(fits) {
+    let is_valid = service
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"._-/".contains(&byte));
+    if is_valid {
         Ok(Check::Grpc {
             service: service.to_owned(),
         })
@@ -310,7 +325,7 @@ mod tests {
         assert_eq!(later, Check::Other("quic:/".to_owned()));
         assert_eq!(String::from(later.clone()), "quic:/");
         let port = [ServicePort::new(Proto::Tcp, 80)];
-        assert!(HealthCheck::new(later).examine(&port).is_err());
+        assert!(HealthCheck::new(later).validate(&port).is_err());
     }
 
     #[test]
@@ -318,7 +333,7 @@ mod tests {
         let tcp = HealthCheck::new(Check::Tcp);
         let udp = [ServicePort::new(Proto::Udp, 53)];
         let both = [udp[0].clone(), ServicePort::new(Proto::Tcp, 53).to(5353)];
-        assert_eq!(tcp.examine(&udp), Err(CheckError::NoPort));
+        assert_eq!(tcp.validate(&udp), Err(CheckError::NoPort));
         assert_eq!(tcp.checked_port(&both), Some(5353));
         let apart = [
             ServicePort::new(Proto::Tcp, 8005),
@@ -331,17 +346,17 @@ mod tests {
                 port,
                 ..tcp.clone()
             }
-            .examine(&udp),
+            .validate(&udp),
             Ok(())
         );
-        assert_eq!(HealthCheck::new(Check::Engine).examine(&udp), Ok(()));
+        assert_eq!(HealthCheck::new(Check::Engine).validate(&udp), Ok(()));
         for (interval_ms, timeout_ms) in [(0, 0), (100, 50), (1000, 0), (1000, 1001)] {
             let odd = HealthCheck {
                 interval_ms,
                 timeout_ms,
                 ..tcp.clone()
             };
-            assert!(odd.examine(&both).is_err(), "{interval_ms} {timeout_ms}");
+            assert!(odd.validate(&both).is_err(), "{interval_ms} {timeout_ms}");
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) const MAX_AFFINITY_SECS: u32 = 7 * 24 * 3600;
 pub struct Choice {
     /// Time in seconds for which a client returns to the backend that it used last; 0 for no
     /// affinity.
-    #[serde(skip_serializing_if = "is_none")]
+    #[serde(skip_serializing_if = "is_zero")]
     pub affinity_secs: u32,
     /// Which backends are preferred.
     #[serde(skip_serializing_if = "is_any")]
@@ -34,7 +34,7 @@ pub struct Choice {
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "required by serde")]
-fn is_none(secs: &u32) -> bool {
+fn is_zero(secs: &u32) -> bool {
     *secs == 0
 }
 

@@ -466,12 +466,12 @@ mod tests {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             let ports = service.spec.published().map(|(place, _)| place.port);
             (
-                Vec::from_iter(ports),
-                Vec::from_iter(chosen.map(|e| e.id.0[0])),
+                ports.collect::<Vec<_>>(),
+                chosen.map(|e| e.id.0[0]).collect::<Vec<_>>(),
             )
         };
         assert_eq!(
-            Vec::from_iter(services.iter().map(behind)),
+            services.iter().map(behind).collect::<Vec<_>>(),
             [
                 (vec![8080], vec![1, 2]),
                 (vec![8081], vec![1]),

@@ -97,13 +97,13 @@ impl ServicePort {
 
     /// Whether ports have the same numbers on all sides, so that one rule is enough for the whole
     /// range.
-    pub(super) fn is_even(&self) -> bool {
+    pub(super) fn keeps_numbers(&self) -> bool {
         self.target == self.port && self.publish.iter().all(|at| at.port == self.port)
     }
 
     /// Whether the range would need a rule for each of too many ports.
     pub(super) fn needs_too_many_rules(&self) -> bool {
-        self.count > MAX_MOVED && !self.is_even()
+        self.count > MAX_MOVED && !self.keeps_numbers()
     }
 
     /// Ports forwarded by one rule: the whole range or each port.
@@ -118,7 +118,11 @@ impl ServicePort {
 
     /// Offset of each forwarded part in the range, and its number of ports.
     fn steps(&self) -> impl Iterator<Item = (u16, u16)> + use<> {
-        let step = if self.is_even() { self.count.max(1) } else { 1 };
+        let step = if self.keeps_numbers() {
+            self.count.max(1)
+        } else {
+            1
+        };
         (0..self.count)
             .step_by(usize::from(step))
             .map(move |nth| (nth, step))
@@ -129,7 +133,11 @@ impl ServicePort {
         let sides = [self.port, self.target].into_iter();
         let sides = sides.chain(self.publish.iter().map(|at| at.port));
         let room = sides.map(|first| u16::MAX - first).min().unwrap_or(0);
-        let max = if self.is_even() { u16::MAX } else { MAX_MOVED };
+        let max = if self.keeps_numbers() {
+            u16::MAX
+        } else {
+            MAX_MOVED
+        };
         let count = self.count.clamp(1, max).min(room.saturating_add(1));
         Self { count, ..self }
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::choice::{MAX_AFFINITY_SECS, MAX_WEIGHTS};
-
 use super::ports::{MAX_MOVED, Span};
 use super::{
     Check, CheckError, Choice, MAX_WEIGHT, Service, ServicePort, ServiceSpec, WhenUnready,
@@ -33,7 +32,8 @@ pub enum ServiceError {
     TooManyPorts,
     /// They would need a rule for each port.
     #[error(
-        "a range of more than {MAX_MOVED} ports must have the same numbers on both sides, unlike {0}"
+        "a range of more than {MAX_MOVED} ports must have the same numbers on both sides, unlike \
+         {0}"
     )]
     TooManyMoved(Span),
     /// The range ends beyond port 65535.
@@ -65,7 +65,8 @@ pub enum ServiceError {
     TooManyWeights,
     /// The protocol defines a form for datagrams, but no server reads it.
     #[error(
-        "the PROXY protocol is for TCP, but the service has only UDP ports, whose backends see the client's address anyway"
+        "the PROXY protocol is for TCP, but the service has only UDP ports, whose backends see the \
+         client's address anyway"
     )]
     ProxyWithoutTcp,
     #[error("--publish-from takes at most {MAX_SOURCES} addresses or ranges; use wider ranges")]
@@ -85,7 +86,8 @@ pub enum ServiceError {
     },
     /// A container has the host port.
     #[error(
-        "port {port}/{proto} is published by container {container}; choose another port, or start the container without it"
+        "port {port}/{proto} is published by container {container}; choose another port, or start \
+         the container without it"
     )]
     PortOfContainer {
         proto: Proto,
@@ -116,23 +118,26 @@ impl ServiceSpec {
             return Err(ServiceError::TooManyPorts);
         }
         self.ports.iter().try_for_each(check_port)?;
+
         let spans = self.ports.iter().map(|port| port.span());
         if let Some((proto, port)) = first_in_common(spans.map(|span| (span, ()))) {
             return Err(ServiceError::SamePort(proto, port));
         }
-        let places = self
-            .published()
-            .map(|(place, _)| (place.span(), place.addr));
-        if let Some((proto, port)) = first_in_common(places) {
+        let published = self.published().map(|(port, _)| (port.span(), port.addr));
+        if let Some((proto, port)) = first_in_common(published) {
             return Err(ServiceError::PublishedTwice(proto, port));
         }
+
         if let Some(health) = &self.health {
-            health.examine(&self.ports)?;
+            health.validate(&self.ports)?;
         }
-        self.choice.as_ref().map_or(Ok(()), check_choice)?;
+        if let Some(choice) = &self.choice {
+            check_choice(choice)?;
+        }
         if self.publish_from.iter().flatten().count() > MAX_SOURCES {
             return Err(ServiceError::TooManySources);
         }
+
         let has_tcp = self.ports.iter().any(|port| port.proto == Proto::Tcp);
         if self.proxy_protocol == Some(true) && !has_tcp {
             return Err(ServiceError::ProxyWithoutTcp);
@@ -151,8 +156,11 @@ impl ServiceSpec {
     /// Checks that no other service publishes the same host port.
     pub fn check_published(&self, services: &[Arc<Service>]) -> Result<(), ServiceError> {
         let wanted = self.published_spans();
-        let others = services.iter().filter(|other| other.spec.name != self.name);
-        for other in others.filter(|_| !wanted.is_empty()) {
+        if wanted.is_empty() {
+            return Ok(());
+        }
+
+        for other in services.iter().filter(|other| other.spec.name != self.name) {
             for span in other.spec.published_spans() {
                 if let Some(port) = wanted.iter().find_map(|wanted| wanted.meets(&span)) {
                     return Err(ServiceError::PortTaken {
@@ -173,12 +181,13 @@ impl ServiceSpec {
         old: Option<&ServiceSpec>,
         containers: impl Iterator<Item = &'a Endpoint>,
     ) -> Result<(), ServiceError> {
-        let had = old.map(ServiceSpec::published_spans).unwrap_or_default();
+        let before = old.map(ServiceSpec::published_spans).unwrap_or_default();
         let mut wanted = self.published_spans();
-        wanted.retain(|span| !had.contains(span));
+        wanted.retain(|span| !before.contains(span));
         if wanted.is_empty() {
             return Ok(());
         }
+
         let service = self.clone().at(Ipv4Addr::UNSPECIFIED);
         for container in containers.filter(|e| !service.selects(e)) {
             for port in container.published_ports() {
@@ -197,12 +206,13 @@ impl ServiceSpec {
 
     /// Host ports that are forwarded to it, regardless of the address.
     pub fn published_spans(&self) -> Vec<Span> {
-        let ports = self.ports.iter();
-        let places = ports.flat_map(|port| {
-            let begins = port.publish.iter().map(|at| at.port);
-            begins.map(|first| Span::new(port.proto, first, port.count))
-        });
-        let mut spans: Vec<Span> = places.collect();
+        let mut spans = Vec::new();
+        for port in &self.ports {
+            for publish in &port.publish {
+                spans.push(Span::new(port.proto, publish.port, port.count));
+            }
+        }
+
         spans.sort();
         spans.dedup();
         spans
@@ -211,19 +221,20 @@ impl ServiceSpec {
     /// Result of applying this update to `old`: optional fields that it doesn't contain stay as
     /// they are, and empty ones are removed.
     pub fn over(self, old: Option<&ServiceSpec>) -> Self {
-        let description = || old?.description.clone();
-        let description = self.description.or_else(description);
+        let description = self.description.or_else(|| old?.description.clone());
         let health = self.health.or_else(|| old?.health.clone());
         let choice = self.choice.or_else(|| old?.choice.clone());
         let proxy_protocol = self.proxy_protocol.or_else(|| old?.proxy_protocol);
         let when_unready = self.when_unready.or_else(|| old?.when_unready);
         let publish_from = self.publish_from.or_else(|| old?.publish_from.clone());
         let publish_from = publish_from.map(|sources| IpNet::aggregate(&sources));
+
         let mut ports = self.ports;
         for at in ports.iter_mut().flat_map(|port| &mut port.publish) {
             // Container engines write 0.0.0.0 or :: for all addresses.
             at.addr = at.addr.filter(|addr| !addr.is_unspecified());
         }
+
         // In the order in which they are stored.
         let (single, ranges): (Vec<_>, Vec<_>) =
             ports.into_iter().partition(|port| port.count == 1);
@@ -260,21 +271,24 @@ fn check_port(port: &ServicePort) -> Result<(), ServiceError> {
     if sides.contains(&0) || port.count == 0 {
         return Err(ServiceError::PortZero);
     }
-    let ends = |first: &u16| first.checked_add(port.count - 1).is_some();
-    if let Some(first) = sides.into_iter().find(|first| !ends(first)) {
-        return Err(ServiceError::BeyondLast(first, port.count));
+
+    for first in sides {
+        if first.checked_add(port.count - 1).is_none() {
+            return Err(ServiceError::BeyondLast(first, port.count));
+        }
     }
-    if port.count > MAX_MOVED && !port.is_even() {
+
+    if port.needs_too_many_rules() {
         Err(ServiceError::TooManyMoved(port.span()))
     } else {
         Ok(())
     }
 }
 
-/// First port that two of these have in common at the same address.
-fn first_in_common<A: PartialEq>(places: impl Iterator<Item = (Span, A)>) -> Option<(Proto, u16)> {
+/// Returns the first port that two spans have in common at the same address.
+fn first_in_common<A: PartialEq>(spans: impl Iterator<Item = (Span, A)>) -> Option<(Proto, u16)> {
     let mut seen: Vec<(Span, A)> = Vec::new();
-    for (span, at) in places {
+    for (span, at) in spans {
         let same = seen.iter().filter(|(_, other)| *other == at);
         if let Some(port) = same.filter_map(|(other, _)| span.meets(other)).next() {
             return Some((span.proto, port));

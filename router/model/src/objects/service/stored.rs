@@ -84,7 +84,8 @@ impl From<&HealthCheck> for StoredCheck {
     }
 }
 
-fn read_check((check, port, interval_ms, timeout_ms): &StoredCheck) -> HealthCheck {
+fn read_check(stored: &StoredCheck) -> HealthCheck {
+    let (check, port, interval_ms, timeout_ms) = stored;
     let plain = check.chars().filter(|c| !c.is_control());
     HealthCheck {
         check: Check::from(plain.collect::<String>()),
@@ -113,10 +114,12 @@ impl From<&Choice> for StoredChoice {
 }
 
 /// Unknown preferences of later versions count as none.
-fn read_choice((affinity_secs, prefer, weights): &StoredChoice) -> Choice {
-    let weight = |(name, weight): &(String, u16)| {
-        Some((Label::parse(name).ok()?, (*weight).min(MAX_WEIGHT)))
-    };
+fn read_choice(stored: &StoredChoice) -> Choice {
+    let (affinity_secs, prefer, weights) = stored;
+    let weights = weights
+        .iter()
+        .filter_map(|(name, weight)| Some((Label::parse(name).ok()?, (*weight).min(MAX_WEIGHT))));
+
     Choice {
         affinity_secs: *affinity_secs,
         prefer: match prefer {
@@ -124,7 +127,7 @@ fn read_choice((affinity_secs, prefer, weights): &StoredChoice) -> Choice {
             2 => Prefer::Near,
             _ => Prefer::Any,
         },
-        weights: weights.iter().filter_map(weight).collect(),
+        weights: weights.collect(),
     }
 }
 
@@ -146,6 +149,7 @@ impl ServiceExtras {
                 rest: Vec::new(),
             },
         };
+
         let (_, ports) = split(&service.spec.ports);
         let sources = service.spec.publish_from.iter().flatten();
         let next = Self {
@@ -166,20 +170,44 @@ impl ServiceExtras {
         (next != before).then_some(next)
     }
 
+    /// Sets the fields that differ from their defaults.
+    fn apply_to(&self, spec: &mut ServiceSpec) {
+        spec.ports.extend(self.ports.iter().map(read_range));
+        spec.health = self.health.as_ref().map(read_check);
+        spec.proxy_protocol = self.proxy.then_some(true);
+        spec.when_unready = self.refuses_unready.then_some(WhenUnready::Refuse);
+
+        let description = self.description.replace(char::is_control, "");
+        if !description.is_empty() {
+            spec.description = Some(description);
+        }
+
+        let choice = read_choice(&self.choice);
+        if choice != Choice::default() {
+            spec.choice = Some(choice);
+        }
+
+        if !self.publish_from.is_empty() {
+            let sources = self.publish_from.iter();
+            spec.publish_from = Some(sources.map(|&(ip, len)| read_source(ip, len)).collect());
+        }
+    }
+
     /// Writes a field if it or a later one differs from its default. A new field comes last, and
     /// extends the condition of each field before it.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = wire::encode(&(self.of, &self.description));
         let has_sources = !self.publish_from.is_empty() || !self.rest.is_empty();
         let has_unready = self.refuses_unready || has_sources;
         let has_proxy = self.proxy || has_unready;
         let has_choice = self.choice != StoredChoice::default() || has_proxy;
-        let has_more = !self.ports.is_empty() || has_choice;
-        if self.health.is_some() || has_more {
+        let has_ports = !self.ports.is_empty() || has_choice;
+
+        let mut bytes = wire::encode(&(self.of, &self.description));
+        if self.health.is_some() || has_ports {
             let none = StoredCheck::default();
             bytes.extend(wire::encode(self.health.as_ref().unwrap_or(&none)));
         }
-        if has_more {
+        if has_ports {
             bytes.extend(wire::encode(&self.ports));
         }
         if has_choice {
@@ -208,6 +236,7 @@ impl ServiceExtras {
         let (proxy, rest) = next_field(rest)?;
         let (refuses_unready, rest) = next_field(rest)?;
         let (publish_from, rest) = next_field(rest)?;
+
         Some(Self {
             name,
             of,
@@ -234,33 +263,49 @@ fn next_field<T: DeserializeOwned + Default>(bytes: &[u8]) -> Option<(T, &[u8])>
 
 /// Ports for the service's record, and the others.
 fn split(ports: &[ServicePort]) -> (Vec<&ServicePort>, Vec<&ServicePort>) {
-    let mut room = PORTS_OF_RECORD;
-    ports.iter().partition(|port| {
-        let fits = port.count == 1 && room > 0;
-        room -= usize::from(fits);
-        fits
-    })
+    let mut in_record = Vec::new();
+    let mut others = Vec::new();
+    for port in ports {
+        if port.count == 1 && in_record.len() < PORTS_OF_RECORD {
+            in_record.push(port);
+        } else {
+            others.push(port);
+        }
+    }
+    (in_record, others)
 }
 
 /// An invalid prefix length admits only the address itself.
-fn read_source((ip, length): &(IpAddr, u8)) -> IpNet {
-    IpNet::new(*ip, *length).map_or(IpNet::from(*ip), |net| net.trunc())
+fn read_source(ip: IpAddr, prefix_len: u8) -> IpNet {
+    IpNet::new(ip, prefix_len).map_or(IpNet::from(ip), |net| net.trunc())
 }
 
-fn write_places(publish: &[Publish]) -> Vec<(Option<IpAddr>, u16)> {
+fn write_published(publish: &[Publish]) -> Vec<(Option<IpAddr>, u16)> {
     publish.iter().map(|at| (at.addr, at.port)).collect()
 }
 
-fn write_range(port: &ServicePort) -> RangeRecord {
-    let places = write_places(&port.publish);
-    (port.proto, port.port, port.target, port.count, places)
+fn write_port(port: &ServicePort) -> PortRecord {
+    let published = write_published(&port.publish);
+    (port.proto, port.port, port.target, published)
 }
 
-fn read_range((proto, port, target, count, places): &RangeRecord) -> ServicePort {
-    let publish = places.iter().map(|(addr, port)| Publish {
+fn write_range(port: &ServicePort) -> RangeRecord {
+    let published = write_published(&port.publish);
+    (port.proto, port.port, port.target, port.count, published)
+}
+
+fn read_port(stored: &PortRecord) -> ServicePort {
+    let (proto, port, target, published) = stored.clone();
+    read_range(&(proto, port, target, 1, published))
+}
+
+fn read_range(stored: &RangeRecord) -> ServicePort {
+    let (proto, port, target, count, published) = stored;
+    let publish = published.iter().map(|(addr, port)| Publish {
         addr: *addr,
         port: *port,
     });
+
     let read = ServicePort {
         proto: *proto,
         port: *port,
@@ -274,14 +319,10 @@ fn read_range((proto, port, target, count, places): &RangeRecord) -> ServicePort
 impl Service {
     pub fn record(&self) -> ServiceRecord {
         let (ports, _) = split(&self.spec.ports);
-        let port = |port: &ServicePort| {
-            let places = write_places(&port.publish);
-            (port.proto, port.port, port.target, places)
-        };
         ServiceRecord {
             name: self.spec.name.clone(),
             vip: self.vip,
-            ports: ports.into_iter().map(port).collect(),
+            ports: ports.into_iter().map(write_port).collect(),
             selector: self.spec.selector.clone(),
             method: self.spec.method,
         }
@@ -290,31 +331,15 @@ impl Service {
     /// Builds the service from its records. Control characters are removed, because other members
     /// wrote them and terminals may show them.
     pub fn read(record: &ServiceRecord, extras: Option<&ServiceExtras>) -> Self {
-        let port = |(proto, port, target, places): &PortRecord| {
-            read_range(&(*proto, *port, *target, 1, places.clone()))
-        };
-        let more = extras.into_iter().flat_map(|extras| &extras.ports);
-        let ports = record.ports.iter().map(port).chain(more.map(read_range));
-        let description = extras.map(|extras| extras.description.chars());
-        let description = description.map(|text| text.filter(|c| !c.is_control()).collect());
-        let spec = ServiceSpec {
-            name: record.name.clone(),
-            ports: ports.collect(),
+        let ports = record.ports.iter().map(read_port).collect();
+        let mut spec = ServiceSpec {
             selector: record.selector.clone(),
             method: record.method,
-            description: description.filter(|text: &String| !text.is_empty()),
-            health: extras.and_then(|extras| extras.health.as_ref().map(read_check)),
-            choice: extras
-                .map(|extras| read_choice(&extras.choice))
-                .filter(|choice| *choice != Choice::default()),
-            proxy_protocol: extras.map(|extras| extras.proxy).filter(|wanted| *wanted),
-            when_unready: extras
-                .filter(|extras| extras.refuses_unready)
-                .map(|_| WhenUnready::Refuse),
-            publish_from: extras
-                .filter(|extras| !extras.publish_from.is_empty())
-                .map(|extras| extras.publish_from.iter().map(read_source).collect()),
+            ..ServiceSpec::new(record.name.clone(), ports)
         };
+        if let Some(extras) = extras {
+            extras.apply_to(&mut spec);
+        }
         spec.at(record.vip)
     }
 }
