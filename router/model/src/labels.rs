@@ -2,22 +2,61 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Label;
 use crate::admissions::declared_clients;
 use crate::objects::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Check, Details, Endpoint, Labels, MAX_WEIGHT, POD_LABEL,
-    PORTS_LABEL, PUBLISH_LABEL, SERVICE_LABEL, Selector, WEFT_PREFIX, WEIGHT_LABEL, common_labels,
-    is_declared, read_allow_from, read_declared_ports,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, Labels, MAX_WEIGHT,
+    POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError, RuleError, SERVICE_LABEL, Selector,
+    WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from, read_declared_ports,
 };
 use crate::view::View;
+use crate::{Label, NameError, ServiceName};
 
 /// Additional names for a container of Docker's network driver, separated by commas.
 pub const ALIAS_LABEL: &str = "weft.alias";
 /// Network to join, for a Docker container that is started without one of the cluster's.
 pub const NETWORK_LABEL: &str = "weft.network";
 
-const NO_ROOM: &str = "a container's names and the labels that weft, services and rules use may have about 650 bytes together; \
-                       shorten them, or move clients to rules";
+/// Reason why a label has no effect.
+#[derive(Debug, thiserror::Error)]
+enum NoEffect {
+    #[error(
+        "a container's names and the labels that weft, services and rules use may have about 650 \
+         bytes together; shorten them, or move clients to rules"
+    )]
+    NoRoom,
+    #[error(transparent)]
+    Clients(#[from] RuleError),
+    #[error(transparent)]
+    Check(#[from] CheckError),
+    #[error(transparent)]
+    Ports(#[from] PortError),
+    #[error(transparent)]
+    Name(#[from] NameError),
+    #[error("a weight is a number from 0 to {MAX_WEIGHT}")]
+    Weight,
+    #[error("the container has no port to check; name one in the label weft.ports")]
+    CheckWithoutPort,
+    #[error("this host may not publish services or ports")]
+    NoRight,
+    #[error("weft does not read this label from this engine; instead use: weft service create")]
+    OtherEngine,
+    #[error("it needs the label weft.service or weft.check")]
+    UnusedPorts,
+    #[error("use -p, or add the label weft.service")]
+    PublishWithoutService,
+    #[error("only Docker's network driver reads this label")]
+    OnlyDocker,
+    #[error("a container can have at most 16 names")]
+    TooManyNames,
+    #[error(
+        "the service {0} was created by hand; to let containers declare it: weft service rm {0}"
+    )]
+    ManualService(ServiceName),
+    #[error("the service has no port; name one in the label weft.ports")]
+    ServiceWithoutPort,
+    #[error("weft has no such label")]
+    Unknown,
+}
 
 /// The labels that services, rules and `weft.allow-from` select: the values of each key.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -26,17 +65,17 @@ pub struct Selected(BTreeMap<String, BTreeSet<String>>);
 impl Selected {
     pub fn of(view: &View) -> Self {
         let mut selected = Self::default();
-        for (key, value) in view
-            .services
-            .iter()
-            .flat_map(|service| &service.spec.selector)
-        {
-            selected.add(key, value);
+        for service in &view.services {
+            for (key, value) in &service.spec.selector {
+                selected.add(key, value);
+            }
         }
+
         for rule in &view.rules {
             selected.add_selector(&rule.from);
             selected.add_selector(&rule.to.at);
         }
+
         let away = view
             .away
             .iter()
@@ -51,7 +90,11 @@ impl Selected {
     fn add_selector(&mut self, selector: &Selector) {
         match selector {
             Selector::Label(key, value) => self.add(key, value),
-            Selector::All(all) => all.iter().for_each(|one| self.add_selector(one)),
+            Selector::All(conditions) => {
+                for condition in conditions {
+                    self.add_selector(condition);
+                }
+            }
             _ => {}
         }
     }
@@ -69,8 +112,8 @@ impl Selected {
         self.0.get(key).is_some_and(|values| values.contains(value))
     }
 
-    /// Returns the keys of those of these labels that are selected. Another value of the same key
-    /// may be a secret.
+    /// Returns the keys of the labels whose key and value are selected. Another value of the same
+    /// key may be a secret.
     pub fn keys(&self, labels: &Labels) -> BTreeSet<String> {
         let selected = labels.iter().filter(|(key, value)| self.has(key, value));
         selected.map(|(key, _)| key.clone()).collect()
@@ -91,100 +134,94 @@ impl Labelled<'_> {
     pub fn ignored(&self, selected: &Selected) -> BTreeMap<String, String> {
         let mut ignored = self.details.ignored.clone();
         for (key, value) in &self.details.labels {
-            let is_needed =
-                || selected.has(key, value) || common_labels().any(|common| common == key);
-            let own = key
-                .starts_with(WEFT_PREFIX)
-                .then(|| self.check(key, value).err())
-                .flatten();
-            let why = match !self.endpoint.labels.contains_key(key) && is_needed() {
-                true => own.or_else(|| Some(NO_ROOM.to_owned())),
-                false => own,
-            };
-            ignored.extend(why.map(|why| (format!("{key:.100}"), why)));
+            if let Err(why) = self.check(selected, key, value) {
+                ignored.insert(format!("{key:.100}"), why.to_string());
+            }
         }
         ignored
     }
 
-    fn check(&self, key: &str, value: &str) -> Result<(), String> {
-        let has = |key| self.endpoint.labels.contains_key(key);
-        let require = |holds: bool, why: &str| holds.then_some(()).ok_or_else(|| why.to_owned());
-        let is_used = || has(SERVICE_LABEL) || self.endpoint.own_check().is_some();
+    fn check(&self, selected: &Selected, key: &str, value: &str) -> Result<(), NoEffect> {
+        if key.starts_with(WEFT_PREFIX) {
+            self.check_weft_label(key, value)?;
+        }
+
+        let is_needed = selected.has(key, value) || is_common(key);
+        if is_needed && !self.endpoint.labels.contains_key(key) {
+            return Err(NoEffect::NoRoom);
+        }
+        Ok(())
+    }
+
+    fn check_weft_label(&self, key: &str, value: &str) -> Result<(), NoEffect> {
+        let is_in_record = self.endpoint.labels.contains_key(key);
+        let has_service = self.endpoint.declared_service().is_some();
+        let uses_ports = has_service || self.endpoint.own_check().is_some();
         let may_publish = self.view.may_publish(&self.endpoint.node);
+
         match key {
-            ALLOW_FROM_LABEL => read_allow_from(value)
-                .map(drop)
-                .map_err(|error| error.to_string()),
-            WEIGHT_LABEL => require(
-                value.parse().is_ok_and(|weight: u16| weight <= MAX_WEIGHT),
-                &format!("a weight is a number from 0 to {MAX_WEIGHT}"),
-            ),
+            ALLOW_FROM_LABEL => {
+                read_allow_from(value)?;
+                Ok(())
+            }
+            WEIGHT_LABEL => match value.parse() {
+                Ok(0..=MAX_WEIGHT) => Ok(()),
+                _ => Err(NoEffect::Weight),
+            },
             CHECK_LABEL => {
-                value.parse::<Check>().map_err(|error| error.to_string())?;
-                require(
-                    is_used() || !has(key),
-                    "the container has no port to check; name one in the label weft.ports",
-                )
+                value.parse::<Check>()?;
+                require(uses_ports || !is_in_record, NoEffect::CheckWithoutPort)
             }
             // Bandwidth limits have a warning of their own.
-            _ if common_labels().any(|common| common == key) => Ok(()),
-            SERVICE_LABEL | PUBLISH_LABEL if !may_publish => {
-                Err("this host may not publish services or ports".to_owned())
+            _ if is_common(key) => Ok(()),
+            SERVICE_LABEL | PUBLISH_LABEL if !may_publish => Err(NoEffect::NoRight),
+            SERVICE_LABEL | PORTS_LABEL | PUBLISH_LABEL if !is_in_record && !self.is_of_docker => {
+                Err(NoEffect::OtherEngine)
             }
-            SERVICE_LABEL | PORTS_LABEL | PUBLISH_LABEL if !has(key) && !self.is_of_docker => Err(
-                "weft does not read this label from this engine; instead use: weft service create"
-                    .to_owned(),
-            ),
             SERVICE_LABEL => self.check_service(value),
             PORTS_LABEL => {
-                read_declared_ports(value).map_err(|error| error.to_string())?;
-                require(is_used(), "it needs the label weft.service or weft.check")
+                read_declared_ports(value)?;
+                require(uses_ports, NoEffect::UnusedPorts)
             }
             PUBLISH_LABEL => require(
-                !self.is_of_docker || has(SERVICE_LABEL),
-                "use -p, or add the label weft.service",
+                !self.is_of_docker || has_service,
+                NoEffect::PublishWithoutService,
             ),
-            ALIAS_LABEL | NETWORK_LABEL if !self.is_of_docker => {
-                Err("only Docker's network driver reads this label".to_owned())
-            }
-            ALIAS_LABEL => value
-                .split(',')
-                .map(str::trim)
-                .filter(|alias| !alias.is_empty())
-                .try_for_each(|alias| {
-                    let name = Label::near(alias).map_err(|error| error.to_string())?;
-                    require(
-                        self.endpoint.names.contains(&name),
-                        "a container can have at most 16 names",
-                    )
-                }),
+            ALIAS_LABEL | NETWORK_LABEL if !self.is_of_docker => Err(NoEffect::OnlyDocker),
+            ALIAS_LABEL => self.check_aliases(value),
             // The driver reports it, because the container may have no endpoint.
             NETWORK_LABEL => Ok(()),
-            POD_LABEL if has(key) => Ok(()),
-            _ => Err("weft has no such label".to_owned()),
+            POD_LABEL if is_in_record => Ok(()),
+            _ => Err(NoEffect::Unknown),
         }
     }
 
-    fn check_service(&self, value: &str) -> Result<(), String> {
-        let name = Label::parse(self.endpoint.declared_service().unwrap_or(value))
-            .map_err(|error| error.to_string())?;
-        match self.view.service(name.as_str()) {
-            Some(service) if !is_declared(&service.spec) => Err(format!(
-                "the service {name} was created by hand; to let containers declare it: weft service rm {name}"
-            )),
-            None if self
-                .endpoint
-                .declaration()
-                .ports
-                .as_ref()
-                .map_err(ToString::to_string)?
-                .is_empty() =>
-            {
-                Err("the service has no port; name one in the label weft.ports".to_owned())
-            }
-            _ => Ok(()),
+    fn check_aliases(&self, value: &str) -> Result<(), NoEffect> {
+        let aliases = value.split(',').map(str::trim);
+        for alias in aliases.filter(|alias| !alias.is_empty()) {
+            let name = Label::near(alias)?;
+            require(self.endpoint.names.contains(&name), NoEffect::TooManyNames)?;
         }
+        Ok(())
     }
+
+    fn check_service(&self, value: &str) -> Result<(), NoEffect> {
+        let name = Label::parse(self.endpoint.declared_service().unwrap_or(value))?;
+        if let Some(service) = self.view.service(name.as_str()) {
+            return require(is_declared(&service.spec), NoEffect::ManualService(name));
+        }
+
+        let ports = self.endpoint.declaration().ports.clone()?;
+        require(!ports.is_empty(), NoEffect::ServiceWithoutPort)
+    }
+}
+
+fn is_common(key: &str) -> bool {
+    common_labels().any(|common| common == key)
+}
+
+fn require(holds: bool, otherwise: NoEffect) -> Result<(), NoEffect> {
+    if holds { Ok(()) } else { Err(otherwise) }
 }
 
 #[cfg(test)]
