@@ -18,8 +18,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::carrier::Why;
-use crate::carrier::{Carrier, VxlanPeer, VxlanView};
+use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{Abilities, Kind};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, PublishConflict, Rule, Service};
 use crate::path::{Path, PathInfo};
@@ -110,7 +109,7 @@ pub struct View {
     pub admissions: BTreeMap<NodeId, Admitted>,
     /// Abilities of each member, as far as it has announced them.
     pub abilities: BTreeMap<NodeId, Abilities>,
-    /// Alarms about wrong clocks.
+    /// Warnings about wrong clocks.
     pub clocks: Vec<ClusterWarning>,
     /// Warnings that this host is overloaded, or that peers don't receive its packets.
     pub strains: Vec<ClusterWarning>,

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::View;
-use crate::objects::{Abilities, CheckResult, Condition, HealthState};
-use crate::objects::{Endpoint, Liveness, Service};
+use crate::objects::{Abilities, CheckResult, Condition, Endpoint, HealthState, Liveness, Service};
 use crate::{EndpointId, NodeId};
 
 /// Hosts whose containers are all being drained. The host's own endpoint has that mark.
@@ -29,15 +28,15 @@ impl View {
     /// ordered by address as on every node. Those are the ready ones; if there are none, healthy
     /// ones that are being drained; and else the failing ones, unless the service refuses that.
     /// Backends on silent hosts count only if no other host has any. Containers of internal
-    /// networks are none.
+    /// networks are left out.
     pub fn backends(&self, service: &Service) -> Vec<&Endpoint> {
         self.usable(service, |endpoint| {
             self.internal_network(endpoint.ip).is_none()
         })
     }
 
-    /// The same for containers of internal networks, if the client sees them. It connects to them
-    /// directly.
+    /// Like [`Self::backends`], for the containers of internal networks that the client sees. The
+    /// client connects to them directly.
     pub fn internal_backends(
         &self,
         service: &Service,
@@ -48,9 +47,10 @@ impl View {
         })
     }
 
-    fn usable(&self, service: &Service, is_meant: impl Fn(&Endpoint) -> bool) -> Vec<&Endpoint> {
+    fn usable(&self, service: &Service, is_eligible: impl Fn(&Endpoint) -> bool) -> Vec<&Endpoint> {
         let mut backends = self.selected(service);
-        backends.retain(|endpoint| is_meant(endpoint));
+        backends.retain(|endpoint| is_eligible(endpoint));
+
         let mut backends = self.best(service, backends);
         if service.refuses_unready() {
             backends.retain(|e| self.is_healthy(service, e));
@@ -64,17 +64,11 @@ impl View {
         } else if backends.iter().any(|e| !self.is_down(e)) {
             backends.retain(|e| !self.is_down(e));
         }
+
         let rank = |e: &&Endpoint| (!self.is_healthy(service, e), self.is_draining(e));
         let best = backends.iter().map(rank).min();
         backends.retain(|e| Some(rank(e)) == best);
         backends
-    }
-
-    /// All endpoints of `service` in any state, ordered by address.
-    pub fn selected(&self, service: &Service) -> Vec<&Endpoint> {
-        let mut selected = self.selection.of(&self.endpoints, service);
-        selected.sort_by_key(|e| e.ip);
-        selected
     }
 
     /// State of a backend.
@@ -100,6 +94,7 @@ impl View {
         if service.spec.health.is_none() || !self.understands(&endpoint.node, Abilities::HEALTH) {
             return HealthState::just(Condition::Ready);
         }
+
         let found = endpoint.health().services.get(&service.spec.name).cloned();
         found.unwrap_or_else(|| HealthState::just(Condition::Starting))
     }
@@ -121,10 +116,14 @@ impl View {
     /// and those of its services. A service that refuses connections without a ready backend does
     /// not count: its check selects a leader among healthy ones.
     pub fn unready(&self) -> BTreeMap<EndpointId, Condition> {
-        let own = self.endpoints.iter().map(|e| match self.is_draining(e) {
-            true => (e.id, Condition::Draining),
-            false => (e.id, self.own_health(e).result.condition),
+        let own = self.endpoints.iter().map(|e| {
+            if self.is_draining(e) {
+                (e.id, Condition::Draining)
+            } else {
+                (e.id, self.own_health(e).result.condition)
+            }
         });
+
         let checked = self
             .services
             .iter()
@@ -133,13 +132,13 @@ impl View {
             let backends = self.selected(service).into_iter();
             backends.map(|e| (e.id, self.checked(service, e).result.condition))
         });
+
         let mut unready = BTreeMap::new();
-        for (id, condition) in own
-            .chain(checked)
-            .filter(|(_, condition)| *condition != Condition::Ready)
-        {
-            let worst = unready.entry(id).or_insert(condition);
-            *worst = condition.max(*worst);
+        for (id, condition) in own.chain(checked) {
+            if condition != Condition::Ready {
+                let worst = unready.entry(id).or_insert(condition);
+                *worst = condition.max(*worst);
+            }
         }
         unready
     }

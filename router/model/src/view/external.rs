@@ -20,71 +20,84 @@ const METADATA: [IpAddr; 6] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xa9fe, 0xa9fe, 0, 0, 0, 0, 1)),
 ];
 
+/// Reasons against a gateway of an outside target, the gravest first. The smallest value is best.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Impairment {
+    is_silent: bool,
+    has_failure: bool,
+    is_draining: bool,
+}
+
 impl View {
     /// External endpoints whose gateway is this host.
     pub fn own_externals(&self) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints
-            .iter()
-            .filter(|e| e.node == self.me && e.is_external())
+        self.own_endpoints().filter(|e| e.is_external())
     }
 
     /// All outside targets, including those whose gateway is down.
     pub fn outside_targets(&self) -> impl Iterator<Item = &Endpoint> {
-        let is_valid = |e: &&Endpoint| {
-            self.may_publish(&e.node)
-                && self
-                    .member(&e.node)
-                    .is_some_and(|host| host.prefixes.iter().any(|net| net.contains(&e.ip)))
-        };
-        let away = self
-            .away
-            .iter()
-            .map(|away| &away.endpoint)
-            .filter(|e| e.is_outside());
-        self.endpoints
-            .iter()
-            .filter(|e| e.is_outside())
-            .chain(away.filter(is_valid))
+        let present = self.endpoints.iter().filter(|e| e.is_outside());
+        let away = self.away.iter().map(|away| &away.endpoint);
+        present.chain(away.filter(|e| e.is_outside() && self.is_authorized(e)))
+    }
+
+    /// Whether the target's gateway may publish, and owns the address. The core has checked that
+    /// only for endpoints that are not away.
+    fn is_authorized(&self, target: &Endpoint) -> bool {
+        self.may_publish(&target.node)
+            && self
+                .member(&target.node)
+                .is_some_and(|host| host.prefixes.iter().any(|net| net.contains(&target.ip)))
     }
 
     /// Maps each address of an outside target that can't serve to the same target on a better
     /// gateway.
     pub fn failovers(&self) -> BTreeMap<Ipv4Addr, &Endpoint> {
-        let rank = |e: &Endpoint| {
-            (
-                !self.answers(&e.node),
-                e.target_state().failure.is_some(),
-                self.is_draining(e),
-            )
-        };
-        let all = Vec::from_iter(self.outside_targets().map(|e| (rank(e), e)));
-        let impaired = all
-            .iter()
-            .filter(|(rank, _)| *rank != (false, false, false));
-        let moves = impaired.filter_map(|(own, from)| {
-            let better = all.iter().filter(|(rank, to)| {
-                rank < own && self.answers(&to.node) && to.is_same_target(from)
-            });
-            Some((from.ip, better.min_by_key(|(rank, to)| (*rank, to.ip))?.1))
-        });
-        moves.collect()
+        let targets: Vec<_> = self
+            .outside_targets()
+            .map(|target| (self.impairment(target), target))
+            .collect();
+
+        let mut failovers = BTreeMap::new();
+        for (own, from) in &targets {
+            if *own == Impairment::default() {
+                continue;
+            }
+            let best = targets
+                .iter()
+                .filter(|(other, to)| other < own && !other.is_silent && to.is_same_target(from))
+                .min_by_key(|(other, to)| (*other, to.ip));
+            if let Some((_, to)) = best {
+                failovers.insert(from.ip, *to);
+            }
+        }
+        failovers
+    }
+
+    fn impairment(&self, target: &Endpoint) -> Impairment {
+        Impairment {
+            is_silent: !self.answers(&target.node),
+            has_failure: target.target_state().failure.is_some(),
+            is_draining: self.is_draining(target),
+        }
     }
 
     /// Returns what the address is, if no outside target may have it.
     pub fn forbidden_target(&self, ip: IpAddr) -> Option<&'static str> {
         let ip = ip.to_canonical();
-        let (is_link_local, is_reserved, is_of_cluster) = match ip {
-            IpAddr::V4(ip) => (
-                ip.is_link_local(),
-                !(1..224).contains(&ip.octets()[0]),
-                self.plan.range.contains(&ip),
-            ),
-            IpAddr::V6(ip) => (
-                ip.is_unicast_link_local(),
-                ip.is_unspecified() || ip.is_multicast(),
-                self.plan.range6().contains(&ip),
-            ),
+        let is_link_local = match ip {
+            IpAddr::V4(ip) => ip.is_link_local(),
+            IpAddr::V6(ip) => ip.is_unicast_link_local(),
         };
+        let is_reserved = match ip {
+            IpAddr::V4(ip) => !(1..224).contains(&ip.octets()[0]),
+            IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
+        };
+        let is_of_cluster = match ip {
+            IpAddr::V4(ip) => self.plan.range.contains(&ip),
+            IpAddr::V6(ip) => self.plan.range6().contains(&ip),
+        };
+
         let reasons = [
             (ip.is_loopback(), "a loopback address"),
             (is_link_local, "a link-local address"),
@@ -138,14 +151,15 @@ impl View {
 
     /// Subnets whose machines enter through peers.
     pub fn lans_of_peers(&self) -> Vec<(PeerNumber, IpNet)> {
-        let lans = self
-            .endpoints
-            .iter()
-            .filter(|e| e.node != self.me && e.is_lan());
-        let lans = lans
-            .filter_map(|e| Some((self.member(&e.node)?.number, e.subnets())))
-            .filter(|(peer, _)| peer.0 != 0);
-        lans.flat_map(|(peer, subnets)| subnets.iter().map(move |&net| (peer, net)))
-            .collect()
+        let mut subnets = Vec::new();
+        for lan in self.endpoints.iter().filter(|e| e.is_lan()) {
+            if lan.node != self.me
+                && let Some(gateway) = self.member(&lan.node)
+                && gateway.number.0 != 0
+            {
+                subnets.extend(lan.subnets().iter().map(|&net| (gateway.number, net)));
+            }
+        }
+        subnets
     }
 }

@@ -9,20 +9,21 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{Endpoint, Groups, Selector, Service, is_for_all};
+use crate::objects::{Domain, Endpoint, Groups, Selector, Service, is_for_all};
 
 /// The index of a view, built when it is first needed. Only the core's views keep it, because
 /// nobody changes them. A copy may be changed, so it scans everything.
 #[derive(Default)]
-pub struct Selection(Option<Found>);
+pub struct Selection(Option<Indexes>);
 
 #[derive(Default)]
-struct Found {
+struct Indexes {
     endpoints: OnceLock<Index>,
     /// Positions in the list of balanced services.
     publishing: OnceLock<Vec<u32>>,
 }
 
+/// Positions in the view's list of endpoints.
 #[derive(Default)]
 struct Index {
     by_name: BTreeMap<String, Vec<u32>>,
@@ -36,48 +37,59 @@ struct Index {
 impl Selection {
     /// The index of a view that will not be changed.
     pub fn stored() -> Self {
-        Self(Some(Found::default()))
+        Self(Some(Indexes::default()))
+    }
+
+    fn index(&self, endpoints: &[Endpoint]) -> Option<&Index> {
+        let indexes = self.0.as_ref()?;
+        Some(indexes.endpoints.get_or_init(|| Index::new(endpoints)))
     }
 
     /// Endpoints that `service` selects, in the order of the view.
-    pub(super) fn of<'a>(&self, endpoints: &'a [Endpoint], service: &Service) -> Vec<&'a Endpoint> {
-        let Some(index) = &self.0 else {
-            return endpoints
-                .iter()
-                .filter(|endpoint| service.selects(endpoint))
-                .collect();
-        };
-        let index = index.endpoints.get_or_init(|| Index::new(endpoints));
-        let places = index.nearest(service);
-        let near = places
-            .iter()
-            .filter_map(|place| endpoints.get(*place as usize));
-        near.filter(|endpoint| service.selects(endpoint)).collect()
+    fn of<'a>(&self, endpoints: &'a [Endpoint], service: &Service) -> Vec<&'a Endpoint> {
+        let is_selected = |endpoint: &&Endpoint| service.selects(endpoint);
+        match self.index(endpoints) {
+            Some(index) => at_positions(endpoints, index.candidates(service))
+                .filter(is_selected)
+                .collect(),
+            None => endpoints.iter().filter(is_selected).collect(),
+        }
     }
 }
 
+fn at_positions<'a>(
+    endpoints: &'a [Endpoint],
+    positions: &[u32],
+) -> impl Iterator<Item = &'a Endpoint> {
+    positions
+        .iter()
+        .filter_map(|&position| endpoints.get(position as usize))
+}
+
 impl View {
+    /// All endpoints of `service` in any state, ordered by address.
+    pub fn selected(&self, service: &Service) -> Vec<&Endpoint> {
+        let mut selected = self.selection.of(&self.endpoints, service);
+        selected.sort_by_key(|endpoint| endpoint.ip);
+        selected
+    }
+
     /// Containers that `selector` selects.
     pub fn containers_of(&self, selector: &Selector) -> Vec<&Endpoint> {
         let is_selected = |endpoint: &&Endpoint| self.selects(selector, endpoint);
-        let Some(index) = &self.selection.0 else {
+        let Some(index) = self.selection.index(&self.endpoints) else {
             return self.endpoints.iter().filter(is_selected).collect();
         };
-        let index = index.endpoints.get_or_init(|| Index::new(&self.endpoints));
-        let mut places = match selector {
+
+        let mut positions = match selector {
             Selector::Name(name) => {
-                let service = self.service(name.as_str());
-                let of_service = service.map_or(&[][..], |service| index.nearest(service));
-                let named = index
-                    .by_name
-                    .get(name.as_str())
-                    .map_or(&[][..], Vec::as_slice);
-                [named, of_service].concat()
+                let mut positions = index.named(name.as_str()).to_vec();
+                if let Some(service) = self.service(name.as_str()) {
+                    positions.extend(index.candidates(service));
+                }
+                positions
             }
-            Selector::Label(key, value) => {
-                let label = (key.clone(), value.clone());
-                index.by_label.get(&label).cloned().unwrap_or_default()
-            }
+            Selector::Label(key, value) => index.labelled(key, value).to_vec(),
             Selector::Network(_) | Selector::Unrestricted | Selector::Domain(_) => {
                 return self.endpoints.iter().filter(is_selected).collect();
             }
@@ -86,39 +98,39 @@ impl View {
                 let first = all.first().map(|first| self.containers_of(first));
                 return first.into_iter().flatten().filter(is_selected).collect();
             }
-
             Selector::Outside(_) | Selector::Internet | Selector::Host(_) => return Vec::new(),
         };
-        places.sort_unstable();
-        places.dedup();
-        let near = places
-            .iter()
-            .filter_map(|place| self.endpoints.get(*place as usize));
-        near.filter(is_selected).collect()
+
+        positions.sort_unstable();
+        positions.dedup();
+        at_positions(&self.endpoints, &positions)
+            .filter(is_selected)
+            .collect()
     }
 
     /// Containers of all networks that are members of a multicast group.
     pub fn members_of(&self, group: IpAddr) -> Vec<&Endpoint> {
         let is_member = |e: &&Endpoint| e.is_workload() && e.groups().has(group);
-        let index = self.selection.0.as_ref().filter(|_| !is_for_all(group));
-        let Some(index) = index else {
-            return self.endpoints.iter().filter(is_member).collect();
-        };
-        let index = index.endpoints.get_or_init(|| Index::new(&self.endpoints));
-        let listed = index.by_group.get(&group).into_iter().flatten();
-        let places = listed.chain(&index.in_every_group);
-        let found = places.filter_map(|place| self.endpoints.get(*place as usize));
-        found.filter(is_member).collect()
+        if !is_for_all(group)
+            && let Some(index) = self.selection.index(&self.endpoints)
+        {
+            let listed = index.by_group.get(&group).map_or(&[][..], Vec::as_slice);
+            at_positions(&self.endpoints, listed)
+                .chain(at_positions(&self.endpoints, &index.in_every_group))
+                .filter(is_member)
+                .collect()
+        } else {
+            self.endpoints.iter().filter(is_member).collect()
+        }
     }
 
     /// The endpoint with this address.
     pub fn endpoint_at(&self, ip: Ipv4Addr) -> Option<&Endpoint> {
-        let Some(index) = &self.selection.0 else {
+        let Some(index) = self.selection.index(&self.endpoints) else {
             return self.endpoints.iter().find(|endpoint| endpoint.ip == ip);
         };
-        let index = index.endpoints.get_or_init(|| Index::new(&self.endpoints));
-        let place = index.by_address.get(&ip)?;
-        self.endpoints.get(*place as usize)
+        let position = *index.by_address.get(&ip)?;
+        self.endpoints.get(position as usize)
     }
 
     /// Whether a policy rule's selector selects this endpoint.
@@ -132,88 +144,118 @@ impl View {
             Selector::Label(key, value) => endpoint.labels.get(key) == Some(value),
             Selector::Network(network) => endpoint.network == *network,
             Selector::All(all) => all.iter().all(|one| self.selects(one, endpoint)),
-            Selector::Domain(name) => {
-                let is_target = endpoint
-                    .outside_name()
-                    .is_some_and(|own| name.matches(own.as_str()));
-                let own = || (!name.is_wildcard()).then(|| name.in_cluster()).flatten();
-                is_target || own().is_some_and(|name| self.selects(&Selector::Name(name), endpoint))
-            }
+            Selector::Domain(name) => self.has_domain(endpoint, name),
             Selector::Unrestricted => self.closed_network(endpoint.ip).is_none(),
             Selector::Outside(_) | Selector::Internet | Selector::Host(_) => false,
         };
         is_selected && endpoint.is_workload()
     }
 
+    /// Whether the name is that of an outside target, or means the endpoint's name in the cluster.
+    fn has_domain(&self, endpoint: &Endpoint, name: &Domain) -> bool {
+        if let Some(own) = endpoint.outside_name()
+            && name.matches(own.as_str())
+        {
+            return true;
+        }
+        !name.is_wildcard()
+            && name
+                .in_cluster()
+                .is_some_and(|name| self.selects(&Selector::Name(name), endpoint))
+    }
+
     /// Services with published ports, in the order of [`Self::balanced`].
     pub fn publishing(&self) -> impl Iterator<Item = &Service> {
-        let find = || {
-            let all = (0u32..).zip(self.balanced());
-            let publishing = all.filter(|(_, service)| service.spec.published().next().is_some());
-            publishing.map(|(place, _)| place).collect()
+        let positions = match &self.selection.0 {
+            Some(indexes) => indexes
+                .publishing
+                .get_or_init(|| self.publishing_positions())
+                .clone(),
+            None => self.publishing_positions(),
         };
-        let places = match &self.selection.0 {
-            Some(found) => found.publishing.get_or_init(find).clone(),
-            None => find(),
-        };
-        let at = |place: u32| {
-            let place = place as usize;
-            let service = self.services.get(place).map(Arc::as_ref);
-            service.or_else(|| self.container_ports.get(place - self.services.len()))
-        };
-        places.into_iter().filter_map(at)
+        positions
+            .into_iter()
+            .filter_map(|position| self.balanced_at(position as usize))
+    }
+
+    fn publishing_positions(&self) -> Vec<u32> {
+        (0u32..)
+            .zip(self.balanced())
+            .filter(|(_, service)| service.spec.published().next().is_some())
+            .map(|(position, _)| position)
+            .collect()
+    }
+
+    fn balanced_at(&self, position: usize) -> Option<&Service> {
+        let service = self.services.get(position).map(Arc::as_ref);
+        service.or_else(|| self.container_ports.get(position - self.services.len()))
     }
 }
 
 impl Index {
     fn new(endpoints: &[Endpoint]) -> Self {
-        let mut index = Self::default();
-        let places = (0u32..).zip(endpoints);
-        index.by_address = places.map(|(place, e)| (e.ip, place)).collect();
-        let containers = (0u32..).zip(endpoints).filter(|(_, e)| e.is_workload());
-        for (place, endpoint) in containers {
-            let names = endpoint.names.iter().map(Label::as_str);
-            for name in names.chain(endpoint.full_names()) {
-                let places = index.by_name.entry(name.to_owned()).or_default();
-                places.push(place);
-            }
-            if endpoint.names.is_empty() {
-                // The service of its published ports has this name.
-                index
-                    .by_name
-                    .entry(endpoint.id.to_string())
-                    .or_default()
-                    .push(place);
-            }
-            for (key, value) in endpoint.labels.iter() {
-                let label = (key.clone(), value.clone());
-                index.by_label.entry(label).or_default().push(place);
-            }
-            match endpoint.groups() {
-                Groups::Every => index.in_every_group.push(place),
-                Groups::Listed(groups) => {
-                    for &group in groups {
-                        index.by_group.entry(group).or_default().push(place);
-                    }
-                }
+        let mut index = Self {
+            by_address: endpoints.iter().map(|e| e.ip).zip(0u32..).collect(),
+            ..Self::default()
+        };
+        for (position, endpoint) in (0u32..).zip(endpoints) {
+            if endpoint.is_workload() {
+                index.add(position, endpoint);
             }
         }
         index
     }
 
-    /// The shortest list that contains all selected endpoints.
-    fn nearest(&self, service: &Service) -> &[u32] {
+    fn add(&mut self, position: u32, endpoint: &Endpoint) {
+        let names = endpoint.names.iter().map(Label::as_str);
+        for name in names.chain(endpoint.full_names()) {
+            self.by_name
+                .entry(name.to_owned())
+                .or_default()
+                .push(position);
+        }
+        if endpoint.names.is_empty() {
+            // The service of its published ports has this name.
+            let name = endpoint.id.to_string();
+            self.by_name.entry(name).or_default().push(position);
+        }
+
+        for (key, value) in endpoint.labels.iter() {
+            let label = (key.clone(), value.clone());
+            self.by_label.entry(label).or_default().push(position);
+        }
+
+        match endpoint.groups() {
+            Groups::Every => self.in_every_group.push(position),
+            Groups::Listed(groups) => {
+                for &group in groups {
+                    self.by_group.entry(group).or_default().push(position);
+                }
+            }
+        }
+    }
+
+    fn named(&self, name: &str) -> &[u32] {
+        self.by_name.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    fn labelled(&self, key: &str, value: &str) -> &[u32] {
+        let label = (key.to_owned(), value.to_owned());
+        self.by_label.get(&label).map_or(&[], Vec::as_slice)
+    }
+
+    /// The shortest list that contains all endpoints of the service.
+    fn candidates(&self, service: &Service) -> &[u32] {
         let spec = &service.spec;
-        let of =
-            |(key, value): (&String, &String)| self.by_label.get(&(key.clone(), value.clone()));
-        let found = if spec.selector.is_empty() || service.is_of_containers() {
-            self.by_name.get(spec.name.as_str())
-        } else {
-            let each = spec.selector.iter().map(of);
-            each.min_by_key(|places| places.map_or(0, Vec::len))
-                .flatten()
-        };
-        found.map_or(&[], Vec::as_slice)
+        if spec.selector.is_empty() || service.is_of_containers() {
+            return self.named(spec.name.as_str());
+        }
+
+        spec.selector
+            .iter()
+            .map(|(key, value)| self.labelled(key, value))
+            .min_by_key(|positions| positions.len())
+            .unwrap_or_default()
     }
 }
 
