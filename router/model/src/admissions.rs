@@ -1,7 +1,7 @@
 //! Policy rules as they apply to single containers.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use crate::objects::{ALLOW_FROM_LABEL, Endpoint, Rule, Selector, Service, Span};
@@ -41,7 +41,7 @@ pub fn admissions_of(view: &View, to: &Endpoint) -> Vec<Admission> {
 /// Rules for each container that admits clients. Containers with the same rules share them.
 pub type Admissions = BTreeMap<Ipv4Addr, Vec<Arc<Admission>>>;
 
-/// The same for all containers that admit clients.
+/// Like [`admissions_of`], for all containers that admit clients.
 pub fn admissions(view: &View) -> Admissions {
     let mut admissions = Admissions::new();
     for rule in &view.rules {
@@ -50,12 +50,14 @@ pub fn admissions(view: &View) -> Admissions {
             admissions.entry(to.ip).or_default().push(admission.clone());
         }
     }
+
     for (service, admission) in of_published_ports(view) {
         let admission = Arc::new(admission);
         for to in view.selected(service) {
             admissions.entry(to.ip).or_default().push(admission.clone());
         }
     }
+
     for to in &view.endpoints {
         for admission in declared(view, to) {
             admissions
@@ -89,23 +91,38 @@ fn of_published_ports(view: &View) -> Vec<(&Service, Admission)> {
         let named = named_addresses(view, &rule.to.at);
         for ip in named.into_iter().filter(|ip| view.is_member_address(*ip)) {
             for service in view.publishing() {
-                let places = service.spec.published();
-                let places = places.filter(|(place, _)| place.addr.is_none_or(|only| only == ip));
-                found.extend(places.filter_map(|(place, forwarded)| {
-                    let (outer, allowed) = (place.span(), rule.to.ports.unwrap_or(place.span()));
-                    let first = outer.meets(&allowed)?;
-                    let count = outer.last.min(allowed.last) - first + 1;
-                    let target = forwarded.target + (first - outer.first);
+                for ports in backend_ports(service, ip, rule.to.ports) {
                     let admission = Admission {
-                        ports: Some(Span::new(outer.proto, target, count)),
+                        ports: Some(ports),
                         ..rule.into()
                     };
-                    Some((service, admission))
-                }));
+                    found.push((service, admission));
+                }
             }
         }
     }
     found
+}
+
+/// Returns the backends' ports behind the allowed published ports at a host's address. `None`
+/// allows all.
+fn backend_ports(service: &Service, host: IpAddr, allowed: Option<Span>) -> Vec<Span> {
+    let mut ports = Vec::new();
+    for (published, forwarded) in service.spec.published() {
+        if published.addr.is_some_and(|only| only != host) {
+            continue;
+        }
+        let on_host = published.span();
+        let allowed = allowed.unwrap_or(on_host);
+        let Some(first) = on_host.meets(&allowed) else {
+            continue;
+        };
+
+        let count = on_host.last.min(allowed.last) - first + 1;
+        let target = forwarded.target + (first - on_host.first);
+        ports.push(Span::new(on_host.proto, target, count));
+    }
+    ports
 }
 
 /// Whether a container's declaration leaves the restrictions of its clients in force, because its
@@ -122,9 +139,10 @@ pub fn declared_clients(to: &Endpoint) -> &[(Selector, Option<Span>)] {
 fn declared(view: &View, to: &Endpoint) -> impl Iterator<Item = Admission> {
     let clients = declared_clients(to).iter().cloned();
     clients.map(|(from, ports)| Admission {
-        from: match is_limited(view, to) {
-            true => Selector::All([from, Selector::Unrestricted].into()),
-            false => from,
+        from: if is_limited(view, to) {
+            Selector::All([from, Selector::Unrestricted].into())
+        } else {
+            from
         },
         ports,
         rule: format!("{ALLOW_FROM_LABEL} of {}", to.called()),

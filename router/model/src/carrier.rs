@@ -26,9 +26,7 @@ pub enum Carrier {
 /// Encryption of VXLAN between two hosts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seal {
-    /// None.
     Plain,
-    /// ESP.
     Esp,
 }
 
@@ -74,11 +72,11 @@ pub struct SaId {
 /// State of the ESP keys in the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EspState {
-    /// Including their policies.
+    /// Keys that are installed, together with their policies.
     pub installed: BTreeSet<SaId>,
-    /// Were installed, but were removed by others or have reached their limit.
+    /// Keys that another program has removed, or that have reached their limit.
     pub lost: BTreeSet<SaId>,
-    /// New keys are due.
+    /// Keys that must be replaced soon.
     pub near_limit: BTreeSet<SaId>,
     /// Peers for which the kernel returned an error, with its text.
     pub problem: Vec<(PeerNumber, String)>,
@@ -179,7 +177,8 @@ impl fmt::Display for Why {
             ),
             Why::BothSealThroughNat => write!(
                 f,
-                "encrypted by the kernel (ESP inside UDP, because of a NAT), because both hosts are configured for it"
+                "encrypted by the kernel (ESP inside UDP, because of a NAT), because both hosts \
+                 are configured for it"
             ),
             Why::NoPath => write!(f, "no session yet"),
             Why::NoTrustedSubnet => write!(f, "this host lists no trusted subnet"),
@@ -193,7 +192,8 @@ impl fmt::Display for Why {
             ),
             Why::SmallPath(bytes) => write!(
                 f,
-                "the path MTU is too small for VXLAN: it leaves {bytes} bytes, and IPv6 needs {IPV6_MIN_MTU}"
+                "the path MTU is too small for VXLAN: it leaves {bytes} bytes, and IPv6 needs \
+                 {IPV6_MIN_MTU}"
             ),
             Why::PeerNotOpen => {
                 write!(f, "the peer does not accept VXLAN from this host")
@@ -212,7 +212,8 @@ impl fmt::Display for Why {
             Why::Trying => write!(f, "checking whether VXLAN works"),
             Why::NoAnswer => write!(
                 f,
-                "VXLAN packets do not arrive; is UDP port 6784 blocked? (for ESP: protocol 50, or UDP port 6785 behind a NAT)"
+                "VXLAN packets do not arrive; is UDP port 6784 blocked? (for ESP: protocol 50, or \
+                 UDP port 6785 behind a NAT)"
             ),
         }
     }

@@ -24,6 +24,7 @@ pub fn claimed(view: &View) -> Vec<Ipv4Net> {
         .chain(networks)
         .collect();
     let blocks = Ipv4Net::aggregate(&blocks);
+
     // Endpoints whose network was removed on the other side of a split keep their addresses.
     let left_over = view.endpoints.iter().map(|endpoint| endpoint.ip);
     let left_over: Vec<Ipv4Net> = left_over
@@ -38,17 +39,17 @@ pub fn claimed(view: &View) -> Vec<Ipv4Net> {
 
 /// Whether one of these sorted, separate prefixes contains the address.
 pub fn holds(claimed: &[Ipv4Net], ip: Ipv4Addr) -> bool {
-    around(claimed, ip).is_some()
+    containing(claimed, ip).is_some()
 }
 
-fn around(claimed: &[Ipv4Net], ip: Ipv4Addr) -> Option<&Ipv4Net> {
+fn containing(claimed: &[Ipv4Net], ip: Ipv4Addr) -> Option<&Ipv4Net> {
     let behind = claimed.partition_point(|net| net.network() <= ip);
     claimed[..behind].last().filter(|net| net.contains(&ip))
 }
 
-/// Whether one of them contains the whole prefix.
+/// Whether one of these sorted, separate prefixes contains the whole of `net`.
 pub fn cover(claimed: &[Ipv4Net], net: &Ipv4Net) -> bool {
-    around(claimed, net.network()).is_some_and(|claim| claim.contains(net))
+    containing(claimed, net.network()).is_some_and(|claim| claim.contains(net))
 }
 
 /// The claimed parts of a prefix.
@@ -56,6 +57,7 @@ pub fn within(claimed: &[Ipv4Net], net: Ipv4Net) -> Vec<Ipv4Net> {
     if cover(claimed, &net) {
         return vec![net];
     }
+
     let begin = claimed.partition_point(|claim| claim.network() < net.network());
     let inside = claimed[begin..].iter().copied();
     inside.take_while(|claim| net.contains(claim)).collect()
@@ -81,6 +83,7 @@ fn without(net: Ipv4Net, hole: &Ipv4Net) -> Vec<Ipv4Net> {
     if !net.contains(hole) {
         return vec![net];
     }
+
     // A single address has no hole, so this ends.
     let halves = net.subnets(net.prefix_len() + 1).into_iter().flatten();
     halves.flat_map(|half| without(half, hole)).collect()

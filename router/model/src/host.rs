@@ -6,8 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::claims;
-use crate::objects::OpenPorts;
-use crate::objects::{Limits, Published};
+use crate::objects::{Limits, OpenPorts, Published};
 use crate::outside::Outside;
 use crate::reach;
 use crate::view::View;
@@ -121,15 +120,19 @@ impl LocalFacts {
     /// Derives the facts from the view alone: this node's endpoints and addresses, and the
     /// published ports without a conflict.
     pub fn from_view(view: &View) -> Self {
-        let mine = || view.endpoints.iter().filter(|e| e.node == view.me);
-        let own = view.conflicts.iter().filter(|c| c.node == view.me);
-        let taken: BTreeSet<_> = own.map(|c| (c.proto, c.port)).collect();
-        let published = reach::published(view).into_keys();
-        let host = mine().find(|e| e.is_host());
-        let limits = mine().map(|e| (e.id, e.limits()));
+        let conflicts = view.conflicts.iter().filter(|c| c.node == view.me);
+        let occupied: BTreeSet<_> = conflicts.map(|c| (c.proto, c.port)).collect();
+        let ports = reach::published(view)
+            .into_keys()
+            .filter(|at| at.is_range() || !occupied.contains(&(at.proto, at.port)))
+            .collect();
+
+        let host = view.own_endpoints().find(|e| e.is_host());
+        let limits = view.own_endpoints().map(|e| (e.id, e.limits()));
         LocalFacts {
             limits: limits.filter(|(_, limits)| !limits.is_none()).collect(),
-            veths: mine()
+            veths: view
+                .own_endpoints()
                 .filter(|e| e.has_own_interface())
                 .map(|e| LocalVeth { id: e.id, ip: e.ip })
                 .collect(),
@@ -143,10 +146,8 @@ impl LocalFacts {
                 .map(|me| me.host_addrs.clone())
                 .unwrap_or_default(),
             publishing: Publishing {
-                ports: published
-                    .filter(|place| place.is_range() || !taken.contains(&(place.proto, place.port)))
-                    .collect(),
-                occupied: taken,
+                ports,
+                occupied,
                 ..Publishing::default()
             },
             ..LocalFacts::default()

@@ -74,8 +74,8 @@ const PRIVATE: [Ipv4Net; 3] = [
 
 /// Sizes of ranges to search for, as prefix lengths. A range outside of all default networks may be
 /// smaller; it still has 254 addresses per network.
-const COMFORTABLE: RangeInclusive<u8> = 12..=16;
-const POSSIBLE: RangeInclusive<u8> = 12..=22;
+const PREFERRED_SIZES: RangeInclusive<u8> = 12..=16;
+const POSSIBLE_SIZES: RangeInclusive<u8> = 12..=22;
 
 /// Most users that [`named`] lists.
 const MAX_NAMED: usize = 3;
@@ -93,6 +93,11 @@ impl InUse {
         }
     }
 
+    fn is_cni_device_in(&self, pods: &Ipv4Net) -> bool {
+        matches!(&self.by, User::Device(name) if name.starts_with("cni"))
+            && pods.contains(&self.net)
+    }
+
     /// Whether a cluster with the network `claimed` would take addresses away. A route to a larger
     /// network says as little as a default route: there may be nobody.
     fn loses_to(&self, claimed: &Ipv4Net) -> bool {
@@ -106,8 +111,11 @@ impl InUse {
 /// Users that would lose addresses to a cluster with the networks `claimed`. Each is listed once,
 /// with its widest network.
 pub fn losers<'a>(claimed: &[Ipv4Net], in_use: &'a [InUse]) -> Vec<&'a InUse> {
-    let lose = |used: &&InUse| claimed.iter().any(|net| used.loses_to(net));
-    widest(in_use.iter().filter(lose))
+    widest(
+        in_use
+            .iter()
+            .filter(|used| claimed.iter().any(|net| used.loses_to(net))),
+    )
 }
 
 /// Users of any address in a range.
@@ -119,11 +127,8 @@ pub fn users<'a>(range: &Ipv4Net, in_use: &'a [InUse]) -> Vec<&'a InUse> {
 pub fn widest<'a>(in_use: impl Iterator<Item = &'a InUse>) -> Vec<&'a InUse> {
     let mut found: Vec<_> = in_use.collect();
     // A network comes before all networks inside it.
-    found.sort_by(|one, other| {
-        let place = |used: &InUse| (used.net.network(), used.net.prefix_len());
-        (place(one), &one.by).cmp(&(place(other), &other.by))
-    });
-    found.dedup_by(|next, retained| retained.net.contains(&next.net));
+    found.sort_by_key(|&used| (used.net.network(), used.net.prefix_len(), &used.by));
+    found.dedup_by(|next, wider| wider.net.contains(&next.net));
     found
 }
 
@@ -132,16 +137,18 @@ pub fn widest<'a>(in_use: impl Iterator<Item = &'a InUse>) -> Vec<&'a InUse> {
 /// `in_use`. `None` if no private range is free.
 pub fn free_range(in_use: &[InUse]) -> Option<Ipv4Net> {
     let used = Taken::new(in_use.iter().map(|used| used.net));
-    if used.spares(&AddressPlan::DEFAULT_RANGE) {
+    if used.is_free(&AddressPlan::DEFAULT_RANGE) {
         return Some(AddressPlan::DEFAULT_RANGE);
     }
-    let usual = KUBERNETES.iter().flat_map(|k| [k.pods, k.services]);
-    let likely = usual.chain(ENGINES);
-    let both = Taken::new(in_use.iter().map(|used| used.net).chain(likely));
-    let first = |taken: &Taken, mut sizes: RangeInclusive<u8>| {
-        sizes.find_map(|size| candidates(size).find(|range| taken.spares(range)))
-    };
-    first(&both, COMFORTABLE).or_else(|| first(&used, POSSIBLE))
+
+    let defaults = KUBERNETES
+        .iter()
+        .flat_map(|k| [k.pods, k.services])
+        .chain(ENGINES);
+    let used_or_default = Taken::new(in_use.iter().map(|used| used.net).chain(defaults));
+    used_or_default
+        .first_free(PREFERRED_SIZES)
+        .or_else(|| used.first_free(POSSIBLE_SIZES))
 }
 
 /// Private ranges of a size. Those after the default range come first, because offices, homes and
@@ -151,9 +158,11 @@ fn candidates(size: u8) -> impl Iterator<Item = Ipv4Net> {
         // Empty if the block is smaller.
         block.subnets(size).into_iter().flatten()
     });
-    let is_behind = |range: &Ipv4Net| range.network() > AddressPlan::DEFAULT_RANGE.network();
-    let before = all.clone().filter(move |range| !is_behind(range));
-    all.filter(is_behind).chain(before)
+
+    let default = AddressPlan::DEFAULT_RANGE.network();
+    let after = all.clone().filter(move |range| range.network() > default);
+    let before = all.filter(move |range| range.network() <= default);
+    after.chain(before)
 }
 
 /// Sorted networks for fast checks.
@@ -166,7 +175,11 @@ impl Taken {
         Self(nets)
     }
 
-    fn spares(&self, range: &Ipv4Net) -> bool {
+    fn first_free(&self, sizes: RangeInclusive<u8>) -> Option<Ipv4Net> {
+        sizes.flat_map(candidates).find(|range| self.is_free(range))
+    }
+
+    fn is_free(&self, range: &Ipv4Net) -> bool {
         let until = self
             .0
             .partition_point(|net| net.network() <= range.broadcast());
@@ -190,15 +203,9 @@ pub fn named(in_use: &[&InUse]) -> String {
 
 /// Service networks that belong to the Kubernetes pod networks on this host.
 pub fn kubernetes_services(in_use: &[InUse]) -> Vec<InUse> {
-    let has_pods = |pods: &Ipv4Net| {
-        let mut by_device = in_use.iter().filter_map(|used| match &used.by {
-            User::Device(device) => Some((used.net, device)),
-            _ => None,
-        });
-        by_device.any(|(net, device)| device.starts_with("cni") && pods.contains(&net))
-    };
-    let found = KUBERNETES.iter().filter(|k| has_pods(&k.pods));
-    found
+    KUBERNETES
+        .iter()
+        .filter(|k| in_use.iter().any(|used| used.is_cni_device_in(&k.pods)))
         .map(|k| InUse {
             net: k.services,
             by: User::KubernetesServices,

@@ -17,9 +17,10 @@ pub const UDP_CARRIER: &str = "wu0";
 /// Device of the `vxlan` carrier for IPv4 underlays, in weft's namespace. Its outer packets use the
 /// host's namespace.
 pub const VXLAN_CARRIER: &str = "wx0";
-/// The same for IPv6 underlays, because a VXLAN device supports only one IP version.
+/// Device of the `vxlan` carrier for IPv6 underlays. A VXLAN device supports only one IP version.
 pub const VXLAN_CARRIER6: &str = "wx6";
 pub const VXLAN_CARRIERS: [&str; 2] = [VXLAN_CARRIER, VXLAN_CARRIER6];
+
 /// UDP port of the `vxlan` carrier on the hosts.
 pub const VXLAN_PORT: u16 = 6784;
 /// VXLAN network identifier.
@@ -42,12 +43,14 @@ pub const ESP_HEADERS: u16 = 8 + 8;
 pub const ESP_TRAILER: u16 = 2;
 /// Length of ESP's integrity check value.
 pub const ESP_TAG: u16 = 16;
+
 /// EtherType of the probes that check whether `vxlan` reaches a peer (IEEE 802, local experimental
 /// 1).
 pub const VXLAN_PROBE: u16 = 0x88b5;
 /// Prefix of containers' interfaces in weft's namespace. The endpoint id's first ten hex digits
 /// follow.
 pub const VETH_PREFIX: &str = "wv";
+
 /// Name of the nft table in both namespaces.
 pub const NFT_TABLE: &str = "weft";
 /// Routing table to the cluster on hosts where other routes or rules could catch its range, and the
@@ -60,10 +63,11 @@ pub const RELAY_MARK: u32 = 0x7700_0000;
 pub const RELAY_MARK_MASK: u32 = 0xff00_0000;
 /// Routing table for these packets, and the priority of its ip rule.
 pub const RELAY_TABLE: u32 = 6782;
+
 /// Default gateway of containers in network `default`, on their interfaces in weft's namespace
 /// (link-local, RFC 3927).
 pub const GATEWAY4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The same for IPv6.
+/// Like [`GATEWAY4`], for IPv6.
 pub const GATEWAY6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Packet size that every IPv6 link must carry, so that it is sent without path MTU discovery (RFC
 /// 8200 §5).
@@ -71,6 +75,7 @@ pub const IPV6_MIN_MTU: u16 = 1280;
 /// MTU of the TAP, containers' interfaces and `weft0`. It is large and fixed: the routes have the
 /// real one.
 pub const DEVICE_MTU: u32 = 9000;
+
 /// Bits of packet and connection marks in weft's namespace that contain the [`PeerNumber`] through
 /// which a connection came.
 pub const PEER_MARK_MASK: u32 = 0xfff;
@@ -82,6 +87,7 @@ pub const THROUGH_HOST: PeerNumber = PeerNumber(0xfff);
 pub const TWIN_MARK: u32 = 0x0400_0000;
 /// Replacement source ports. Linux, Windows and macOS don't assign them to clients by default.
 pub const TWIN_PORTS: RangeInclusive<u16> = 0x4000..=0x7fff;
+
 /// MAC address of weft's end of every container's interface and of `wh0`. It is locally
 /// administered.
 pub const GATEWAY_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 1];
@@ -89,6 +95,7 @@ pub const GATEWAY_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 1];
 pub const HOST_VETH_MAC: [u8; 6] = [0x02, 0x77, 0xfe, 0, 0, 2];
 /// MAC address of `wu0`.
 pub const UDP_CARRIER_MAC: [u8; 6] = [0x02, 0x77, 0, 0, 0, 0];
+
 /// Number of datagrams after which the initiator renews the keys.
 pub const REKEY_AFTER_DATAGRAMS: u64 = 1 << 26;
 /// Number of datagrams after which a key is not used any more: RFC 9001 §B.1.1 permits 2^28 of up
@@ -105,7 +112,7 @@ pub fn gateway4(network: u16) -> Ipv4Addr {
     }
 }
 
-/// The same for IPv6.
+/// Like [`gateway4`], for IPv6.
 pub fn gateway6(network: u16) -> Ipv6Addr {
     match network {
         0 => GATEWAY6,
@@ -149,6 +156,7 @@ pub fn vxlan_mac(id: &NodeId) -> [u8; 6] {
     let mut mac = [0; 6];
     mac.copy_from_slice(&hash[..6]);
     mac[0] = mac[0] & 0xfc | 0x02;
+
     // Avoid the prefixes of weft's other MAC addresses.
     if mac[0] == 0x02 && matches!(mac[1], 0x77 | 0x78) {
         mac[0] |= 0x40;

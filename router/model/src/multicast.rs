@@ -14,10 +14,10 @@ use crate::{AddressPlan, Label, NetworkName};
 /// Containers that a packet is for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Receivers<'a> {
-    /// Those that get it.
+    /// Containers that get the packet.
     pub reached: Vec<&'a Endpoint>,
-    /// Those that no policy rule allows to get it, if the network has a policy. They get it unless
-    /// the policy is enforced.
+    /// Containers that no policy rule allows to get it, if the network has a policy. They get it
+    /// unless the policy is enforced.
     pub unmatched: Vec<&'a Endpoint>,
 }
 
@@ -42,21 +42,24 @@ pub fn receivers<'a>(
     let Some(network) = network.filter(|network| network.multicast) else {
         return receivers;
     };
-    let meant = match to {
+
+    let addressed = match to {
         Destination::Neighbour(ip) => view.endpoint_at(ip).into_iter().collect(),
         Destination::Group(group) => view.members_of(group),
     };
-    let is_near = |other: &&Endpoint| {
-        has_multicast(other) && other.network == from.network && other.id != from.id
-    };
-    for other in meant.into_iter().filter(is_near) {
-        let is_allowed = |traffic| admitted(view, from, other, traffic).is_some();
-        let has_rule = network.policy == PolicyMode::Off || traffic.is_some_and(is_allowed);
+    for other in addressed {
+        if !has_multicast(other) || other.network != from.network || other.id == from.id {
+            continue;
+        }
+
+        let has_rule = network.policy == PolicyMode::Off
+            || traffic.is_some_and(|traffic| admitted(view, from, other, traffic).is_some());
         if !has_rule {
             receivers.unmatched.push(other);
         }
-        let may = has_rule || !network.enforces();
-        if may && view.understands(&other.node, Abilities::MULTICAST) {
+
+        let is_allowed = has_rule || !network.enforces();
+        if is_allowed && view.understands(&other.node, Abilities::MULTICAST) {
             receivers.reached.push(other);
         }
     }
@@ -73,8 +76,12 @@ impl Destination {
         let (IpAddr::V6(from), IpAddr::V6(to)) = (from, to) else {
             return None;
         };
-        let global = || plan.v4_of(to).filter(|_| from.is_unicast_link_local());
-        container_at(to).or_else(global).map(Self::Neighbour)
+
+        match container_at(to) {
+            Some(ip) => Some(Self::Neighbour(ip)),
+            None if from.is_unicast_link_local() => plan.v4_of(to).map(Self::Neighbour),
+            None => None,
+        }
     }
 }
 

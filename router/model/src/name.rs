@@ -43,6 +43,7 @@ impl Label {
         if text.len() > 63 {
             return Err(NameError::TooLong(text.chars().take(64).collect()));
         }
+
         let lower = text.to_ascii_lowercase();
         let ldh = lower
             .bytes()
@@ -59,8 +60,7 @@ impl Label {
     /// The label most similar to a container engine's name: characters that a label can't have
     /// become hyphens.
     pub fn near(text: &str) -> Result<Self, NameError> {
-        let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-        let near: String = text.chars().map(fits).collect();
+        let near = text.replace(|c: char| !c.is_ascii_alphanumeric(), "-");
         Self::parse(near.trim_matches('-'))
     }
 
@@ -73,6 +73,7 @@ impl Label {
 /// follow.
 impl FromStr for Label {
     type Err = NameError;
+
     fn from_str(text: &str) -> Result<Self, NameError> {
         let lower = text.to_ascii_lowercase().replace('_', "-");
         let name = lower.trim_end_matches('.');
@@ -95,10 +96,12 @@ impl<'de> Deserialize<'de> for Label {
 
 /// A node's name. Several nodes may have the same one; their keys differ.
 pub type NodeName = Label;
+
 /// Whether a user means this node: by its name in any case, or by its short id.
 pub fn refers_to_node(given: &str, name: &NodeName, short_id: &str) -> bool {
     name.as_str().eq_ignore_ascii_case(given) || short_id.eq_ignore_ascii_case(given)
 }
+
 /// An endpoint's name. Several endpoints may have the same one, which a service then balances
 /// between.
 pub type EndpointName = Label;

@@ -116,7 +116,8 @@ pub enum SetKind {
     Interval,
     /// Rules add up to this many elements.
     Dynamic(u32),
-    /// The same, and elements expire: after the time that the rule gives, or else after this one.
+    /// Like `Dynamic`, but elements expire: after the time that the rule gives, or else after this
+    /// time.
     Expiring(u32, Option<&'static str>),
     Map,
     /// A map whose types are given as expressions, such as `ether saddr : ct zone`.
@@ -162,7 +163,9 @@ impl Table {
     /// Returns a table with the objects of all parts.
     pub fn merged<'a>(parts: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut table = Self::default();
-        parts.into_iter().for_each(|part| table.add(part.clone()));
+        for part in parts {
+            table.add(part.clone());
+        }
         table
     }
 
@@ -210,6 +213,7 @@ impl fmt::Display for Table {
             }
             writeln!(f, " }}")?;
         }
+
         for (name, chain) in &self.chains {
             writeln!(f, "chain {name} {{")?;
             for line in chain.base.iter().chain(&chain.rules) {

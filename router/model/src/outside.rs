@@ -43,8 +43,8 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
         "2001::/32",
         "2002::/16",
     ];
-    let parse = |net: &str| net.parse().expect("a constant prefix");
-    nets.map(parse).into()
+    nets.map(|net| net.parse().expect("a constant prefix"))
+        .into()
 });
 
 /// Facts about the outside that only the client's host has.
@@ -83,7 +83,17 @@ impl Outside {
         traffic: Traffic,
     ) -> Option<&'a Rule> {
         let is_member = view.is_member_address(to);
-        let covers = |at: &Selector| match at {
+        view.rules.iter().find(|rule| {
+            let at = &rule.to.at;
+            has(rule.to.ports, traffic)
+                && view.selects(&rule.from, from)
+                && (named_addresses(view, at).contains(&to) || (!is_member && self.covers(at, to)))
+        })
+    }
+
+    /// Whether a range, `@internet` or a resolved name includes the address.
+    fn covers(&self, at: &Selector, to: IpAddr) -> bool {
+        match at {
             Selector::Outside(net) => net.contains(&to),
             Selector::Internet => !NOT_PUBLIC
                 .iter()
@@ -93,46 +103,42 @@ impl Outside {
                 let resolved = at.domain().and_then(|name| self.names.get(&name));
                 resolved.is_some_and(|ips| ips.contains(&to))
             }
-        };
-        view.rules.iter().find(|rule| {
-            let at = &rule.to.at;
-            has(rule.to.ports, traffic)
-                && view.selects(&rule.from, from)
-                && (named_addresses(view, at).contains(&to) || (!is_member && covers(at)))
-        })
+        }
     }
 }
 
 /// Addresses that an administrator wrote out for this destination: in the rule itself, or with
 /// `weft dns add`.
 pub fn named_addresses(view: &View, at: &Selector) -> Vec<IpAddr> {
-    let added = |is_meant: &dyn Fn(&str) -> bool| {
-        let names = view
-            .names
-            .iter()
-            .filter(|added| is_meant(added.name.as_str()));
-        names.map(|added| added.ip).collect()
-    };
     match at {
         Selector::Outside(net) if net.prefix_len() == net.max_prefix_len() => vec![net.addr()],
-        Selector::Name(name) => added(&|added| added == name.as_str()),
+        Selector::Name(name) => bound_addresses(view, |bound| bound == name.as_str()),
         Selector::Domain(name) => match name.in_cluster() {
-            Some(name) => added(&|added| added == name.as_str()),
-            None => added(&|added| name.matches(added)),
+            Some(name) => bound_addresses(view, |bound| bound == name.as_str()),
+            None => bound_addresses(view, |bound| name.matches(bound)),
         },
         _ => Vec::new(),
     }
 }
 
+/// Addresses of the matching names of `weft dns add`.
+fn bound_addresses(view: &View, matches: impl Fn(&str) -> bool) -> Vec<IpAddr> {
+    view.names
+        .iter()
+        .filter(|bound| matches(bound.name.as_str()))
+        .map(|bound| bound.ip)
+        .collect()
+}
+
 /// Whether one of the container's rules has this name.
 pub fn has_rule_for_name(view: &View, client: &Endpoint, name: &Domain) -> bool {
     view.rules.iter().any(|rule| {
-        let is_meant = match &rule.to.at {
+        let has_name = match &rule.to.at {
             Selector::Name(own) => own.as_str() == name.as_str(),
             Selector::Domain(pattern) => pattern.matches(name.as_str()),
             _ => false,
         };
-        is_meant && view.selects(&rule.from, client)
+        has_name && view.selects(&rule.from, client)
     })
 }
 

@@ -65,7 +65,8 @@ impl std::fmt::Display for PathState {
             PathState::Unanswered => "never answered; is UDP or the port blocked?",
             PathState::Silent => "has stopped answering",
             PathState::Lesser => {
-                "works, but is less preferred than the one in use (order: private, public, TCP, relay)"
+                "works, but is less preferred than the one in use (order: private, public, TCP, \
+                 relay)"
             }
             PathState::NotFaster => "works, but is not much faster than the one in use",
             PathState::OnTrial => "better than the one in use; will be used if it is reliable",

@@ -25,10 +25,11 @@ pub enum RangeError {
 /// address of each.
 ///
 /// ```text
-/// range        10.32.0.0/12   cut into 256 blocks of 1/256 (/20); a network's number is its first block
+/// range        10.32.0.0/12   256 blocks of /20; a network's number is its first block
 /// default      10.32.0.0/16   the first 1/16, network number 0
 /// VIPs         10.47.0.0/16   the last 1/16, network number 240
-/// IPv6         fdxx:xxxx:xxxx:NNNN:0:0:AABB:CCDD   ULA /48 of the cluster, network number, IPv4 address
+/// IPv6         fdxx:xxxx:xxxx:NNNN:0:0:AABB:CCDD
+///                             ULA /48 of the cluster, network number, IPv4 address
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressPlan {
@@ -102,6 +103,7 @@ impl AddressPlan {
         if self.vips().contains(&ip) {
             return 240;
         }
+
         let offset = u32::from(ip).wrapping_sub(u32::from(self.range.network()));
         let block = offset >> (32 - u32::from(self.range.prefix_len()) - 8);
         (block & 0xff) as u16
@@ -135,6 +137,7 @@ impl AddressPlan {
         if in_one_network {
             return self.v6_net(net);
         }
+
         let bits = block - net.prefix_len();
         let mut bytes = self.range6().network().octets();
         let number = self.network_number(net.network());
@@ -144,8 +147,8 @@ impl AddressPlan {
 
     /// The IPv4 address that an IPv6 address belongs to; `None` if it is not one of this cluster's.
     pub fn v4_of(&self, ip: Ipv6Addr) -> Option<Ipv4Addr> {
-        let o = ip.octets();
-        let v4 = Ipv4Addr::new(o[12], o[13], o[14], o[15]);
+        let [.., a, b, c, d] = ip.octets();
+        let v4 = Ipv4Addr::new(a, b, c, d);
         (self.range.contains(&v4) && self.v6(v4) == ip).then_some(v4)
     }
 
@@ -158,9 +161,9 @@ impl AddressPlan {
     /// Whether `net` may be a network besides `default`: it has a permitted size, and is between
     /// `default` and the virtual IPs.
     pub fn is_network(&self, net: &Ipv4Net) -> bool {
-        let sound = net.addr() == net.network() && self.range.contains(net);
         let fixed = [self.default_network(), self.vips()];
-        sound
+        net.addr() == net.network()
+            && self.range.contains(net)
             && self.network_sizes().contains(&net.prefix_len())
             && !fixed.iter().any(|fixed| fixed.contains(net))
     }
@@ -179,6 +182,7 @@ fn check_range(range: Ipv4Net) -> Result<(), RangeError> {
     if !(8..=22).contains(&range.prefix_len()) {
         return Err(RangeError::Size(range));
     }
+
     let ip = range.network();
     let unusable =
         ip.is_loopback() || ip.is_link_local() || ip.octets()[0] == 0 || ip.octets()[0] >= 224;

@@ -42,8 +42,10 @@ impl Routing {
         let Some(routes) = self.0.get(&one.id) else {
             return vec![one];
         };
-        let is_own = |e: &&Endpoint| e.node == one.node && routes.endpoints.contains(&e.id);
-        view.endpoints.iter().filter(is_own).collect()
+        view.endpoints
+            .iter()
+            .filter(|e| e.node == one.node && routes.endpoints.contains(&e.id))
+            .collect()
     }
 
     /// Returns the endpoint from which the container sends to `to`. `None` if the traffic does not
@@ -57,23 +59,25 @@ impl Routing {
         let Some(routes) = self.0.get(&one.id) else {
             return Some(one);
         };
+
         let own = self.endpoints(view, one);
-        let find = |id: Option<EndpointId>| own.iter().find(|e| Some(e.id) == id).copied();
         let Some(to) = view.overlay_ip(to) else {
-            return find(routes.to_outside);
+            return with_id(&own, routes.to_outside);
         };
-        let is_beside = |e: &&&Endpoint| {
-            let network = view.network(e.network.as_str());
-            network.is_some_and(|network| network.contains(to))
-        };
-        let source = match view.plan.vips().contains(&to) {
-            true => find(routes.to_services),
-            false => own
-                .iter()
-                .find(is_beside)
-                .copied()
-                .or(find(routes.to_cluster)),
+
+        let source = if view.plan.vips().contains(&to) {
+            with_id(&own, routes.to_services)
+        } else {
+            let in_same_network = own.iter().copied().find(|e| {
+                let network = view.network(e.network.as_str());
+                network.is_some_and(|network| network.contains(to))
+            });
+            in_same_network.or(with_id(&own, routes.to_cluster))
         };
         source.or(Some(one))
     }
+}
+
+fn with_id<'a>(endpoints: &[&'a Endpoint], id: Option<EndpointId>) -> Option<&'a Endpoint> {
+    endpoints.iter().copied().find(|e| Some(e.id) == id)
 }

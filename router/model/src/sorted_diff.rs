@@ -12,19 +12,22 @@ pub fn differing<T: PartialEq>(
     now: impl IntoIterator<Item = T>,
     order: impl Fn(&T, &T) -> Ordering,
 ) -> Vec<Change<T>> {
-    let (mut before, mut now) = (before.into_iter().peekable(), now.into_iter().peekable());
-    let mut all = Vec::new();
+    let mut before = before.into_iter().peekable();
+    let mut now = now.into_iter().peekable();
+
+    let mut changes = Vec::new();
     loop {
         let order = match (before.peek(), now.peek()) {
-            (None, None) => return all,
+            (None, None) => return changes,
             (Some(_), None) => Ordering::Less,
             (None, Some(_)) => Ordering::Greater,
             (Some(old), Some(new)) => order(old, new),
         };
-        let old = before.next_if(|_| order.is_le());
-        let new = now.next_if(|_| order.is_ge());
+
+        let old = if order.is_le() { before.next() } else { None };
+        let new = if order.is_ge() { now.next() } else { None };
         if old != new {
-            all.push((old, new));
+            changes.push((old, new));
         }
     }
 }

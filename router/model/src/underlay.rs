@@ -104,12 +104,18 @@ impl UnderlayAddr {
 /// TCP addresses of a host that listens on this port: each of its UDP addresses, without
 /// duplicates.
 pub fn listening(addresses: &[SocketAddr], port: Option<NonZeroU16>) -> Vec<UnderlayAddr> {
-    let mut found = Vec::new();
+    let Some(port) = port else {
+        return Vec::new();
+    };
+
+    let mut listening = Vec::new();
     for addr in addresses {
-        let at = port.map(|port| UnderlayAddr::Tcp((addr.ip(), port.get()).into()));
-        found.extend(at.filter(|at| !found.contains(at)));
+        let tcp = UnderlayAddr::Tcp((addr.ip(), port.get()).into());
+        if !listening.contains(&tcp) {
+            listening.push(tcp);
+        }
     }
-    found
+    listening
 }
 
 impl From<SocketAddr> for UnderlayAddr {

@@ -39,7 +39,7 @@ pub enum Wait {
         needed: usize,
     },
     /// This host keeps the records of removed objects, because older members can't delete them.
-    /// Those are down, or up.
+    /// `silent` lists the older members that are down, and `older` the ones that are up.
     CleanupWaits {
         #[serde(serialize_with = "names")]
         silent: Vec<Node>,
@@ -72,7 +72,7 @@ impl Wait {
         };
         let hosts = self.hosts_to_remove().iter().take(MAX_NAMED);
         let commands = hosts.map(|node| format!("weft node rm {node}{flag}"));
-        Vec::from_iter(commands).join("; ")
+        commands.collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -81,7 +81,8 @@ fn names<S: Serializer>(nodes: &[Node], serializer: S) -> Result<S::Ok, S::Error
 }
 
 fn list(nodes: &[Node]) -> String {
-    let names = Vec::from_iter(nodes.iter().take(MAX_NAMED).map(Node::to_string)).join(", ");
+    let names: Vec<String> = nodes.iter().take(MAX_NAMED).map(Node::to_string).collect();
+    let names = names.join(", ");
     match nodes.len().saturating_sub(MAX_NAMED) {
         0 => names,
         more => format!("{names} and {more} more"),
@@ -101,29 +102,33 @@ impl fmt::Display for Wait {
             } => {
                 write!(
                     f,
-                    "{node} is not removed yet: {by} has removed another node before, and a majority must approve that first"
+                    "{node} is not removed yet: {by} has removed another node before, and a \
+                     majority must approve that first"
                 )?;
                 if !silent.is_empty() {
                     write!(f, " (down: {})", list(silent))?;
                 }
+
                 match (others.first(), is_down) {
                     (Some(other), false) => {
                         write!(f, ". To remove it now, run on {other}: weft node rm {node}")?
                     }
                     (Some(other), true) => write!(
                         f,
-                        ". If {node} will never return, run on {other}: weft node rm {node} --force. If that waits too, add a \
-                         host (weft token), and run it there"
+                        ". If {node} will never return, run on {other}: weft node rm {node} \
+                         --force. If that waits too, add a host (weft token), and run it there"
                     )?,
                     (None, _) => write!(
                         f,
-                        ". No other host is up to confirm it: start one, or add one (weft token), and run there: weft node rm {node}"
+                        ". No other host is up to confirm it: start one, or add one (weft token), \
+                         and run there: weft node rm {node}"
                     )?,
                 }
-                match is_signed {
-                    true => Ok(()),
-                    false => write!(f, ". To keep it, run on {by}: weft node rm {node} --cancel"),
+
+                if !is_signed {
+                    write!(f, ". To keep it, run on {by}: weft node rm {node} --cancel")?;
                 }
+                Ok(())
             }
             Wait::VotersMissing {
                 owner,
@@ -131,8 +136,8 @@ impl fmt::Display for Wait {
                 needed,
             } => write!(
                 f,
-                "{owner} can give few or no addresses to other hosts until {needed} of these are back: {}. If they will never \
-                 return: {}",
+                "{owner} can give few or no addresses to other hosts until {needed} of these are \
+                 back: {}. If they will never return: {}",
                 list(silent),
                 self.removals()
             ),
@@ -144,7 +149,8 @@ impl fmt::Display for Wait {
                     write!(f, ". Upgrade weft on {}", list(older))?;
                 }
                 if !silent.is_empty() {
-                    let (hosts, commands) = (list(silent), self.removals());
+                    let hosts = list(silent);
+                    let commands = self.removals();
                     write!(
                         f,
                         ". Start and upgrade {hosts}, or if they will never return: {commands}"
@@ -212,7 +218,8 @@ impl Limit {
             ),
             Limit::RosterBytes => (
                 "bytes of the roster, which lists all hosts that ever joined,",
-                "a full cluster admits no host: plan a new one, and let replaced hosts keep their state directory",
+                "a full cluster admits no host: plan a new one, and let replaced hosts keep their \
+                 state directory",
             ),
             Limit::ExternalEndpoints => (
                 "outside targets, LANs and WireGuard devices of this host",
@@ -265,8 +272,11 @@ pub struct Usage {
 
 impl Usage {
     pub fn new(limit: Limit, used: usize, max: usize) -> Self {
-        let (used, max) = (used as u64, max as u64);
-        Self { limit, used, max }
+        Self {
+            limit,
+            used: used as u64,
+            max: max as u64,
+        }
     }
 
     pub fn reaches(&self, percent: u64) -> bool {

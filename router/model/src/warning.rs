@@ -1,5 +1,5 @@
-//! Alarms: conditions that an administrator must know of, such as a node that runs twice. Programs
-//! get a stable code and the affected objects. The text is made where it is shown.
+//! Warnings: conditions that an administrator must know of, such as a node that runs twice.
+//! Programs get a stable code and the affected objects. The text is made where it is shown.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -21,8 +21,8 @@ pub trait Remedy {
     fn remedy(&self) -> Option<String>;
 }
 
-/// An alarm. Its code is the variant's name in kebab case, which never changes and is never reused
-/// for something else.
+/// A warning about the cluster. Its code is the variant's name in kebab case, which never changes
+/// and is never reused.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum ClusterWarning {
@@ -111,7 +111,7 @@ pub enum ClusterWarning {
     PacketLoss { node: NodeName, percent: u8 },
 }
 
-/// A node as it was known when the alarm was raised.
+/// A node as it was known when the warning was raised.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Node {
     pub id: NodeId,
@@ -127,7 +127,7 @@ impl ClusterWarning {
         (percent >= NOTABLE_LOSS).then_some(Self::PacketLoss { node, percent })
     }
 
-    /// The alarm for a network that is [nearly full](NetworkView::low).
+    /// The warning for a network that is [nearly full](NetworkView::low).
     pub fn nearly_full(network: &NetworkView) -> Self {
         ClusterWarning::NetworkNearlyFull {
             network: network.name.clone(),
@@ -223,17 +223,19 @@ impl Remedy for ClusterWarning {
 }
 
 impl fmt::Display for ClusterWarning {
+    #[expect(clippy::too_many_lines, reason = "a table with one text per warning")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             ClusterWarning::CloneSuspected { node } => write!(
                 f,
-                "node {node} seems to run twice, from a copied disk or virtual machine. On the copy: weft down, then \
-                 weft reset. On the original: weft restart"
+                "node {node} seems to run twice, from a copied disk or virtual machine. On the \
+                 copy: weft down, then weft reset. On the original: weft restart"
             ),
             ClusterWarning::CloneOfThisNode { node } => write!(
                 f,
-                "node {node} runs twice, from a copied disk or virtual machine; the other nodes talk to the one that started \
-                 last. On the copy: weft down, then weft reset. On the original: weft restart"
+                "node {node} runs twice, from a copied disk or virtual machine; the other nodes \
+                 talk to the one that started last. On the copy: weft down, then weft reset. On \
+                 the original: weft restart"
             ),
             ClusterWarning::CloneWrites { node } => {
                 write!(
@@ -244,7 +246,8 @@ impl fmt::Display for ClusterWarning {
             }
             ClusterWarning::RosterForked { issuer, index } => write!(
                 f,
-                "{} made two different roster records with number {index}: its key is in two places",
+                "{} made two different roster records with number {index}: its key is in two \
+                 places",
                 issuer.id
             ),
             ClusterWarning::RosterOtherKeys { issuer, subject } => write!(
@@ -275,22 +278,24 @@ impl fmt::Display for ClusterWarning {
             }
             ClusterWarning::Removed { by } => write!(
                 f,
-                "{by} removed this node from the cluster; to rejoin, run `weft reset` and join with a new token"
+                "{by} removed this node from the cluster; to rejoin, run `weft reset` and join \
+                 with a new token"
             ),
             ClusterWarning::LetInByRemoved { by } => write!(
                 f,
-                "this node joined through {by}, which had been removed from the cluster, so the other nodes reject it; to \
-                 join, run `weft reset` and use a new token"
+                "this node joined through {by}, which had been removed from the cluster, so the \
+                 other nodes reject it; to join, run `weft reset` and use a new token"
             ),
             ClusterWarning::LeftOut => write!(
                 f,
-                "this node joined through a node that ran twice and has been removed, so the other nodes reject it; to join, \
-                 run `weft reset` and use a new token"
+                "this node joined through a node that ran twice and has been removed, so the other \
+                 nodes reject it; to join, run `weft reset` and use a new token"
             ),
             ClusterWarning::NetworkNearlyFull { network, net } => write!(
                 f,
-                "network \"{network}\" ({net}) is nearly full: at most a fifth of its addresses are free; detach unused \
-                 endpoints, or create a larger network with weft network create"
+                "network \"{network}\" ({net}) is nearly full: at most a fifth of its addresses \
+                 are free; detach unused endpoints, or create a larger network with weft network \
+                 create"
             ),
             ClusterWarning::NetworkGone {
                 endpoint,
@@ -305,8 +310,9 @@ impl fmt::Display for ClusterWarning {
                 }
                 write!(
                     f,
-                    " ({ip}, on {node}) is in network \"{network}\", which was removed while this host was disconnected: it \
-                     is reachable only through services; detach it and attach it again"
+                    " ({ip}, on {node}) is in network \"{network}\", which was removed while this \
+                     host was disconnected: it is reachable only through services; detach it and \
+                     attach it again"
                 )
             }
             ClusterWarning::AddressTaken {
@@ -324,8 +330,8 @@ impl fmt::Display for ClusterWarning {
                 };
                 write!(
                     f,
-                    "the address of {which} changed from {old} to {ip}: node {owner} took over {old} while the nodes were \
-                     disconnected"
+                    "the address of {which} changed from {old} to {ip}: node {owner} took over \
+                     {old} while the nodes were disconnected"
                 )
             }
             ClusterWarning::CreatedTwice {
@@ -334,8 +340,9 @@ impl fmt::Display for ClusterWarning {
                 lost,
             } => write!(
                 f,
-                "{object} was created twice while the nodes were disconnected: the one of node {retained} is in effect, the one \
-                 of node {lost} is not; update or remove it to resolve this"
+                "{object} was created twice while the nodes were disconnected: the one of node \
+                 {retained} is in effect, the one of node {lost} is not; update or remove it to \
+                 resolve this"
             ),
             ClusterWarning::ServicesParted {
                 first,
@@ -344,37 +351,39 @@ impl fmt::Display for ClusterWarning {
                 vip,
             } => write!(
                 f,
-                "services \"{first}\" and \"{service}\" had the same virtual address, {old}: \"{service}\" now has {vip}"
+                "services \"{first}\" and \"{service}\" had the same virtual address, {old}: \
+                 \"{service}\" now has {vip}"
             ),
             ClusterWarning::ImpossibleVip { service, vip } => write!(
                 f,
-                "service \"{service}\" is ignored: its record has the virtual address {vip}, which no service can have; \
-                 remove it and create it again"
+                "service \"{service}\" is ignored: its record has the virtual address {vip}, which \
+                 no service can have; remove it and create it again"
             ),
             ClusterWarning::ClockWrong { node, ahead } => write!(
                 f,
-                "the clock of {node} is {}; correct it there, for example with NTP: timedatectl set-ntp true (until then \
-                 weft uses the other nodes' clocks)",
-                off(*ahead)
+                "the clock of {node} is {}; correct it there, for example with NTP: timedatectl \
+                 set-ntp true (until then weft uses the other nodes' clocks)",
+                clock_offset(*ahead)
             ),
             ClusterWarning::ClocksDiffer { node, ahead } => write!(
                 f,
-                "the clock of {node} is {} if this host's is right; correct the wrong one, for example with NTP: \
-                 timedatectl set-ntp true",
-                off(*ahead)
+                "the clock of {node} is {} if this host's is right; correct the wrong one, for \
+                 example with NTP: timedatectl set-ntp true",
+                clock_offset(*ahead)
             ),
         }
     }
 }
 
 /// Formats a difference in the largest unit of which there are at least two.
-fn off(ahead: i64) -> String {
+fn clock_offset(ahead: i64) -> String {
     const UNITS: [(u64, &str); 4] = [
         (365 * 86_400, "years"),
         (86_400, "days"),
         (3600, "hours"),
         (60, "minutes"),
     ];
+
     let seconds = ahead.unsigned_abs();
     let unit = UNITS.iter().find(|(unit, _)| seconds >= 2 * unit);
     let (unit, name) = unit.copied().unwrap_or((1, "seconds"));

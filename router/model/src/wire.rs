@@ -11,8 +11,10 @@
 //! | 2-3 | zero | zero | zero | zero |
 //! | 4-7 | sender index | sender index | receiver index | receiver index |
 //! | 8-11 | Noise message … | receiver index | nonce (12) … | counter (8) … |
-//! | 12- | … | Noise message … | … encrypted cookie (16 + 16) | … encrypted frame; the header of 16 bytes is its AAD |
+//! | 12- | … | Noise message … | … encrypted cookie (16 + 16) | … encrypted frame |
 //! | last 32 | mac1 (16), mac2 (16) | mac1 (16), mac2 (16) | last 16: mac1 | tag (16) |
+//!
+//! The 16 bytes before an encrypted frame are its AAD.
 //!
 //! A join-init has the signed body of the invitation between its index and the Noise message: a u16
 //! length, and that many bytes. mac1 covers everything before it, with the cluster secret (or the
@@ -23,16 +25,21 @@
 //! too, and 1,088 bytes of an ML-KEM public key or ciphertext follow.
 //!
 //! # Frames, inside the encryption of a data datagram
-//! | first byte | kind | body |
-//! |---|---|---|
-//! | 1 | packet | one inner IP packet |
-//! | 2 | bundle | repeated: u16 with the length in the low 15 bits and "partial" in the highest; inner IP packet |
-//! | 3 | partial | one inner IP packet whose TCP or UDP checksum is not filled in |
-//! | 4 | fragment | id u32, flags u8 (1 second, 2 partial), one of the two fragments of an inner packet that is too long for the path |
-//! | 5 | group | a part of a multicast or broadcast packet: id u32, part u8, number of parts u8, flags u8 (1 partial), bytes |
-//! | 16 | control | a bincode [`Message`]; in a joining node's session a `JoinMessage` |
-//! | 17 | probe | flag 0 (echo request), nonce u64, padding; flag 1 (echo reply), nonce u64, source of the request: u16 port, 4 or 16 bytes of address, or nothing |
-//! | 18 | relay | number of relays so far u8, first 8 bytes of the recipient's id, a whole datagram for it |
+//! The first byte is the kind, and the body follows:
+//!
+//! * 1, packet: one inner IP packet.
+//! * 2, bundle: inner IP packets. Before each is a u16 with its length in the low 15 bits and
+//!   "partial" in the highest.
+//! * 3, partial: one inner IP packet whose TCP or UDP checksum is not filled in.
+//! * 4, fragment: id u32, flags u8 (1 second, 2 partial), one of the two fragments of an inner
+//!   packet that is too long for the path.
+//! * 5, group: id u32, part u8, number of parts u8, flags u8 (1 partial), a part of a multicast or
+//!   broadcast packet.
+//! * 16, control: a bincode [`Message`]; in a joining node's session a `JoinMessage`.
+//! * 17, probe: an echo request has flag 0, nonce u64, padding. An echo reply has flag 1, nonce
+//!   u64, and the source of the request: u16 port, 4 or 16 bytes of address, or nothing.
+//! * 18, relay: number of relays so far u8, first 8 bytes of the recipient's id, a whole datagram
+//!   for it.
 //!
 //! A receiver counts and drops unknown kinds, so later versions can add some.
 
@@ -250,7 +257,8 @@ impl RelayHead {
     /// Splits a frame's body into header and datagram.
     pub fn split(body: &[u8]) -> Option<(Self, &[u8])> {
         let (head, datagram) = body.split_first_chunk::<{ Self::LEN }>()?;
-        let (hops, to) = (head[0], head[1..].try_into().ok()?);
+        let hops = head[0];
+        let to = head[1..].try_into().ok()?;
         Some((Self { hops, to }, datagram))
     }
 }
@@ -298,6 +306,7 @@ pub enum WireError {
     Trailing(usize),
 }
 
+/// Encodes a value with bincode.
 ///
 /// # Panics
 /// Only for a type that can't be encoded at all (a map of unknown length, say), or a value beyond

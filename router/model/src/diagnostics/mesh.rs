@@ -15,11 +15,11 @@ pub struct Mesh {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub silent: BTreeMap<String, String>,
     /// Number of hosts that are left out, because one answer has no room for them.
-    #[serde(default, skip_serializing_if = "is_none")]
+    #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: usize,
 }
 
-fn is_none(count: &usize) -> bool {
+fn is_zero(count: &usize) -> bool {
     *count == 0
 }
 
@@ -42,7 +42,8 @@ pub struct HostPath {
     pub loss_percent: Option<u8>,
 }
 
-/// The same between members. Many entries must fit into one datagram, so defaults are left out.
+/// A [`HostPath`] as members report it to each other. Many entries must fit into one datagram, so
+/// defaults are left out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reached {
     /// Short id of the other host. Entries are sorted by it.

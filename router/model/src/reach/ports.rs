@@ -24,21 +24,22 @@ pub enum Reserved {
 }
 
 /// Default port of nodes (`weft up --port`).
-const USUAL_PORT: u16 = 6783;
+const DEFAULT_PORT: u16 = 6783;
+const SSH_PORT: u16 = 22;
 
 /// Whether no service may publish this port of the hosts. It applies to TCP and UDP alike, so that
 /// users need not remember which.
 pub fn reserved(port: u16) -> Option<Reserved> {
     match port {
-        22 => Some(Reserved::Ssh),
-        USUAL_PORT | VXLAN_PORT | ESP_UDP_PORT => Some(Reserved::Weft),
+        SSH_PORT => Some(Reserved::Ssh),
+        DEFAULT_PORT | VXLAN_PORT | ESP_UDP_PORT => Some(Reserved::Weft),
         _ => None,
     }
 }
 
 /// The first of these ports of the hosts that no service may publish.
 pub fn reserved_of(span: Span) -> Option<(u16, Reserved)> {
-    let ports = [22, USUAL_PORT, VXLAN_PORT, ESP_UDP_PORT].into_iter();
+    let ports = [SSH_PORT, DEFAULT_PORT, VXLAN_PORT, ESP_UDP_PORT].into_iter();
     let mut inside = ports.filter(|port| (span.first..=span.last).contains(port));
     inside.find_map(|port| Some((port, reserved(port)?)))
 }
@@ -49,72 +50,88 @@ pub fn published(view: &View) -> Places<'_> {
     assign(view.publishing())
 }
 
-/// The same on any host. Each host prefers its own containers.
+/// Like [`published`], for any host. Each host prefers its own containers.
 pub fn published_on<'a>(view: &'a View, node: &NodeId) -> Places<'a> {
     if *node == view.me {
         return published(view);
     }
+
     let mut containers: Vec<&Service> = view.container_ports.iter().collect();
     containers.sort_by_cached_key(|service| {
         let is_there = view.selected(service).iter().any(|e| e.node == *node);
         let labels = [PUBLISH_LABEL, PROJECT_LABEL].map(|key| service.spec.selector.get(key));
         (!is_there, &service.spec.name, labels)
     });
-    let is_created = |service: &&Service| service.vip != view.plan.container_ports4();
-    assign(view.publishing().filter(is_created).chain(containers))
+
+    let created = view
+        .publishing()
+        .filter(|service| service.vip != view.plan.container_ports4());
+    assign(created.chain(containers))
 }
 
 /// Whether containers compete for a port, so that hosts may give it to different ones.
 pub fn has_rivals(view: &View) -> bool {
-    let places = published(view);
-    let mut seen = BTreeSet::new();
-    let services = view.container_ports.iter();
-    let mut wanted = services.flat_map(|service| service.spec.published());
-    wanted.any(|(place, _)| !seen.insert(place) || !places.contains_key(&place))
-}
-
-fn assign<'a>(services: impl Iterator<Item = &'a Service>) -> Places<'a> {
-    let mut places = BTreeMap::new();
-    let mut ranges: Vec<Published> = Vec::new();
-    for service in services {
-        for (place, forwarded) in service.spec.published() {
-            let span = place.span();
-            let meets = |first: &Published| first.addr == place.addr && meets(first, span);
-            if reserved_of(span).is_none() && !ranges.iter().any(meets) {
-                ranges.extend(place.is_range().then_some(place));
-                places.entry(place).or_insert((service, forwarded));
+    let assigned = published(view);
+    let mut requested = BTreeSet::new();
+    for service in &view.container_ports {
+        for (port, _) in service.spec.published() {
+            let is_first = requested.insert(port);
+            if !is_first || !assigned.contains_key(&port) {
+                return true;
             }
         }
     }
-    places
+    false
 }
 
-fn meets(place: &Published, span: Span) -> bool {
-    place.span().meets(&span).is_some()
+/// Gives each port to the first service that requests it.
+fn assign<'a>(services: impl Iterator<Item = &'a Service>) -> Places<'a> {
+    let mut assigned = BTreeMap::new();
+    let mut ranges: Vec<Published> = Vec::new();
+    for service in services {
+        for (port, forwarded) in service.spec.published() {
+            if reserved_of(port.span()).is_some()
+                || ranges.iter().any(|range| overlap(range, &port))
+            {
+                continue;
+            }
+
+            if port.is_range() {
+                ranges.push(port);
+            }
+            assigned.entry(port).or_insert((service, forwarded));
+        }
+    }
+    assigned
+}
+
+fn overlap(one: &Published, other: &Published) -> bool {
+    one.addr == other.addr && one.span().meets(&other.span()).is_some()
 }
 
 /// Looks up a port among published ones. Those for a specific address come before those for any,
 /// and single ports before ranges.
 pub fn published_at<T>(
-    places: &BTreeMap<Published, T>,
+    published: &BTreeMap<Published, T>,
     to: IpAddr,
     proto: Proto,
     port: u16,
 ) -> Option<&T> {
     // Ranges are sorted behind all single ports.
-    let ranges = || {
-        let first = Published {
-            count: 2,
-            ..Published::one(Proto::Tcp, None, 0)
-        };
-        places.range(first..)
+    let first_range = Published {
+        count: 2,
+        ..Published::one(Proto::Tcp, None, 0)
     };
-    let by = |addr| {
-        let single = places.get(&Published::one(proto, addr, port));
-        single.or_else(|| {
-            let is_it = |place: &Published| place.addr == addr && place.span().has(proto, port);
-            ranges().find_map(|(place, found)| is_it(place).then_some(found))
-        })
-    };
-    by(Some(to)).or_else(|| by(None))
+
+    for addr in [Some(to), None] {
+        if let Some(value) = published.get(&Published::one(proto, addr, port)) {
+            return Some(value);
+        }
+        for (range, value) in published.range(first_range..) {
+            if range.addr == addr && range.span().has(proto, port) {
+                return Some(value);
+            }
+        }
+    }
+    None
 }

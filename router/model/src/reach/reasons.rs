@@ -66,16 +66,13 @@ impl fmt::Display for Open {
 
 impl fmt::Display for Closed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = |network: &Option<NetworkName>| match network {
-            Some(name) => name.to_string(),
-            None => "none".to_owned(),
-        };
         match self {
             Closed::OtherNetwork { from, to, .. } => write!(
                 f,
-                "they are in different networks ({}, {}); only services are reachable across networks",
-                named(from),
-                named(to)
+                "they are in different networks ({}, {}); only services are reachable across \
+                 networks",
+                from.as_ref().map_or("none", NetworkName::as_str),
+                to.as_ref().map_or("none", NetworkName::as_str)
             ),
             Closed::Nobody { address } => write!(f, "no endpoint has the address {address}"),
             Closed::NodeDown { node } => write!(f, "host {node} is down"),
@@ -101,8 +98,8 @@ impl fmt::Display for Closed {
             },
             Closed::Host { node } => write!(
                 f,
-                "host {node} accepts connections from the cluster only to published ports and to ports opened with: weft up \
-                 --allow-host"
+                "host {node} accepts connections from the cluster only to published ports and to \
+                 ports opened with: weft up --allow-host"
             ),
             Closed::External { why } => f.write_str(why),
             Closed::DnsAlone => write!(f, "this address serves only DNS (port 53)"),
@@ -115,12 +112,13 @@ impl fmt::Display for Closed {
             Closed::NeverRouted => write!(f, "packets to such an address are not routed"),
             Closed::Internal { network } => write!(
                 f,
-                "network \"{network}\" is internal: its containers reach only each other, the name server, their host's allowed ports, \
-                 and what rules allow"
+                "network \"{network}\" is internal: its containers reach only each other, the name \
+                 server, their host's allowed ports, and what rules allow"
             ),
             Closed::SourceNotListed { service } => write!(
                 f,
-                "service \"{service}\" publishes its ports only for the addresses of its --publish-from"
+                "service \"{service}\" publishes its ports only for the addresses of its \
+                 --publish-from"
             ),
             Closed::Policy { network } => write!(
                 f,

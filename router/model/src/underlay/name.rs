@@ -49,15 +49,13 @@ impl FromStr for HostName {
     fn from_str(text: &str) -> Result<Self, NotAHostName> {
         let (name, port) = text.rsplit_once(':').ok_or(NotAHostName)?;
         let name = name.strip_suffix('.').unwrap_or(name);
-        // Names of machines have underscores in practice, although RFC 952 doesn't permit them.
-        let is_letter = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
-        let is_part =
-            |part: &str| (1..=MAX_PART).contains(&part.len()) && part.bytes().all(is_letter);
+
         // A top-level domain is never numeric (RFC 3696 §2), so this is a mistyped address.
         let last = name.rsplit('.').next().unwrap_or_default();
         let is_name = name.len() <= MAX_NAME
             && name.split('.').all(is_part)
             && last.bytes().any(|b| b.is_ascii_alphabetic());
+
         match port.parse::<u16>() {
             Ok(port) if is_name && port != 0 => {
                 Ok(Self(format!("{}:{port}", name.to_ascii_lowercase())))
@@ -65,6 +63,14 @@ impl FromStr for HostName {
             _ => Err(NotAHostName),
         }
     }
+}
+
+/// Names of machines have underscores in practice, although RFC 952 doesn't permit them.
+fn is_part(text: &str) -> bool {
+    (1..=MAX_PART).contains(&text.len())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
 }
 
 impl TryFrom<String> for HostName {

@@ -41,17 +41,17 @@ pub(super) fn decode<T: DeserializeOwned>(
 /// Only for bincode's decoder: its methods for compound types call only the visits for compound
 /// types, so the other visits need no wrapper.
 struct Frugal<'c, P> {
-    party: P,
+    inner: P,
     elements: &'c Cell<usize>,
 }
 
 impl<'c, P> Frugal<'c, P> {
-    fn new(party: P, elements: &'c Cell<usize>) -> Self {
-        Self { party, elements }
+    fn new(inner: P, elements: &'c Cell<usize>) -> Self {
+        Self { inner, elements }
     }
 
-    fn with<Q>(&self, party: Q) -> Frugal<'c, Q> {
-        Frugal::new(party, self.elements)
+    fn with<Q>(&self, inner: Q) -> Frugal<'c, Q> {
+        Frugal::new(inner, self.elements)
     }
 
     fn counted<V>(&self, visitor: V) -> Frugal<'c, Counted<V>> {
@@ -74,14 +74,14 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Frugal<'_, S> {
 
     fn deserialize<D: Deserializer<'de>>(self, decoder: D) -> Result<S::Value, D::Error> {
         let decoder = self.with(decoder);
-        self.party.deserialize(decoder)
+        self.inner.deserialize(decoder)
     }
 }
 
 macro_rules! forward {
     ($($method:ident as $inner:ident)*) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.party.$inner(visitor)
+            self.inner.$inner(visitor)
         }
     )*};
 }
@@ -120,12 +120,12 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, D::Error> {
-        self.party.deserialize_unit_struct(name, visitor)
+        self.inner.deserialize_unit_struct(name, visitor)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_option(visitor)
+        self.inner.deserialize_option(visitor)
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -134,17 +134,17 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_newtype_struct(name, visitor)
+        self.inner.deserialize_newtype_struct(name, visitor)
     }
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let visitor = self.counted(visitor);
-        self.party.deserialize_seq(visitor)
+        self.inner.deserialize_seq(visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
         let visitor = self.counted(visitor);
-        self.party.deserialize_map(visitor)
+        self.inner.deserialize_map(visitor)
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(
@@ -153,7 +153,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_tuple(len, visitor)
+        self.inner.deserialize_tuple(len, visitor)
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
@@ -163,7 +163,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_tuple_struct(name, len, visitor)
+        self.inner.deserialize_tuple_struct(name, len, visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -173,7 +173,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_struct(name, fields, visitor)
+        self.inner.deserialize_struct(name, fields, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -183,11 +183,11 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Frugal<'_, D> {
         visitor: V,
     ) -> Result<V::Value, D::Error> {
         let visitor = self.with(visitor);
-        self.party.deserialize_enum(name, variants, visitor)
+        self.inner.deserialize_enum(name, variants, visitor)
     }
 
     fn is_human_readable(&self) -> bool {
-        self.party.is_human_readable()
+        self.inner.is_human_readable()
     }
 }
 
@@ -195,31 +195,31 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Frugal<'_, V> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.party.expecting(f)
+        self.inner.expecting(f)
     }
 
     fn visit_none<E: Error>(self) -> Result<V::Value, E> {
-        self.party.visit_none()
+        self.inner.visit_none()
     }
 
     fn visit_some<D: Deserializer<'de>>(self, decoder: D) -> Result<V::Value, D::Error> {
         let decoder = self.with(decoder);
-        self.party.visit_some(decoder)
+        self.inner.visit_some(decoder)
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, decoder: D) -> Result<V::Value, D::Error> {
         let decoder = self.with(decoder);
-        self.party.visit_newtype_struct(decoder)
+        self.inner.visit_newtype_struct(decoder)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let access = self.with(access);
-        self.party.visit_seq(access)
+        self.inner.visit_seq(access)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         let access = self.with(access);
-        self.party.visit_enum(access)
+        self.inner.visit_enum(access)
     }
 }
 
@@ -227,19 +227,19 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Frugal<'_, Counted<V>> {
     type Value = V::Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.party.0.expecting(f)
+        self.inner.0.expecting(f)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         claim(self.elements, access.size_hint())?;
         let access = self.with(access);
-        self.party.0.visit_seq(access)
+        self.inner.0.visit_seq(access)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<V::Value, A::Error> {
         claim(self.elements, access.size_hint())?;
         let access = self.with(access);
-        self.party.0.visit_map(access)
+        self.inner.0.visit_map(access)
     }
 }
 
@@ -252,7 +252,7 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Frugal<'_, A> {
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
         let seed = self.with(seed);
-        self.party.next_element_seed(seed)
+        self.inner.next_element_seed(seed)
     }
 }
 
@@ -264,12 +264,12 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Frugal<'_, A> {
         seed: S,
     ) -> Result<Option<S::Value>, A::Error> {
         let seed = self.with(seed);
-        self.party.next_key_seed(seed)
+        self.inner.next_key_seed(seed)
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
         let seed = self.with(seed);
-        self.party.next_value_seed(seed)
+        self.inner.next_value_seed(seed)
     }
 }
 
@@ -282,7 +282,7 @@ impl<'c, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Frugal<'c, A> {
         seed: S,
     ) -> Result<(S::Value, Self::Variant), A::Error> {
         // The variant itself is a number.
-        let (value, variant) = self.party.variant_seed(seed)?;
+        let (value, variant) = self.inner.variant_seed(seed)?;
         Ok((value, Frugal::new(variant, self.elements)))
     }
 }
@@ -291,17 +291,17 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Frugal<'_, A> {
     type Error = A::Error;
 
     fn unit_variant(self) -> Result<(), A::Error> {
-        self.party.unit_variant()
+        self.inner.unit_variant()
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
         let seed = self.with(seed);
-        self.party.newtype_variant_seed(seed)
+        self.inner.newtype_variant_seed(seed)
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, A::Error> {
         let visitor = self.with(visitor);
-        self.party.tuple_variant(len, visitor)
+        self.inner.tuple_variant(len, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -310,7 +310,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Frugal<'_, A> {
         visitor: V,
     ) -> Result<V::Value, A::Error> {
         let visitor = self.with(visitor);
-        self.party.struct_variant(fields, visitor)
+        self.inner.struct_variant(fields, visitor)
     }
 }
 
