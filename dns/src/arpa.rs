@@ -40,33 +40,40 @@ pub(crate) fn locate(labels: &[String], plan: &AddressPlan) -> Option<Reverse> {
 
 fn locate4(rest: &[String], plan: &AddressPlan) -> Option<Reverse> {
     let mut bytes = [0u8; 4];
-    let parsed = digits(rest, 4, byte, &mut bytes);
-    let ours = usize::from(plan.range.prefix_len()).div_ceil(8);
+    let parsed = read_digits(rest, byte, &mut bytes);
     let ip = Ipv4Addr::from(bytes);
-    if parsed < ours || !plan.range.contains(&ip) {
+
+    let apex_digits = usize::from(plan.range.prefix_len()).div_ceil(8);
+    if parsed < apex_digits || !plan.range.contains(&ip) {
         return None;
     }
+
     Some(Reverse {
-        apex: format!("{}.in-addr.arpa", rest[rest.len() - ours..].join(".")),
-        spot: spot(rest.len(), parsed, ours, 4, ip.into()),
+        apex: format!(
+            "{}.in-addr.arpa",
+            rest[rest.len() - apex_digits..].join(".")
+        ),
+        spot: spot(rest.len(), parsed, apex_digits, bytes.len(), ip.into()),
     })
 }
 
 fn locate6(rest: &[String], plan: &AddressPlan) -> Option<Reverse> {
     let mut nibbles = [0u8; 32];
-    let parsed = digits(rest, 32, nibble, &mut nibbles);
-    let ours = usize::from(plan.range6().prefix_len()) / 4;
+    let parsed = read_digits(rest, nibble, &mut nibbles);
     let mut bytes = [0u8; 16];
     for (byte, pair) in bytes.iter_mut().zip(nibbles.chunks_exact(2)) {
         *byte = pair[0] << 4 | pair[1];
     }
     let ip = Ipv6Addr::from(bytes);
-    if parsed < ours || !plan.range6().contains(&ip) {
+
+    let apex_digits = usize::from(plan.range6().prefix_len()) / 4;
+    if parsed < apex_digits || !plan.range6().contains(&ip) {
         return None;
     }
+
     Some(Reverse {
-        apex: format!("{}.ip6.arpa", rest[rest.len() - ours..].join(".")),
-        spot: spot(rest.len(), parsed, ours, 32, ip.into()),
+        apex: format!("{}.ip6.arpa", rest[rest.len() - apex_digits..].join(".")),
+        spot: spot(rest.len(), parsed, apex_digits, nibbles.len(), ip.into()),
     })
 }
 
@@ -82,11 +89,10 @@ fn spot(labels: usize, parsed: usize, apex: usize, whole: usize, ip: IpAddr) -> 
     }
 }
 
-/// Reads labels from the right while they are digits of the address. Returns the address so far and
-/// the number of digits.
-fn digits(rest: &[String], max: usize, digit: fn(&str) -> Option<u8>, into: &mut [u8]) -> usize {
+/// Reads labels from the right while they are digits of the address, and returns their number.
+fn read_digits(rest: &[String], digit: fn(&str) -> Option<u8>, into: &mut [u8]) -> usize {
     let mut parsed = 0;
-    for label in rest.iter().rev().take(max) {
+    for label in rest.iter().rev().take(into.len()) {
         let Some(value) = digit(label) else { break };
         into[parsed] = value;
         parsed += 1;

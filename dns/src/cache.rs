@@ -36,10 +36,10 @@ struct Key {
 
 impl Key {
     fn of(request: &Message) -> Option<Self> {
-        let dnssec = request.edns.as_ref().is_some_and(|e| e.flags().dnssec_ok);
+        let dnssec_ok = request.edns.as_ref().is_some_and(|e| e.flags().dnssec_ok);
         Some(Self {
             query: request.queries.first()?.clone(),
-            dnssec_ok: dnssec,
+            dnssec_ok,
             checking_disabled: request.metadata.checking_disabled,
         })
     }
@@ -49,9 +49,9 @@ impl Key {
 struct Cached {
     answer: Message,
     /// Resolvers the answer came from. Other resolvers may answer differently.
-    of: Arc<Servers>,
+    servers: Arc<Servers>,
     since: Duration,
-    lives: Duration,
+    lifetime: Duration,
 }
 
 #[derive(Debug)]
@@ -74,75 +74,79 @@ struct Generations {
 pub(crate) struct Cache(Mutex<Generations>);
 
 impl Cache {
-    fn with<T>(&self, work: impl FnOnce(&mut Generations) -> T) -> T {
-        work(&mut self.0.lock())
-    }
-
-    /// Looks up the answer to this question. `of`: the host's present resolvers. `now` counts from
-    /// any fixed moment.
+    /// Looks up the answer to this question. `servers` are the host's present resolvers. `now`
+    /// counts from any fixed moment.
     pub(crate) fn find(
         &self,
-        of: &Arc<Servers>,
+        servers: &Arc<Servers>,
         request: &Message,
         now: Duration,
     ) -> Option<Found> {
         let key = Key::of(request)?;
-        let cached = self.with(|guard| {
-            if let Some(cached) = guard.young.get(&key) {
-                return Some(cached.clone());
-            }
-            let cached = guard.old.remove(&key)?;
-            guard.store(key, cached.clone());
-            Some(cached)
-        })?;
+        let cached = self.0.lock().find_and_promote(key)?;
+
         let age = now.saturating_sub(cached.since);
         let mut answer = cached.answer.clone();
-        let is_former = !Arc::ptr_eq(&cached.of, of);
-        if age < cached.lives && !is_former {
+        let is_former = !Arc::ptr_eq(&cached.servers, servers);
+        if age < cached.lifetime && !is_former {
             let passed = age.as_secs() as u32;
             set_ttls(&mut answer, |ttl| ttl.saturating_sub(passed));
             return Some(Found::Fresh(answer));
         }
-        if age > cached.lives + MAX_TTL {
+        if age > cached.lifetime + MAX_TTL {
             return None;
         }
+
         set_ttls(&mut answer, |_| STALE_TTL);
-        match is_former {
+        if !is_former {
+            Some(Found::Stale(answer))
+        } else if is_negative(&answer) {
             // The present resolvers may know the name.
-            true if is_negative(&answer) => None,
-            true => Some(Found::Former(answer)),
-            false => Some(Found::Stale(answer)),
+            None
+        } else {
+            Some(Found::Former(answer))
         }
     }
 
     /// Caches an answer, if its TTL allows that.
     pub(crate) fn store(
         &self,
-        of: &Arc<Servers>,
+        servers: &Arc<Servers>,
         request: &Message,
         answer: &Message,
         now: Duration,
     ) {
-        let (Some(key), Some(lives)) = (Key::of(request), life(answer)) else {
+        let Some(key) = Key::of(request) else { return };
+        let Some(lifetime) = lifetime(answer) else {
             return;
         };
         if answer.to_vec().map_or(usize::MAX, |bytes| bytes.len()) > MAX_ANSWER {
             return;
         }
+
         let cached = Arc::new(Cached {
             answer: answer.clone(),
-            of: of.clone(),
+            servers: servers.clone(),
             since: now,
-            lives,
+            lifetime,
         });
-        self.with(|guard| {
-            guard.old.remove(&key);
-            guard.store(key, cached);
-        });
+        let mut generations = self.0.lock();
+        generations.old.remove(&key);
+        generations.store(key, cached);
     }
 }
 
 impl Generations {
+    fn find_and_promote(&mut self, key: Key) -> Option<Arc<Cached>> {
+        if let Some(cached) = self.young.get(&key) {
+            return Some(cached.clone());
+        }
+
+        let cached = self.old.remove(&key)?;
+        self.store(key, cached.clone());
+        Some(cached)
+    }
+
     fn store(&mut self, key: Key, cached: Arc<Cached>) {
         if self.young.len() >= MAX_KEPT {
             self.old = std::mem::take(&mut self.young);
@@ -152,7 +156,7 @@ impl Generations {
 }
 
 /// Returns how long an answer may be cached, or `None` if it has no TTL.
-fn life(answer: &Message) -> Option<Duration> {
+fn lifetime(answer: &Message) -> Option<Duration> {
     if answer.metadata.truncation {
         return None;
     }
@@ -160,45 +164,52 @@ fn life(answer: &Message) -> Option<Duration> {
     if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return None;
     }
+
     let shortest = answer.answers.iter().map(|record| record.ttl).min();
-    let (ttl, max) = match is_negative(answer) {
-        false => (shortest?, MAX_TTL),
-        // RFC 2308 §5: the SOA has two TTLs, and the smaller one counts. A CNAME before it may
-        // expire sooner.
-        true => {
-            let soa = answer
-                .authorities
-                .iter()
-                .find_map(|record| match &record.data {
-                    RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
-                    _ => None,
-                });
-            (soa?.min(shortest.unwrap_or(u32::MAX)), MAX_NEGATIVE_TTL)
-        }
+    let lifetime = if is_negative(answer) {
+        // A CNAME before the SOA may expire sooner.
+        let ttl = soa_ttl(answer)?.min(shortest.unwrap_or(u32::MAX));
+        Duration::from_secs(ttl.into()).min(MAX_NEGATIVE_TTL)
+    } else {
+        Duration::from_secs(shortest?.into()).min(MAX_TTL)
     };
-    let life = Duration::from_secs(ttl.into()).min(max);
-    (!life.is_zero()).then_some(life)
+    (!lifetime.is_zero()).then_some(lifetime)
 }
 
-/// Is this a negative answer: no such name, or no such record, perhaps behind a CNAME?
+/// Returns the smaller of the SOA record's two TTLs (RFC 2308 §5).
+fn soa_ttl(answer: &Message) -> Option<u32> {
+    answer
+        .authorities
+        .iter()
+        .find_map(|record| match &record.data {
+            RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
+            _ => None,
+        })
+}
+
+/// Whether the name or the record does not exist, perhaps behind a CNAME.
 fn is_negative(answer: &Message) -> bool {
-    let is_wanted = |record: &Record| {
-        let request = answer.queries.first().map(Query::query_type);
-        request.is_none_or(|request| request == RecordType::ANY || request == record.record_type())
-    };
-    answer.metadata.response_code == ResponseCode::NXDomain || !answer.answers.iter().any(is_wanted)
+    let wanted = answer
+        .queries
+        .first()
+        .map_or(RecordType::ANY, Query::query_type);
+    let mut types = answer.answers.iter().map(Record::record_type);
+    let has_wanted = types.any(|found| wanted == RecordType::ANY || wanted == found);
+    answer.metadata.response_code == ResponseCode::NXDomain || !has_wanted
 }
 
 fn set_ttls(answer: &mut Message, change: impl Fn(u32) -> u32) {
-    let set = |record: &mut Record| {
+    let sections = [
+        &mut answer.answers,
+        &mut answer.authorities,
+        &mut answer.additionals,
+    ];
+    for record in sections.into_iter().flatten() {
         // The TTL field of OPT has flags (RFC 6891 §6.1.3).
         if record.record_type() != RecordType::OPT {
             record.ttl = change(record.ttl);
         }
-    };
-    answer.answers.iter_mut().for_each(set);
-    answer.authorities.iter_mut().for_each(set);
-    answer.additionals.iter_mut().for_each(set);
+    }
 }
 
 #[cfg(test)]
@@ -272,16 +283,16 @@ mod tests {
     fn answers_without_a_ttl_are_not_cached() {
         let query = request("a.example.");
         let mut none = answer(&query, 0);
-        assert_eq!(life(&none), None);
+        assert_eq!(lifetime(&none), None);
         none.answers.clear();
         none.metadata.response_code = ResponseCode::NXDomain;
-        assert_eq!(life(&none), None);
+        assert_eq!(lifetime(&none), None);
         let name = Name::from_ascii("example.").unwrap();
         let soa = SOA::new(name.clone(), name.clone(), 1, 1, 1, 1, 7);
         none.authorities = vec![Record::from_rdata(name, 3600, RData::SOA(soa))];
-        assert_eq!(life(&none), Some(secs(7)));
+        assert_eq!(lifetime(&none), Some(secs(7)));
         none.metadata.response_code = ResponseCode::ServFail;
-        assert_eq!(life(&none), None);
+        assert_eq!(lifetime(&none), None);
     }
 
     #[test]
@@ -303,12 +314,16 @@ mod tests {
             for (ttl, lives) in [(86_400, MAX_NEGATIVE_TTL), (5, secs(5))] {
                 let mut alias = alias(ttl);
                 alias.metadata.response_code = code;
-                assert_eq!(life(&alias), Some(lives), "{code}");
+                assert_eq!(lifetime(&alias), Some(lives), "{code}");
             }
         }
         let mut found = alias(86_400);
         found.answers.extend(answer(&query, 600).answers);
-        assert_eq!(life(&found), Some(secs(600)), "the alias leads to a record");
+        assert_eq!(
+            lifetime(&found),
+            Some(secs(600)),
+            "the alias leads to a record"
+        );
     }
 
     #[test]

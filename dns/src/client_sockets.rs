@@ -3,6 +3,9 @@
 //! The socket has the server's address, and is connected to port 0 of the client. Linux then
 //! prefers it for datagrams from any port of that client. The sockets end with the server, so the
 //! next daemon inherits only the shared socket.
+//!
+//! INVARIANT: a query is identified and answered by its own source address, never by the socket
+//! that it arrived on. Between `bind` and `connect`, a socket also receives other clients' queries.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -20,7 +23,8 @@ use crate::overflow::Overflow;
 /// Queue of the shared socket in bytes, which the kernel doubles. It holds the queries that arrive
 /// before their sender has its own socket: about ten thousand.
 const SHARED_QUEUE: usize = 4 << 20;
-/// Number of waiting queries that a resolver library doesn't send for one name.
+/// Number of queries in one batch from which a client is heavy. A resolver library sends fewer for
+/// one name.
 const MIN_BACKLOG: usize = 4;
 
 /// Calls [`unbound_socket`] in the network namespace of the server's sockets.

@@ -20,7 +20,7 @@ impl ClusterSpace {
         }
     }
 
-    /// Does this address belong to the cluster? IPv4-mapped IPv6 addresses count as IPv4.
+    /// Whether the address belongs to the cluster. IPv4-mapped IPv6 addresses count as IPv4.
     pub fn holds(&self, ip: IpAddr) -> bool {
         match ip.to_canonical() {
             IpAddr::V4(ip) => claims::holds(&self.claimed, ip),

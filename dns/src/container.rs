@@ -18,6 +18,7 @@ use std::time::Duration;
 use hickory_proto::op::Message;
 use hickory_server::net::xfer::Protocol;
 use parking_lot::Mutex;
+use tokio::net::tcp::OwnedWriteHalf;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
@@ -142,6 +143,7 @@ impl Server {
     /// another server can take over.
     pub async fn stop(mut self) -> PendingQueries {
         drop(self.stop);
+
         let mut unanswered = PendingQueries::default();
         while let Some(ended) = self.tasks.join_next().await {
             unanswered.add(ended.unwrap_or_default());
@@ -172,11 +174,14 @@ pub fn serve(
         waiting: Arc::new(Semaphore::new(MAX_WAITING)),
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
     });
-    let (mut udp, mut tcp, mut tasks) = (Vec::new(), Vec::new(), JoinSet::new());
+    let mut tasks = JoinSet::new();
     let (stop, stopping) = watch::channel(());
+
+    let mut udp = Vec::new();
     for socket in sockets.udp {
         socket.set_nonblocking(true)?;
-        let (here, socket) = (socket.local_addr()?, Arc::new(UdpSocket::from_std(socket)?));
+        let here = socket.local_addr()?;
+        let socket = Arc::new(UdpSocket::from_std(socket)?);
         tasks.spawn(
             container
                 .clone()
@@ -184,6 +189,8 @@ pub fn serve(
         );
         udp.push(socket);
     }
+
+    let mut tcp = Vec::new();
     for listener in sockets.tcp {
         listener.set_nonblocking(true)?;
         let here = listener.local_addr()?;
@@ -195,6 +202,7 @@ pub fn serve(
         );
         tcp.push(listener);
     }
+
     Ok(Server {
         udp,
         tcp,
@@ -248,6 +256,7 @@ impl<S: OtherServers> Container<S> {
                 may_wait: permits.is_some(),
             };
             let pipeline = Arc::new(self.pipeline(here, client, link));
+
             // A reply that can't be sent is lost like any datagram, and the client retries.
             match udp::begin(pipeline, &buffer[..length], client) {
                 Outcome::Done(Some(reply)) => drop(socket.send_to(&reply.bytes, client).await),
@@ -284,12 +293,14 @@ impl<S: OtherServers> Container<S> {
         let Ok(answer) = Message::from_vec(answer) else {
             return;
         };
+
         let names = &self.shared.resolver.names;
         let zone = names.zone();
         let client = self.endpoints.with(|ids| zone.client_with(ids));
-        let by = match self.servers.is_provided(server) {
-            true => Answerer::Engine,
-            false => Answerer::Container,
+        let by = if self.servers.is_provided(server) {
+            Answerer::Engine
+        } else {
+            Answerer::Container
         };
         names.report(&zone, &client, &answer, by).await;
     }
@@ -340,10 +351,11 @@ impl<S: OtherServers> Container<S> {
         stream.set_nodelay(true)?;
         let (mut queries, answers) = stream.into_split();
         let answers = tokio::sync::Mutex::new(answers);
-        let (relay, mut relayed) = mpsc::channel(1);
+        let (relay, relayed) = mpsc::channel(1);
         let pipeline = self.pipeline(here, client, Link::Tcp(relay));
+
         let answer = async {
-            // Its end also ends the relay.
+            // Dropping the pipeline at the end of this block also ends the relay.
             let pipeline = pipeline;
             while let Some(query) = timeout(IDLE_TIMEOUT, read(&mut queries, u16::MAX)).await?? {
                 let reply = pipeline.reply(&query, client, Protocol::Tcp);
@@ -353,29 +365,39 @@ impl<S: OtherServers> Container<S> {
             }
             io::Result::Ok(())
         };
-        let relay = async {
-            // No other server is needed if weft answers all queries.
-            let Some(first) = relayed.recv().await else {
-                return Ok(());
-            };
-            let server = self.servers.original_server(Proto::Tcp, here, client)?;
-            let (mut from, mut to) = self.servers.tcp(server).await?.into_split();
-            let send = async move {
-                write(&mut to, &first).await?;
-                while let Some(query) = relayed.recv().await {
-                    write(&mut to, &query).await?;
-                }
-                io::Result::Ok(())
-            };
-            let receive = async {
-                while let Some(message) = timeout(IDLE_TIMEOUT, read(&mut from, u16::MAX)).await?? {
-                    self.report(server, &message).await;
-                    write(&mut *answers.lock().await, &message).await?;
-                }
-                Ok(())
-            };
-            tokio::try_join!(send, receive).map(drop)
-        };
+        let relay = self.relay_stream(here, client, relayed, &answers);
         tokio::try_join!(answer, relay).map(drop)
+    }
+
+    /// Sends the relayed queries to the client's own server, and its messages to the client.
+    async fn relay_stream(
+        &self,
+        here: SocketAddr,
+        client: SocketAddr,
+        mut relayed: mpsc::Receiver<Vec<u8>>,
+        answers: &tokio::sync::Mutex<OwnedWriteHalf>,
+    ) -> io::Result<()> {
+        // No other server is needed if weft answers all queries.
+        let Some(first) = relayed.recv().await else {
+            return Ok(());
+        };
+        let server = self.servers.original_server(Proto::Tcp, here, client)?;
+        let (mut from, mut to) = self.servers.tcp(server).await?.into_split();
+
+        let send = async move {
+            write(&mut to, &first).await?;
+            while let Some(query) = relayed.recv().await {
+                write(&mut to, &query).await?;
+            }
+            io::Result::Ok(())
+        };
+        let receive = async {
+            while let Some(message) = timeout(IDLE_TIMEOUT, read(&mut from, u16::MAX)).await?? {
+                self.report(server, &message).await;
+                write(&mut *answers.lock().await, &message).await?;
+            }
+            Ok(())
+        };
+        tokio::try_join!(send, receive).map(drop)
     }
 }

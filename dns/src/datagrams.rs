@@ -18,34 +18,36 @@ pub(crate) const MAX_DATAGRAMS: usize = 32;
 pub(crate) struct Inbox {
     headers: MultiHeaders<SockaddrStorage>,
     bytes: Vec<u8>,
-    longest: usize,
+    max_length: usize,
 }
 
 impl Inbox {
     /// Longer datagrams are truncated.
-    pub(crate) fn new(longest: usize) -> Self {
+    pub(crate) fn new(max_length: usize) -> Self {
         Self {
             headers: MultiHeaders::preallocate(MAX_DATAGRAMS, None),
-            bytes: vec![0; MAX_DATAGRAMS * longest],
-            longest,
+            bytes: vec![0; MAX_DATAGRAMS * max_length],
+            max_length,
         }
     }
 
-    /// Passes on all datagrams that are queued, in order of arrival.
+    /// Passes on up to [`MAX_DATAGRAMS`] queued datagrams, in order of arrival.
     pub(crate) fn take(
         &mut self,
         socket: &UdpSocket,
         mut handle: impl FnMut(&[u8], SocketAddr),
     ) -> nix::Result<()> {
-        let buffers = self.bytes.chunks_exact_mut(self.longest);
+        let buffers = self.bytes.chunks_exact_mut(self.max_length);
         let mut buffers: Vec<_> = buffers.map(|buffer| [IoSliceMut::new(buffer)]).collect();
-        let (fd, at_once) = (socket.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
-        let received = match recvmmsg(fd, &mut self.headers, &mut buffers, at_once, None) {
+        let fd = socket.as_raw_fd();
+        let flags = MsgFlags::MSG_DONTWAIT;
+        let received = match recvmmsg(fd, &mut self.headers, &mut buffers, flags, None) {
             Err(Errno::EAGAIN | Errno::EINTR) => return Ok(()),
             received => received?,
         };
+
         for datagram in received {
-            if let Some(from) = datagram.address.as_ref().and_then(plain) {
+            if let Some(from) = datagram.address.as_ref().and_then(socket_address) {
                 handle(datagram.iovs().next().unwrap_or_default(), from);
             }
         }
@@ -53,7 +55,7 @@ impl Inbox {
     }
 }
 
-fn plain(address: &SockaddrStorage) -> Option<SocketAddr> {
+fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
     let v4 = address
         .as_sockaddr_in()
         .map(|v4| SocketAddr::V4((*v4).into()));
@@ -74,7 +76,7 @@ pub(crate) struct Outbox {
     client: SocketAddr,
     /// Replies of equal length, concatenated.
     replies: Vec<u8>,
-    each: usize,
+    reply_length: usize,
 }
 
 impl Outbox {
@@ -85,18 +87,20 @@ impl Outbox {
         Self {
             client: (Ipv4Addr::UNSPECIFIED, 0).into(),
             replies: Vec::new(),
-            each: 0,
+            reply_length: 0,
         }
     }
 
     /// Queues a reply. It is sent with the following ones, or by [`Outbox::send`].
     pub(crate) fn add(&mut self, socket: &UdpSocket, reply: &[u8], client: SocketAddr) {
-        let is_alike = client == self.client && reply.len() == self.each;
-        let max = Self::MAX_BUFFER.min(MAX_DATAGRAMS * self.each);
+        let is_alike = client == self.client && reply.len() == self.reply_length;
+        let max = Self::MAX_BUFFER.min(MAX_DATAGRAMS * self.reply_length);
         if !is_alike || self.replies.len() + reply.len() > max {
             self.send(socket);
-            (self.client, self.each) = (client, reply.len());
+            self.client = client;
+            self.reply_length = reply.len();
         }
+
         self.replies.extend_from_slice(reply);
     }
 
@@ -104,20 +108,22 @@ impl Outbox {
     /// client retries.
     pub(crate) fn send(&mut self, socket: &UdpSocket) {
         // Devices without checksum offload refuse segmented buffers.
-        if self.replies.len() <= self.each || self.send_in_one(socket).is_err() {
-            for reply in self.replies.chunks(self.each.max(1)) {
+        let has_several = self.replies.len() > self.reply_length;
+        let is_sent = has_several && self.send_segmented(socket).is_ok();
+        if !is_sent {
+            for reply in self.replies.chunks(self.reply_length.max(1)) {
                 send_reply(socket, reply, self.client);
             }
         }
         self.replies.clear();
     }
 
-    fn send_in_one(&self, socket: &UdpSocket) -> nix::Result<usize> {
-        let each = u16::try_from(self.each).map_err(|_| Errno::EMSGSIZE)?;
+    fn send_segmented(&self, socket: &UdpSocket) -> nix::Result<usize> {
+        let segment_size = u16::try_from(self.reply_length).map_err(|_| Errno::EMSGSIZE)?;
         sendmsg(
             socket.as_raw_fd(),
             &[IoSlice::new(&self.replies)],
-            &[ControlMessage::UdpGsoSegments(&each)],
+            &[ControlMessage::UdpGsoSegments(&segment_size)],
             MsgFlags::empty(),
             Some(&SockaddrStorage::from(self.client)),
         )

@@ -69,15 +69,13 @@ impl FairQueue {
     }
 
     /// Hands free slots to waiting queries.
-    fn go_on(self: &Arc<Self>) {
+    fn wake_waiting(self: &Arc<Self>) {
         loop {
-            let (next, client) = {
-                let mut state = self.0.lock();
-                let Some(found) = state.next() else { return };
-                found
+            let Some((waiter, client)) = self.0.lock().next() else {
+                return;
             };
             // Outside the lock: a slot whose receiver has gone is returned at once.
-            let _ = next.send(self.turn(client));
+            let _ = waiter.send(self.turn(client));
         }
     }
 }
@@ -92,17 +90,27 @@ impl State {
         *self.taken.entry(client).or_default() += 1;
     }
 
+    fn release(&mut self, client: IpAddr) {
+        self.free += 1;
+        if let Some(taken) = self.taken.get_mut(&client) {
+            *taken -= 1;
+            if *taken == 0 {
+                self.taken.remove(&client);
+            }
+        }
+    }
+
     fn wait(&mut self, client: IpAddr) -> Option<oneshot::Receiver<Turn>> {
         if self.all_waiting >= self.max_waiting {
-            let (longest, _) = self.waiting.iter().max_by_key(|(_, queue)| queue.len())?;
-            let longest = *longest;
-            if longest == client {
+            let (&busiest, _) = self.waiting.iter().max_by_key(|(_, queue)| queue.len())?;
+            if busiest == client {
                 return None;
             }
             // Drops its newest query, which learns that from the closed channel.
-            self.waiting.get_mut(&longest)?.pop_back();
+            self.waiting.get_mut(&busiest)?.pop_back();
             self.all_waiting -= 1;
         }
+
         let (sender, receiver) = oneshot::channel();
         let queue = self.waiting.entry(client).or_default();
         if queue.is_empty() {
@@ -121,6 +129,7 @@ impl State {
                 self.order.push_back(client);
                 continue;
             }
+
             let Some(queue) = self.waiting.get_mut(&client) else {
                 continue;
             };
@@ -130,6 +139,7 @@ impl State {
             } else {
                 self.order.push_back(client);
             }
+
             let Some(next) = next else { continue };
             self.all_waiting -= 1;
             self.give(client);
@@ -141,17 +151,8 @@ impl State {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        {
-            let mut state = self.queue.0.lock();
-            state.free += 1;
-            if let Some(mine) = state.taken.get_mut(&self.client) {
-                *mine -= 1;
-                if *mine == 0 {
-                    state.taken.remove(&self.client);
-                }
-            }
-        }
-        self.queue.go_on();
+        self.queue.0.lock().release(self.client);
+        self.queue.wake_waiting();
     }
 }
 

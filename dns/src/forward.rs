@@ -44,50 +44,47 @@ pub(crate) async fn ask(
     let begun = Instant::now();
     let end = begun + conf.timeout * conf.attempts;
     let question = Arc::new(question);
+
     // Each resolver sends at most one message.
     let (sender, mut receiver) = mpsc::unbounded_channel();
     let mut answers: Vec<Option<Message>> = vec![None; order.len()];
-    let taken = loop {
+    let chosen = loop {
         match round.next(begun.elapsed()) {
-            Step::Ask(place) => {
+            Step::Ask(index) => {
                 let attempt = Attempt {
-                    server: order[place].clone(),
+                    server: order[index].clone(),
                     question: question.clone(),
                     tcp: conf.tcp,
                     end,
                 };
-                tokio::spawn(attempt.run(place, sender.clone()));
+                tokio::spawn(attempt.run(index, sender.clone()));
             }
             Step::Wait(until) => {
-                let Ok(Some((place, answer))) = timeout_at(begun + until, receiver.recv()).await
-                else {
+                let received = timeout_at(begun + until, receiver.recv()).await;
+                let Ok(Some(Outcome { index, answer })) = received else {
                     continue;
                 };
-                match answer {
-                    Ok(answer) if !is_poor(&answer) => {
-                        round.on_answer(place);
-                        answers[place] = Some(answer);
-                    }
-                    poor => {
-                        round.on_failure(place);
-                        answers[place] = poor.ok();
-                    }
+                match &answer {
+                    Ok(answer) if !is_server_failure(answer) => round.on_answer(index),
+                    _ => round.on_failure(index),
                 }
+                answers[index] = answer.ok();
             }
-            Step::Take(place) => break answers[place].take(),
+            Step::Take(index) => break answers[index].take(),
             Step::GiveUp => break answers.into_iter().flatten().next(),
         }
     };
-    for (place, server) in order.iter().enumerate() {
-        if round.was_silent(place, begun.elapsed()) {
+
+    for (index, server) in order.iter().enumerate() {
+        if round.was_silent(index, begun.elapsed()) {
             server.is_silent.store(true, Relaxed);
         }
     }
-    taken
+    chosen
 }
 
-/// The resolver failed, which says nothing about the name.
-pub(crate) fn is_poor(answer: &Message) -> bool {
+/// Whether the resolver failed, which says nothing about the name.
+pub(crate) fn is_server_failure(answer: &Message) -> bool {
     matches!(
         answer.metadata.response_code,
         ResponseCode::ServFail | ResponseCode::Refused | ResponseCode::NotImp
@@ -102,40 +99,52 @@ struct Attempt {
     end: Instant,
 }
 
+struct Outcome {
+    /// Position of the resolver in the query's order.
+    index: usize,
+    answer: io::Result<Message>,
+}
+
 impl Attempt {
-    async fn run(self, place: usize, sender: mpsc::UnboundedSender<(usize, io::Result<Message>)>) {
+    async fn run(self, index: usize, sender: mpsc::UnboundedSender<Outcome>) {
         let answer = tokio::select! {
             answer = timeout_at(self.end, self.exchange()) => answer,
             () = self.abandoned(&sender) => return,
         };
         let Ok(answer) = answer else { return };
+
         if answer.is_ok() {
             self.server.is_silent.store(false, Relaxed);
         }
         // Another resolver may have answered the query by now.
-        let _ = sender.send((place, answer));
+        let _ = sender.send(Outcome { index, answer });
     }
 
-    /// The query was answered otherwise. One task still listens for a while, to find out whether a
-    /// resolver that did not answer works again.
-    async fn abandoned(&self, sender: &mpsc::UnboundedSender<(usize, io::Result<Message>)>) {
+    /// Returns when the answer is no longer needed. One task per resolver listens a while longer,
+    /// to find out whether a silent resolver works again.
+    async fn abandoned(&self, sender: &mpsc::UnboundedSender<Outcome>) {
         sender.closed().await;
-        if !self.server.is_watched.swap(true, Relaxed) {
+
+        let was_watched = self.server.is_watched.swap(true, Relaxed);
+        if !was_watched {
             let _watch = Watch(&self.server);
             sleep(LINGER).await;
         }
     }
 
     async fn exchange(&self) -> io::Result<Message> {
-        let (upstream, question) = (self.server.addr, &*self.question);
+        let upstream = self.server.addr;
+        let question = &*self.question;
         let bytes = question.to_vec().map_err(io::Error::other)?;
         if self.tcp {
             return over_tcp(upstream, question, &bytes).await;
         }
+
         let answer = over_udp(upstream, question, &bytes).await?;
         if !answer.metadata.truncation {
             return Ok(answer);
         }
+
         // A truncated answer is better than none if the resolver does not support TCP.
         match timeout(LINGER, over_tcp(upstream, question, &bytes)).await {
             Ok(Ok(whole)) => Ok(whole),
@@ -185,16 +194,18 @@ async fn over_tcp(upstream: SocketAddr, question: &Message, bytes: &[u8]) -> io:
     matching(question, &answer).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// Is this the answer to this query? Resolvers that refuse may leave the question out. An answer
-/// that can't be parsed counts as SERVFAIL.
+/// Parses the bytes if they are the answer to this query. Resolvers that refuse may leave the
+/// question out. An answer that can't be parsed counts as SERVFAIL.
 pub(crate) fn matching(question: &Message, bytes: &[u8]) -> Option<Message> {
     let request = question.queries.first()?;
     if bytes.get(..2)? != question.metadata.id.to_be_bytes() || reply::questions(bytes)? > 1 {
         return None;
     }
+
     let answer = Message::from_vec(bytes)
-        .or_else(|_| unreadable(bytes))
+        .or_else(|_| parse_as_failure(bytes))
         .ok()?;
+
     let is_answer = answer.metadata.message_type == MessageType::Response
         && answer.metadata.op_code == OpCode::Query;
     let same = match answer.queries.first() {
@@ -206,7 +217,7 @@ pub(crate) fn matching(question: &Message, bytes: &[u8]) -> Option<Message> {
 
 /// Parses only header and question. Some servers truncate answers in the middle of a record; TCP
 /// has the whole answer.
-fn unreadable(bytes: &[u8]) -> Result<Message, DecodeError> {
+fn parse_as_failure(bytes: &[u8]) -> Result<Message, DecodeError> {
     let mut decoder = BinDecoder::new(bytes);
     let mut answer = Message::query();
     answer.metadata = Header::read(&mut decoder)?.metadata;
@@ -240,7 +251,7 @@ mod tests {
         assert_eq!(matching(&question, &bytes).unwrap().answers.len(), 1);
         bytes.truncate(bytes.len() - 2);
         let cut = matching(&question, &bytes).unwrap();
-        assert!(cut.metadata.truncation && is_poor(&cut));
+        assert!(cut.metadata.truncation && is_server_failure(&cut));
         bytes[0] ^= 1;
         assert!(matching(&question, &bytes).is_none(), "another query's");
     }

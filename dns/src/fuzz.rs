@@ -51,8 +51,10 @@ pub async fn forwarded(
 ) -> Option<Vec<u8>> {
     let request = reply::read(query, (Ipv4Addr::LOCALHOST, 53).into(), Protocol::Udp)?;
     let query = reply::query_of(&request);
+
     let question = forward::question(&query);
     let answer = forward::matching(&question, &answer(&question.to_vec().ok()?))?;
+
     let (reply, _) = rebinding::pass_on(&query, &answer, inside, client);
     serialize(&request, reply).await
 }

@@ -101,11 +101,12 @@ impl Slots {
 
     pub(crate) fn take(self: &Arc<Self>, client: IpAddr) -> Option<Slot> {
         let mut taken = self.taken.lock();
-        let mine = taken.get(&client).copied().unwrap_or(0);
-        if mine >= self.per_client || taken.values().sum::<usize>() >= self.total {
+        let of_client = taken.get(&client).copied().unwrap_or(0);
+        if of_client >= self.per_client || taken.values().sum::<usize>() >= self.total {
             return None;
         }
-        taken.insert(client, mine + 1);
+
+        taken.insert(client, of_client + 1);
         Some(Slot {
             slots: self.clone(),
             client,
@@ -116,9 +117,9 @@ impl Slots {
 impl Drop for Slot {
     fn drop(&mut self) {
         let mut taken = self.slots.taken.lock();
-        if let Some(mine) = taken.get_mut(&self.client) {
-            *mine -= 1;
-            if *mine == 0 {
+        if let Some(of_client) = taken.get_mut(&self.client) {
+            *of_client -= 1;
+            if *of_client == 0 {
                 taken.remove(&self.client);
             }
         }

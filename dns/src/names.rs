@@ -31,8 +31,15 @@ pub(crate) struct Names {
 
 struct Indexed {
     zone: Arc<Zone>,
-    at: Instant,
-    took: Duration,
+    built_at: Instant,
+    build_time: Duration,
+}
+
+/// An answer and its client, with the zone in which both were found.
+pub(crate) struct ZoneAnswer {
+    pub(crate) answer: Answer,
+    pub(crate) client: Client,
+    pub(crate) zone: Arc<Zone>,
 }
 
 impl Names {
@@ -47,32 +54,33 @@ impl Names {
         }
     }
 
-    /// Returns the answer for a client, the client, and the index in which both were found.
-    pub(crate) fn look_up(
-        &self,
-        query: &Query,
-        identify: impl Fn(&Zone) -> Client,
-    ) -> (Answer, Client, Arc<Zone>) {
+    pub(crate) fn look_up(&self, query: &Query, identify: impl Fn(&Zone) -> Client) -> ZoneAnswer {
         let labels: Vec<&[u8]> = query.name().iter().collect();
-        let (kind, seed) = (reply::kind(query), self.shuffle.fetch_add(1, Relaxed));
+        let kind = reply::kind(query);
+        let seed = self.shuffle.fetch_add(1, Relaxed);
         let answer_of = |zone: Arc<Zone>| {
             let client = identify(&zone);
-            (
-                zone.answer(&client.client_kind, &labels, kind, seed),
+            let answer = zone.answer(&client.client_kind, &labels, kind, seed);
+            ZoneAnswer {
+                answer,
                 client,
                 zone,
-            )
+            }
         };
+
         let found = answer_of(self.zone());
-        if matches!(found.0, Answer::Found(_)) {
+        if matches!(found.answer, Answer::Found(_)) {
             return found;
         }
+
         // The name, the client or its rule may be new: programs look up names right after their
         // start.
-        let newer = self.indexed(u32::from(!found.2.has_policy()));
-        match Arc::ptr_eq(&found.2, &newer) {
-            true => found,
-            false => answer_of(newer),
+        let max_lag = if found.zone.has_policy() { 0 } else { 1 };
+        let newer = self.indexed(max_lag);
+        if Arc::ptr_eq(&found.zone, &newer) {
+            found
+        } else {
+            answer_of(newer)
         }
     }
 
@@ -101,9 +109,10 @@ impl Names {
 
     /// Reports a query that the policy refuses.
     pub(crate) async fn report_refused(&self, client: &Client, query: &Query) {
-        let is_address = matches!(reply::kind(query), Kind::A | Kind::Aaaa);
-        let name = openings::name_of(query.name()).filter(|_| is_address);
-        if let (Some(name), Some(&client)) = (name, client.addresses.first()) {
+        if matches!(reply::kind(query), Kind::A | Kind::Aaaa)
+            && let Some(name) = openings::name_of(query.name())
+            && let Some(&client) = client.addresses.first()
+        {
             (self.opener)(Lookup::Refused { client, name }).await;
         }
     }
@@ -113,20 +122,22 @@ impl Names {
         self.indexed(MAX_LAG)
     }
 
-    fn indexed(&self, behind: u32) -> Arc<Zone> {
+    /// Rebuilds an outdated index if it is older than `max_lag` times its build time.
+    fn indexed(&self, max_lag: u32) -> Arc<Zone> {
         let view = (self.view)();
         let mut indexed = self.indexed.lock();
         if let Some(stored) = &*indexed
-            && (stored.zone.is_of(&view) || stored.at.elapsed() < stored.took * behind)
+            && (stored.zone.is_of(&view) || stored.built_at.elapsed() < stored.build_time * max_lag)
         {
             return stored.zone.clone();
         }
+
         let start = Instant::now();
         let zone = Arc::new(Zone::new(view, self.ipv6));
         *indexed = Some(Indexed {
             zone: zone.clone(),
-            at: Instant::now(),
-            took: start.elapsed(),
+            built_at: Instant::now(),
+            build_time: start.elapsed(),
         });
         zone
     }

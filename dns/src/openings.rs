@@ -64,7 +64,8 @@ pub(crate) fn limit_ttls(answer: &mut Message) {
 /// rule can have the name.
 pub(crate) fn found(answer: &Message) -> Option<(Domain, Addresses)> {
     let name = name_of(answer.queries.first()?.name())?;
-    // Includes those of the names that it is an alias of.
+
+    // Includes the addresses behind aliases.
     let addresses = answer.answers.iter().flat_map(|record| {
         let ttl = record.ttl.min(MAX_TTL);
         addresses_in(&record.data)

@@ -1,9 +1,11 @@
 //! The path of every query, whichever socket it arrived on.
 //!
 //! ```text
-//! query -> the client's networks outside the cluster -> the cluster's names -> policy -> refused
-//!                                                                                   |-> the client's own server, unchanged
-//!                                                                                   \-> the host's resolvers -> open the filter
+//! query -> the client's networks outside the cluster -> the cluster's names -> policy
+//!
+//! policy -> refused
+//!       |-> the client's own server, unchanged
+//!       \-> the host's resolvers -> open the filter
 //! ```
 
 use std::future::ready;
@@ -21,6 +23,7 @@ use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseI
 use hickory_server::zone_handler::{MessageResponse, MessageResponseBuilder};
 
 use crate::counters::count;
+use crate::names::ZoneAnswer;
 use crate::openings::{self, Answerer, name_of};
 use crate::reply;
 use crate::resolve::Resolver;
@@ -86,6 +89,7 @@ impl<O: Origin> Pipeline<O> {
         let Some(request) = reply::read(query, from, protocol) else {
             return self.reply_to_malformed(query, from.ip()).await;
         };
+
         let writer = Writer::new(&request);
         let written = writer.written.clone();
         self.handle_request::<_, TokioTime>(&request, writer).await;
@@ -100,6 +104,7 @@ impl<O: Origin> Pipeline<O> {
             self.origin.relay(query).await;
             return None;
         }
+
         count(&self.resolver.counters.rejected);
         let bytes = reply::form_error(query)?;
         Some(Reply { bytes, info: None })
@@ -114,18 +119,27 @@ impl<O: Origin> Pipeline<O> {
         if request.metadata.message_type == MessageType::Response {
             return None;
         }
-        let (resolver, query) = (&*self.resolver, reply::query_of(request));
+
+        let resolver = &*self.resolver;
+        let query = reply::query_of(request);
         let question = query.queries.first()?;
         if let Some(reply) = self.origin.private_reply(&query).await {
             return Some(reply);
         }
+
         let identify = |zone: &Zone| self.origin.client(zone, request.src().ip());
-        let (answer, client, zone) = resolver.names.look_up(question, identify);
-        let name = zone
-            .has_rules_for_names()
-            .then(|| name_of(question.name()))
-            .flatten();
+        let ZoneAnswer {
+            answer,
+            client,
+            zone,
+        } = resolver.names.look_up(question, identify);
+        let name = if zone.has_rules_for_names() {
+            name_of(question.name())
+        } else {
+            None
+        };
         let access = zone.access(&client, name.as_ref());
+
         // Container engines have short names of their own.
         let is_foreign = matches!(answer, Answer::Forward | Answer::NoName(None));
         let is_confined = is_foreign && self.is_confined(access).await;
@@ -133,25 +147,25 @@ impl<O: Origin> Pipeline<O> {
             self.origin.relay(request.as_slice()).await;
             return None;
         }
+
         count(&resolver.counters.queries);
-        let refuse = |code| {
-            count(&resolver.counters.rejected);
-            Some(reply::bare(&query, code))
-        };
         if let Some(code) = reply::objection(&query) {
-            return refuse(code);
+            return Some(self.reject(&query, code));
         }
         if let Some(reply) = reply::from_zone(&query, answer, zone.revision()) {
             count(&resolver.counters.from_cluster);
             return Some(reply);
         }
+
         // RFC 1034 §4.3.1: recursion only on request.
         if !query.metadata.recursion_desired {
-            return refuse(ResponseCode::Refused);
+            return Some(self.reject(&query, ResponseCode::Refused));
         }
         if is_confined && !access.is_allowed {
-            return refuse(self.on_refused(&zone, &client, question).await);
+            let code = self.on_refused(&zone, &client, question).await;
+            return Some(self.reject(&query, code));
         }
+
         let mut reply = resolver.resolve(&query, &client, request.src().ip()).await;
         if name.is_some_and(|name| !zone.rules_for(&name).is_empty()) {
             openings::limit_ttls(&mut reply);
@@ -163,12 +177,18 @@ impl<O: Origin> Pipeline<O> {
         Some(reply)
     }
 
+    fn reject(&self, query: &Message, code: ResponseCode) -> Message {
+        count(&self.resolver.counters.rejected);
+        reply::bare(query, code)
+    }
+
     /// Returns the code for a name that the policy refuses.
     async fn on_refused(&self, zone: &Zone, client: &Client, question: &Query) -> ResponseCode {
         // After REFUSED, musl would try neither the next search domain nor the name itself.
         if zone.has_search_domain(client, question.name()) {
             return ResponseCode::NXDomain;
         }
+
         self.resolver.names.report_refused(client, question).await;
         ResponseCode::Refused
     }
@@ -199,11 +219,12 @@ async fn send(
     mut reply: Message,
     handler: &mut impl ResponseHandler,
 ) -> Result<ResponseInfo, NetError> {
-    let is_too_long = |bytes: Vec<u8>| bytes.len() > usize::from(reply::limit(request));
-    if !reply.additionals.is_empty() && is_too_long(reply.to_vec()?) {
+    let max_length = usize::from(reply::limit(request));
+    if !reply.additionals.is_empty() && reply.to_vec()?.len() > max_length {
         // RFC 2181 §9: leaving out additional records is no truncation.
         reply.additionals.clear();
     }
+
     let response = MessageResponseBuilder::new(&request.queries, reply.edns.as_ref()).build(
         reply.metadata,
         &reply.answers,
@@ -251,6 +272,7 @@ impl ResponseHandler for Writer {
         let info = response.destructive_emit(&mut encoder)?;
         // Removes the beginning of a record that did not fit.
         encoder.trim();
+
         self.written.get_or_init(|| Reply {
             bytes,
             info: Some(info),

@@ -36,7 +36,13 @@ pub(crate) struct Sources {
     pub(crate) servers: Arc<Servers>,
 }
 
-struct Prepared {
+pub(crate) struct Hit {
+    pub(crate) reply: Vec<u8>,
+    pub(crate) from_cluster: bool,
+}
+
+struct StoredReply {
+    /// Without the id.
     bytes: Box<[u8]>,
     since: Instant,
     /// The reply came from the cluster's names.
@@ -46,52 +52,50 @@ struct Prepared {
 #[derive(Default)]
 struct State {
     sources: Option<Sources>,
-    replies: HashMap<QueryKey, Prepared>,
+    replies: HashMap<QueryKey, StoredReply>,
 }
 
 #[derive(Default)]
 pub(crate) struct Replies(Mutex<State>);
 
 impl Replies {
-    /// Returns the reply to this query, and whether it came from the cluster's names.
-    pub(crate) fn find(
-        &self,
-        key: &QueryKey,
-        number: [u8; 2],
-        sources: &Sources,
-    ) -> Option<(Vec<u8>, bool)> {
-        let guard = self.0.lock();
-        if !guard.sources.as_ref()?.is(sources) {
+    /// Returns the reply to this query, with the query's id.
+    pub(crate) fn find(&self, key: &QueryKey, id: [u8; 2], sources: &Sources) -> Option<Hit> {
+        let state = self.0.lock();
+        if !state.is_from(sources) {
             return None;
         }
-        let found = guard.replies.get(key)?;
-        let is_valid = found.since.elapsed() < LIFETIME;
-        is_valid.then(|| ([&number, &found.bytes[..]].concat(), found.from_cluster))
+
+        let stored = state.replies.get(key)?;
+        let is_valid = stored.since.elapsed() < LIFETIME;
+        is_valid.then(|| Hit {
+            reply: [&id, &stored.bytes[..]].concat(),
+            from_cluster: stored.from_cluster,
+        })
     }
 
-    /// Stores a reply for the next client with the same query.
+    /// Stores a reply for the same client's next identical query.
     pub(crate) fn store(&self, key: QueryKey, reply: &[u8], from_cluster: bool, sources: Sources) {
-        let mut guard = self.0.lock();
-        let is_same = guard
-            .sources
-            .as_ref()
-            .is_some_and(|guard| guard.is(&sources));
-        if !is_same || guard.replies.len() >= MAX_REPLIES {
-            guard.replies.clear();
-            guard.sources = Some(sources);
+        let mut state = self.0.lock();
+        if !state.is_from(&sources) || state.replies.len() >= MAX_REPLIES {
+            state.replies.clear();
+            state.sources = Some(sources);
         }
-        let prepared = Prepared {
+
+        let stored = StoredReply {
             bytes: reply[2..].into(),
             since: Instant::now(),
             from_cluster,
         };
-        guard.replies.insert(key, prepared);
+        state.replies.insert(key, stored);
     }
 }
 
-impl Sources {
-    fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.zone, &other.zone) && Arc::ptr_eq(&self.servers, &other.servers)
+impl State {
+    fn is_from(&self, sources: &Sources) -> bool {
+        self.sources.as_ref().is_some_and(|own| {
+            Arc::ptr_eq(&own.zone, &sources.zone) && Arc::ptr_eq(&own.servers, &sources.servers)
+        })
     }
 }
 
@@ -106,9 +110,9 @@ impl QueryKey {
     }
 }
 
-/// May the next identical query get the same reply? Answers with several addresses are shuffled
-/// each time.
-pub(crate) fn is_for_next(reply: &ResponseInfo) -> bool {
+/// Whether the next identical query may get the same reply. Answers with several addresses are
+/// shuffled each time.
+pub(crate) fn is_reusable(reply: &ResponseInfo) -> bool {
     let is_answer = reply.response_code == ResponseCode::NoError;
     is_answer && (!reply.authoritative || reply.counts().answers == 1)
 }

@@ -5,9 +5,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::op::Message;
+use hickory_proto::rr::RData;
 use hickory_proto::rr::rdata::SVCB;
 use hickory_proto::rr::rdata::svcb::SvcParamValue;
-use hickory_proto::rr::{RData, Record};
 
 use crate::cluster_space::ClusterSpace;
 use crate::reply;
@@ -29,27 +29,29 @@ pub(crate) fn pass_on(
     inside: &ClusterSpace,
     client: Client,
 ) -> (Message, u64) {
-    let mut dropped = 0;
-    let mut harmless = |records: &[Record]| -> Vec<Record> {
-        let retained = records
-            .iter()
-            .filter(|r| !leads_inside(&r.data, inside, client));
-        let retained: Vec<Record> = retained.cloned().collect();
-        dropped += (records.len() - retained.len()) as u64;
-        retained
-    };
     let mut reply = reply::bare(request, answer.metadata.response_code);
-    reply.answers = harmless(&answer.answers);
-    reply.authorities = harmless(&answer.authorities);
-    reply.additionals = harmless(&answer.additionals);
+    reply.answers.clone_from(&answer.answers);
+    reply.authorities.clone_from(&answer.authorities);
+    reply.additionals.clone_from(&answer.additionals);
     reply.metadata.authoritative = answer.metadata.authoritative;
     reply.metadata.authentic_data = answer.metadata.authentic_data;
     reply.metadata.recursion_available = answer.metadata.recursion_available;
     reply.metadata.truncation = answer.metadata.truncation;
+
+    let mut dropped = 0;
+    for section in [
+        &mut reply.answers,
+        &mut reply.authorities,
+        &mut reply.additionals,
+    ] {
+        let before = section.len();
+        section.retain(|record| !points_inside(&record.data, inside, client));
+        dropped += (before - section.len()) as u64;
+    }
     (reply, dropped)
 }
 
-fn leads_inside(data: &RData, inside: &ClusterSpace, client: Client) -> bool {
+fn points_inside(data: &RData, inside: &ClusterSpace, client: Client) -> bool {
     let mut addresses = addresses_in(data).into_iter();
     addresses.any(|ip| is_inside(ip, inside, client))
 }

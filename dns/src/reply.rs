@@ -20,7 +20,7 @@ pub(crate) const HEADER: usize = 12;
 /// Parses a query. Returns `None` if it is malformed or has not exactly one question. The count is
 /// checked first, so that the parser allocates nothing for 65,535 announced questions.
 pub(crate) fn read(bytes: &[u8], from: SocketAddr, protocol: Protocol) -> Option<Request> {
-    if questions(bytes)? != 1 || !is_written_out(bytes.get(HEADER..)?) {
+    if questions(bytes)? != 1 || !is_uncompressed(bytes.get(HEADER..)?) {
         return None;
     }
     Request::from_bytes(bytes.to_vec(), from, protocol).ok()
@@ -36,9 +36,9 @@ pub(crate) fn query_of(request: &Request) -> Message {
     query
 }
 
-/// Is the name free of compression pointers? In a query a pointer could only refer to the header,
-/// which is different in the reply that repeats the question.
-fn is_written_out(mut bytes: &[u8]) -> bool {
+/// Whether the name has no compression pointers. In a query a pointer could only refer to the
+/// header, which is different in the reply that repeats the question.
+fn is_uncompressed(mut bytes: &[u8]) -> bool {
     while let Some((length, rest)) = bytes.split_first() {
         match length {
             0 => return true,
@@ -86,7 +86,7 @@ pub(crate) fn objection(request: &Message) -> Option<ResponseCode> {
     }
 }
 
-/// Is this another class than IN, or a zone transfer?
+/// Whether the query is for another class than IN, or for a zone transfer.
 fn is_refused(query: &Query) -> bool {
     query.query_class() != DNSClass::IN
         || matches!(query.query_type(), RecordType::AXFR | RecordType::IXFR)
@@ -125,6 +125,7 @@ pub(crate) fn from_zone(request: &Message, answer: Answer, revision: u64) -> Opt
     let query = request.queries.first()?;
     let mut reply = bare(request, ResponseCode::NoError);
     reply.metadata.authoritative = true;
+
     match answer {
         Answer::Forward => return None,
         Answer::Found(data) => {
@@ -188,12 +189,13 @@ fn soa_of(apex: Option<String>, revision: u64) -> Option<Record> {
 pub(crate) fn form_error(bytes: &[u8]) -> Option<Vec<u8>> {
     let header = bytes.get(..HEADER)?;
     let is_reply = header[2] & 0x80 != 0;
+    if is_reply {
+        return None;
+    }
+
     let op_code = header[2] & 0x78;
-    let code = ResponseCode::FormErr.low();
-    (!is_reply).then(|| {
-        let flags = [0x80 | op_code, code];
-        [&header[..2], &flags, &[0; 8]].concat()
-    })
+    let flags = [0x80 | op_code, ResponseCode::FormErr.low()];
+    Some([&header[..2], &flags, &[0; 8]].concat())
 }
 
 #[cfg(test)]

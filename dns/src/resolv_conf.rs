@@ -51,12 +51,16 @@ impl ResolvConf {
             if line.starts_with(char::is_whitespace) {
                 continue;
             }
+
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("nameserver") => {
-                    let server = words.next().and_then(|word| server(word, &interface));
-                    let server = server.filter(|server| !conf.servers.contains(server));
-                    conf.servers.extend(server);
+                    let server = words.next().and_then(|word| parse_server(word, &interface));
+                    if let Some(server) = server
+                        && !conf.servers.contains(&server)
+                    {
+                        conf.servers.push(server);
+                    }
                 }
                 // The last of these lines counts.
                 Some("search" | "domain") => {
@@ -65,10 +69,15 @@ impl ResolvConf {
                         .collect();
                     conf.search.retain(|domain| !domain.is_empty());
                 }
-                Some("options") => words.for_each(|word| conf.set(word)),
+                Some("options") => {
+                    for option in words {
+                        conf.set_option(option);
+                    }
+                }
                 _ => {}
             }
         }
+
         if conf.servers.is_empty() {
             conf.servers.push((Ipv4Addr::LOCALHOST, PORT).into());
         }
@@ -76,7 +85,7 @@ impl ResolvConf {
         conf
     }
 
-    fn set(&mut self, option: &str) {
+    fn set_option(&mut self, option: &str) {
         let (name, value) = option.split_once(':').unwrap_or((option, ""));
         match (name, value.parse::<u32>()) {
             ("timeout", Ok(secs)) => {
@@ -90,7 +99,7 @@ impl ResolvConf {
     }
 }
 
-fn server(word: &str, interface: &impl Fn(&str) -> Option<u32>) -> Option<SocketAddr> {
+fn parse_server(word: &str, interface: &impl Fn(&str) -> Option<u32>) -> Option<SocketAddr> {
     // The C library ignores text after the address.
     let word = word.split([';', '#']).next().unwrap_or_default();
     let Some((ip, scope)) = word.split_once('%') else {

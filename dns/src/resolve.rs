@@ -1,4 +1,4 @@
-//! State that all queries of a server share, and the way to the host's resolvers.
+//! State that all queries of a server share, and lookups at the host's resolvers.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -23,6 +23,14 @@ use crate::zone::{self, ClientKind};
 
 /// Time after which an expired answer is better than waiting longer (RFC 8767 §5).
 const STALE_AFTER: Duration = Duration::from_millis(1800);
+
+/// Result of a lookup in the prepared replies.
+pub(crate) enum Prepared {
+    Hit(Vec<u8>),
+    Miss(QueryKey),
+    /// The datagram is too short or too long for a plain query.
+    Uncacheable,
+}
 
 pub(crate) struct Resolver {
     pub(crate) names: Names,
@@ -65,32 +73,28 @@ impl Resolver {
         admits
     }
 
-    /// Returns the stored reply to an identical query, or the key to store one under.
-    pub(crate) fn prepared(
-        &self,
-        datagram: &[u8],
-        from: SocketAddr,
-    ) -> Result<Vec<u8>, Option<QueryKey>> {
-        let Some(request) = QueryKey::read(datagram, from) else {
-            return Err(None);
+    /// Looks for the stored reply to an identical query.
+    pub(crate) fn prepared(&self, datagram: &[u8], from: SocketAddr) -> Prepared {
+        let Some(key) = QueryKey::read(datagram, from) else {
+            return Prepared::Uncacheable;
         };
-        let number = [datagram[0], datagram[1]];
-        let Some((reply, from_cluster)) = self.replies.find(&request, number, &self.sources())
-        else {
-            return Err(Some(request));
+        let id = [datagram[0], datagram[1]];
+        let Some(hit) = self.replies.find(&key, id, &self.sources()) else {
+            return Prepared::Miss(key);
         };
+
         count(&self.counters.queries);
-        count(match from_cluster {
-            true => &self.counters.from_cluster,
-            false => &self.counters.from_cache,
-        });
-        Ok(reply)
+        if hit.from_cluster {
+            count(&self.counters.from_cluster);
+        } else {
+            count(&self.counters.from_cache);
+        }
+        Prepared::Hit(hit.reply)
     }
 
     /// Stores a reply for identical queries.
-    pub(crate) fn prepare(&self, request: QueryKey, from_cluster: bool, reply: &[u8]) {
-        self.replies
-            .store(request, reply, from_cluster, self.sources());
+    pub(crate) fn prepare(&self, key: QueryKey, from_cluster: bool, reply: &[u8]) {
+        self.replies.store(key, reply, from_cluster, self.sources());
     }
 
     fn sources(&self) -> Sources {
@@ -114,6 +118,7 @@ impl Resolver {
                 Client::Container
             }
         };
+
         let (reply, dropped) = pass_on(request, answer, zone.claimed(), client);
         self.counters.rebinding_dropped.fetch_add(dropped, Relaxed);
         reply
@@ -130,6 +135,7 @@ impl Resolver {
             count(&self.counters.from_cache);
             return self.for_client(request, &answer, from);
         }
+
         // Redirected queries of different containers can have the same source address.
         let ip = from.addresses.first().map_or(source, |ip| (*ip).into());
         let Some(turn) = self.queue.take(ip).await else {
@@ -137,8 +143,9 @@ impl Resolver {
             self.counters.note_excess(ip, 1);
             return reply::bare(request, ResponseCode::ServFail);
         };
+
         // Another client may have asked the same question in the meantime.
-        let (stale, limit) = match self.cached(request) {
+        let (stale, max_wait) = match self.cached(request) {
             Some(Found::Fresh(answer)) => {
                 count(&self.counters.from_cache);
                 return self.for_client(request, &answer, from);
@@ -147,14 +154,18 @@ impl Resolver {
             Some(Found::Former(answer)) => (Some(answer), Duration::MAX),
             None => (None, Duration::MAX),
         };
+
         let servers = self.upstreams.servers();
         let order = servers.in_order(self.names.zone().claimed());
         if order.is_empty() {
             return self.without_resolver(request, None, stale, from);
         }
-        let (cache, started, query) = (self.cache.clone(), self.started, request.clone());
+
         // Runs as a task of its own, so that the answer is cached even if this client has gone.
-        let mut asking = tokio::spawn(async move {
+        let cache = self.cache.clone();
+        let started = self.started;
+        let query = request.clone();
+        let forwarding = tokio::spawn(async move {
             let answer = forward::ask(&servers, &order, forward::question(&query)).await;
             if let Some(answer) = &answer {
                 cache.store(&servers, &query, answer, started.elapsed());
@@ -162,13 +173,14 @@ impl Resolver {
             drop(turn);
             answer
         });
-        let answer = timeout(limit, &mut asking).await;
+
+        let answer = timeout(max_wait, forwarding).await;
         match answer.ok().and_then(Result::ok).flatten() {
-            Some(answer) if !forward::is_poor(&answer) => {
+            Some(answer) if !forward::is_server_failure(&answer) => {
                 count(&self.counters.forwarded);
                 self.for_client(request, &answer, from)
             }
-            poor => self.without_resolver(request, poor, stale, from),
+            failure => self.without_resolver(request, failure, stale, from),
         }
     }
 
@@ -189,6 +201,7 @@ impl Resolver {
                 return reply::bare(request, ResponseCode::ServFail);
             }
         };
+
         count(counter);
         self.for_client(request, &answer, from)
     }

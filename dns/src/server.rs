@@ -50,6 +50,7 @@ impl Sockets {
             let addr = SocketAddr::new(*ip, port);
             let failed = |source| ServeError::Bind { addr, source };
             let udp = UdpSocket::bind(addr).map_err(failed)?;
+
             // Tests use port 0: TCP gets the port that UDP got.
             let addr = udp.local_addr().map_err(failed)?;
             sockets.tcp.push(TcpListener::bind(addr).map_err(failed)?);
@@ -67,7 +68,7 @@ pub struct Config {
     pub upstreams: Upstreams,
     pub limits: Limits,
     pub counters: Arc<Counters>,
-    /// Does weft's network namespace have IPv6? Otherwise overlay addresses get no AAAA records.
+    /// Whether weft's network namespace has IPv6. Otherwise overlay addresses get no AAAA records.
     pub ipv6: bool,
     pub opener: Opener,
 }
@@ -98,6 +99,7 @@ impl Handle {
     /// another server can take over.
     pub async fn stop(mut self) -> PendingQueries {
         drop((self.stop, self.stop_tcp));
+
         let mut unanswered = PendingQueries::default();
         while let Some(ended) = self.listeners.join_next().await {
             unanswered.add(ended.unwrap_or_default());
@@ -132,13 +134,15 @@ pub fn serve(config: Config) -> Result<Handle, ServeError> {
         resolver: resolver.clone(),
         origin: Direct,
     });
+
     let (stopping, stop) = io::pipe().map_err(ServeError::Socket)?;
     let mut listeners = JoinSet::new();
     for socket in config.sockets.udp {
         // A previous daemon may have made it non-blocking.
         socket.set_nonblocking(false).map_err(ServeError::Socket)?;
         let stopping = stopping.try_clone().map_err(ServeError::Socket)?;
-        let (pipeline, runtime) = (pipeline.clone(), runtime::Handle::current());
+        let pipeline = pipeline.clone();
+        let runtime = runtime::Handle::current();
         let source = config.socket_source.clone();
         listeners.spawn_blocking(move || {
             let ended = udp::listen(socket, &source, &pipeline, &stopping, &runtime);
@@ -148,6 +152,7 @@ pub fn serve(config: Config) -> Result<Handle, ServeError> {
             })
         });
     }
+
     let (stop_tcp, stopping) = watch::channel(());
     let slots = Slots::new(config.limits.tcp, config.limits.tcp_per_client);
     for listener in config.sockets.tcp {
@@ -161,6 +166,7 @@ pub fn serve(config: Config) -> Result<Handle, ServeError> {
             stopping.clone(),
         ));
     }
+
     Ok(Handle {
         counters: resolver.counters.clone(),
         stop,

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-/// Length of a turn: a little less than the client's timeout, so that the answer arrives in time.
+/// A turn is this much shorter than the client's timeout, so that the answer arrives in time.
 const MARGIN: Duration = Duration::from_millis(500);
 /// How long before the end of a turn the next server is asked.
 const HEADSTART: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ pub(crate) enum Step {
 #[derive(Debug)]
 pub(crate) struct Round {
     attempts: Vec<Attempt>,
-    queue: Vec<Duration>,
+    turn_lengths: Vec<Duration>,
     end: Duration,
 }
 
@@ -54,10 +54,12 @@ impl Round {
     /// `silent` says for each server whether it failed to answer last time.
     pub(crate) fn new(silent: &[bool], timeout: Duration, attempts: u32) -> Self {
         let usual = timeout.saturating_sub(MARGIN).max(SHORT_TURN);
-        let turn = |silent: &bool| if *silent { SHORT_TURN } else { usual };
         Self {
             attempts: vec![Attempt::Idle; silent.len()],
-            queue: silent.iter().map(turn).collect(),
+            turn_lengths: silent
+                .iter()
+                .map(|&is_silent| if is_silent { SHORT_TURN } else { usual })
+                .collect(),
             end: timeout * attempts,
         }
     }
@@ -70,7 +72,7 @@ impl Round {
         self.attempts[server] = Attempt::Failed;
     }
 
-    /// Has the server's turn ended without an answer?
+    /// Whether the server's turn has ended without an answer.
     pub(crate) fn was_silent(&self, server: usize, now: Duration) -> bool {
         matches!(self.attempts[server], Attempt::Asked(until) if until <= now)
     }
@@ -80,29 +82,34 @@ impl Round {
         if now >= self.end {
             return Step::GiveUp;
         }
-        // When the next server may be asked, and until when only earlier ones count.
-        let (mut begins, mut turns_end, mut is_open) = (Duration::ZERO, Duration::ZERO, false);
+
+        let mut ask_next_at = Duration::ZERO;
+        // Until this time, only answers of earlier servers count.
+        let mut turns_end = Duration::ZERO;
+        let mut awaits_answer = false;
         for (server, attempt) in self.attempts.iter_mut().enumerate() {
             match *attempt {
                 Attempt::Answered if turns_end <= now => return Step::Take(server),
                 Attempt::Answered => return Step::Wait(turns_end),
-                Attempt::Idle if begins <= now => {
-                    *attempt = Attempt::Asked(now.max(turns_end) + self.queue[server]);
+                Attempt::Idle if ask_next_at <= now => {
+                    *attempt = Attempt::Asked(now.max(turns_end) + self.turn_lengths[server]);
                     return Step::Ask(server);
                 }
-                Attempt::Idle => return Step::Wait(begins),
+                Attempt::Idle => return Step::Wait(ask_next_at),
                 Attempt::Asked(until) => {
-                    is_open = true;
+                    awaits_answer = true;
                     turns_end = turns_end.max(until);
-                    begins = turns_end.saturating_sub(HEADSTART);
+                    ask_next_at = turns_end.saturating_sub(HEADSTART);
                 }
                 Attempt::Failed => {}
             }
         }
-        match is_open {
-            // Late answers are better than none.
-            true => Step::Wait(self.end),
-            false => Step::GiveUp,
+
+        // Late answers are better than none.
+        if awaits_answer {
+            Step::Wait(self.end)
+        } else {
+            Step::GiveUp
         }
     }
 }

@@ -35,6 +35,7 @@ pub(crate) async fn listen(
             count(&pipeline.resolver.counters.tcp_refused);
             return None;
         };
+
         let pipeline = pipeline.clone();
         Some(async move {
             // A broken connection affects only this client.
@@ -84,6 +85,7 @@ async fn converse(
         if !pipeline.resolver.admits(from) {
             return Ok(());
         }
+
         let Some(reply) = pipeline.reply(&query, from, Protocol::Tcp).await else {
             return Ok(());
         };

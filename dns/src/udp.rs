@@ -18,7 +18,8 @@ use tokio::task::JoinSet;
 use crate::client_sockets::{ClientSocket, SocketSource, heavy_senders, prepare_shared};
 use crate::datagrams::{Inbox, Outbox, send_reply};
 use crate::pipeline::{Direct, Origin, Pipeline, Reply};
-use crate::prepared::is_for_next;
+use crate::prepared::is_reusable;
+use crate::resolve::Prepared;
 use crate::tcp::MAX_QUERY;
 
 /// Event sources of the thread. Clients' sockets have the following numbers.
@@ -147,11 +148,8 @@ impl Listener<'_> {
         let _ = own.detach();
 
         for _ in 0..MAX_LAST_BATCHES {
-            if self
-                .batches
-                .answer(&own.socket)
-                .is_ok_and(|senders| senders.is_empty())
-            {
+            let senders = self.batches.answer(&own.socket);
+            if senders.is_ok_and(|senders| senders.is_empty()) {
                 break;
             }
         }
@@ -185,6 +183,7 @@ impl Batches<'_> {
             if !self.pipeline.resolver.admits(from) {
                 return;
             }
+
             match handle(self.pipeline, query, from) {
                 Outcome::Done(Some(reply)) => self.replies.add(socket, &reply, from),
                 Outcome::Done(None) => {}
@@ -233,15 +232,18 @@ pub(crate) fn handle(
     from: SocketAddr,
 ) -> Outcome<Vec<u8>> {
     let key = match pipeline.resolver.prepared(query, from) {
-        Ok(reply) => return Outcome::Done(Some(reply)),
-        Err(key) => key,
+        Prepared::Hit(reply) => return Outcome::Done(Some(reply)),
+        Prepared::Miss(key) => Some(key),
+        Prepared::Uncacheable => None,
     };
+
     let reply = match begin(pipeline.clone(), query, from) {
         Outcome::Done(reply) => reply,
         Outcome::Waiting(reply) => return Outcome::Waiting(reply),
     };
+
     if let (Some(key), Some(reply)) = (key, &reply)
-        && let Some(info) = reply.info.filter(is_for_next)
+        && let Some(info) = reply.info.filter(is_reusable)
     {
         pipeline
             .resolver

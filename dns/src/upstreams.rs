@@ -38,10 +38,10 @@ impl Upstreams {
 
     /// Replaces the resolvers after a change of `resolv.conf`. Returns whether anything changed.
     pub fn set(&self, conf: ResolvConf) -> bool {
-        let mut guard = self.0.write();
-        let is_new = guard.conf != conf;
+        let mut servers = self.0.write();
+        let is_new = servers.conf != conf;
         if is_new {
-            *guard = Arc::new(Servers::new(conf));
+            *servers = Arc::new(Servers::new(conf));
         }
         is_new
     }
@@ -58,15 +58,15 @@ impl Upstreams {
 
 impl Servers {
     fn new(conf: ResolvConf) -> Self {
-        let server = |addr: &SocketAddr| {
+        let list = conf.servers.iter().map(|&addr| {
             Arc::new(Server {
-                addr: *addr,
+                addr,
                 is_silent: AtomicBool::new(false),
                 is_watched: AtomicBool::new(false),
             })
-        };
+        });
         Self {
-            list: conf.servers.iter().map(server).collect(),
+            list: list.collect(),
             conf,
             first: AtomicUsize::new(0),
         }
@@ -75,8 +75,9 @@ impl Servers {
     /// Returns the resolvers in the order in which they are asked, without overlay addresses: a
     /// host may itself resolve through weft, and the query would loop.
     pub(crate) fn in_order(&self, inside: &ClusterSpace) -> Vec<Arc<Server>> {
-        let is_outside = |server: &&Arc<Server>| !inside.holds(server.addr.ip());
-        let mut order: Vec<Arc<Server>> = self.list.iter().filter(is_outside).cloned().collect();
+        let mut order = self.list.clone();
+        order.retain(|server| !inside.holds(server.addr.ip()));
+
         if self.conf.rotate && !order.is_empty() {
             let first = self.first.fetch_add(1, Relaxed) % order.len();
             order.rotate_left(first);

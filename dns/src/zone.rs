@@ -1,20 +1,29 @@
 //! The cluster's own names: a pure function of the view.
 //!
-//! | name | answer |
+//! `NAME.weft.internal` and `NAME` resolve to the first of these that exists:
+//!
+//! 1. The service of that name: its ready containers in the client's internal networks, or its VIP.
+//! 2. The endpoints of that name in the client's networks that answer and are not draining,
+//!    shuffled. Hosts see all networks.
+//! 3. The addresses from `weft dns add`, whose names may also have dots.
+//!
+//! | other name | answer |
 //! |---|---|
-//! | `NAME.weft.internal`, `NAME` | the VIP of the service of that name, or its ready containers in internal networks of the asker; else all endpoints of that name in the asker's networks (hosts see all) that answer and are not being drained, shuffled; else the addresses that a person bound it to, under names with dots as well |
-//! | `all.NAME`, and `tasks.NAME` as in Swarm | every endpoint of that name, or behind that service, however it is |
-//! | `nearest.NAME` | those of the above that are ready and on the asker's own host; where there are none, all that are ready |
+//! | `all.NAME`, Swarm's `tasks.NAME` | every endpoint of that name or service, in any state |
+//! | `nearest.NAME` | the ready endpoints on the client's host, or else all ready ones |
 //! | `NAME.NETWORK` | endpoints of that name in that network |
 //! | the same with underscores | the same with hyphens |
 //! | `NODE.node.weft.internal` | the overlay address of that host |
-//! | `host.weft.internal`, `host.docker.internal`, `host.containers.internal` | the overlay address of the asker's own host, unless the first is somebody's name |
+//! | `host.docker.internal`, `host.containers.internal` | the client's host in the overlay |
+//! | `host.weft.internal` | the same, unless something else has the name `host` |
 //! | `dns.weft.internal` | the DNS address |
 //! | SRV of a service, `_PORT._tcp.NAME` for one port | its ports at its name |
-//! | SRV of `all.NAME` or `nearest.NAME`, `_PORT._tcp.all.NAME` for one port | the ports of each of these backends, at its id |
+//! | SRV of `all.NAME`, `nearest.NAME`, `_PORT._tcp.all.NAME` | each backend's ports, at its id |
 //! | an endpoint's id | its address |
-//! | reverse names of the range and of the cluster's IPv6 prefix | the service, the host, or the first of the endpoint's names that stands for this address: `all.NAME` behind a service |
 //! | `localhost` | loopback (RFC 6761 §6.3) |
+//!
+//! Reverse names of the range and of the cluster's IPv6 prefix resolve to the service, the host, or
+//! the endpoint's first name that resolves to the address. Behind a service, that is `all.NAME`.
 //!
 //! Endpoints of a host that went down keep their names for a minute, unless live ones have them.
 //!
@@ -32,7 +41,7 @@ use std::sync::{Arc, OnceLock};
 
 use weft_model::objects::{Domain, Endpoint, Service, ServicePort};
 use weft_model::view::View;
-use weft_model::{EndpointId, NetworkName, Proto};
+use weft_model::{EndpointId, NetworkName};
 
 use crate::arpa::{self, Spot};
 use crate::cluster_space::ClusterSpace;
@@ -135,7 +144,7 @@ pub struct Zone {
     source: Arc<View>,
     /// The same view with the endpoints of hosts that have just gone down.
     view: Arc<View>,
-    /// Does weft's network namespace have IPv6? Otherwise overlay addresses get no AAAA records.
+    /// Whether weft's network namespace has IPv6. Otherwise overlay addresses get no AAAA records.
     ipv6: bool,
     inside: ClusterSpace,
     index: Index,
@@ -161,7 +170,7 @@ impl Zone {
         self.view.revision
     }
 
-    /// Was it built from this view?
+    /// Whether the zone was built from this view.
     pub(crate) fn is_of(&self, view: &Arc<View>) -> bool {
         Arc::ptr_eq(&self.source, view)
     }
@@ -179,12 +188,14 @@ impl Zone {
         else {
             return ClientKind::Host;
         };
+
         let mut networks = self.view.networks.iter();
         let network = networks.find(|network| network.contains(ip));
-        let networks = BTreeSet::from_iter(network.map(|network| network.name.clone()));
-        match self.index.own_pods.contains(&ip) {
-            true => ClientKind::Pod(networks),
-            false => ClientKind::Container(networks),
+        let networks = network.iter().map(|network| network.name.clone()).collect();
+        if self.index.own_pods.contains(&ip) {
+            ClientKind::Pod(networks)
+        } else {
+            ClientKind::Container(networks)
         }
     }
 
@@ -203,19 +214,16 @@ impl Zone {
             return Vec::new();
         }
         name.patterns()
-            .filter(|one| self.index.outside.contains(one))
+            .filter(|pattern| self.index.outside.contains(pattern))
             .collect()
     }
 
     fn overlay_ip(&self, client: IpAddr) -> Option<Ipv4Addr> {
         let client = client.to_canonical();
-        let lan = || {
-            self.index
-                .own_lans
-                .iter()
-                .find_map(|(subnet, ip)| subnet.contains(&client).then_some(*ip))
-        };
-        self.view.overlay_ip(client).or_else(lan)
+        self.view.overlay_ip(client).or_else(|| {
+            let mut lans = self.index.own_lans.iter();
+            lans.find_map(|(subnet, ip)| subnet.contains(&client).then_some(*ip))
+        })
     }
 
     /// Returns those of these endpoints that are containers of this host.
@@ -251,12 +259,12 @@ impl Zone {
         kind: Kind,
         seed: u64,
     ) -> Answer {
-        // The longest names are reverse ones: 32 nibbles and two labels.
         let labels: Vec<String> = labels
             .iter()
             .map(|l| String::from_utf8_lossy(l).to_ascii_lowercase())
             .collect();
         let parts: Vec<&str> = labels.iter().map(String::as_str).collect();
+
         if let Some(found) = self.outside_name(client_kind, &parts) {
             return self.records(found, kind, seed, None);
         }
@@ -284,7 +292,9 @@ impl Zone {
         if labels.len() < 2 || self.index.targets.is_empty() {
             return None;
         }
-        let mut found = Vec::from_iter(self.index.targets.get(&labels.join("."))?);
+
+        let targets = self.index.targets.get(&labels.join("."))?;
+        let mut found = targets.iter().collect();
         prefer(&mut found, |e| client_kind.sees(&e.network));
         prefer(&mut found, |e| self.index.sees(client_kind, e));
         Some(Addresses::of_endpoints(&found))
@@ -295,6 +305,7 @@ impl Zone {
         if below.is_empty() {
             return at_apex(kind, apex);
         }
+
         match self.find(client_kind, below) {
             Some(found) => self.found(client_kind, below, found, kind, seed, apex),
             None if below == ["host"] && self.index.own_host.is_some() => {
@@ -320,8 +331,10 @@ impl Zone {
             .or_else(|| self.bound(below))
     }
 
+    /// Resolves a name from `weft dns add`.
     fn bound(&self, below: &[&str]) -> Option<Addresses> {
-        let (names, name) = (&self.view.names, below.join(".").replace('_', "-"));
+        let names = &self.view.names;
+        let name = hyphenated(&below.join("."));
         let first = names.partition_point(|bound| bound.name.as_str() < name.as_str());
         let bound = names[first..].iter();
         let bound = bound.take_while(|bound| bound.name.as_str() == name);
@@ -332,11 +345,10 @@ impl Zone {
         })
     }
 
-    /// Container engines allow underscores in names: they match hyphens.
+    /// Resolves the name of a service, container or host.
     fn of_cluster(&self, client_kind: &ClientKind, below: &[&str]) -> Option<Addresses> {
-        let plain = |name: &str| name.replace('_', "-");
-        let found = match below {
-            [name] => return self.named(client_kind, &plain(name)),
+        let mut found = match below {
+            [name] => return self.named(client_kind, &hyphenated(name)),
             [name, "node"] => {
                 let addresses = self.index.nodes.get(*name)?.iter();
                 let mut hosts = addresses
@@ -345,42 +357,46 @@ impl Zone {
                 prefer(&mut hosts, |host| self.index.is_up(host));
                 return Some(Addresses::of(hosts.iter().map(|host| host.ip)));
             }
-            ["all", name] => self.every(client_kind, &plain(name)),
-            ["nearest", name] => self.nearest(client_kind, &plain(name)),
+            ["all", name] => self.all_endpoints(client_kind, &hyphenated(name)),
+            ["nearest", name] => self.nearest(client_kind, &hyphenated(name)),
             [port, proto, "all" | "tasks" | "nearest", name] | [port, proto, name]
                 if port.starts_with('_') && proto.starts_with('_') =>
             {
-                self.service(&plain(name))?;
+                self.service(&hyphenated(name))?;
                 return Some(Addresses::default());
             }
-            [name, network] => {
-                let name = plain(name);
-                let seen = self.index.seen(&self.view, client_kind, &name);
-                // Container engines call the network `default` `weft`.
-                let is_there =
-                    |own: &str| own == *network || (own, *network) == ("default", "weft");
-                let there = seen.filter(|e| is_there(e.network.as_str()));
-                self.index.used(&self.view, client_kind, there)
-            }
+            [name, network] => self.in_network(client_kind, &hyphenated(name), network),
             _ => Vec::new(),
         };
-        let found = match below {
-            ["tasks", name] if found.is_empty() => self.every(client_kind, &plain(name)),
-            _ => found,
-        };
-        let found = match below {
-            // Container engines allow dots in names, too.
-            [_, _, ..] if found.is_empty() => self.used(client_kind, &below.join(".")),
-            _ => found,
-        };
+
+        if found.is_empty()
+            && let ["tasks", name] = below
+        {
+            found = self.all_endpoints(client_kind, &hyphenated(name));
+        }
+        // Container engines allow dots in names, too.
+        if found.is_empty() && below.len() >= 2 {
+            found = self.preferred(client_kind, &below.join("."));
+        }
         (!found.is_empty()).then(|| Addresses::of_endpoints(&found))
     }
 
-    /// Order of precedence.
+    fn in_network(&self, client_kind: &ClientKind, name: &str, network: &str) -> Vec<&Endpoint> {
+        let visible = self.index.visible(&self.view, client_kind, name);
+        let members = visible.filter(|endpoint| {
+            let own = endpoint.network.as_str();
+            // Container engines use the name `weft` for the network `default`.
+            own == network || (own == "default" && network == "weft")
+        });
+        self.index.preferred(&self.view, client_kind, members)
+    }
+
+    /// Resolves a single label as the name server, a service, containers or an id, in this order.
     fn named(&self, client_kind: &ClientKind, name: &str) -> Option<Addresses> {
         if name == "dns" {
             return Some(Addresses::of([self.view.plan.dns4()]));
         }
+
         if let Some(service) = self.service(name) {
             let internal = self.internal_backends(client_kind, service);
             if !internal.is_empty() {
@@ -393,10 +409,12 @@ impl Zone {
             }
             return Some(found);
         }
-        let endpoints = self.used(client_kind, name);
+
+        let endpoints = self.preferred(client_kind, name);
         if !endpoints.is_empty() {
             return Some(Addresses::of_endpoints(&endpoints));
         }
+
         let id: EndpointId = name.parse().ok()?;
         let index = self.view.endpoints.binary_search_by_key(&id, |e| e.id);
         Some(Addresses::of_endpoints(
@@ -405,8 +423,9 @@ impl Zone {
     }
 
     fn internal_backends(&self, client_kind: &ClientKind, service: &Service) -> Vec<&Endpoint> {
-        let sees = |endpoint: &Endpoint| self.index.sees(client_kind, endpoint);
-        let mut internal = self.view.internal_backends(service, sees);
+        let mut internal = self
+            .view
+            .internal_backends(service, |e| self.index.sees(client_kind, e));
         if !internal.is_empty() && self.view.can_take_over(service) {
             internal.retain(|e| self.index.is_up(e));
         }
@@ -418,27 +437,21 @@ impl Zone {
     }
 
     /// Containers of a name that new connections should go to.
-    fn used(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let seen = self.index.seen(&self.view, client_kind, name);
-        let mut used = self.index.used(&self.view, client_kind, seen);
-        if used.is_empty() {
+    fn preferred(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
+        let visible = self.index.visible(&self.view, client_kind, name);
+        let mut endpoints = self.index.preferred(&self.view, client_kind, visible);
+        if endpoints.is_empty() {
             // The gateways of an outside target are down.
-            used.extend(
-                self.index
-                    .targets
-                    .get(name)
-                    .into_iter()
-                    .flatten()
-                    .filter(|e| client_kind.sees(&e.network)),
-            );
+            let targets = self.index.targets.get(name).into_iter().flatten();
+            endpoints.extend(targets.filter(|e| client_kind.sees(&e.network)));
         }
-        used
+        endpoints
     }
 
-    fn every(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
+    fn all_endpoints(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
         let mut endpoints = match self.service(name) {
             Some(service) => self.view.selected(service),
-            None => self.index.seen(&self.view, client_kind, name).collect(),
+            None => self.index.visible(&self.view, client_kind, name).collect(),
         };
         prefer(&mut endpoints, |e| self.index.is_up(e));
         endpoints
@@ -450,7 +463,7 @@ impl Zone {
                 internal if internal.is_empty() => self.view.backends(service),
                 internal => internal,
             },
-            None => self.used(client_kind, name),
+            None => self.preferred(client_kind, name),
         };
         prefer(&mut ready, |endpoint| endpoint.node == self.view.me);
         ready
@@ -483,77 +496,67 @@ impl Zone {
             }
             _ => (None, None, below),
         };
-        let plain = |name: &str| name.replace('_', "-");
         let (name, backends) = match below {
-            [name] => (plain(name), None),
-            ["all" | "tasks", name] => (plain(name), Some(self.every(client_kind, &plain(name)))),
-            ["nearest", name] => (plain(name), Some(self.nearest(client_kind, &plain(name)))),
+            [name] => (name, None),
+            ["all" | "tasks", name] => (
+                name,
+                Some(self.all_endpoints(client_kind, &hyphenated(name))),
+            ),
+            ["nearest", name] => (name, Some(self.nearest(client_kind, &hyphenated(name)))),
             _ => return Vec::new(),
         };
-        let Some(service) = self.service(&name) else {
+        let Some(service) = self.service(&hyphenated(name)) else {
             return Vec::new();
         };
-        let is_asked = |proto_of: Proto, number: u16| {
-            proto.is_none_or(|proto| proto == proto_of.to_string())
-                && port.is_none_or(|port| {
-                    port.parse() == Ok(number) || number_of(port) == Some(number)
-                })
-        };
-        let ports = service
-            .spec
-            .ports
-            .iter()
-            .filter(|p| is_asked(p.proto, p.port));
-        let data = |port: u16, name: &dyn Display| Data::Srv {
-            port,
-            target: format!("{name}.{DOMAIN}"),
-        };
-        match backends {
-            None => ports.map(|p| data(p.port, &service.spec.name)).collect(),
-            Some(backends) => {
-                let each = |p: &ServicePort| {
-                    let at = backends.iter().map(|e| data(p.target, &e.id));
-                    at.collect::<Vec<_>>()
-                };
-                ports.flat_map(each).collect()
+
+        let mut records = Vec::new();
+        for offered in &service.spec.ports {
+            if !is_asked_for(offered, port, proto) {
+                continue;
+            }
+            match &backends {
+                None => records.push(srv(offered.port, &service.spec.name)),
+                Some(backends) => {
+                    records.extend(backends.iter().map(|e| srv(offered.target, &e.id)))
+                }
             }
         }
+        records
     }
 
     fn records(&self, found: Addresses, kind: Kind, seed: u64, apex: Option<String>) -> Answer {
-        let v4 = || {
-            let outside = found.outside.iter().filter_map(|ip| match ip {
-                IpAddr::V4(ip) => Some(*ip),
-                IpAddr::V6(_) => None,
-            });
-            let all = found.overlay.iter().copied().chain(outside);
-            shuffled(all.map(Data::A), seed)
-        };
-        let v6 = || {
-            let outside = found.outside.iter().filter_map(|ip| match ip {
-                IpAddr::V6(ip) => Some(*ip),
-                IpAddr::V4(_) => None,
-            });
-            let overlay = found.with_ipv6.iter().filter(|_| self.ipv6);
-            let all = overlay.map(|ip| self.view.plan.v6(*ip)).chain(outside);
-            shuffled(all.map(Data::Aaaa), seed)
-        };
-        let data = match kind {
-            Kind::A => v4(),
-            Kind::Aaaa => v6(),
-            Kind::Any => v4().into_iter().chain(v6()).collect(),
-            _ => Vec::new(),
-        };
-        match data.is_empty() {
-            true => Answer::NoData(apex),
-            false => Answer::Found(data),
+        let mut data = Vec::new();
+        if matches!(kind, Kind::A | Kind::Any) {
+            data.extend(shuffled(found.ipv4().map(Data::A), seed));
         }
+        if matches!(kind, Kind::Aaaa | Kind::Any) {
+            data.extend(shuffled(self.ipv6_of(&found).map(Data::Aaaa), seed));
+        }
+
+        if data.is_empty() {
+            Answer::NoData(apex)
+        } else {
+            Answer::Found(data)
+        }
+    }
+
+    fn ipv6_of(&self, found: &Addresses) -> impl Iterator<Item = Ipv6Addr> {
+        let overlay: &[Ipv4Addr] = if self.ipv6 { &found.with_ipv6 } else { &[] };
+        let outside = found.outside.iter().filter_map(|ip| match ip {
+            IpAddr::V6(ip) => Some(*ip),
+            IpAddr::V4(_) => None,
+        });
+        overlay
+            .iter()
+            .map(|ip| self.view.plan.v6(*ip))
+            .chain(outside)
     }
 
     fn reverse(&self, client_kind: &ClientKind, labels: &[String], kind: Kind) -> Answer {
         let Some(located) = arpa::locate(labels, &self.view.plan) else {
             return Answer::Forward;
         };
+
         let apex = Some(located.apex);
         let name = match located.spot {
             Spot::Apex => return at_apex(kind, apex),
@@ -562,6 +565,7 @@ impl Zone {
             Spot::Address(ip) if !self.inside.holds(ip) => return Answer::Forward,
             Spot::Address(ip) => self.name_of(client_kind, ip),
         };
+
         match (name, kind) {
             (None, _) => Answer::NoName(apex),
             (Some(name), Kind::Ptr | Kind::Any) => {
@@ -578,6 +582,7 @@ impl Zone {
             IpAddr::V6(twin) => self.view.plan.v4_of(twin).map_or(ip, IpAddr::V4),
             IpAddr::V4(_) => ip,
         };
+
         let reverse = self.reverse.get_or_init(|| Reverse::new(&self.view));
         reverse.of(ip).find(|name| {
             let labels: Vec<&str> = name.split('.').collect();
@@ -607,12 +612,39 @@ impl Addresses {
         }
     }
 
+    fn ipv4(&self) -> impl Iterator<Item = Ipv4Addr> {
+        let outside = self.outside.iter().filter_map(|ip| match ip {
+            IpAddr::V4(ip) => Some(*ip),
+            IpAddr::V6(_) => None,
+        });
+        self.overlay.iter().copied().chain(outside)
+    }
+
     fn holds(&self, ip: IpAddr) -> bool {
         let overlay = self.overlay.iter().copied().map(IpAddr::V4);
         overlay
             .chain(self.outside.iter().copied())
             .any(|one| one == ip)
     }
+}
+
+/// Replaces underscores, which container engines allow in names, with hyphens.
+fn hyphenated(name: &str) -> String {
+    name.replace('_', "-")
+}
+
+fn srv(port: u16, name: &impl Display) -> Data {
+    Data::Srv {
+        port,
+        target: format!("{name}.{DOMAIN}"),
+    }
+}
+
+/// Whether a port matches the labels of an SRV query. A missing label matches everything.
+fn is_asked_for(offered: &ServicePort, port: Option<&str>, proto: Option<&str>) -> bool {
+    let number = offered.port;
+    proto.is_none_or(|proto| proto == offered.proto.to_string())
+        && port.is_none_or(|port| port.parse() == Ok(number) || number_of(port) == Some(number))
 }
 
 /// Well-known service names; other ports are asked for by number.
@@ -643,10 +675,8 @@ fn at_apex(kind: Kind, apex: Option<String>) -> Answer {
 }
 
 fn localhost(kind: Kind) -> Answer {
-    let (v4, v6) = (
-        Data::A(Ipv4Addr::LOCALHOST),
-        Data::Aaaa(Ipv6Addr::LOCALHOST),
-    );
+    let v4 = Data::A(Ipv4Addr::LOCALHOST);
+    let v6 = Data::Aaaa(Ipv6Addr::LOCALHOST);
     match kind {
         Kind::A => Answer::Found(vec![v4]),
         Kind::Aaaa => Answer::Found(vec![v6]),

@@ -1,4 +1,4 @@
-//! A client whose query was redirected, and the way to the server that it addressed.
+//! A client whose query was redirected, and the relay to the server that it addressed.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -46,6 +46,7 @@ impl<S: OtherServers> Origin for Redirected<S> {
         let (full, server) = servers
             .find_in_other_networks(name.trim_end_matches('.'))
             .await?;
+
         let reply = self.ask_by_full_name(&full, server, query).await;
         Some(reply.unwrap_or_else(|_| reply::bare(query, ResponseCode::ServFail)))
     }
@@ -93,11 +94,12 @@ impl<S: OtherServers> Redirected<S> {
     /// server. If the server does not answer, neither does this one.
     async fn relay_datagram(&self, query: &[u8]) -> Option<Vec<u8>> {
         let request = reply::read(query, self.client, Protocol::Udp);
-        let longest = request.as_ref().map_or(0, |request| request.max_payload());
+        let max_answer = request.as_ref().map_or(0, |request| request.max_payload());
         let exchange = async {
             let server = self.server()?;
-            io::Result::Ok((server, self.exchange(server, query, longest).await?))
+            io::Result::Ok((server, self.exchange(server, query, max_answer).await?))
         };
+
         match exchange.await {
             Ok((server, answer)) => {
                 self.container.report(server, &answer).await;
@@ -123,28 +125,28 @@ impl<S: OtherServers> Redirected<S> {
         let question = query.queries.first_mut();
         let question = question.ok_or(io::ErrorKind::InvalidData)?;
         let short = std::mem::replace(&mut question.name, full.clone());
+
         let bytes = query.to_vec().map_err(io::Error::other)?;
         let answer = self.exchange(server, &bytes, query.max_payload()).await?;
         let mut answer = Message::from_vec(&answer).map_err(io::Error::other)?;
-        for record in answer
-            .answers
-            .iter_mut()
-            .filter(|record| record.name == full)
-        {
-            record.name.clone_from(&short);
+
+        for record in &mut answer.answers {
+            if record.name == full {
+                record.name.clone_from(&short);
+            }
         }
         Ok(answer)
     }
 
-    /// `longest`: the size of an answer that the client accepts, in bytes.
+    /// `max_answer` is the size of an answer that the client accepts, in bytes.
     async fn exchange(
         &self,
         server: SocketAddr,
         query: &[u8],
-        longest: u16,
+        max_answer: u16,
     ) -> io::Result<Vec<u8>> {
         let socket = self.container.servers.udp(server).await?;
-        let mut client = UdpClient::new(socket, server, longest);
+        let mut client = UdpClient::new(socket, server, max_answer);
         Ok(client.exchange(query).await?)
     }
 }

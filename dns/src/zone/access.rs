@@ -39,12 +39,14 @@ impl Zone {
     /// Identifies a client by its source address.
     pub(crate) fn client_at(&self, address: IpAddr) -> Client {
         let client_kind = self.client_kind(address);
-        let ip = self
-            .overlay_ip(address)
-            .filter(|_| client_kind != ClientKind::Host);
+        let addresses = if client_kind == ClientKind::Host {
+            Vec::new()
+        } else {
+            self.overlay_ip(address).into_iter().collect()
+        };
         Client {
             client_kind,
-            addresses: ip.into_iter().collect(),
+            addresses,
         }
     }
 
@@ -62,21 +64,22 @@ impl Zone {
         if client.client_kind == ClientKind::Host || !view.has_policy() {
             return Access::default();
         }
-        let addresses = || client.addresses.iter().copied();
-        let has_policy = |ip| {
-            view.networks
-                .iter()
-                .any(|n| n.has_policy() && n.contains(ip))
-        };
-        let is_closed = addresses().all(|ip| view.closed_network(ip).is_some())
+
+        let is_closed = client.addresses.iter().all(|ip| view.closed_network(*ip).is_some())
             // An unknown container may be in any network.
             && view.networks.iter().any(|network| network.is_closed());
-        if !addresses().any(has_policy) {
+        let has_policy = client.addresses.iter().any(|ip| {
+            view.networks
+                .iter()
+                .any(|n| n.has_policy() && n.contains(*ip))
+        });
+        if !has_policy {
             return Access {
                 is_closed,
                 ..Access::default()
             };
         }
+
         let own = view
             .endpoints
             .iter()
@@ -100,6 +103,7 @@ impl Zone {
             .map(|label| String::from_utf8_lossy(label).to_ascii_lowercase());
         let labels: Vec<String> = labels.collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+
         (1..labels.len().min(MAX_LABELS + 1)).any(|count| {
             let front = &labels[..count];
             let below = front.strip_suffix(&["weft", "internal"]).unwrap_or(front);

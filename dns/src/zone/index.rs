@@ -24,7 +24,7 @@ pub(super) struct Index {
     /// Overlay addresses of hosts by name. Two hosts may share a name, which then resolves to both.
     pub(super) nodes: HashMap<String, Vec<Ipv4Addr>>,
     hosts: BTreeSet<Ipv4Addr>,
-    /// Position of this host.
+    /// Overlay address of this host.
     pub(super) own_host: Option<Ipv4Addr>,
     alive: BTreeSet<NodeId>,
     down: BTreeSet<NodeId>,
@@ -44,7 +44,8 @@ impl Index {
         let hash = RandomState::new();
         let mut containers = Vec::with_capacity(view.endpoints.len());
         let mut nodes: HashMap<String, Vec<Ipv4Addr>> = HashMap::new();
-        let (mut hosts, mut own_host) = (BTreeSet::new(), None);
+        let mut hosts = BTreeSet::new();
+        let mut own_host = None;
         for (index, endpoint) in (0u32..).zip(&view.endpoints) {
             if endpoint.is_workload() {
                 let names = endpoint.names.iter();
@@ -52,6 +53,7 @@ impl Index {
                 containers.extend(names.map(|name| (hash.hash_one(name), index)));
                 continue;
             }
+
             hosts.insert(endpoint.ip);
             if endpoint.node == view.me {
                 own_host.get_or_insert(endpoint.ip);
@@ -62,6 +64,7 @@ impl Index {
             }
         }
         containers.sort_unstable();
+
         let members = view.members.iter();
         let alive = members.filter(|m| m.liveness == Liveness::Alive);
         let down = view.members.iter().filter(|m| m.liveness == Liveness::Down);
@@ -89,7 +92,7 @@ impl Index {
     }
 
     /// Containers of this name that the client can see.
-    pub(super) fn seen<'a>(
+    pub(super) fn visible<'a>(
         &self,
         view: &'a View,
         client_kind: &ClientKind,
@@ -112,24 +115,24 @@ impl Index {
             || opened.into_iter().any(|network| client_kind.sees(network))
     }
 
-    /// Containers that new connections should go to. Left out are those of other networks and
-    /// compose projects if the client's own ones have some, those being drained if there are
-    /// others, and those of hosts that don't answer if others do.
-    pub(super) fn used<'a>(
+    /// Returns the containers that new connections should go to. In this order, it prefers the
+    /// client's networks, its compose project, hosts that are not down, containers that are not
+    /// draining, and hosts that answer.
+    pub(super) fn preferred<'a>(
         &self,
         view: &View,
         client_kind: &ClientKind,
         endpoints: impl Iterator<Item = &'a Endpoint>,
     ) -> Vec<&'a Endpoint> {
-        let mut used: Vec<&Endpoint> = endpoints.collect();
-        prefer(&mut used, |e| client_kind.sees(&e.network));
+        let mut preferred: Vec<&Endpoint> = endpoints.collect();
+        prefer(&mut preferred, |e| client_kind.sees(&e.network));
         if let ClientKind::Project(_, project) = client_kind {
-            prefer(&mut used, |e| e.project() == Some(project.as_str()));
+            prefer(&mut preferred, |e| e.project() == Some(project.as_str()));
         }
-        prefer(&mut used, |e| self.is_up(e));
-        prefer(&mut used, |e| !view.is_draining(e));
-        prefer(&mut used, |e| self.alive.contains(&e.node));
-        used
+        prefer(&mut preferred, |e| self.is_up(e));
+        prefer(&mut preferred, |e| !view.is_draining(e));
+        prefer(&mut preferred, |e| self.alive.contains(&e.node));
+        preferred
     }
 
     pub(super) fn is_up(&self, endpoint: &Endpoint) -> bool {
@@ -144,12 +147,9 @@ impl Index {
 fn targets(view: &View) -> HashMap<String, Vec<Endpoint>> {
     let mut targets: HashMap<String, Vec<Endpoint>> = HashMap::new();
     for target in view.outside_targets() {
-        for name in target
-            .names
-            .iter()
-            .map(Label::to_string)
-            .chain(target.outside_name().map(Domain::to_string))
-        {
+        let names = target.names.iter().map(Label::to_string);
+        let outside_name = target.outside_name().map(Domain::to_string);
+        for name in names.chain(outside_name) {
             targets.entry(name).or_default().push(target.clone());
         }
     }
@@ -165,6 +165,7 @@ fn opened(view: &View) -> BTreeMap<Ipv4Addr, BTreeSet<NetworkName>> {
             (from, networks.collect())
         });
     let networks: BTreeMap<&Selector, BTreeSet<NetworkName>> = networks.collect();
+
     let opened = admissions.iter().map(|(ip, admissions)| {
         let from = admissions
             .iter()
@@ -175,9 +176,9 @@ fn opened(view: &View) -> BTreeMap<Ipv4Addr, BTreeSet<NetworkName>> {
 }
 
 /// Keeps the elements that match, if there are any.
-pub(super) fn prefer(endpoints: &mut Vec<&Endpoint>, is_so: impl Fn(&Endpoint) -> bool) {
-    if endpoints.iter().any(|e| is_so(e)) {
-        endpoints.retain(|e| is_so(e));
+pub(super) fn prefer(endpoints: &mut Vec<&Endpoint>, matches: impl Fn(&Endpoint) -> bool) {
+    if endpoints.iter().any(|e| matches(e)) {
+        endpoints.retain(|e| matches(e));
     }
 }
 
@@ -191,19 +192,23 @@ impl Reverse {
         for service in &view.services {
             names.add(service.vip.into(), service.spec.name.to_string());
         }
+
         for endpoint in &view.endpoints {
             if endpoint.is_workload() {
                 // A service of the same name, or a drain, keeps an endpoint out of the answer for
                 // its plain name.
-                let (own, network) = (&endpoint.names, &endpoint.network);
+                let own = &endpoint.names;
                 let plain = own.iter().map(Label::to_string);
-                let every = own.iter().map(|name| format!("all.{name}"));
-                let there = own.iter().map(|name| format!("{name}.{network}"));
-                for name in plain.chain(every).chain(there) {
+                let with_all = own.iter().map(|name| format!("all.{name}"));
+                let with_network = own
+                    .iter()
+                    .map(|name| format!("{name}.{}", endpoint.network));
+                for name in plain.chain(with_all).chain(with_network) {
                     names.add(endpoint.ip.into(), name);
                 }
             }
         }
+
         for bound in &view.names {
             names.add(bound.ip, bound.name.to_string());
         }

@@ -5,7 +5,9 @@ use weft_model::objects::{
     Endpoint, EndpointKind, FULL_NAMES_LABEL, Liveness, ManualName, Member, PROJECT_LABEL,
     ServiceSpec,
 };
-use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, NodeId, PeerNumber};
+use weft_model::{
+    AddressPlan, ClusterId, EndpointId, Generation, Label, NodeId, PeerNumber, Proto,
+};
 
 use super::*;
 
