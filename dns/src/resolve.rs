@@ -27,9 +27,17 @@ const STALE_AFTER: Duration = Duration::from_millis(1800);
 /// Result of a lookup in the prepared replies.
 pub(crate) enum Prepared {
     Hit(Vec<u8>),
-    Miss(QueryKey),
+    Miss(Miss),
     /// The datagram is too short or too long for a plain query.
     Uncacheable,
+}
+
+/// A query without a prepared reply.
+pub(crate) struct Miss {
+    key: QueryKey,
+    /// INVARIANT: read before the reply is computed. If the zone changes in between, the reply is
+    /// stored under the old zone and never used. A later read would make an old reply look new.
+    sources: Sources,
 }
 
 pub(crate) struct Resolver {
@@ -79,8 +87,9 @@ impl Resolver {
             return Prepared::Uncacheable;
         };
         let id = [datagram[0], datagram[1]];
-        let Some(hit) = self.replies.find(&key, id, &self.sources()) else {
-            return Prepared::Miss(key);
+        let sources = self.sources();
+        let Some(hit) = self.replies.find(&key, id, &sources) else {
+            return Prepared::Miss(Miss { key, sources });
         };
 
         count(&self.counters.queries);
@@ -93,8 +102,9 @@ impl Resolver {
     }
 
     /// Stores a reply for identical queries.
-    pub(crate) fn prepare(&self, key: QueryKey, from_cluster: bool, reply: &[u8]) {
-        self.replies.store(key, reply, from_cluster, self.sources());
+    pub(crate) fn prepare(&self, miss: Miss, from_cluster: bool, reply: &[u8]) {
+        self.replies
+            .store(miss.key, reply, from_cluster, miss.sources);
     }
 
     fn sources(&self) -> Sources {
@@ -204,5 +214,45 @@ impl Resolver {
 
         count(counter);
         self.for_client(request, &answer, from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::view::View;
+    use weft_model::{AddressPlan, ClusterId, NodeId};
+
+    use super::*;
+    use crate::{ResolvConf, no_filter};
+
+    const MESSAGE: [u8; reply::HEADER] = [0; reply::HEADER];
+
+    fn new_view() -> Arc<View> {
+        let cluster = ClusterId([1; 16]);
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+        Arc::new(View::empty(NodeId([1; 32]), cluster, plan))
+    }
+
+    #[test]
+    fn reply_from_an_old_zone_is_not_reused_in_the_new_one() {
+        let view = Arc::new(Mutex::new(new_view()));
+        let source = view.clone();
+        let names = Names::new(Arc::new(move || source.lock().clone()), true, no_filter());
+        let upstreams = Upstreams::new(ResolvConf::of(Vec::new()));
+        let resolver = Resolver::new(names, upstreams, Limits::default(), Arc::default());
+        let client = SocketAddr::from(([10, 32, 0, 2], 1024));
+        let Prepared::Miss(miss) = resolver.prepared(&MESSAGE, client) else {
+            panic!("nothing is stored yet");
+        };
+
+        let changed = new_view();
+        *view.lock() = changed.clone();
+        while !resolver.names.zone().is_of(&changed) {
+            std::thread::yield_now();
+        }
+        resolver.prepare(miss, true, &MESSAGE);
+
+        let found = resolver.prepared(&MESSAGE, client);
+        assert!(matches!(found, Prepared::Miss(_)));
     }
 }

@@ -231,9 +231,9 @@ pub(crate) fn handle(
     query: &[u8],
     from: SocketAddr,
 ) -> Outcome<Vec<u8>> {
-    let key = match pipeline.resolver.prepared(query, from) {
+    let miss = match pipeline.resolver.prepared(query, from) {
         Prepared::Hit(reply) => return Outcome::Done(Some(reply)),
-        Prepared::Miss(key) => Some(key),
+        Prepared::Miss(miss) => Some(miss),
         Prepared::Uncacheable => None,
     };
 
@@ -242,12 +242,13 @@ pub(crate) fn handle(
         Outcome::Waiting(reply) => return Outcome::Waiting(reply),
     };
 
-    if let (Some(key), Some(reply)) = (key, &reply)
+    if let Some(miss) = miss
+        && let Some(reply) = &reply
         && let Some(info) = reply.info.filter(is_reusable)
     {
         pipeline
             .resolver
-            .prepare(key, info.authoritative, &reply.bytes);
+            .prepare(miss, info.authoritative, &reply.bytes);
     }
     Outcome::Done(reply.map(|reply| reply.bytes))
 }
