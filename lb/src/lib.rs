@@ -2,7 +2,7 @@
 //! never runs anything.
 //!
 //! ```text
-//! View + LocalFacts --plan()--> LbPlan --netns_fragment()--> part of `inet weft` in weft's network namespace
+//! View + LocalFacts --plan()--> LbPlan --netns_fragment()--> part of `inet weft` in weft's netns
 //!                                      \--host_fragment()--> part of `inet weft` on the host
 //! ```
 //!

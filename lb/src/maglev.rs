@@ -13,7 +13,7 @@ const SIZES: [usize; 8] = [31, 61, 127, 251, 509, 1021, 2039, 4093];
 const SLOTS_PER_BACKEND: usize = 10;
 /// Above this size, a table only grows to give each backend two slots, because the loading time is
 /// proportional to its size.
-const COMFORTABLE: usize = 1021;
+const SOFT_MAX_SIZE: usize = 1021;
 
 /// Maximum number of backends in a table. Further backends get no new connections.
 pub const MAX_BACKENDS: usize = 2046;
@@ -22,7 +22,7 @@ pub const MAX_BACKENDS: usize = 2046;
 /// multiples of the smallest.
 pub fn size(backends: usize, shares: usize) -> usize {
     let wanted = shares * SLOTS_PER_BACKEND;
-    let wanted = wanted.min(COMFORTABLE).max(backends * 2);
+    let wanted = wanted.min(SOFT_MAX_SIZE).max(backends * 2);
     let fit = SIZES.iter().copied().find(|s| *s >= wanted);
     fit.unwrap_or(SIZES[SIZES.len() - 1])
 }
@@ -33,26 +33,29 @@ pub fn size(backends: usize, shares: usize) -> usize {
 pub fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
     let backends = &backends[..backends.len().min(MAX_BACKENDS)];
     let shares = backends.iter().map(|(_, share)| usize::from(*share));
-    let (Some(min), Some(max)) = (shares.clone().min(), shares.clone().max()) else {
+    let Some(max) = shares.clone().max() else {
         return Vec::new();
     };
+    let min = shares.clone().min().unwrap_or(max);
     let size = size(backends.len(), shares.sum::<usize>().div_ceil(min.max(1)));
+
     let mut slots: Vec<Option<Ipv4Addr>> = vec![None; size];
     let mut walks: Vec<Walk> = backends
         .iter()
         .map(|(ip, _)| Walk::new(*ip, service, size))
         .collect();
     let mut filled = 0;
-    let mut saved = vec![0; backends.len()];
+
     // In turn, each backend takes the next free slot of its own permutation. A backend with a
     // smaller share waits until it has accumulated a full turn.
     'all: loop {
-        for (((ip, share), walk), saved) in backends.iter().zip(&mut walks).zip(&mut saved) {
-            *saved += usize::from(*share);
-            if *saved < max {
+        for ((ip, share), walk) in backends.iter().zip(&mut walks) {
+            walk.credit += usize::from(*share);
+            if walk.credit < max {
                 continue;
             }
-            *saved -= max;
+            walk.credit -= max;
+
             let slot = walk.next_free(&slots);
             slots[slot] = Some(*ip);
             filled += 1;
@@ -68,6 +71,8 @@ pub fn table(backends: &[(Ipv4Addr, u16)], service: u64) -> Vec<Ipv4Addr> {
 struct Walk {
     at: usize,
     skip: usize,
+    /// Shares accumulated towards the backend's next turn.
+    credit: usize,
 }
 
 impl Walk {
@@ -76,6 +81,7 @@ impl Walk {
         Self {
             at: (seed % size as u64) as usize,
             skip: (mix(seed) % (size as u64 - 1)) as usize + 1,
+            credit: 0,
         }
     }
 

@@ -107,6 +107,7 @@ pub(crate) fn published_at(plan: &LbPlan) -> BTreeMap<(IpAddr, Span), Frontend> 
             }
         }
     }
+
     found.retain(|_, at| plan.services.contains_key(at));
     found
 }
@@ -131,7 +132,7 @@ impl PreviousPlan<'_> {
         let same_view = before.endpoints == view.endpoints
             && before.draining == view.draining
             && before.abilities == view.abilities
-            && places(before).eq(places(view));
+            && member_states(before).eq(member_states(view));
         let same_host = self.local.host_addrs == local.host_addrs
             && self.local.own_networks == local.own_networks;
         same_view && same_host
@@ -139,15 +140,18 @@ impl PreviousPlan<'_> {
 }
 
 /// Returns the properties of members that affect the choice of backends.
-fn places(view: &View) -> impl Iterator<Item = (NodeId, Liveness, &[IpAddr])> {
+fn member_states(view: &View) -> impl Iterator<Item = (NodeId, Liveness, &[IpAddr])> {
     let members = view.members.iter();
     members.map(|member| (member.id, member.liveness, &member.host_addrs[..]))
 }
 
 /// Like [`plan`], but reuses the unchanged parts of a previous plan.
 pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) -> LbPlan {
-    let (services, published) = (services(view, local, last), published(view, local));
-    let (here, targets) = (containers_here(view), targets(view));
+    let services = services(view, local, last);
+    let published = published(view, local);
+    let here = containers_here(view);
+    let targets = targets(view);
+
     LbPlan {
         plan: view.plan,
         ipv6: local.ipv6,
@@ -203,8 +207,12 @@ impl LbPlan {
         let looked_up = published.filter(|(_, at)| !has_chain(at, &self.services[at]));
         looked_up
             .map(|((ip, span), at)| {
-                let (proto, port) = (span.proto, span.first);
-                (PublishedAt { ip, proto, port }, service_key(&at))
+                let published = PublishedAt {
+                    ip,
+                    proto: span.proto,
+                    port: span.first,
+                };
+                (published, service_key(&at))
             })
             .collect()
     }
@@ -218,7 +226,10 @@ impl LbPlan {
 
     /// Returns the frontends with their own chains.
     pub fn chains(&self) -> impl Iterator<Item = &Frontend> {
-        let chains = self.services.iter().filter(|(at, of)| has_chain(at, of));
+        let chains = self
+            .services
+            .iter()
+            .filter(|(at, balance)| has_chain(at, balance));
         chains.map(|(at, _)| at)
     }
 
@@ -233,6 +244,7 @@ impl LbPlan {
         if let Some(balance) = self.services.get(&Frontend::one(vip, proto, port)) {
             return Some((balance, balance.target));
         }
+
         let mut ranges = self.services.range(FIRST_RANGE..);
         let found = ranges.find(|(at, _)| at.vip == vip && at.span().has(proto, port));
         found.map(|(_, balance)| (&**balance, port))
@@ -287,6 +299,7 @@ fn services(
     if let Some(found) = last.and_then(|last| amended(view, local, last)) {
         return found;
     }
+
     let mut found = BTreeMap::new();
     for service in view.balanced() {
         add(&mut found, view, local, service, last);
@@ -306,36 +319,43 @@ fn amended(
     if !is_like_before {
         return None;
     }
+
     let changed = changed_services(&last.view.services, &view.services);
     let both = changed.iter().flat_map(|(old, new)| [*old, *new]);
     let vips: HashSet<Ipv4Addr> = both.flatten().map(|service| service.vip).collect();
     if vips.is_empty() {
         return Some(last.plan.services.clone());
     }
+
     // If two services share an address, a change of one may affect the other.
-    let are_apart = |view: &View| {
-        let mut seen = HashSet::new();
-        let mut those = view
-            .balanced()
-            .filter(|service| vips.contains(&service.vip));
-        those.all(|service| seen.insert(service.vip))
-    };
-    if !are_apart(last.view) || !are_apart(view) {
+    if is_any_shared(last.view, &vips) || is_any_shared(view, &vips) {
         return None;
     }
+
     let mut found = last.plan.services.clone();
     for (old, new) in changed {
-        for at in old
-            .iter()
-            .flat_map(|old| forwarded_ports(old).map(|forwarded| frontend(old, forwarded)))
-        {
-            found.remove(&at);
+        if let Some(service) = old {
+            for forwarded in forwarded_ports(service) {
+                found.remove(&frontend(service, forwarded));
+            }
         }
         if let Some(service) = new {
             add(&mut found, view, local, service, Some(last));
         }
     }
     Some(found)
+}
+
+/// Whether two services have the same one of these VIPs.
+fn is_any_shared(view: &View, vips: &HashSet<Ipv4Addr>) -> bool {
+    let mut seen = HashSet::new();
+    for service in view.balanced().filter(|s| vips.contains(&s.vip)) {
+        let is_first = seen.insert(service.vip);
+        if !is_first {
+            return true;
+        }
+    }
+    false
 }
 
 /// Adds a service's frontends, unless another service already has them.
@@ -350,30 +370,37 @@ fn add(
     if shares.is_empty() {
         return;
     }
+
     let affinity_secs = service.affinity_secs();
     for forwarded in forwarded_ports(service) {
         let at = frontend(service, forwarded);
-        let Entry::Vacant(place) = found.entry(at) else {
+        let Entry::Vacant(entry) = found.entry(at) else {
             continue;
         };
-        let known = last.and_then(|last| last.plan.services.get(&at));
-        let has_same_table = |known: &&Arc<Balance>| {
-            known.shares == shares && known.affinity_secs.is_some() == affinity_secs.is_some()
+
+        let with_same_table = last
+            .and_then(|last| last.plan.services.get(&at))
+            .filter(|known| {
+                known.shares == shares && known.affinity_secs.is_some() == affinity_secs.is_some()
+            });
+        if let Some(known) = with_same_table
+            && known.target == forwarded.target
+            && known.affinity_secs == affinity_secs
+        {
+            entry.insert(known.clone());
+            continue;
+        }
+
+        let table = match with_same_table {
+            Some(known) => known.table.clone(),
+            None => maglev::table(&shares, identity(at, affinity_secs)).into(),
         };
-        let is_same = |known: &&Arc<Balance>| {
-            known.target == forwarded.target && known.affinity_secs == affinity_secs
-        };
-        let known = known.filter(has_same_table);
-        let table = || maglev::table(&shares, identity(at, affinity_secs)).into();
-        place.insert(match known.filter(is_same) {
-            Some(known) => known.clone(),
-            None => Arc::new(Balance {
-                target: forwarded.target,
-                table: known.map_or_else(table, |known| known.table.clone()),
-                shares: shares.clone(),
-                affinity_secs,
-            }),
-        });
+        entry.insert(Arc::new(Balance {
+            target: forwarded.target,
+            table,
+            shares: shares.clone(),
+            affinity_secs,
+        }));
     }
 }
 
@@ -405,13 +432,17 @@ fn direct(
     published: &BTreeMap<Published, Frontend>,
     here: &BTreeSet<Ipv4Addr>,
 ) -> BTreeSet<Frontend> {
-    let is_one = |at: &Frontend| {
-        let balance = services.get(at).filter(|balance| !has_chain(at, balance));
-        let is_here =
-            |balance: &Arc<Balance>| balance.shares.iter().any(|(ip, _)| here.contains(ip));
-        at.proto == Proto::Tcp && balance.is_some_and(is_here)
-    };
-    let found: BTreeSet<Frontend> = published.values().copied().filter(is_one).collect();
+    let mut found = BTreeSet::new();
+    for at in published.values() {
+        if at.proto == Proto::Tcp
+            && let Some(balance) = services.get(at)
+            && !has_chain(at, balance)
+            && balance.shares.iter().any(|(ip, _)| here.contains(ip))
+        {
+            found.insert(*at);
+        }
+    }
+
     found.into_iter().take(MAX_DIRECT).collect()
 }
 
@@ -433,10 +464,8 @@ fn targets(view: &View) -> BTreeMap<Target, Vec<&Service>> {
     if vips.is_empty() {
         return found;
     }
-    let there = view
-        .balanced()
-        .filter(|service| vips.contains(&service.vip));
-    for service in there {
+
+    for service in view.balanced().filter(|s| vips.contains(&s.vip)) {
         let spans = forwarded_ports(service)
             .filter(|forwarded| published.contains(&frontend(service, *forwarded)));
         let spans =
@@ -445,6 +474,7 @@ fn targets(view: &View) -> BTreeMap<Target, Vec<&Service>> {
         if spans.is_empty() {
             continue;
         }
+
         let here = view
             .selected(service)
             .into_iter()

@@ -26,11 +26,11 @@ fn families(plan: &LbPlan) -> impl Iterator<Item = Family> + use<> {
 
 /// Returns the name of a frontend's chain, which consists of numbers only.
 fn name(at: &Frontend) -> String {
-    format!("lb_{}", written(at))
+    format!("lb_{}", chain_suffix(at))
 }
 
 /// Returns the port of a VIP as used in chain names.
-fn written(at: &Frontend) -> String {
+fn chain_suffix(at: &Frontend) -> String {
     let [a, b, c, d] = at.vip.octets();
     let range = if at.is_range() {
         format!("_{}", at.span().last)
@@ -52,11 +52,18 @@ pub(crate) fn to_ports(at: Option<IpAddr>, span: Span) -> String {
 }
 
 /// Returns a rule that skips the rest of a chain for ports used by the host's own programs.
-pub(crate) fn but_for(retained: &BTreeSet<(Proto, u16)>) -> Option<String> {
-    let ports = retained
+pub(crate) fn skip_occupied(occupied: &BTreeSet<(Proto, u16)>) -> Option<String> {
+    if occupied.is_empty() {
+        return None;
+    }
+
+    let ports = occupied
         .iter()
         .map(|(proto, port)| format!("{proto} . {port}"));
-    (!retained.is_empty()).then(|| format!("meta l4proto . th dport {} return", anonymous(ports)))
+    Some(format!(
+        "meta l4proto . th dport {} return",
+        anonymous(ports)
+    ))
 }
 
 /// Returns a rule that translates to an address, and to `port` if given. The kernel ignores it for

@@ -12,26 +12,29 @@ use weft_model::view::View;
 /// near backends, only those are returned, unless there are none.
 pub(crate) fn shares(view: &View, local: &LocalFacts, service: &Service) -> Vec<(Ipv4Addr, u16)> {
     let ready = view.backends(service);
-    let first: Vec<&Endpoint> = match service.prefers() {
+    let preferred: Vec<&Endpoint> = match service.prefers() {
         Prefer::Any => Vec::new(),
-        Prefer::Local => of(&ready, |node| node == view.me),
-        Prefer::Near => of(&ready, |node| node == view.me || is_near(view, local, node)),
+        Prefer::Local => on_nodes(&ready, |node| node == view.me),
+        Prefer::Near => on_nodes(&ready, |node| node == view.me || is_near(view, local, node)),
     };
-    let chosen = if first.is_empty() { ready } else { first };
+    let chosen = if preferred.is_empty() {
+        ready
+    } else {
+        preferred
+    };
+
     let shares = chosen.iter().map(|e| (e.ip, service.weight(e)));
     let shares: BTreeMap<Ipv4Addr, u16> = shares.collect();
-    let some = shares.iter().filter(|(_, share)| **share > 0);
-    let some: Vec<(Ipv4Addr, u16)> = some.map(|(ip, share)| (*ip, *share)).collect();
-    if some.is_empty() {
+    if shares.values().all(|share| *share == 0) {
         // If all shares are zero, using these backends is better than refusing connections.
         shares.into_keys().map(|ip| (ip, 1)).collect()
     } else {
-        some
+        shares.into_iter().filter(|(_, share)| *share > 0).collect()
     }
 }
 
-fn of<'a>(all: &[&'a Endpoint], is_so: impl Fn(NodeId) -> bool) -> Vec<&'a Endpoint> {
-    all.iter().copied().filter(|e| is_so(e.node)).collect()
+fn on_nodes<'a>(all: &[&'a Endpoint], matches: impl Fn(NodeId) -> bool) -> Vec<&'a Endpoint> {
+    all.iter().copied().filter(|e| matches(e.node)).collect()
 }
 
 /// Whether this host is on a network with the node. Addresses that both have don't count, because

@@ -47,15 +47,9 @@ pub(crate) fn of(
     {
         return Sources::default();
     }
+
     let published = reach::published(view).into_iter();
     let served = published.filter(|(place, _)| local.publishing.ports.contains(place));
-    // A backend's host can't tell through which service a client came.
-    let of_target = |target: &Target| {
-        let shared = targets
-            .iter()
-            .filter(|(other, _)| other.ip == target.ip && other.span.meets(&target.span).is_some());
-        union(shared.flat_map(|(_, services)| services).copied())
-    };
     Sources {
         lans: view.lans_of_peers(),
         published: served
@@ -63,9 +57,18 @@ pub(crate) fn of(
             .collect(),
         targets: targets
             .keys()
-            .filter_map(|target| Some((*target, of_target(target)?)))
+            .filter_map(|target| Some((*target, of_target(target, targets)?)))
             .collect(),
     }
+}
+
+/// Returns the clients of all services that share a port with the target. A backend's host can't
+/// tell through which service a client came.
+fn of_target(target: &Target, targets: &BTreeMap<Target, Vec<&Service>>) -> Option<Vec<IpNet>> {
+    let shared = targets
+        .iter()
+        .filter(|(other, _)| other.ip == target.ip && other.span.meets(&target.span).is_some());
+    union(shared.flat_map(|(_, services)| services).copied())
 }
 
 /// Returns `None` if one of the services admits all clients.

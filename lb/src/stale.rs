@@ -33,35 +33,38 @@ pub struct CurrentRules<'a> {
 /// flows end with their backend, which is not part of a plan. This avoids reading all flows after
 /// other changes. Additional backends don't move existing flows.
 pub fn may_move_flows(old: &LbPlan, new: &LbPlan) -> bool {
-    let has_lost = || {
-        udp(old).any(|(at, before)| {
-            let now = new.services.get(at);
-            now != Some(before)
-                && now.is_none_or(|now| {
-                    let stay: BTreeSet<&Ipv4Addr> = now.shares.iter().map(|(ip, _)| ip).collect();
-                    let mut were = before.shares.iter();
-                    now.target != before.target || were.any(|(ip, _)| !stay.contains(ip))
-                })
-        })
+    udp(old).any(|(at, before)| has_lost_backend(before, new.services.get(at)))
+        || udp(new).any(|(at, _)| !old.services.contains_key(at))
+        || is_published_differently(old, new)
+}
+
+fn has_lost_backend(before: &Arc<Balance>, now: Option<&Arc<Balance>>) -> bool {
+    let Some(now) = now else {
+        return true;
     };
-    let has_new = || udp(new).any(|(at, _)| !old.services.contains_key(at));
-    let published = |plan: &LbPlan| -> Vec<(Published, Frontend)> {
-        let published = plan.published.iter();
-        let published = published.filter(|(place, _)| place.proto == Proto::Udp);
-        published.map(|(place, at)| (*place, *at)).collect()
-    };
-    let is_published_elsewhere = || {
-        let (before, now) = (published(old), published(new));
-        let around = |plan: &LbPlan| {
-            (
-                plan.publishing.occupied.clone(),
-                plan.publishing.at.clone(),
-                plan.host_addrs.clone(),
-            )
-        };
-        before != now || (!now.is_empty() && around(old) != around(new))
-    };
-    has_lost() || has_new() || is_published_elsewhere()
+    if now == before {
+        return false;
+    }
+
+    let remaining: BTreeSet<&Ipv4Addr> = now.shares.iter().map(|(ip, _)| ip).collect();
+    now.target != before.target || before.shares.iter().any(|(ip, _)| !remaining.contains(ip))
+}
+
+fn is_published_differently(old: &LbPlan, new: &LbPlan) -> bool {
+    if published_udp(old).ne(published_udp(new)) {
+        return true;
+    }
+
+    let has_host_changed = old.publishing.occupied != new.publishing.occupied
+        || old.publishing.at != new.publishing.at
+        || old.host_addrs != new.host_addrs;
+    has_host_changed && published_udp(new).next().is_some()
+}
+
+fn published_udp(plan: &LbPlan) -> impl Iterator<Item = (&Published, &Frontend)> {
+    plan.published
+        .iter()
+        .filter(|(published, _)| published.proto == Proto::Udp)
 }
 
 fn udp(plan: &LbPlan) -> impl Iterator<Item = (&Frontend, &Arc<Balance>)> {
@@ -77,15 +80,16 @@ impl<'a> CurrentRules<'a> {
     /// Whether a flow in weft's namespace no longer matches the rules.
     pub fn is_stale(&self, flow: &Tracked) -> bool {
         let translated_to = self.inside(flow.translated_to.ip());
-        let is_led =
+        let is_balanced =
             flow.translated_to != flow.to && translated_to.is_some_and(|ip| !self.is_virtual(ip));
         if flow.proto == Proto::Tcp {
-            return is_led
+            return is_balanced
                 && translated_to.is_some_and(|ip| !self.destinations.exists(ip))
                 && !self.awaits_backend(flow);
         }
+
         match self.frontend(flow.proto, flow.to) {
-            None => is_led && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
+            None => is_balanced && self.is_ours(flow.to.ip()) && !self.awaits_backend(flow),
             Some((balance, target)) => {
                 let is_backend = translated_to.is_some_and(|ip| balance.table.contains(&ip));
                 !is_backend || target != flow.translated_to.port()
@@ -96,8 +100,7 @@ impl<'a> CurrentRules<'a> {
     /// Whether the plan can affect flows in the host's namespace. Reading them may be expensive,
     /// because the host may track many others.
     pub fn concern_host(&self) -> bool {
-        let mut published = self.plan.published.keys();
-        published.any(|place| place.proto == Proto::Udp)
+        published_udp(self.plan).next().is_some()
     }
 
     /// Whether a flow in the host's namespace no longer matches the rules. There, published ports
@@ -110,14 +113,16 @@ impl<'a> CurrentRules<'a> {
         if !to_host || from_host {
             return false;
         }
+
         let translated_to = self.inside(flow.translated_to.ip());
         if flow.proto == Proto::Tcp {
             // Was translated directly to a container that is gone.
             return translated_to
                 .is_some_and(|ip| !self.is_virtual(ip) && !self.destinations.exists(ip));
         }
+
         match self.published(flow.proto, flow.to) {
-            Some((vip, port)) => (translated_to, flow.translated_to.port()) != (Some(vip), port),
+            Some((vip, port)) => translated_to != Some(vip) || flow.translated_to.port() != port,
             None => translated_to.is_some_and(|ip| self.is_virtual(ip)),
         }
     }
@@ -148,12 +153,14 @@ impl<'a> CurrentRules<'a> {
         if !self.plan.serves_at(to.ip()) {
             return None;
         }
+
         let at = reach::published_at(&self.plan.published, to.ip(), proto, to.port())?;
-        match at.is_range() {
-            true if self.plan.publishing.occupied.contains(&(proto, to.port())) => None,
-            true => Some((at.vip, to.port())),
-            false => Some((at.vip, at.port)),
+        if !at.is_range() {
+            return Some((at.vip, at.port));
         }
+
+        let is_occupied = self.plan.publishing.occupied.contains(&(proto, to.port()));
+        (!is_occupied).then_some((at.vip, to.port()))
     }
 
     fn is_ours(&self, ip: IpAddr) -> bool {

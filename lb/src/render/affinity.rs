@@ -16,30 +16,44 @@ use crate::plan::{Balance, Frontend, LbPlan};
 
 /// Maximum number of remembered clients per backend. Further clients are assigned by the hash
 /// alone.
-const MAX: u32 = 65_535;
+const MAX_CLIENTS: u32 = 65_535;
 
 /// Returns the name of the set with a backend's clients. All ports of a service share it.
-fn memory(family: u8, vip: Ipv4Addr, backend: Ipv4Addr) -> String {
-    let text = |ip: Ipv4Addr| ip.octets().map(|octet| octet.to_string()).join("_");
-    format!("lb_had{family}_{}_by_{}", text(vip), text(backend))
+fn client_set(family: u8, vip: Ipv4Addr, backend: Ipv4Addr) -> String {
+    format!(
+        "lb_had{family}_{}_by_{}",
+        underscored(vip),
+        underscored(backend)
+    )
 }
 
-/// Adds all of these sets. Timeouts are in the rules, so that a changed timeout does not replace
-/// the sets.
-pub(super) fn memories(plan: &LbPlan, table: &mut Table) {
-    let mut had: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>> = BTreeMap::new();
-    let lasting = plan
-        .services
-        .iter()
-        .filter(|(_, balance)| balance.affinity_secs.is_some());
-    for (at, balance) in lasting {
-        had.entry(at.vip).or_default().extend(balance.table.iter());
+fn backend_chain(at: &Frontend, backend: Ipv4Addr) -> String {
+    format!("{}_to_{}", name(at), underscored(backend))
+}
+
+fn underscored(ip: Ipv4Addr) -> String {
+    let [a, b, c, d] = ip.octets();
+    format!("{a}_{b}_{c}_{d}")
+}
+
+/// Adds the sets of all backends. Timeouts are in the rules, so that a changed timeout does not
+/// replace the sets.
+pub(super) fn client_sets(plan: &LbPlan, table: &mut Table) {
+    let mut by_vip: BTreeMap<Ipv4Addr, BTreeSet<Ipv4Addr>> = BTreeMap::new();
+    for (at, balance) in &plan.services {
+        if balance.affinity_secs.is_some() {
+            by_vip
+                .entry(at.vip)
+                .or_default()
+                .extend(balance.table.iter());
+        }
     }
-    for (vip, backends) in had {
+
+    for (vip, backends) in by_vip {
         for backend in backends {
             for Family { version, addr, .. } in families(plan) {
-                let name = memory(version, vip, backend);
-                table.dynamic_set(&name, SetKind::Expiring(MAX, None), addr);
+                let name = client_set(version, vip, backend);
+                table.dynamic_set(&name, SetKind::Expiring(MAX_CLIENTS, None), addr);
             }
         }
     }
@@ -53,36 +67,34 @@ pub(super) fn balance_chains(
     secs: u32,
     table: &mut Table,
 ) {
-    let own = name(at);
     let backends: BTreeSet<Ipv4Addr> = balance.table.iter().copied().collect();
-    let to = |backend: Ipv4Addr| {
-        let [a, b, c, d] = backend.octets();
-        format!("{own}_to_{a}_{b}_{c}_{d}")
-    };
     let port = (!at.is_range()).then_some(balance.target);
     for backend in &backends {
         let rules = families(plan).flat_map(|family @ Family { ip, version, .. }| {
-            let set = memory(version, at.vip, *backend);
+            let set = client_set(version, at.vip, *backend);
             let update = format!("update @{set} {{ {ip} saddr timeout {secs}s }}");
             [
                 update,
                 dnat(family.address(&plan.plan, *backend), at.proto, port),
             ]
         });
-        table.chain(to(*backend), rules.collect());
+        table.chain(backend_chain(at, *backend), rules.collect());
     }
+
     let slots = balance.table.iter().enumerate();
-    let slots = anonymous(slots.map(|(slot, ip)| format!("{slot} : goto {}", to(*ip))));
+    let slots =
+        anonymous(slots.map(|(slot, ip)| format!("{slot} : goto {}", backend_chain(at, *ip))));
     let size = balance.table.len();
+
     let mut rules = Vec::new();
     for Family { ip, version, .. } in families(plan) {
         rules.extend(backends.iter().map(|backend| {
-            let set = memory(version, at.vip, *backend);
-            format!("{ip} saddr @{set} goto {}", to(*backend))
+            let set = client_set(version, at.vip, *backend);
+            format!("{ip} saddr @{set} goto {}", backend_chain(at, *backend))
         }));
         rules.push(format!(
             "meta nfproto ipv{version} jhash {ip} saddr mod {size} seed {HASH_SEED:#x} vmap {slots}"
         ));
     }
-    table.chain(&own, rules);
+    table.chain(name(at), rules);
 }

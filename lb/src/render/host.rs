@@ -10,26 +10,29 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Published;
 use weft_model::rules;
 
-use super::{HASH_SEED, but_for, dnat, families, sources, to_ports, written};
+use super::{HASH_SEED, chain_suffix, dnat, families, skip_occupied, sources, to_ports};
 use crate::plan::{Frontend, LbPlan};
 
 /// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
 /// allowed.
 pub fn host_fragment(plan: &LbPlan) -> Table {
     let mut table = Table::default();
-    let elsewhere = Vec::from_iter(plan.publishing.at.iter().flat_map(elsewhere));
+    let elsewhere: Vec<String> = plan.publishing.at.iter().flat_map(elsewhere).collect();
     sources::on_host(plan, &elsewhere, &mut table);
+
     if plan.publishing.relayed {
         // The daemon uses its clients' addresses towards the cluster, so the replies must reach its
         // sockets.
         let keep = !RELAY_MARK_MASK;
         let rules = rules![
-            "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} socket transparent 1 meta mark set meta mark and {keep:#x} or {RELAY_MARK:#x}"
+            "iifname \"{HOST_VETH}\" meta l4proto {{ tcp, udp }} socket transparent 1 meta mark \
+             set meta mark and {keep:#x} or {RELAY_MARK:#x}"
         ];
         let hook = "filter hook prerouting priority mangle";
         table.base_chain("lb_relay", hook, Policy::Accept, rules);
         return table;
     }
+
     let mut rules = rules![
         // For containers, weft's namespace has already translated the address.
         "iifname \"{HOST_VETH}\" return",
@@ -42,21 +45,22 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
     ];
     if !plan.publishing.redirected.is_empty() {
         let ports = plan.publishing.redirected.iter();
-        let ports = anonymous(ports.map(|(place, at)| format!("{} . {at}", place.proto)));
+        let ports = anonymous(ports.map(|(published, to)| format!("{} . {to}", published.proto)));
         rules.push(format!("meta l4proto . th dport {ports} drop"));
     }
     published(plan, &mut table, &mut rules);
+
     let hook = "nat hook prerouting priority dstnat";
     table.base_chain("lb_nat", hook, Policy::Accept, rules);
     let hook = "nat hook output priority -100";
-    table.base_chain("lb_own", hook, Policy::Accept, own(plan));
+    table.base_chain("lb_own", hook, Policy::Accept, own_process_rules(plan));
     table
 }
 
 /// Returns the rules that skip packets to addresses where no ports are published.
 fn elsewhere(at: &BTreeSet<IpAddr>) -> [String; 2] {
     Family::BOTH.map(|family @ Family { ip, version, .. }| {
-        let at = Vec::from_iter(at.iter().filter(|ip| Family::of(**ip) == family));
+        let at: Vec<_> = at.iter().filter(|ip| Family::of(**ip) == family).collect();
         if at.is_empty() {
             format!("meta nfproto ipv{version} return")
         } else {
@@ -67,27 +71,88 @@ fn elsewhere(at: &BTreeSet<IpAddr>) -> [String; 2] {
 
 /// Redirects the host's own processes from ports that another program occupies to the daemon's
 /// port.
-fn own(plan: &LbPlan) -> Vec<String> {
+fn own_process_rules(plan: &LbPlan) -> Vec<String> {
     if plan.publishing.redirected.is_empty() {
         return Vec::new();
     }
-    let lead = |(place, to): (&Published, &u16)| {
-        format!("{} redirect to :{to}", to_ports(place.addr, place.span()))
-    };
-    // Rules for a single address come first, and ranges last.
-    let of = |ranges: bool| {
-        let some = plan.publishing.redirected.iter();
-        let some = some.filter(move |(place, _)| place.is_range() == ranges);
-        let (at, any): (Vec<_>, Vec<_>) = some.partition(|(place, _)| place.addr.is_some());
-        at.into_iter().chain(any).map(lead)
-    };
-    let retained = but_for(&plan.publishing.occupied);
+
+    let (ranges, single) = plan
+        .publishing
+        .redirected
+        .iter()
+        .partition(|(published, _)| published.is_range());
     rules![
         "fib daddr type != local return",
-        of(false),
-        retained,
-        of(true)
+        redirects(single),
+        skip_occupied(&plan.publishing.occupied),
+        redirects(ranges)
     ]
+}
+
+/// Returns the rules that redirect each port to the daemon's. Rules for one address come first.
+fn redirects(mut ports: Vec<(&Published, &u16)>) -> impl Iterator<Item = String> {
+    ports.sort_by_key(|(published, _)| published.addr.is_none());
+    ports.into_iter().map(|(published, to)| {
+        let ports = to_ports(published.addr, published.span());
+        format!("{ports} redirect to :{to}")
+    })
+}
+
+/// Published ports, grouped by the map or chain that matches them.
+#[derive(Default)]
+struct PortGroups<'a> {
+    /// Map elements for single ports: at one IPv4 address, one IPv6 address, and all addresses.
+    at_ipv4: Vec<String>,
+    at_ipv6: Vec<String>,
+    at_any: Vec<String>,
+    /// Rules for port ranges: at one address, and at all addresses.
+    ranges_at_one: Vec<String>,
+    ranges_at_any: Vec<String>,
+    /// The VIP for each key of `at_any`.
+    vips: Vec<(String, Ipv4Addr)>,
+    /// Ports of these VIPs. Each needs a [`chain_to_port`].
+    vip_ports: BTreeSet<(Proto, u16)>,
+    /// Frontends that need a [`chain_to`].
+    with_own_chain: BTreeSet<&'a Frontend>,
+    /// Frontends that need a [`chain_here`].
+    with_direct_chain: BTreeSet<&'a Frontend>,
+}
+
+impl<'a> PortGroups<'a> {
+    fn add(&mut self, plan: &LbPlan, published: &Published, front: &'a Frontend) {
+        let Published {
+            proto, addr, port, ..
+        } = *published;
+        if published.is_range() {
+            self.with_own_chain.insert(front);
+            let ports = to_ports(addr, published.span());
+            let rule = format!("{ports} goto {}", chain_to(front));
+            match addr {
+                None => self.ranges_at_any.push(rule),
+                Some(ip) if plan.ipv6 || ip.is_ipv4() => self.ranges_at_one.push(rule),
+                Some(_) => {}
+            }
+        } else if let Some(ip) = addr {
+            self.with_own_chain.insert(front);
+            let element = format!("{ip} . {proto} . {port} : goto {}", chain_to(front));
+            match ip {
+                IpAddr::V4(_) => self.at_ipv4.push(element),
+                IpAddr::V6(_) => self.at_ipv6.push(element),
+            }
+        } else {
+            let chain = if plan.direct.contains(front) {
+                self.with_direct_chain.insert(front);
+                chain_here(front)
+            } else {
+                chain_to_port(proto, front.port)
+            };
+
+            let key = format!("{proto} . {port}");
+            self.at_any.push(format!("{key} : goto {chain}"));
+            self.vips.push((key, front.vip));
+            self.vip_ports.insert((proto, front.port));
+        }
+    }
 }
 
 /// Adds the chains for published ports. Ports published at one address are matched before those
@@ -95,62 +160,36 @@ fn own(plan: &LbPlan) -> Vec<String> {
 /// one chain per target port instead of one per service. A port whose service has no backend is
 /// translated as well, so that weft's namespace refuses it.
 fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
-    let (mut at4, mut at6, mut any) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut vips, mut ports) = (Vec::new(), BTreeSet::new());
-    let (mut alone, mut here) = (BTreeSet::new(), BTreeSet::new());
-    let (mut ranges_at, mut ranges) = (Vec::new(), Vec::new());
-    for (place, front) in &plan.published {
-        let Published {
-            proto, addr, port, ..
-        } = place;
-        if !place.is_range() && addr.is_none() {
-            let key = format!("{proto} . {port}");
-            let to = if plan.direct.contains(front) {
-                here.insert(front);
-                chain_here(front)
-            } else {
-                chain_to_port(*proto, front.port)
-            };
-            any.push(format!("{key} : goto {to}"));
-            vips.push((key, front.vip));
-            ports.insert((*proto, front.port));
-            continue;
-        }
-        alone.insert(front);
-        let to = format!("goto {}", chain_to(front));
-        if place.is_range() {
-            let rule = format!("{} {to}", to_ports(*addr, place.span()));
-            match addr {
-                None => ranges.push(rule),
-                Some(ip) if plan.ipv6 || ip.is_ipv4() => ranges_at.push(rule),
-                Some(_) => {}
-            }
-            continue;
-        }
-        if let Some(ip) = addr {
-            let at = if ip.is_ipv4() { &mut at4 } else { &mut at6 };
-            at.push(format!("{ip} . {proto} . {port} : {to}"));
-        }
+    let mut groups = PortGroups::default();
+    for (published, front) in &plan.published {
+        groups.add(plan, published, front);
     }
-    for front in alone {
+
+    for front in groups.with_own_chain {
         let port = (!front.is_range()).then_some(front.port);
-        let to_vip = sent_to(plan, front.vip, front.proto, port);
+        let to_vip = dnat_rules(plan, front.vip, front.proto, port);
         table.chain(chain_to(front), rules![direct(plan, front), to_vip]);
     }
+
     for family @ Family { version, addr, .. } in families(plan) {
-        let vips = vips
+        let vips = groups
+            .vips
             .iter()
             .map(|(key, vip)| format!("{key} : {}", family.address(&plan.plan, *vip)));
         let types = format!("inet_proto . inet_service : {addr}");
         table.set(format!("lb_any{version}"), SetKind::Map, types, vips);
     }
-    for (proto, port) in ports {
+    for (proto, port) in groups.vip_ports {
         let rules = families(plan).map(|Family { ip, version, .. }| {
-            format!("meta l4proto {proto} dnat {ip} to meta l4proto . th dport map @lb_any{version} : {port}")
+            format!(
+                "meta l4proto {proto} dnat {ip} to meta l4proto . th dport map \
+                @lb_any{version} : {port}"
+            )
         });
         table.chain(chain_to_port(proto, port), rules.collect());
     }
-    for front in here {
+
+    for front in groups.with_direct_chain {
         // For connections that the hash assigns to other hosts.
         let rest = chain_to_port(front.proto, front.port);
         table.chain(
@@ -158,12 +197,18 @@ fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
             rules![direct(plan, front), "goto {rest}"],
         );
     }
-    for (family, at) in families(plan).zip([at4, at6]) {
+
+    for (family, at) in families(plan).zip([groups.at_ipv4, groups.at_ipv6]) {
         rules.extend(look_up(table, Some(family), at));
     }
-    rules.extend(range_chain(plan, table, "lb_ranges_at", ranges_at));
-    rules.extend(look_up(table, None, any));
-    rules.extend(range_chain(plan, table, "lb_ranges", ranges));
+    rules.extend(range_chain(
+        plan,
+        table,
+        "lb_ranges_at",
+        groups.ranges_at_one,
+    ));
+    rules.extend(look_up(table, None, groups.at_any));
+    rules.extend(range_chain(plan, table, "lb_ranges", groups.ranges_at_any));
 }
 
 /// Adds the map for ports at single addresses of one IP version, or for ports at all addresses.
@@ -178,6 +223,7 @@ fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Opti
         ),
         None => ("lb_any".to_owned(), String::new(), String::new()),
     };
+
     let types = types + "inet_proto . inet_service : verdict";
     table.set(&map, SetKind::Map, types, &elements);
     (!elements.is_empty()).then(|| format!("{key}meta l4proto . th dport vmap @{map}"))
@@ -186,21 +232,23 @@ fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Opti
 /// Adds a chain with the rules for port ranges, if there are any. Returns the rule that jumps to
 /// it.
 fn range_chain(plan: &LbPlan, table: &mut Table, name: &str, rows: Vec<String>) -> Option<String> {
-    (!rows.is_empty()).then(|| {
-        table.chain(name, rules![but_for(&plan.publishing.occupied), rows]);
-        format!("jump {name}")
-    })
+    if rows.is_empty() {
+        return None;
+    }
+
+    table.chain(name, rules![skip_occupied(&plan.publishing.occupied), rows]);
+    Some(format!("jump {name}"))
 }
 
 /// Returns the chain that translates to one port of a VIP. Maps lead to it with verdicts, because
 /// nft before 0.9.9 has no maps to an address and a port.
 fn chain_to(front: &Frontend) -> String {
-    format!("lb_to_{}", written(front))
+    format!("lb_to_{}", chain_suffix(front))
 }
 
 /// Returns the chain that translates directly to this host's containers behind one port of a VIP.
 fn chain_here(front: &Frontend) -> String {
-    format!("lb_here_{}", written(front))
+    format!("lb_here_{}", chain_suffix(front))
 }
 
 /// Returns the chain that translates to a port of any VIP.
@@ -211,25 +259,32 @@ fn chain_to_port(proto: Proto, port: u16) -> String {
 /// Returns rules that translate to the container that the VIP would select, if it is on this host.
 /// Slots of other hosts are not in the map and match nothing.
 fn direct(plan: &LbPlan, front: &Frontend) -> Vec<String> {
-    let balance = plan.services.get(front);
-    let Some(balance) = balance.filter(|_| plan.direct.contains(front)) else {
+    if !plan.direct.contains(front) {
+        return Vec::new();
+    }
+    let Some(balance) = plan.services.get(front) else {
         return Vec::new();
     };
-    let (size, target) = (balance.table.len(), balance.target);
+
+    let target = balance.target;
     if let [(only, _)] = balance.shares[..] {
-        return sent_to(plan, only, front.proto, Some(target));
+        return dnat_rules(plan, only, front.proto, Some(target));
     }
+
+    let size = balance.table.len();
     let rules = families(plan).map(|family @ Family { ip, .. }| {
         let slots = balance.table.iter().enumerate();
         let here = slots.filter(|(_, to)| plan.local.contains(to));
-        let here = anonymous(here.map(|(slot, to)| format!("{slot} : {}", family.address(&plan.plan, *to))));
-        format!("meta l4proto tcp dnat {ip} to jhash {ip} saddr . tcp sport mod {size} seed {HASH_SEED:#x} map {here} : {target}")
+        let here = here.map(|(slot, to)| format!("{slot} : {}", family.address(&plan.plan, *to)));
+        let map = anonymous(here);
+        let hash = format!("jhash {ip} saddr . tcp sport mod {size} seed {HASH_SEED:#x}");
+        format!("meta l4proto tcp dnat {ip} to {hash} map {map} : {target}")
     });
     rules.collect()
 }
 
 /// Returns rules that translate to an address in each IP version, and to `port` if given.
-fn sent_to(plan: &LbPlan, ip: Ipv4Addr, proto: Proto, port: Option<u16>) -> Vec<String> {
+fn dnat_rules(plan: &LbPlan, ip: Ipv4Addr, proto: Proto, port: Option<u16>) -> Vec<String> {
     let rules = families(plan).map(|family| dnat(family.address(&plan.plan, ip), proto, port));
     rules.collect()
 }

@@ -1,13 +1,24 @@
 //! The rules of weft's network namespace: VIPs, published ports of this host's containers, and the
 //! handling of clients' original addresses.
 //!
-//! | chain | hook and priority | purpose |
-//! |---|---|---|
-//! | `lb_zone` | prerouting raw (-300), before connection tracking | assigns a conntrack zone per ingress peer, so that a client may use the same address and port through two peers to one backend |
-//! | `lb_mark` | prerouting mangle (-150), after connection tracking and before routing | saves the ingress peer in the connection's mark, and copies it to the mark of its replies |
-//! | `lb_nat` | prerouting dstnat (-100) | translates VIP and port to a backend for services with their own chains. Other packets are marked and looked up afterwards ([`LbPlan::in_service_table`]) |
-//! | `lb_unserved` | prerouting dstnat + 20 | refuses packets that are still addressed to a VIP, because it has no backend. Otherwise they would end silently in the range's blackhole route |
-//! | `lb_hairpin` | postrouting srcnat (100) | changes the source address of a backend that reaches itself. The chain exists even if it is empty: at this hook, the kernel also assigns a new source port if two connections collide. It does not see connections on the fast path, so rules replace ports that may collide with theirs ([`TWIN_PORTS`]) |
+//! A packet passes these chains:
+//!
+//! 1. `lb_zone` (prerouting raw, -300, before connection tracking) assigns a conntrack zone per
+//!    ingress peer, so that a client may use the same address and port through two peers to one
+//!    backend.
+//! 2. `lb_mark` (prerouting mangle, -150, after connection tracking and before routing) saves the
+//!    ingress peer in the connection's mark, and copies it to the mark of its replies.
+//! 3. `lb_nat` (prerouting dstnat, -100) translates VIP and port to a backend for services with
+//!    their own chains. Other packets are marked and looked up afterwards
+//!    ([`LbPlan::in_service_table`]).
+//! 4. `lb_unserved` (prerouting dstnat + 20) refuses packets that are still addressed to a VIP,
+//!    because it has no backend. Otherwise they would end silently in the range's blackhole route.
+//! 5. `lb_hairpin` (postrouting srcnat, 100) changes the source address of a backend that reaches
+//!    itself. The chain exists even if it is empty: at this hook, the kernel also assigns a new
+//!    source port if two connections collide. It does not see connections on the fast path, so
+//!    rules replace ports that may collide with theirs ([`TWIN_PORTS`]).
+
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use weft_model::PeerNumber;
@@ -16,9 +27,10 @@ use weft_model::layout::{
     peer_mac,
 };
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
+use weft_model::objects::Span;
 use weft_model::rules;
 
-use super::{HASH_SEED, affinity, but_for, families, name, sources, to_ports};
+use super::{HASH_SEED, affinity, families, name, skip_occupied, sources, to_ports};
 use crate::plan::{Balance, Frontend, LbPlan, has_chain, published_at};
 use crate::sources::Target;
 
@@ -59,10 +71,12 @@ fn published_sets(plan: &LbPlan, table: &mut Table) {
         addresses.map(|ip| format!("{} accept", to_ports(Some(ip), target.span)))
     });
     table.chain(PUBLISHED_RANGES, ranges.collect());
+
     // The base filter refers to both sets, also without IPv6.
     for (family, name) in [(Family::V4, PUBLISHED4), (Family::V6, PUBLISHED6)] {
-        let single = single.iter().filter(|_| plan.ipv6 || family == Family::V4);
-        let elements = single.map(|Target { ip, span }| {
+        let is_enabled = plan.ipv6 || family == Family::V4;
+        let targets: &[&Target] = if is_enabled { &single } else { &[] };
+        let elements = targets.iter().map(|Target { ip, span }| {
             format!(
                 "{} . {} . {}",
                 family.address(&plan.plan, *ip),
@@ -85,6 +99,7 @@ fn peers(plan: &LbPlan, table: &mut Table) {
         let rules = rules!["ct mark set ct mark and {keep:#x} or {number:#x}"];
         table.chain(format!("lb_from_{number}"), rules);
     }
+
     let zones = macs(plan).map(|(mac, number)| format!("{mac} : {number}"));
     table.set(
         "lb_zones",
@@ -95,26 +110,27 @@ fn peers(plan: &LbPlan, table: &mut Table) {
     let marks = macs(plan).map(|(mac, number)| format!("{mac} : goto lb_from_{number}"));
     table.set("lb_peers", SetKind::Map, "ether_addr : verdict", marks);
 
-    let carriers = carriers_text(plan.vxlan.is_some());
-    let from_outside = |rest: &str| {
-        let rule = |family: Family| {
-            format!(
-                "{} saddr != {} iifname {carriers} {rest}",
-                family.ip,
-                range(plan, family)
-            )
-        };
-        Vec::from_iter(families(plan).map(rule))
-    };
-    let rules = from_outside("ct original zone set ether saddr map @lb_zones");
+    let rules = from_outside(plan, "ct original zone set ether saddr map @lb_zones");
     let hook = "filter hook prerouting priority raw";
     table.base_chain("lb_zone", hook, Policy::Accept, rules);
+
     let rules = rules![
-        from_outside("ct direction original ether saddr vmap @lb_peers"),
-        "ct mark and {PEER_MARK_MASK:#x} != 0 ct direction reply iifname \"{VETH_PREFIX}*\" meta mark set ct mark and {PEER_MARK_MASK:#x}",
+        from_outside(plan, "ct direction original ether saddr vmap @lb_peers"),
+        "ct mark and {PEER_MARK_MASK:#x} != 0 ct direction reply iifname \"{VETH_PREFIX}*\" meta \
+         mark set ct mark and {PEER_MARK_MASK:#x}",
     ];
     let hook = "filter hook prerouting priority mangle";
     table.base_chain("lb_mark", hook, Policy::Accept, rules);
+}
+
+/// Returns rules that apply `action` to packets of outside clients that arrive through a peer.
+fn from_outside(plan: &LbPlan, action: &str) -> Vec<String> {
+    let carriers = carriers_text(plan.vxlan.is_some());
+    let rules = families(plan).map(|family @ Family { ip, .. }| {
+        let range = range(plan, family);
+        format!("{ip} saddr != {range} iifname {carriers} {action}")
+    });
+    rules.collect()
 }
 
 /// Returns the MACs of all peers, on both carriers.
@@ -137,10 +153,11 @@ fn range(plan: &LbPlan, family: Family) -> IpNet {
 /// Adds the frontends that the service table does not handle: one chain per port of a VIP, with all
 /// its backends, and the maps that lead to these chains.
 fn frontends(plan: &LbPlan, table: &mut Table) {
-    affinity::memories(plan, table);
+    affinity::client_sets(plan, table);
     for at in plan.chains() {
         balance_chain(plan, at, &plan.services[at], table);
     }
+
     let mut published = published_at(plan);
     published.retain(|_, at| !at.is_range() && has_chain(at, &plan.services[at]));
     for family @ Family { version, addr, .. } in families(plan) {
@@ -150,6 +167,7 @@ fn frontends(plan: &LbPlan, table: &mut Table) {
             format!("{vip} . {} . {} : goto {}", at.proto, at.port, name(at))
         });
         table.set(format!("lb_vip{version}"), SetKind::Map, &types, vips);
+
         let own = published
             .iter()
             .filter(|((ip, _), _)| Family::of(*ip) == family);
@@ -164,48 +182,61 @@ fn balance_chain(plan: &LbPlan, at: &Frontend, balance: &Balance, table: &mut Ta
     if let Some(secs) = balance.affinity_secs {
         return affinity::balance_chains(plan, at, balance, secs, table);
     }
-    let (size, proto) = (balance.table.len(), at.proto);
+
+    let size = balance.table.len();
+    let proto = at.proto;
     // Port ranges keep the port number.
     let rules = families(plan).map(|family @ Family { ip, .. }| {
-        let slots = balance.table.iter().map(|to| family.address(&plan.plan, *to));
+        let slots = balance
+            .table
+            .iter()
+            .map(|to| family.address(&plan.plan, *to));
         let slots = anonymous(slots.enumerate().map(|(slot, to)| format!("{slot} : {to}")));
-        format!("dnat {ip} to jhash {ip} saddr . {proto} sport mod {size} seed {HASH_SEED:#x} map {slots}")
+        let hash = format!("jhash {ip} saddr . {proto} sport mod {size} seed {HASH_SEED:#x}");
+        format!("dnat {ip} to {hash} map {slots}")
     });
     table.chain(name(at), rules.collect());
 }
 
-/// Adds the chains that translate to backends. The rules match the protocol first, because
-/// `th dport` reads the bytes of any protocol. Packets from the carriers are not translated: the
+/// Returns the rules that look up a packet's destination in a verdict map. They match the protocol
+/// first, because `th dport` reads the bytes of any protocol.
+fn look_up(plan: &LbPlan, map: &str) -> impl Iterator<Item = String> {
+    families(plan).map(move |Family { ip, version, .. }| {
+        let key = format!("{ip} daddr . meta l4proto . th dport");
+        format!("meta l4proto {{ tcp, udp }} {key} vmap @{map}{version}")
+    })
+}
+
+fn to_chain(ip: IpAddr, span: Span, at: &Frontend) -> String {
+    format!("{} goto {}", to_ports(Some(ip), span), name(at))
+}
+
+/// Adds the chains that translate to backends. Packets from the carriers are not translated: the
 /// host where a connection begins does that.
 fn nat(plan: &LbPlan, table: &mut Table) {
-    let look_up = |map: &'static str| {
-        families(plan).map(move |Family { ip, version, .. }| {
-            format!("meta l4proto {{ tcp, udp }} {ip} daddr . meta l4proto . th dport vmap @{map}{version}")
-        })
-    };
-    let to_chain =
-        |ip, span, at: &Frontend| format!("{} goto {}", to_ports(Some(ip), span), name(at));
     let ranges = plan.services.keys().filter(|at| at.is_range());
     let ranges = ranges.flat_map(|at| {
         families(plan)
             .map(move |family| to_chain(family.address(&plan.plan, at.vip), at.span(), at))
     });
-    let ask = "meta mark set meta mark or";
-    let rules = rules![look_up("lb_vip"), ranges, "{ask} {ASKS_VIP:#x}"];
+    let add_mark = "meta mark set meta mark or";
+    let rules = rules![look_up(plan, "lb_vip"), ranges, "{add_mark} {ASKS_VIP:#x}"];
     table.chain("lb_vips", rules);
+
     let mut ranges = published_at(plan);
     ranges.retain(|(ip, _), at| at.is_range() && (plan.ipv6 || ip.is_ipv4()));
-    let mut rules = rules![look_up("lb_pub")];
+    let mut rules = rules![look_up(plan, "lb_pub")];
     if !ranges.is_empty() {
         let ranges = ranges
             .iter()
             .map(|((ip, span), at)| to_chain(*ip, *span, at));
-        let ranges = rules![but_for(&plan.publishing.occupied), ranges];
+        let ranges = rules![skip_occupied(&plan.publishing.occupied), ranges];
         table.chain("lb_leg_ranges", ranges);
         rules.push("jump lb_leg_ranges".to_owned());
     }
-    let rules = rules![rules, "{ask} {ASKS_HOST:#x}", "goto lb_vips"];
+    let rules = rules![rules, "{add_mark} {ASKS_HOST:#x}", "goto lb_vips"];
     table.chain("lb_legs", rules);
+
     let rules = rules![
         "iifname \"{VETH_PREFIX}*\" goto lb_legs",
         "iifname \"{HOST_VETH_FAR}\" goto lb_vips",
@@ -225,10 +256,13 @@ fn unserved(plan: &LbPlan, table: &mut Table) {
         "reject with icmpx type port-unreachable",
     ];
     table.chain("lb_refuse", rules);
-    let (vips, dns) = (plan.plan.vips(), plan.plan.dns4());
+
+    let vips = plan.plan.vips();
+    let dns = plan.plan.dns4();
     let mut rules = rules!["ip daddr {vips} ip daddr != {dns} goto lb_refuse"];
     if plan.ipv6 {
-        let (vips, dns) = (plan.plan.v6_net(vips), plan.plan.dns6());
+        let vips = plan.plan.v6_net(vips);
+        let dns = plan.plan.dns6();
         rules.push(format!(
             "ip6 daddr {vips} ip6 daddr != {dns} goto lb_refuse"
         ));
@@ -241,7 +275,8 @@ fn unserved(plan: &LbPlan, table: &mut Table) {
 /// [`TWIN_PORTS`] themselves keep their port if it is free, and get another one from that range if
 /// not.
 fn twins(family: &str, range: IpNet) -> [String; 2] {
-    let (first, last) = (TWIN_PORTS.start(), TWIN_PORTS.end());
+    let first = TWIN_PORTS.start();
+    let last = TWIN_PORTS.end();
     let replace = format!("snat {family} to {family} saddr:{first}-{last}");
     [
         format!("meta mark and {TWIN_MARK:#x} != 0 meta l4proto tcp {replace}"),
@@ -252,16 +287,16 @@ fn twins(family: &str, range: IpNet) -> [String; 2] {
 fn hairpin(plan: &LbPlan, table: &mut Table) {
     let mut rules = Vec::new();
     for family @ Family { ip, version, addr } in families(plan) {
-        let own = plan.local.iter().map(|ip| family.address(&plan.plan, *ip));
-        let (set, pairs) = (
-            format!("lb_self{version}"),
-            own.map(|ip| format!("{ip} . {ip}")),
-        );
+        let set = format!("lb_self{version}");
         let dns = family.address(&plan.plan, plan.plan.dns4());
         rules.push(format!("{ip} saddr . {ip} daddr @{set} snat {ip} to {dns}"));
         rules.extend(twins(ip, range(plan, family)));
+
+        let own = plan.local.iter().map(|ip| family.address(&plan.plan, *ip));
+        let pairs = own.map(|ip| format!("{ip} . {ip}"));
         table.set(set, SetKind::Plain, format!("{addr} . {addr}"), pairs);
     }
+
     let hook = "nat hook postrouting priority srcnat";
     table.base_chain("lb_hairpin", hook, Policy::Accept, rules);
 }

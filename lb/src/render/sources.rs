@@ -6,7 +6,7 @@ use weft_model::layout::{HOST_VETH, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, Table, anonymous};
 use weft_model::rules;
 
-use super::{but_for, to_ports};
+use super::{skip_occupied, to_ports};
 use crate::plan::LbPlan;
 
 /// Runs after connection tracking and before the translation.
@@ -18,27 +18,35 @@ pub(super) fn on_host(plan: &LbPlan, elsewhere: &[String], table: &mut Table) {
     if plan.sources.published.is_empty() {
         return;
     }
+
     let mut rules = rules![
         "iifname {{ \"{HOST_VETH}\", \"lo\" }} return",
         "ct direction reply return",
         "fib daddr type != local return",
         elsewhere.to_vec(),
-        but_for(&plan.publishing.occupied),
+        skip_occupied(&plan.publishing.occupied),
     ];
+
     // As in the translation, ports at one address come first.
-    let at_one = plan.published.keys().filter(|place| place.addr.is_some());
+    let at_one = plan
+        .published
+        .keys()
+        .filter(|published| published.addr.is_some());
     let at_all = plan
         .sources
         .published
         .keys()
-        .filter(|place| place.addr.is_none());
-    for place in at_one.chain(at_all) {
-        let ports = to_ports(place.addr, place.span());
-        match plan.sources.published.get(place) {
-            Some(sources) => rules.extend(only(&ports, sources, place.addr.map(Family::of))),
+        .filter(|published| published.addr.is_none());
+    for published in at_one.chain(at_all) {
+        let ports = to_ports(published.addr, published.span());
+        match plan.sources.published.get(published) {
+            Some(sources) => {
+                rules.extend(drop_others(&ports, sources, published.addr.map(Family::of)))
+            }
             None => rules.push(format!("{ports} return")),
         }
     }
+
     table.base_chain("lb_sources", HOOK, Policy::Accept, rules);
 }
 
@@ -47,6 +55,7 @@ pub(super) fn at_backends(plan: &LbPlan, table: &mut Table) {
     if plan.sources.targets.is_empty() {
         return;
     }
+
     let mut rules = vec![
         format!("iifname != {} return", carriers_text(plan.vxlan.is_some())),
         format!("ip saddr {} return", plan.plan.range),
@@ -59,27 +68,35 @@ pub(super) fn at_backends(plan: &LbPlan, table: &mut Table) {
             Family::of(subnet.addr()).ip
         )
     }));
+
     for (target, sources) in &plan.sources.targets {
         for family in Family::BOTH {
             let ports = to_ports(Some(family.address(&plan.plan, target.ip)), target.span);
-            rules.extend(only(&ports, sources, Some(family)));
+            rules.extend(drop_others(&ports, sources, Some(family)));
         }
     }
+
     table.base_chain("lb_sources", HOOK, Policy::Accept, rules);
 }
 
 /// Returns the rules that drop other sources. `version`: the IP version, if `ports` matches only
 /// one.
-fn only(ports: &str, sources: &[IpNet], version: Option<Family>) -> Vec<String> {
-    let families = Family::BOTH.into_iter();
-    let families = families.filter(|family| version.is_none_or(|only| only == *family));
-    let listed = families.filter_map(|family @ Family { ip, .. }| {
-        let own = Vec::from_iter(
-            sources
-                .iter()
-                .filter(|net| Family::of(net.addr()) == family),
-        );
-        (!own.is_empty()).then(|| format!("{ports} {ip} saddr {} return", anonymous(own)))
-    });
-    listed.chain([format!("{ports} counter drop")]).collect()
+fn drop_others(ports: &str, sources: &[IpNet], version: Option<Family>) -> Vec<String> {
+    let mut rules = Vec::new();
+    for family @ Family { ip, .. } in Family::BOTH {
+        if version.is_some_and(|version| version != family) {
+            continue;
+        }
+
+        let allowed: Vec<_> = sources
+            .iter()
+            .filter(|net| Family::of(net.addr()) == family)
+            .collect();
+        if !allowed.is_empty() {
+            rules.push(format!("{ports} {ip} saddr {} return", anonymous(allowed)));
+        }
+    }
+
+    rules.push(format!("{ports} counter drop"));
+    rules
 }
