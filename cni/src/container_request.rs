@@ -2,7 +2,7 @@
 //! by CNI and netavark.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
 use weft_model::layout::{container_mac, mac_text};
@@ -10,6 +10,25 @@ use weft_model::objects::{
     ContainerPorts, MAX_LABEL_BYTES, MAX_NAMES, WEFT_PREFIX, common_labels, write_container_ports,
 };
 use weft_model::{Label, Proto};
+
+/// A port or address that weft can't give to the container.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error("{0} is not a port from 1 to 65535")]
+    Port(i64),
+    #[error("port {port}: \"{}\" is not an IP address", short(.text))]
+    HostAddress { port: u16, text: String },
+    #[error("weft can only publish TCP and UDP ports; remove {port}/{}", short(.protocol))]
+    Protocol { port: u16, protocol: String },
+    #[error("\"{0:.40}\" is not an IPv4 address")]
+    Address(String),
+    #[error("weft assigns one IPv4 address per interface; request only one")]
+    SeveralAddresses,
+    #[error("weft derives the IPv6 address from the IPv4 address; request an IPv4 address instead")]
+    Ipv6Mismatch,
+    #[error("weft derives the MAC from the IPv4 address; request an IPv4 address instead")]
+    MacMismatch,
+}
 
 /// A published port. Runtimes use three spellings for the keys.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -28,7 +47,7 @@ pub(crate) struct PortMapping {
 }
 
 /// Returns the label that makes the daemon publish these ports, or `None` if there are none.
-pub(crate) fn ports(mappings: &[PortMapping]) -> Result<Option<String>, String> {
+pub(crate) fn ports(mappings: &[PortMapping]) -> Result<Option<String>, RequestError> {
     let mut wanted = BTreeSet::new();
     for mapping in mappings {
         // Without a host port, there is nothing to publish.
@@ -36,46 +55,53 @@ pub(crate) fn ports(mappings: &[PortMapping]) -> Result<Option<String>, String> 
             wanted.extend(mapping.read()?);
         }
     }
+
     let wanted: Vec<ContainerPorts> = wanted.into_iter().collect();
     Ok((!wanted.is_empty()).then(|| write_container_ports(&wanted)))
 }
 
 impl PortMapping {
     /// Returns one entry per protocol.
-    fn read(&self) -> Result<Vec<ContainerPorts>, String> {
-        let port = |number: i64| match u16::try_from(number) {
-            Ok(0) | Err(_) => Err(format!("{number} is not a port from 1 to 65535")),
-            Ok(port) => Ok(port),
-        };
-        let (host, target) = (port(self.host_port)?, port(self.container_port)?);
-        let addr = self.host_ip.as_deref().unwrap_or_default();
-        let addr: Option<IpAddr> =
-            match addr {
-                "" => None,
-                text => Some(text.parse().map_err(|_| {
-                    format!("port {host}: \"{}\" is not an IP address", short(text))
-                })?),
-            };
-        let addr = addr.filter(|addr| !addr.is_unspecified());
+    fn read(&self) -> Result<Vec<ContainerPorts>, RequestError> {
+        let port = port_number(self.host_port)?;
+        let target = port_number(self.container_port)?;
+        let addr = self.host_address(port)?;
+        let count = self.range.unwrap_or(1).max(1);
+
+        let mut entries = Vec::new();
         let protocols = self.protocol.as_deref().filter(|p| !p.is_empty());
-        let protocols = protocols.unwrap_or("tcp").split(',');
-        protocols
-            .map(|protocol| {
-                let proto = match protocol.to_ascii_lowercase().as_str() {
-                    "tcp" => Proto::Tcp,
-                    "udp" => Proto::Udp,
-                    other => {
-                        return Err(format!(
-                            "weft can only publish TCP and UDP ports; remove {host}/{}",
-                            short(other)
-                        ));
-                    }
-                };
-                let one = ContainerPorts::one(proto, addr, host, target);
-                let count = self.range.unwrap_or(1).max(1);
-                Ok(ContainerPorts { count, ..one })
-            })
-            .collect()
+        for protocol in protocols.unwrap_or("tcp").split(',') {
+            let protocol = protocol.to_ascii_lowercase();
+            let proto = match protocol.as_str() {
+                "tcp" => Proto::Tcp,
+                "udp" => Proto::Udp,
+                _ => return Err(RequestError::Protocol { port, protocol }),
+            };
+            let first = ContainerPorts::one(proto, addr, port, target);
+            entries.push(ContainerPorts { count, ..first });
+        }
+        Ok(entries)
+    }
+
+    /// Returns `None` if the port is published at all addresses.
+    fn host_address(&self, port: u16) -> Result<Option<IpAddr>, RequestError> {
+        let text = self.host_ip.as_deref().unwrap_or_default();
+        if text.is_empty() {
+            return Ok(None);
+        }
+
+        let addr: IpAddr = text.parse().map_err(|_| RequestError::HostAddress {
+            port,
+            text: text.to_owned(),
+        })?;
+        Ok((!addr.is_unspecified()).then_some(addr))
+    }
+}
+
+fn port_number(number: i64) -> Result<u16, RequestError> {
+    match u16::try_from(number) {
+        Ok(0) | Err(_) => Err(RequestError::Port(number)),
+        Ok(port) => Ok(port),
     }
 }
 
@@ -83,7 +109,8 @@ impl PortMapping {
 /// by a similar one or, if there is none, left out, so that the container still starts. The second
 /// list has the reasons for names that were left out.
 pub(crate) fn names<'a>(given: impl IntoIterator<Item = &'a str>) -> (Vec<Label>, Vec<String>) {
-    let (mut names, mut left_out) = (Vec::new(), Vec::new());
+    let mut names = Vec::new();
+    let mut left_out = Vec::new();
     for text in given {
         match Label::near(text) {
             Ok(name) if names.contains(&name) => {}
@@ -102,7 +129,8 @@ pub(crate) fn names<'a>(given: impl IntoIterator<Item = &'a str>) -> (Vec<Label>
 /// Returns the container's labels. Configurations may contain labels for other plugins, so a label
 /// that weft can't use is left out. The second list has the reasons.
 pub(crate) fn labels(given: &[(String, String)]) -> (BTreeMap<String, String>, Vec<String>) {
-    let (mut labels, mut left_out) = (BTreeMap::<String, String>::new(), Vec::new());
+    let mut labels = BTreeMap::new();
+    let mut left_out = Vec::new();
     // The rest is for labels that the plugin adds.
     let mut room = MAX_LABEL_BYTES - 1024;
     for (key, value) in given {
@@ -117,11 +145,11 @@ pub(crate) fn labels(given: &[(String, String)]) -> (BTreeMap<String, String>, V
         } else {
             Some("it has no key, or the labels are too long")
         };
-        match reason {
-            None => drop(labels.insert(key.clone(), value.clone())),
-            Some(reason) => {
-                left_out.push(format!("the label {} was left out: {reason}", short(key)));
-            }
+
+        if let Some(reason) = reason {
+            left_out.push(format!("the label {} was left out: {reason}", short(key)));
+        } else {
+            labels.insert(key.clone(), value.clone());
         }
     }
     (labels, left_out)
@@ -132,40 +160,33 @@ pub(crate) fn labels(given: &[(String, String)]) -> (BTreeMap<String, String>, V
 pub(crate) fn address<'a>(
     given: impl IntoIterator<Item = &'a str>,
     mac: Option<&str>,
-) -> Result<Option<Ipv4Addr>, String> {
-    let (mut found, mut twins) = (None, Vec::new());
+) -> Result<Option<Ipv4Addr>, RequestError> {
+    let mut found = None;
+    let mut ipv6_addresses = Vec::new();
     for text in given {
         // Runtimes write both `10.32.0.7` and `10.32.0.7/16`.
         let bare = text.split_once('/').map_or(text, |(ip, _)| ip).trim();
         match bare.parse() {
             Ok(IpAddr::V4(ip)) if found.is_none_or(|other| other == ip) => found = Some(ip),
-            Ok(IpAddr::V4(_)) => {
-                return Err(
-                    "weft assigns one IPv4 address per interface; request only one".to_owned(),
-                );
-            }
-            Ok(IpAddr::V6(ip)) => twins.push(ip),
-            Err(_) => return Err(format!("\"{bare:.40}\" is not an IPv4 address")),
+            Ok(IpAddr::V4(_)) => return Err(RequestError::SeveralAddresses),
+            Ok(IpAddr::V6(ip)) => ipv6_addresses.push(ip),
+            Err(_) => return Err(RequestError::Address(bare.to_owned())),
         }
     }
-    let is_twin = |ip: &Ipv6Addr| found.is_some_and(|v4| ip.octets().ends_with(&v4.octets()));
-    if !twins.iter().all(is_twin) {
-        return Err(
-            "weft derives the IPv6 address from the IPv4 address; request an IPv4 address instead"
-                .to_owned(),
-        );
+
+    for v6 in ipv6_addresses {
+        if !found.is_some_and(|v4| v6.octets().ends_with(&v4.octets())) {
+            return Err(RequestError::Ipv6Mismatch);
+        }
     }
-    let mac = mac.filter(|mac| !mac.is_empty());
-    let is_own =
-        |mac: &str| found.is_some_and(|ip| mac.eq_ignore_ascii_case(&mac_text(container_mac(ip))));
-    if mac.is_none_or(is_own) {
-        Ok(found)
-    } else {
-        Err(
-            "weft derives the MAC from the IPv4 address; request an IPv4 address instead"
-                .to_owned(),
-        )
+
+    if let Some(mac) = mac
+        && !mac.is_empty()
+        && !found.is_some_and(|ip| mac.eq_ignore_ascii_case(&mac_text(container_mac(ip))))
+    {
+        return Err(RequestError::MacMismatch);
     }
+    Ok(found)
 }
 
 /// Shortens and escapes user input for messages.
@@ -181,7 +202,7 @@ mod tests {
 
     fn label(mappings: Value) -> Result<Option<String>, String> {
         let mappings: Vec<PortMapping> = serde_json::from_value(mappings).unwrap();
-        ports(&mappings)
+        ports(&mappings).map_err(|error| error.to_string())
     }
 
     #[test]

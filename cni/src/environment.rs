@@ -48,11 +48,6 @@ pub(crate) struct Environment {
 impl Environment {
     /// Reads the variables of this process. A value that is not UTF-8 fails the checks below.
     pub(crate) fn from_process() -> Self {
-        let variable = |name| {
-            std::env::var_os(name)
-                .map(|value| value.to_string_lossy().into_owned())
-                .unwrap_or_default()
-        };
         Self {
             container: variable("CNI_CONTAINERID"),
             netns: variable("CNI_NETNS"),
@@ -84,13 +79,13 @@ impl Environment {
     /// Returns CNI_IFNAME, checked by the kernel's rule (`dev_valid_name`).
     pub(crate) fn ifname(&self) -> Result<&str, CniError> {
         let name = self.ifname.as_str();
-        let fine = (1..=15).contains(&name.len())
+        let is_valid = (1..=15).contains(&name.len())
             && name != "."
             && name != ".."
             && name
                 .bytes()
                 .all(|b| b.is_ascii_graphic() && b != b'/' && b != b':');
-        if fine {
+        if is_valid {
             return Ok(name);
         }
         Err(bad_environment(
@@ -122,8 +117,7 @@ impl Environment {
                 }
                 "IP" => args.ips.extend(value.split(',').map(str::to_owned)),
                 "MAC" => args.mac = Some(value.to_owned()),
-                // The second one is from nerdctl, which passes the host name that way and no other
-                // name.
+                // nerdctl passes no other name than this host name.
                 "K8S_POD_NAME" | "NERDCTL_CNI_DHCP_HOSTNAME" if !value.is_empty() => {
                     args.names.push(value.to_owned());
                 }
@@ -138,6 +132,7 @@ impl Environment {
                 _ => unknown = Some(key.to_owned()),
             }
         }
+
         match unknown {
             Some(key) if !ignore_unknown => Err(bad_environment(format!(
                 "CNI_ARGS: weft-cni does not support {key:.40} (and IgnoreUnknown is not set)"
@@ -145,6 +140,11 @@ impl Environment {
             _ => Ok(args),
         }
     }
+}
+
+fn variable(name: &str) -> String {
+    let value = std::env::var_os(name).unwrap_or_default();
+    value.to_string_lossy().into_owned()
 }
 
 fn bad_environment(text: impl Into<String>) -> CniError {

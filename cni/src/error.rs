@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use weft_model::ErrorKind;
 
+use crate::container_request::RequestError;
 use crate::socket::Failure;
 use crate::version::Version;
 
@@ -50,6 +51,12 @@ impl CniError {
     /// Returns the JSON for the runtime.
     pub(crate) fn json(&self, version: Version) -> Value {
         json!({ "cniVersion": version.name(), "code": self.code as u32, "msg": self.text })
+    }
+}
+
+impl From<RequestError> for CniError {
+    fn from(error: RequestError) -> Self {
+        Self::new(Code::Config, error.to_string())
     }
 }
 

@@ -6,6 +6,7 @@ use weft_model::objects::{AttachRequest, Attached};
 
 use crate::config::NetConf;
 use crate::environment::Environment;
+use crate::error::CniError;
 use crate::version::Version;
 use crate::{result, verbs};
 
@@ -26,21 +27,27 @@ pub struct Added {
 /// CNI_ARGS. The error is what the plugin would print.
 pub fn add(stdin: &[u8], variables: [&str; 4], attached: &Attached) -> Result<Added, Value> {
     let mut version = Version::NEWEST;
-    let mut added = || {
-        let conf = NetConf::parse(stdin, &mut version)?;
-        let environment = Environment::new(variables);
-        let (request, left_out) = verbs::request(&conf, &environment)?;
-        let netns = environment.netns()?;
-        let result = result::render(attached, netns, conf.version, conf.previous.as_ref());
-        Ok(Added {
-            checks: result::names_addresses(&result, attached),
-            request,
-            left_out,
-            result,
-        })
-    };
-    let outcome: Result<Added, crate::error::CniError> = added();
-    outcome.map_err(|error| error.json(version))
+    try_add(stdin, variables, attached, &mut version).map_err(|error| error.json(version))
+}
+
+fn try_add(
+    stdin: &[u8],
+    variables: [&str; 4],
+    attached: &Attached,
+    version: &mut Version,
+) -> Result<Added, CniError> {
+    let conf = NetConf::parse(stdin, version)?;
+    let environment = Environment::new(variables);
+    let (request, left_out) = verbs::request(&conf, &environment)?;
+
+    let netns = environment.netns()?;
+    let result = result::render(attached, netns, conf.version, conf.previous.as_ref());
+    Ok(Added {
+        checks: result::names_addresses(&result, attached),
+        request,
+        left_out,
+        result,
+    })
 }
 
 /// Runs VERSION.

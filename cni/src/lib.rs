@@ -36,14 +36,17 @@ const MAX_STDIN: u64 = 1 << 20;
 pub fn main() -> ExitCode {
     let Some(command) = std::env::var_os("CNI_COMMAND") else {
         eprintln!(
-            "weft-cni {} is a CNI plugin: container runtimes start it. Put it in /opt/cni/bin (or /usr/lib/cni) and \
-             {{\"cniVersion\":\"1.0.0\",\"cniVersions\":[\"1.0.0\",\"1.1.0\"],\"name\":\"weft\",\"plugins\":[{{\"type\":\"weft-cni\",\"network\":\"default\"}}]}} \
+            "weft-cni {} is a CNI plugin: container runtimes start it. Put it in /opt/cni/bin \
+             (or /usr/lib/cni) and \
+             {{\"cniVersion\":\"1.0.0\",\"cniVersions\":[\"1.0.0\",\"1.1.0\"],\"name\":\"weft\",\
+             \"plugins\":[{{\"type\":\"weft-cni\",\"network\":\"default\"}}]}} \
              in /etc/cni/net.d/weft.conflist. It speaks CNI {}.",
             env!("CARGO_PKG_VERSION"),
             Version::names().join(", ")
         );
         return ExitCode::SUCCESS;
     };
+
     let mut version = Version::NEWEST;
     match serve(&command.to_string_lossy(), &mut version) {
         Ok(None) => ExitCode::SUCCESS,
@@ -55,16 +58,25 @@ pub fn main() -> ExitCode {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum InputError {
+    #[error("can't read standard input: {0}")]
+    Read(std::io::Error),
+    #[error("the network configuration is larger than 1 MiB")]
+    TooLarge,
+}
+
 /// Reads the runtime's input.
-fn input() -> Result<Vec<u8>, String> {
+fn input() -> Result<Vec<u8>, InputError> {
     let mut input = Vec::new();
     let stdin = std::io::stdin().lock();
     stdin
         .take(MAX_STDIN + 1)
         .read_to_end(&mut input)
-        .map_err(|e| format!("can't read standard input: {e}"))?;
+        .map_err(InputError::Read)?;
+
     if input.len() as u64 > MAX_STDIN {
-        Err("the network configuration is larger than 1 MiB".to_owned())
+        Err(InputError::TooLarge)
     } else {
         Ok(input)
     }
@@ -84,10 +96,11 @@ fn print(output: &serde_json::Value) -> ExitCode {
 /// Runs a command. `version` is set to the configuration's version as soon as that is known,
 /// because errors contain it.
 fn serve(command: &str, version: &mut Version) -> Result<Option<serde_json::Value>, CniError> {
-    let input = input().map_err(|error| CniError::new(Code::Decode, error))?;
+    let input = input().map_err(|error| CniError::new(Code::Decode, error.to_string()))?;
     if command == "VERSION" {
         return Ok(Some(verbs::version(&input)));
     }
+
     let conf = match command {
         "DEL" => NetConf::parse_for_del(&input, version)?,
         _ => NetConf::parse(&input, version)?,

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -15,16 +16,51 @@ use weft_model::objects::{
     ALLOW_FROM_LABEL, AttachRequest, Attached, LIMIT_LABELS, NetworkRow, NetworkSpec,
     PUBLISH_LABEL, Target, Which, default_network,
 };
-use weft_model::{ErrorKind, Label, NetworkName};
+use weft_model::{ErrorKind, Label, NameError, NetworkName};
 
-use crate::container_request::{self, PortMapping};
+use crate::container_request::{self, PortMapping, RequestError, short};
 use crate::socket::{self, Failure};
-use crate::{deferred_detach, input, print};
+use crate::{InputError, deferred_detach, input, print};
 
 /// Name for weft's network `default`, because podman reserves that name for itself.
 const DEFAULT: &str = "weft";
 /// The only supported option of a network.
 const OPTION: &str = "network";
+
+/// An error that podman shows to its user.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Input(#[from] InputError),
+    #[error("podman's input can't be decoded: {0}")]
+    DecodeInput(serde_json::Error),
+    #[error("podman's network can't be decoded: {0}")]
+    DecodeNetwork(serde_json::Error),
+    #[error(
+        "weft's networks have the same addresses on all hosts: run `weft network create NAME \
+         --subnet CIDR`, then omit --subnet here"
+    )]
+    Subnet,
+    #[error(
+        "unknown network option \"{}\"; the only one is \"{OPTION}\", the network's name in the \
+         cluster",
+        short(.0)
+    )]
+    UnknownOption(String),
+    #[error("option \"{OPTION}\": {0}")]
+    NameInOption(NameError),
+    #[error("can't use this name for a network of weft: {0}")]
+    Name(NameError),
+    #[error(
+        "the cluster's network \"{0}\" exists and is not internal; omit --internal, or choose \
+         another name"
+    )]
+    NotInternal(NetworkName),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error(transparent)]
+    Daemon(#[from] Failure),
+}
 
 /// Podman's description of a network, as far as weft uses it.
 #[derive(Deserialize)]
@@ -68,25 +104,26 @@ struct Options {
 pub fn main(args: impl Iterator<Item = OsString>) -> std::process::ExitCode {
     let args: Vec<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    let done = match args[..] {
+    let result = match args[..] {
         ["info"] => Ok(Some(info())),
         ["create"] => read().and_then(create).map(Some),
         ["setup", netns] => read().and_then(|call| setup(netns, &call)).map(Some),
         ["teardown", _] => read().and_then(|call| teardown(&call)).map(|()| None),
         _ => {
             eprintln!(
-                "weft-netavark {} is podman's network driver `weft`: install it as /usr/local/lib/netavark/weft, then \
-                 podman network create -d weft blue",
+                "weft-netavark {} is podman's network driver `weft`: install it as \
+                 /usr/local/lib/netavark/weft, then podman network create -d weft blue",
                 env!("CARGO_PKG_VERSION")
             );
             return std::process::ExitCode::from(2);
         }
     };
-    match done {
+
+    match result {
         Ok(None) => std::process::ExitCode::SUCCESS,
         Ok(Some(output)) => print(&output),
         Err(error) => {
-            print(&json!({ "error": error }));
+            print(&json!({ "error": error.to_string() }));
             std::process::ExitCode::FAILURE
         }
     }
@@ -96,48 +133,35 @@ fn info() -> Value {
     json!({ "version": env!("CARGO_PKG_VERSION"), "api_version": "1.0.0" })
 }
 
-fn read<T: DeserializeOwned>() -> Result<T, String> {
-    serde_json::from_slice(&input()?).map_err(|e| format!("podman's input can't be decoded: {e}"))
+fn read<T: DeserializeOwned>() -> Result<T, Error> {
+    serde_json::from_slice(&input()?).map_err(Error::DecodeInput)
 }
 
 /// Creates weft's network if necessary, and returns podman's network unchanged.
-fn create(requested: Value) -> Result<Value, String> {
-    let network = Network::deserialize(&requested)
-        .map_err(|e| format!("podman's network can't be decoded: {e}"))?;
+fn create(requested: Value) -> Result<Value, Error> {
+    let network = Network::deserialize(&requested).map_err(Error::DecodeNetwork)?;
     if network.subnets.as_ref().is_some_and(|s| !s.is_empty()) {
-        return Err(
-            "weft's networks have the same addresses on all hosts: run `weft network create NAME \
-        --subnet CIDR`, then omit --subnet here"
-                .to_owned(),
-        );
+        return Err(Error::Subnet);
     }
-    let other = |key: &&String| key.as_str() != OPTION;
-    if let Some(key) = network.options.iter().flat_map(|o| o.keys()).find(other) {
-        return Err(format!(
-            "unknown network option \"{}\"; the only one is \"{OPTION}\", the network's name in the cluster",
-            container_request::short(key)
-        ));
+    let mut keys = network.options.iter().flat_map(BTreeMap::keys);
+    if let Some(key) = keys.find(|key| *key != OPTION) {
+        return Err(Error::UnknownOption(key.clone()));
     }
-    make(&network.of_weft()?, network.internal)?;
+
+    ensure_network(&network.of_weft()?, network.internal)?;
     Ok(requested)
 }
 
 /// Creates the network, unless it already exists.
-fn make(name: &NetworkName, internal: bool) -> Result<(), String> {
+fn ensure_network(name: &NetworkName, internal: bool) -> Result<(), Error> {
     let socket = socket::default_path();
-    let find = || {
-        let networks: Vec<NetworkRow> = socket::get(&socket, "/v1/networks")?;
-        let mut networks = networks.into_iter().map(|row| row.network);
-        Ok::<_, Failure>(networks.find(|network| network.name == *name))
-    };
-    if let Some(present) = find().map_err(|e| e.to_string())? {
-        if internal && !present.internal {
-            return Err(format!(
-                "the cluster's network \"{name}\" exists and is not internal; omit --internal, or choose another name"
-            ));
+    if let Some(present) = find_network(&socket, name)? {
+        if internal && !present.network.internal {
+            return Err(Error::NotInternal(name.clone()));
         }
         return Ok(());
     }
+
     let spec = NetworkSpec {
         name: name.clone(),
         prefix_len: None,
@@ -149,25 +173,31 @@ fn make(name: &NetworkName, internal: bool) -> Result<(), String> {
         Ok(_) => Ok(()),
         // Another host has created it in the meantime.
         Err(Failure::Refused(body))
-            if body.kind == ErrorKind::Conflict && matches!(find(), Ok(Some(_))) =>
+            if body.kind == ErrorKind::Conflict
+                && matches!(find_network(&socket, name), Ok(Some(_))) =>
         {
             Ok(())
         }
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 
-fn setup(netns: &str, call: &Call) -> Result<Value, String> {
+fn find_network(socket: &Path, name: &NetworkName) -> Result<Option<NetworkRow>, Failure> {
+    let rows: Vec<NetworkRow> = socket::get(socket, "/v1/networks")?;
+    Ok(rows.into_iter().find(|row| row.network.name == *name))
+}
+
+fn setup(netns: &str, call: &Call) -> Result<Value, Error> {
     let request = request(netns, call)?;
-    let attached: Attached = socket::post_when_up(&socket::default_path(), "/v1/attach", &request)
-        .map_err(|e| e.to_string())?;
+    let attached: Attached = socket::post_when_up(&socket::default_path(), "/v1/attach", &request)?;
     Ok(status(&attached))
 }
 
-fn request(netns: &str, call: &Call) -> Result<AttachRequest, String> {
+fn request(netns: &str, call: &Call) -> Result<AttachRequest, Error> {
     let options = &call.network_options;
     let ips = options.static_ips.iter().flatten().map(String::as_str);
     let ip = container_request::address(ips, options.static_mac.as_deref())?;
+
     let aliases = options.aliases.iter().flatten();
     let given = std::iter::once(&call.container_name).chain(aliases);
     let given = given.filter(|name| !name.is_empty());
@@ -175,21 +205,23 @@ fn request(netns: &str, call: &Call) -> Result<AttachRequest, String> {
     for line in left_out {
         eprintln!("weft: {line}");
     }
-    let ports = container_request::ports(call.port_mappings.as_deref().unwrap_or_default())?;
-    let ports = ports.map(|ports| (PUBLISH_LABEL.to_owned(), ports));
-    let clients = options.clients();
-    let clients = clients.map(|clients| (ALLOW_FROM_LABEL.to_owned(), clients));
+
+    let mut labels: BTreeMap<String, String> = options.limits().collect();
+    let mappings = call.port_mappings.as_deref().unwrap_or_default();
+    if let Some(ports) = container_request::ports(mappings)? {
+        labels.insert(PUBLISH_LABEL.to_owned(), ports);
+    }
+    if let Some(clients) = options.clients() {
+        labels.insert(ALLOW_FROM_LABEL.to_owned(), clients);
+    }
+
     Ok(AttachRequest {
         target: Target::Netns(netns.to_owned()),
         names,
         network: Some(call.network.of_weft()?),
         ip,
         ifname: options.interface_name.clone(),
-        labels: ports
-            .into_iter()
-            .chain(clients)
-            .chain(options.limits())
-            .collect(),
+        labels,
         container_id: Some(call.key()),
         engine: None,
         own_name_servers: false,
@@ -208,24 +240,23 @@ fn status(attached: &Attached) -> Value {
     })
 }
 
-fn teardown(call: &Call) -> Result<(), String> {
+fn teardown(call: &Call) -> Result<(), Error> {
     let ifname = call.network_options.interface_name.clone();
     let which = Which::Container(call.key(), ifname);
-    deferred_detach::detach(&socket::default_path(), which).map_err(|e| e.to_string())
+    Ok(deferred_detach::detach(&socket::default_path(), which)?)
 }
 
 impl Network {
     /// Returns the name of weft's network.
-    fn of_weft(&self) -> Result<NetworkName, String> {
+    fn of_weft(&self) -> Result<NetworkName, Error> {
         let option = self.options.as_ref().and_then(|o| o.get(OPTION));
         if let Some(name) = option {
-            return Label::parse(name).map_err(|e| format!("option \"{OPTION}\": {e}"));
+            return Label::parse(name).map_err(Error::NameInOption);
         }
         if self.name == DEFAULT {
             return Ok(default_network());
         }
-        Label::near(&self.name)
-            .map_err(|e| format!("can't use this name for a network of weft: {e}"))
+        Label::near(&self.name).map_err(Error::Name)
     }
 }
 

@@ -13,13 +13,15 @@ pub(crate) fn render(
     previous: Option<&Value>,
 ) -> Value {
     if version < Version::V030 {
-        return render_first(attached, version);
+        return render_legacy(attached, version);
     }
+
     let mut result = match previous {
         Some(Value::Object(before)) => before.clone(),
         _ => Map::new(),
     };
     result.insert("cniVersion".to_owned(), json!(version.name()));
+
     let index = append(
         &mut result,
         "interfaces",
@@ -33,12 +35,13 @@ pub(crate) fn render(
 
 /// Builds a result for versions before 0.3.0, which have one address per IP version and no plugin
 /// chains.
-fn render_first(attached: &Attached, version: Version) -> Value {
+fn render_legacy(attached: &Attached, version: Version) -> Value {
+    let [address4, address6] = addresses(attached);
     let [route4, route6] = routes(attached);
     json!({
         "cniVersion": version.name(),
-        "ip4": { "ip": format!("{}/32", attached.ip), "gateway": attached.gateway, "routes": [route4] },
-        "ip6": { "ip": format!("{}/128", attached.ip6), "gateway": attached.gateway6, "routes": [route6] },
+        "ip4": { "ip": address4, "gateway": attached.gateway, "routes": [route4] },
+        "ip6": { "ip": address6, "gateway": attached.gateway6, "routes": [route6] },
         "dns": dns(attached, None),
     })
 }
@@ -52,6 +55,7 @@ fn append(result: &mut Map<String, Value>, key: &str, new: Vec<Value>) -> usize 
     let Value::Array(list) = list else {
         return 0;
     };
+
     let before = list.len();
     list.extend(new);
     before
@@ -65,11 +69,21 @@ fn interface(attached: &Attached, netns: &str, version: Version) -> Value {
     interface
 }
 
+/// Returns the IPv4 and the IPv6 address with their prefix lengths.
+fn addresses(attached: &Attached) -> [String; 2] {
+    [
+        format!("{}/32", attached.ip),
+        format!("{}/128", attached.ip6),
+    ]
+}
+
 fn ips(attached: &Attached, version: Version, interface: usize) -> Vec<Value> {
+    let [address4, address6] = addresses(attached);
     let mut ips = vec![
-        json!({ "address": format!("{}/32", attached.ip), "gateway": attached.gateway, "interface": interface }),
-        json!({ "address": format!("{}/128", attached.ip6), "gateway": attached.gateway6, "interface": interface }),
+        json!({ "address": address4, "gateway": attached.gateway, "interface": interface }),
+        json!({ "address": address6, "gateway": attached.gateway6, "interface": interface }),
     ];
+
     // Until 0.4.0, each address states its IP version.
     if version < Version::V100 {
         ips[0]["version"] = json!("4");
@@ -102,9 +116,9 @@ pub(crate) fn names_addresses(previous: &Value, attached: &Attached) -> bool {
     let Some(ips) = previous.get("ips").and_then(Value::as_array) else {
         return false;
     };
-    let has = |wanted: String| {
+
+    addresses(attached).iter().all(|wanted| {
         ips.iter()
             .any(|ip| ip.get("address").and_then(Value::as_str) == Some(wanted.as_str()))
-    };
-    has(format!("{}/32", attached.ip)) && has(format!("{}/128", attached.ip6))
+    })
 }

@@ -1,7 +1,7 @@
 //! Sends an HTTP/JSON request to the daemon's socket. The call blocks, because the plugin has
 //! nothing else to do.
 
-use std::io::{ErrorKind as Io, Read, Write};
+use std::io::{self, ErrorKind as Io, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -14,34 +14,52 @@ use weft_model::control::{ErrorBody, MAX_BODY, SOCKET};
 /// after a start, up to half a minute for the other nodes. Runtimes have longer timeouts.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long ADD waits for a daemon. When the host boots, the runtime may start first.
-const STARTING: Duration = Duration::from_secs(10);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between two attempts to connect.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum length of a response's header.
 const MAX_HEAD: usize = 16 * 1024;
 
 /// Reason why a request failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The daemon does not answer. It may do so later.
-    Unavailable(String),
+    #[error(transparent)]
+    Unavailable(#[from] Unavailable),
     /// The daemon returned an error.
+    #[error("{}", .0.error)]
     Refused(ErrorBody),
-    /// The response is not understood by this version of the plugin.
-    Incompatible(String),
+    #[error("the response from weft is not understood by this version of the plugin: {0}")]
+    Incompatible(#[from] Incompatible),
 }
 
-impl std::fmt::Display for Failure {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Unavailable(text) => f.write_str(text),
-            Self::Refused(body) => f.write_str(&body.error),
-            Self::Incompatible(detail) => write!(
-                f,
-                "the response from weft is not understood by this version of the plugin: {detail}"
-            ),
-        }
-    }
+/// Reason why the daemon does not answer. It may do so later.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unavailable {
+    #[error(
+        "weft's networks need root, but this container engine runs without it: start the \
+         container with another network, then run: sudo weft attach --pid PID --name NAME"
+    )]
+    Rootless,
+    #[error("weft is not running on this host (can't connect to {0}: {1}); to start it: weft up")]
+    NotRunning(PathBuf, io::Error),
+    #[error("weft did not answer within {} s", TIMEOUT.as_secs())]
+    Timeout,
+    #[error("lost the connection to weft: {0}")]
+    Lost(io::Error),
+    #[error("{0} (and the request can't be saved for later: {1})")]
+    NotDeferred(Box<Unavailable>, io::Error),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Incompatible {
+    #[error("it is not HTTP")]
+    NotHttp,
+    #[error("it is too long")]
+    TooLong,
+    #[error("HTTP status {0}")]
+    Status(u16),
+    #[error(transparent)]
+    Json(serde_json::Error),
 }
 
 /// Returns the daemon's default socket path.
@@ -50,14 +68,14 @@ pub(crate) fn default_path() -> PathBuf {
     PathBuf::from(dir).join(SOCKET)
 }
 
-/// Sends a POST request. Waits up to [`STARTING`] for the daemon.
+/// Sends a POST request. Waits up to [`START_TIMEOUT`] for the daemon.
 pub(crate) fn post_when_up<T: DeserializeOwned>(
     socket: &Path,
     path: &str,
     body: &impl Serialize,
 ) -> Result<T, Failure> {
     let body = encoded(body);
-    call(connect(socket, STARTING)?, "POST", path, &body)
+    call(connect(socket, START_TIMEOUT)?, "POST", path, &body)
 }
 
 /// Sends a POST request.
@@ -79,25 +97,16 @@ fn encoded(body: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(body).expect("requests are plain data, which always encodes")
 }
 
-fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, Failure> {
+fn connect(socket: &Path, timeout: Duration) -> Result<UnixStream, Unavailable> {
     let begun = Instant::now();
     loop {
         match UnixStream::connect(socket) {
             Ok(stream) => return Ok(stream),
             Err(e) if e.kind() == Io::PermissionDenied || is_rootless() => {
-                return Err(Failure::Unavailable(
-                    "weft's networks need root, but this container engine runs without it: start the container with another \
-                    network, then run: sudo weft attach --pid PID --name NAME"
-                        .to_owned(),
-                ));
+                return Err(Unavailable::Rootless);
             }
             Err(_) if begun.elapsed() < timeout => std::thread::sleep(POLL_INTERVAL),
-            Err(e) => {
-                return Err(Failure::Unavailable(format!(
-                    "weft is not running on this host (can't connect to {}: {e}); to start it: weft up",
-                    socket.display()
-                )));
-            }
+            Err(error) => return Err(Unavailable::NotRunning(socket.to_owned(), error)),
         }
     }
 }
@@ -116,37 +125,37 @@ fn call<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     // HTTP/1.0: the response ends with the connection.
     let head = format!(
-        "{method} {path} HTTP/1.0\r\nhost: weft\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.0\r\n\
+         host: weft\r\n\
+         content-type: application/json\r\n\
+         content-length: {}\r\n\r\n",
         body.len()
     );
     let answer = exchange(&mut stream, &[head.as_bytes(), body].concat())?;
-    let (status, body) = split(&answer).ok_or_else(|| incompatible("it is not HTTP"))?;
+
+    let (status, body) = split(&answer).ok_or(Incompatible::NotHttp)?;
     if (200..300).contains(&status) {
-        return serde_json::from_slice(body).map_err(|e| incompatible(&e.to_string()));
+        return Ok(serde_json::from_slice(body).map_err(Incompatible::Json)?);
     }
     match serde_json::from_slice(body) {
         Ok(error) => Err(Failure::Refused(error)),
-        Err(_) => Err(incompatible(&format!("HTTP status {status}"))),
+        Err(_) => Err(Incompatible::Status(status).into()),
     }
 }
 
 fn exchange(stream: &mut UnixStream, request: &[u8]) -> Result<Vec<u8>, Failure> {
-    let lost = |e: std::io::Error| match e.kind() {
-        Io::WouldBlock | Io::TimedOut => Failure::Unavailable(format!(
-            "weft did not answer within {} s",
-            TIMEOUT.as_secs()
-        )),
-        _ => Failure::Unavailable(format!("lost the connection to weft: {e}")),
-    };
     let deadline = Instant::now() + TIMEOUT;
     stream.set_write_timeout(Some(TIMEOUT)).map_err(lost)?;
     stream.write_all(request).map_err(lost)?;
-    let (mut answer, mut piece) = (Vec::new(), [0; 8192]);
+
+    let mut answer = Vec::new();
+    let mut piece = [0; 8192];
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         // A timeout of zero would mean no timeout.
         let left = left.max(Duration::from_millis(1));
         stream.set_read_timeout(Some(left)).map_err(lost)?;
+
         match stream.read(&mut piece) {
             Ok(0) if answer.is_empty() => {
                 return Err(lost(std::io::ErrorKind::UnexpectedEof.into()));
@@ -157,7 +166,7 @@ fn exchange(stream: &mut UnixStream, request: &[u8]) -> Result<Vec<u8>, Failure>
             Err(e) => return Err(lost(e)),
         }
         if answer.len() > MAX_HEAD + MAX_BODY {
-            return Err(incompatible("it is too long"));
+            return Err(Incompatible::TooLong.into());
         }
     }
 }
@@ -167,12 +176,19 @@ fn split(answer: &[u8]) -> Option<(u16, &[u8])> {
     let end = answer.windows(4).position(|four| four == b"\r\n\r\n")?;
     let head = std::str::from_utf8(&answer[..end]).ok()?;
     let mut words = head.lines().next()?.split(' ');
-    words.next().filter(|word| word.starts_with("HTTP/1."))?;
+    let version = words.next()?;
+    if !version.starts_with("HTTP/1.") {
+        return None;
+    }
+
     Some((words.next()?.parse().ok()?, &answer[end + 4..]))
 }
 
-fn incompatible(detail: &str) -> Failure {
-    Failure::Incompatible(detail.to_owned())
+fn lost(error: io::Error) -> Failure {
+    match error.kind() {
+        Io::WouldBlock | Io::TimedOut => Unavailable::Timeout.into(),
+        _ => Unavailable::Lost(error).into(),
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use weft_model::objects::{
 use crate::config::NetConf;
 use crate::environment::Environment;
 use crate::error::{CniError, Code};
+use crate::socket::Failure;
 use crate::version::Version;
 use crate::{container_request, deferred_detach, result, socket};
 
@@ -33,15 +34,18 @@ pub(crate) fn run(
     match command {
         "ADD" => add(conf, environment).map(Some),
         "DEL" => del(conf, environment).map(|()| None),
-        "CHECK" => since(conf, Version::V040, command)
-            .and_then(|()| check(conf, environment))
-            .map(|()| None),
-        "STATUS" => since(conf, Version::V110, command)
-            .and_then(|()| status(conf))
-            .map(|()| None),
-        "GC" => since(conf, Version::V110, command)
-            .and_then(|()| collect_garbage(conf))
-            .map(|()| None),
+        "CHECK" => {
+            require_version(conf, Version::V040, command)?;
+            check(conf, environment).map(|()| None)
+        }
+        "STATUS" => {
+            require_version(conf, Version::V110, command)?;
+            status(conf).map(|()| None)
+        }
+        "GC" => {
+            require_version(conf, Version::V110, command)?;
+            collect_garbage(conf).map(|()| None)
+        }
         _ => Err(CniError::new(
             Code::Environment,
             format!(
@@ -51,7 +55,7 @@ pub(crate) fn run(
     }
 }
 
-fn since(conf: &NetConf, first: Version, command: &str) -> Result<(), CniError> {
+fn require_version(conf: &NetConf, first: Version, command: &str) -> Result<(), CniError> {
     if conf.version >= first {
         return Ok(());
     }
@@ -70,6 +74,7 @@ fn add(conf: &NetConf, environment: &Environment) -> Result<Value, CniError> {
     for line in left_out {
         eprintln!("weft-cni: {line}");
     }
+
     let attached: Attached = socket::post_when_up(&conf.socket, "/v1/attach", &request)?;
     Ok(result::render(
         &attached,
@@ -87,18 +92,20 @@ pub(crate) fn request(
     let args = environment.args()?;
     let container = environment.container()?;
     let (names, mut left_out) = conf.names(&args, container);
+
     let (mut labels, unused) = container_request::labels(&conf.labels);
     left_out.extend(unused);
     labels.extend(args.labels.clone());
     if conf.kubernetes {
         labels.insert(POD_LABEL.to_owned(), "true".to_owned());
-        labels.extend(
-            args.pod_namespace
-                .clone()
-                .map(|name| ("kubernetes.namespace".to_owned(), name)),
-        );
+        if let Some(namespace) = &args.pod_namespace {
+            labels.insert("kubernetes.namespace".to_owned(), namespace.clone());
+        }
     }
-    labels.extend(conf.ports()?.map(|ports| (PUBLISH_LABEL.to_owned(), ports)));
+    if let Some(ports) = conf.ports()? {
+        labels.insert(PUBLISH_LABEL.to_owned(), ports);
+    }
+
     let request = AttachRequest {
         target: Target::Netns(environment.netns()?.to_owned()),
         names,
@@ -129,6 +136,7 @@ fn check(conf: &NetConf, environment: &Environment) -> Result<(), CniError> {
             "CHECK needs the result of ADD in prevResult",
         ));
     };
+
     let attached: Attached = socket::post(&conf.socket, "/v1/check", &CheckRequest { which })?;
     if result::names_addresses(previous, &attached) {
         return Ok(());
@@ -152,27 +160,28 @@ fn which(conf: &NetConf, environment: &Environment) -> Result<Which, CniError> {
 
 /// Checks whether ADD could assign an address from this network.
 fn status(conf: &NetConf) -> Result<(), CniError> {
-    let not_now = |text| Err(CniError::new(Code::NotAvailable, text));
-    let networks: Vec<NetworkRow> = match socket::get(&conf.socket, "/v1/networks") {
-        Ok(networks) => networks,
-        Err(failure) => {
-            return match CniError::from(failure) {
-                error if error.code == Code::TryAgainLater => not_now(error.text),
-                error => Err(error),
-            };
-        }
-    };
+    let networks: Vec<NetworkRow> =
+        socket::get(&conf.socket, "/v1/networks").map_err(status_error)?;
+
     let wanted = conf.network.clone().unwrap_or_else(default_network);
-    match networks.iter().find(|row| row.network.name == wanted) {
-        None => not_now(format!(
-            "there is no network {wanted}; to create it: weft network create {wanted}"
-        )),
-        Some(row) if row.network.used >= row.network.size => not_now(format!(
+    let reason = match networks.iter().find(|row| row.network.name == wanted) {
+        None => format!("there is no network {wanted}; to create it: weft network create {wanted}"),
+        Some(row) if row.network.used >= row.network.size => format!(
             "all {} addresses of the network {wanted} are in use",
             row.network.size
-        )),
-        Some(_) => Ok(()),
+        ),
+        Some(_) => return Ok(()),
+    };
+    Err(CniError::new(Code::NotAvailable, reason))
+}
+
+/// Converts a failure of STATUS, which has its own code for temporary problems.
+fn status_error(failure: Failure) -> CniError {
+    let mut error = CniError::from(failure);
+    if error.code == Code::TryAgainLater {
+        error.code = Code::NotAvailable;
     }
+    error
 }
 
 fn collect_garbage(conf: &NetConf) -> Result<(), CniError> {
@@ -184,6 +193,7 @@ fn collect_garbage(conf: &NetConf) -> Result<(), CniError> {
             "GC needs the list cni.dev/valid-attachments",
         ));
     };
+
     let valid = valid
         .iter()
         .map(|(container, ifname)| (conf.key(container), ifname.clone()))
