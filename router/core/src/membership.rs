@@ -220,7 +220,8 @@ impl Membership {
         };
         let pace = Pace::default();
         let foca = Foca::new(me, Pace::config(), random.fork(), Plain);
-        let mut machine = Self {
+
+        let mut membership = Self {
             me,
             incarnation: 0,
             foca,
@@ -246,8 +247,8 @@ impl Membership {
             left: false,
             drops: BTreeMap::new(),
         };
-        machine.arm(now, Task::Hello);
-        machine
+        membership.arm(now, Task::Hello);
+        membership
     }
 
     /// Adds a known node. It gets hellos until it is a member.
@@ -280,10 +281,12 @@ impl Membership {
         if id == self.me.id || self.left {
             return;
         }
+
         let peer = self.peers.entry(id).or_insert_with(Peer::new);
         if peer.proven >= Some(generation) {
             return;
         }
+
         peer.proven = Some(generation);
         peer.next_hello = now;
         self.hello_if_due(now, id, out);
@@ -299,6 +302,7 @@ impl Membership {
                 out,
             );
         }
+
         self.unproven.remove(&id);
         if self.members.len() > self.peers.len() + MAX_REMOVED && !self.left {
             self.rebuild(now, out);
@@ -311,6 +315,7 @@ impl Membership {
             return;
         }
         self.detect_suspension(now, out);
+
         let Some(proven) = self.peers.get(&from).and_then(|peer| peer.proven) else {
             return self.dropped(DropReason::Unproven);
         };
@@ -320,6 +325,7 @@ impl Membership {
         if datagram.life.generation != proven {
             return self.dropped(DropReason::Stale);
         }
+
         self.on_seen(now, from, out);
         self.on_datagram(now, from, datagram, out);
     }
@@ -329,6 +335,7 @@ impl Membership {
         let Some(peer) = self.peers.get_mut(&from) else {
             return;
         };
+
         peer.last_seen = Some(now);
         self.health.on_seen(now, self.deadline().unwrap_or(now));
         self.answer_probe(now, from, out);
@@ -339,6 +346,7 @@ impl Membership {
         let Some(due) = self.deadline().filter(|due| *due <= now) else {
             return;
         };
+
         self.health.on_timer(now, due);
         self.pace.local = self.health.stretch();
 
@@ -437,6 +445,7 @@ impl Membership {
         if self.left {
             return;
         }
+
         let members: Vec<NodeId> = self
             .visible
             .keys()
@@ -447,6 +456,7 @@ impl Membership {
         for id in members {
             self.send(id, Body::Leave, out);
         }
+
         self.left = true;
         self.timers.clear();
     }
@@ -465,6 +475,7 @@ impl Membership {
         if datagram.body == Body::Leave {
             return self.on_farewell(now, source, datagram.incarnation, out);
         }
+
         let admitted = self.admit(now, source, datagram.incarnation, out);
         match datagram.body {
             Body::Hello(reported) => self.on_hello(now, from, reported, out),
@@ -487,6 +498,7 @@ impl Membership {
             }
             Body::Leave => {}
         }
+
         if admitted {
             self.compare(now, from, datagram.digest, out);
         }
@@ -510,13 +522,14 @@ impl Membership {
                 return true;
             }
         }
-        let stranger = !self.visible.contains_key(&source.id);
+
+        let is_stranger = !self.visible.contains_key(&source.id);
         self.apply(
             now,
             vec![Member::new(source, incarnation, State::Alive)],
             out,
         );
-        if stranger {
+        if is_stranger {
             self.offer_list(now, source.id, out);
         }
         true
@@ -529,10 +542,10 @@ impl Membership {
         incarnation: Incarnation,
         out: &mut Vec<MembershipEvent>,
     ) {
-        let current = self
+        let is_current = self
             .active(&source.id)
             .is_some_and(|stored| stored.id().life <= source.life);
-        if current {
+        if is_current {
             self.apply(
                 now,
                 vec![Member::new(source, incarnation, State::Down)],
@@ -551,18 +564,18 @@ impl Membership {
         out: &mut Vec<MembershipEvent>,
     ) {
         let mut believed = Vec::with_capacity(members.len());
-        let mut hellos = HELLOS_PER_DATAGRAM;
+        let mut hellos_left = HELLOS_PER_DATAGRAM;
         for member in members {
             if member.id().id == self.me.id {
                 self.on_news_of_self(now, &member, out);
             } else if !self.is_new(&member) {
                 // Lists have hundreds of members that are known already.
-            } else if let Err(reason) = self.plausible(&member) {
+            } else if let Err(reason) = self.check_plausible(&member) {
                 self.dropped(reason);
                 if reason == DropReason::UnprovenSubject && self.is_sparse() {
                     self.await_proof(now, member, out);
-                } else if reason == DropReason::UnprovenSubject && hellos > 0 {
-                    hellos -= 1;
+                } else if reason == DropReason::UnprovenSubject && hellos_left > 0 {
+                    hellos_left -= 1;
                     self.hello_if_due(now, member.id().id, out);
                 }
             } else if member.state() != State::Down || member.id().id == source.id {
@@ -572,10 +585,11 @@ impl Membership {
                 self.charge(now, &member, out);
             }
         }
+
         self.apply(now, believed, out);
     }
 
-    fn plausible(&self, member: &Member<Ident>) -> Result<(), DropReason> {
+    fn check_plausible(&self, member: &Member<Ident>) -> Result<(), DropReason> {
         let subject = member.id();
         let peer = self
             .peers
@@ -587,6 +601,7 @@ impl Membership {
         if peer.proven > Some(subject.life.generation) {
             return Err(DropReason::Stale);
         }
+
         let known = self.stored(&subject.id).map(|stored| stored.id().life);
         let renewals = known
             .filter(|life| life.generation == subject.life.generation)

@@ -6,11 +6,13 @@
 //! as gossip, although each node decides for itself. During the check the node is asked directly,
 //! again and again, with the suspected incarnation, so that it can refute by answering.
 //!
-//! | the node | suspicion | charge | watch |
-//! |---|---|---|---|
-//! | is heard | dropped | dropped, and the node learns that it counts as dead elsewhere | dropped |
-//! | refuted it elsewhere (later incarnation or life) | dropped | dropped | dropped |
-//! | stays silent | declared dead after `Pace::silence` | believed after `Pace::charge` and enough unanswered checks | dropped in the end |
+//! | the suspect | result |
+//! |---|---|
+//! | is heard | dropped; after a charge, the suspect learns that it counts as dead elsewhere |
+//! | refutes elsewhere, with a later incarnation or life | dropped |
+//! | stays silent in a suspicion | declared dead after `Pace::silence` |
+//! | stays silent in a charge | declared dead after `Pace::charge` and enough questions |
+//! | stays silent in a watch | dropped in the end |
 //!
 //! A node that was heard during a check counts as *slow* for a while. It is checked as soon as it
 //! misses a probe, but others learn only of lasting silence. Their questions and the gossip about
@@ -43,8 +45,8 @@ pub(super) struct Check {
     incarnation: Incarnation,
     /// Since when it has not answered.
     since: Now,
-    /// Number of checks sent since then.
-    requested: u32,
+    /// Number of questions sent since then.
+    questions: u32,
     /// Since when this node's own probe has failed.
     suspected: Option<Now>,
     /// foca does not know of the suspicion, so it is not gossiped.
@@ -96,11 +98,11 @@ impl Membership {
     /// Handles another node's suspicion.
     pub(super) fn note_suspicion(&mut self, now: Now, member: &Member<Ident>) {
         let stored = self.active(&member.id().id);
-        let updates = stored.is_some_and(|stored| {
+        let is_current = stored.is_some_and(|stored| {
             stored.id() == member.id() && stored.incarnation() <= member.incarnation()
         });
         // A watch only saves time, so a slow node waits for the charge.
-        if member.state() == State::Suspect && updates && self.pace.local == 1 {
+        if member.state() == State::Suspect && is_current && self.pace.local == 1 {
             self.begin_check(now, *member.id(), member.incarnation());
         }
     }
@@ -116,12 +118,13 @@ impl Membership {
             return;
         };
         if stored.id().life < member.id().life {
-            // A later life of it than this node knows: its known life is gone, too.
+            // The claim is about a later life, so the life that this node knows has ended, too.
             self.hello_if_due(now, member.id().id, out);
         }
         if stored.id() != member.id() {
             return;
         }
+
         if let Some(check) = self.begin_check(now, *stored.id(), stored.incarnation())
             && !check.charged
         {
@@ -145,22 +148,24 @@ impl Membership {
         if !running {
             let serial = self.sequence;
             // Asking a distant member takes a handshake, so the suspect gets time to refute first.
-            let first = match self.is_near(&subject.id) {
-                true => now,
-                false => now.plus(self.pace.refutation()),
+            let first = if self.is_near(&subject.id) {
+                now
+            } else {
+                now.plus(self.pace.refutation())
             };
             self.arm(first, Task::Check(subject.id, serial));
             self.peers.get_mut(&subject.id)?.check = Some(Check {
                 subject,
                 incarnation,
                 since: now,
-                requested: 0,
+                questions: 0,
                 suspected: None,
                 is_quiet: false,
                 charged: false,
                 serial,
             });
         }
+
         let check = self.peers.get_mut(&subject.id)?.check.as_mut()?;
         check.incarnation = check.incarnation.max(incarnation);
         Some(check)
@@ -210,6 +215,7 @@ impl Membership {
         let Some(stored) = stored.filter(|stored| *stored.id() == check.subject) else {
             return;
         };
+
         if self.health.is_isolated(now, self.visible.len()) {
             // This time does not count as the suspect's silence.
             let pause = self.pace.watch_interval();
@@ -222,23 +228,26 @@ impl Membership {
         match self.verdict(now, &check, stored.incarnation()) {
             Verdict::Dead => self.declare_dead(now, &stored, out),
             Verdict::Dropped => {}
-            Verdict::Open(again) => {
+            Verdict::Open(next) => {
                 let body = Body::Check {
                     to: check.subject.life,
                     incarnation: check.incarnation,
                 };
-                check.requested = check.requested.saturating_add(1);
-                let is_due = |since: Now| now.since(since) >= self.pace.refutation();
-                let is_to_report =
-                    (self.is_sparse() || check.is_quiet) && check.suspected.is_some_and(is_due);
+                check.questions = check.questions.saturating_add(1);
+                let has_lasted = check
+                    .suspected
+                    .is_some_and(|since| now.since(since) >= self.pace.refutation());
+                let should_report = (self.is_sparse() || check.is_quiet) && has_lasted;
+
                 if let Some(peer) = self.peers.get_mut(&id) {
                     peer.check = Some(check);
                 }
                 self.send(id, body, out);
-                self.arm(again, Task::Check(id, serial));
+                self.arm(next, Task::Check(id, serial));
+
                 // A large cluster learns only of lasting silence, because all of its members would
                 // ask the suspect.
-                if is_to_report && stored.state() == State::Alive {
+                if should_report && stored.state() == State::Alive {
                     let suspect = Member::new(*stored.id(), stored.incarnation(), State::Suspect);
                     self.apply(now, vec![suspect], out);
                     self.schedule_gossip(now);
@@ -251,24 +260,27 @@ impl Membership {
         let silence = self.pace.silence(self.visible.len() + 1);
         let charge = self.pace.charge();
         let silent_for = now.since(check.since);
-        if check.charged && silent_for >= charge && check.requested >= QUESTIONS {
+        if check.charged && silent_for >= charge && check.questions >= QUESTIONS {
             return Verdict::Dead;
         }
         if incarnation > check.incarnation && !check.charged {
             return Verdict::Dropped;
         }
+
         let due = check
             .suspected
             .map(|since| since.max(check.since).plus(silence));
         if due.is_some_and(|due| due <= now) {
             return Verdict::Dead;
         }
+
         // A watch lasts longer than the other node's check and the news of its result.
         if silent_for >= silence + 2 * charge {
             return Verdict::Dropped;
         }
-        let again = now.plus(self.question_gap(check));
-        Verdict::Open(due.map_or(again, |due| again.min(due)))
+
+        let next = now.plus(self.question_gap(check));
+        Verdict::Open(due.map_or(next, |due| next.min(due)))
     }
 
     fn question_gap(&self, check: &Check) -> Duration {
@@ -298,7 +310,7 @@ impl Membership {
             .filter_map(|peer| peer.check.as_mut())
         {
             check.since = now;
-            check.requested = 0;
+            check.questions = 0;
         }
     }
 }

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// How long new information waits for more before it is gossiped.
-const NEWS: Duration = Duration::from_millis(25);
+const NEWS_DELAY: Duration = Duration::from_millis(25);
 
 /// A timer's action. One ordered map has all timers, also foca's: foca relies on their order.
 #[derive(Clone, Debug)]
@@ -150,6 +150,7 @@ impl Membership {
         Plain
             .encode_header(&header, &mut bytes)
             .expect("a vector has room for a header");
+
         // The sender's own state was applied before.
         self.call_foca(now, &[], out, |foca, rt| foca.handle_data(&bytes, rt));
     }
@@ -167,10 +168,12 @@ impl Membership {
         if call(&mut self.foca, &mut effects).is_err() {
             self.dropped(DropReason::Refused);
         }
+
         let mut defunct = false;
         while let Some(notification) = effects.to_notify() {
             defunct |= matches!(notification, OwnedNotification::Defunct);
         }
+
         let mut suspects = Vec::new();
         while let Some((after, timer)) = effects.to_schedule() {
             match timer {
@@ -187,12 +190,14 @@ impl Membership {
                 self.arm(now.plus(self.pace.gossip_period()), Task::Foca(timer));
             }
         }
+
         let given_up = suspects.iter().map(|(suspect, _)| suspect.id);
         let touched: BTreeSet<NodeId> = touched.iter().copied().chain(given_up).collect();
         self.refresh(now, &touched, out);
         for (suspect, incarnation) in suspects {
             self.suspect(now, suspect, incarnation);
         }
+
         while let Some((to, bytes)) = effects.to_send() {
             self.send_wrapped(now, to, &bytes, out);
         }
@@ -216,6 +221,7 @@ impl Membership {
             .expect("foca wrote it with the same codec");
         let members = members_of(&mut bytes);
         self.incarnation = header.src_incarnation;
+
         let ping = match header.message {
             Message::Ping(number) => Some(number),
             _ => None,
@@ -227,13 +233,14 @@ impl Membership {
             }
             _ => to,
         };
+
         let body = Body::Gossip {
             to: to.life,
             message: header.message,
             members,
         };
         match ping {
-            Some(number) => self.send_probe(now, to, (number, body), out),
+            Some(number) => self.send_probe(now, to, number, body, out),
             None => self.send(to.id, body, out),
         }
     }
@@ -243,7 +250,8 @@ impl Membership {
         &mut self,
         now: Now,
         target: Ident,
-        (number, ping): (u8, Body),
+        number: u8,
+        ping: Body,
         out: &mut Vec<MembershipEvent>,
     ) {
         let bytes = self.encode(ping);
@@ -251,6 +259,7 @@ impl Membership {
             to: target.id,
             bytes: bytes.clone(),
         });
+
         let serial = self.sequence;
         self.probe = Some(Probe {
             target,
@@ -308,10 +317,12 @@ impl Membership {
         if probe.target.id != from || probe.answered {
             return;
         }
+
         probe.answered = true;
-        let (target, number) = (probe.target, probe.number);
+        let Probe { target, number, .. } = *probe;
         self.timers
             .retain(|_, task| !matches!(task, Task::RepeatProbe(_)));
+
         if self.is_sparse() {
             return;
         }
@@ -326,6 +337,7 @@ impl Membership {
         if !late {
             return;
         }
+
         self.resumed_at = Some(now);
         self.restart_checks(now);
         self.excuse_probe(now, out);
@@ -353,12 +365,14 @@ impl Membership {
         if touched.is_empty() {
             return;
         }
+
         let fresh: Vec<Member<Ident>> = self
             .foca
             .iter_membership_state()
             .filter(|member| touched.contains(&member.id().id))
             .cloned()
             .collect();
+
         let mut changed = false;
         for member in fresh {
             let active = (member.state() != State::Down).then_some(*member.id());
@@ -367,16 +381,22 @@ impl Membership {
             {
                 peer.sought_until = now.plus(SOUGHT_FOR);
             }
-            changed |= self.show(member.id().id, active, out);
+            changed |= self.update_visible(member.id().id, active, out);
             self.members.insert(member.id().id, member);
         }
+
         if changed {
             self.schedule_gossip(now);
         }
     }
 
     /// Updates `visible` for a member. Returns whether that changed anything.
-    fn show(&mut self, id: NodeId, active: Option<Ident>, out: &mut Vec<MembershipEvent>) -> bool {
+    fn update_visible(
+        &mut self,
+        id: NodeId,
+        active: Option<Ident>,
+        out: &mut Vec<MembershipEvent>,
+    ) -> bool {
         let life = active.map(|ident| ident.life);
         let before = match life {
             Some(life) => self.visible.insert(id, life),
@@ -385,9 +405,11 @@ impl Membership {
         if before == life {
             return false;
         }
+
         for life in before.into_iter().chain(life) {
             self.digest ^= digest_of(&Ident { id, life });
         }
+
         match (before, life) {
             (before, Some(life)) if before.map(|b| b.generation) != Some(life.generation) => {
                 out.push(MembershipEvent::Up {
@@ -406,7 +428,7 @@ impl Membership {
     pub(super) fn schedule_gossip(&mut self, now: Now) {
         if !self.gossip_scheduled {
             self.gossip_scheduled = true;
-            self.arm(now.plus(NEWS * self.pace.local.pow(2)), Task::News);
+            self.arm(now.plus(NEWS_DELAY * self.pace.local.pow(2)), Task::News);
         }
     }
 
@@ -474,6 +496,7 @@ impl Membership {
             .retain(|_, task| !matches!(task, Task::Foca(_) | Task::RepeatProbe(_)));
         self.probe = None;
         self.gossip_timers.clear();
+
         let touched: Vec<NodeId> = members.iter().map(|member| member.id().id).collect();
         self.call_foca(now, &touched, out, |foca, rt| {
             foca.apply_many(members.into_iter(), false, rt)
@@ -482,6 +505,7 @@ impl Membership {
             self.incarnation -= 1;
             self.refute(now, self.incarnation, out);
         }
+
         self.schedule_gossip(now);
         self.call_foca(now, &[], out, |foca, rt| foca.gossip(rt));
     }

@@ -69,9 +69,10 @@ impl Membership {
             now.plus(if is_calm { CALM_TICK } else { TICK }),
             Task::Hello,
         );
-        let company = (self.visible.len() as u64 + 1) * u64::from(self.pace.local);
-        let eager = self.visible.is_empty() && now.since(self.started) < EAGER;
-        if lost == 0 || (!eager && self.random.range(TICKS_PER_HELLO * company) >= lost) {
+
+        let senders = (self.visible.len() as u64 + 1) * u64::from(self.pace.local);
+        let is_eager = self.visible.is_empty() && now.since(self.started) < EAGER;
+        if lost == 0 || (!is_eager && self.random.range(TICKS_PER_HELLO * senders) >= lost) {
             return;
         }
 
@@ -88,12 +89,14 @@ impl Membership {
             return;
         };
         self.send_hello(first, out);
-        let second = match eager {
-            true if lost.len() > FEW_LOST && !self.likely.is_empty() => {
-                self.one_of(&self.likely.clone())
-            }
-            true => self.one_of(&lost),
-            false => None,
+        if !is_eager {
+            return;
+        }
+
+        let second = if lost.len() > FEW_LOST && !self.likely.is_empty() {
+            self.one_of(&self.likely.clone())
+        } else {
+            self.one_of(&lost)
         };
         if let Some(second) = second.filter(|second| *second != first) {
             self.send_hello(second, out);
@@ -169,7 +172,7 @@ impl Membership {
         reported: ReportedState,
         out: &mut Vec<MembershipEvent>,
     ) -> bool {
-        let (life, lost) = match reported {
+        let (life, is_dead_there) = match reported {
             ReportedState::Unknown => return false,
             ReportedState::Active(life) => (life, life > self.me.life),
             ReportedState::Down(life) => (life, life >= self.me.life),
@@ -177,7 +180,11 @@ impl Membership {
         };
         // Renewing does not help against a later start. The next start of this node will replace
         // both.
-        lost && life.generation == self.me.life.generation && self.renew(now, life.renewals, out)
+        if !is_dead_there || life.generation != self.me.life.generation {
+            return false;
+        }
+
+        self.renew(now, life.renewals, out)
     }
 
     /// Compares the sender's digest, after the rest of its datagram was processed.
@@ -208,6 +215,7 @@ impl Membership {
         if now < peer.next_list || crowded {
             return;
         }
+
         self.next_list = now.plus(CROWD_GAP * self.pace.local.pow(2));
         peer.next_list = now.plus(peer.list_gap);
         peer.list_gap = (peer.list_gap * 3 / 2).min(LIST_GAP_MAX);
@@ -227,6 +235,7 @@ impl Membership {
             members.rotate_left(start);
             members.truncate(max);
         }
+
         if members.is_empty() {
             self.send(to, Body::List { want, members }, out);
             return;
@@ -245,6 +254,24 @@ impl Membership {
         }
     }
 
+    /// Returns the members that are alive in another node's list, but dead here.
+    fn dead_among(&self, listed: &[Member<Ident>]) -> Vec<Member<Ident>> {
+        if self.members.len() <= self.visible.len() {
+            return Vec::new();
+        }
+
+        listed
+            .iter()
+            .filter(|member| member.state() != State::Down)
+            .filter_map(|member| {
+                self.stored(&member.id().id)
+                    .filter(|stored| stored.id() == member.id())
+            })
+            .filter(|stored| stored.state() == State::Down)
+            .cloned()
+            .collect()
+    }
+
     pub(super) fn on_list(
         &mut self,
         now: Now,
@@ -253,20 +280,7 @@ impl Membership {
         members: Vec<Member<Ident>>,
         out: &mut Vec<MembershipEvent>,
     ) {
-        let dead_here: Vec<Member<Ident>> = if self.members.len() > self.visible.len() {
-            members
-                .iter()
-                .filter(|member| member.state() != State::Down)
-                .filter_map(|member| {
-                    self.stored(&member.id().id)
-                        .filter(|h| h.id() == member.id())
-                })
-                .filter(|stored| stored.state() == State::Down)
-                .cloned()
-                .collect()
-        } else {
-            Vec::new()
-        };
+        let dead_here = self.dead_among(&members);
         if !dead_here.is_empty() {
             self.send(
                 source.id,
@@ -277,12 +291,14 @@ impl Membership {
                 out,
             );
         }
+
         // A node that knows hardly any member has just started, and gets all of them at once.
         let max = match members.len() {
             ..LIST => usize::MAX,
             _ => LIST * LIST_PARTS,
         };
         self.on_update(now, source, members, out);
+
         let Some(peer) = self.peers.get_mut(&source.id) else {
             return;
         };

@@ -64,6 +64,7 @@ impl Codec<Ident> for Plain {
         if buf.remaining_mut() < 2 * IDENT + 2 + 2 + IDENT {
             return Err(Garbled);
         }
+
         put_ident(&header.src, &mut buf);
         buf.put_u16(header.src_incarnation);
         put_ident(&header.dst, &mut buf);
@@ -76,7 +77,7 @@ impl Codec<Ident> for Plain {
             src: take_ident(&mut buf)?,
             src_incarnation: buf.try_get_u16().map_err(|_| Garbled)?,
             dst: take_ident(&mut buf)?,
-            message: on_message(&mut buf)?,
+            message: take_message(&mut buf)?,
         })
     }
 
@@ -88,6 +89,7 @@ impl Codec<Ident> for Plain {
         if buf.remaining_mut() < IDENT + 3 {
             return Err(Garbled);
         }
+
         put_ident(member.id(), &mut buf);
         buf.put_u16(member.incarnation());
         buf.put_u8(state_tag(member.state()));
@@ -173,6 +175,7 @@ pub(super) fn put_message(message: &Message<Ident>, buf: &mut impl BufMut) {
         Message::Feed => (10, None, 0),
         Message::Broadcast => (11, None, 0),
     };
+
     buf.put_u8(tag);
     buf.put_u8(number);
     if let Some(node) = node {
@@ -180,9 +183,10 @@ pub(super) fn put_message(message: &Message<Ident>, buf: &mut impl BufMut) {
     }
 }
 
-pub(super) fn on_message(buf: &mut impl Buf) -> Result<Message<Ident>, Garbled> {
+pub(super) fn take_message(buf: &mut impl Buf) -> Result<Message<Ident>, Garbled> {
     let tag = buf.try_get_u8().map_err(|_| Garbled)?;
     let probe_number = buf.try_get_u8().map_err(|_| Garbled)?;
+
     Ok(match tag {
         1 => Message::Ping(probe_number),
         2 => Message::Ack(probe_number),

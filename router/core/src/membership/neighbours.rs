@@ -40,6 +40,7 @@ fn neighbours_among(node: &NodeId, members: impl Iterator<Item = NodeId>) -> Vec
         .filter(|id| id != node)
         .map(|id| (seed(&id), id))
         .collect();
+
     let mut chosen = Vec::new();
     for ring in 0..RINGS {
         let own = position(seed(node), ring);
@@ -49,6 +50,7 @@ fn neighbours_among(node: &NodeId, members: impl Iterator<Item = NodeId>) -> Vec
         let ends = [distances.clone().min(), distances.max()];
         chosen.extend(ends.into_iter().flatten().map(|(_, id)| *id));
     }
+
     chosen.sort_unstable();
     chosen.dedup();
     chosen
@@ -74,6 +76,7 @@ impl Membership {
         if is_sparse == self.is_sparse() || self.left {
             return;
         }
+
         self.neighbours = is_sparse.then(Neighbours::default);
         self.timers
             .retain(|_, task| !matches!(task, Task::ProbeNeighbour));
@@ -82,6 +85,7 @@ impl Membership {
         } else {
             out.push(MembershipEvent::Neighbours(Vec::new()));
         }
+
         // Starts or ends foca's own probes.
         self.rebuild(now, out);
     }
@@ -106,9 +110,11 @@ impl Membership {
         let Some(neighbours) = &mut self.neighbours else {
             return;
         };
-        if neighbours.chosen_at.replace(self.digest) == Some(self.digest) {
+        if neighbours.chosen_at == Some(self.digest) {
             return;
         }
+        neighbours.chosen_at = Some(self.digest);
+
         let ids = neighbours_among(&self.me.id, self.visible.keys().copied());
         if ids != neighbours.ids {
             out.push(MembershipEvent::Neighbours(ids.clone()));
@@ -129,6 +135,7 @@ impl Membership {
         if let Some(silent) = self.take_failed_probe() {
             self.suspect(now, *silent.id(), silent.incarnation());
         }
+
         self.update_neighbours(out);
         let Some(Neighbours { ids, probes, .. }) = &mut self.neighbours else {
             return;
@@ -141,7 +148,7 @@ impl Membership {
                 message: Message::Ping(0),
                 members: Vec::new(),
             };
-            self.send_probe(now, *target.id(), (0, ping), out);
+            self.send_probe(now, *target.id(), 0, ping, out);
         }
     }
 
@@ -168,10 +175,14 @@ impl Membership {
         generation: Generation,
         out: &mut Vec<MembershipEvent>,
     ) {
-        let Some(peer) = self.peers.get_mut(&id).filter(|_| !self.left) else {
+        if self.left {
+            return;
+        }
+        let Some(peer) = self.peers.get_mut(&id) else {
             return;
         };
         peer.proven = peer.proven.max(Some(generation));
+
         let reported = self.unproven.get(&id).map(|(_, member)| member.id());
         if reported.is_some_and(|ident| ident.life.generation <= generation)
             && let Some((_, member)) = self.unproven.remove(&id)
@@ -182,12 +193,17 @@ impl Membership {
 
     /// Sends hellos to nodes whose reported start no record has proven in time.
     pub(super) fn ask_unproven(&mut self, now: Now, out: &mut Vec<MembershipEvent>) {
-        let overdue = self.unproven.iter();
-        let overdue = overdue.filter(|(_, (since, _))| now.since(*since) >= PROOF_WAIT);
-        let overdue = overdue.map(|(id, _)| *id).take(super::HELLOS_PER_DATAGRAM);
-        for id in overdue.collect::<Vec<_>>() {
+        let overdue: Vec<NodeId> = self
+            .unproven
+            .iter()
+            .filter(|(_, (since, _))| now.since(*since) >= PROOF_WAIT)
+            .map(|(id, _)| *id)
+            .take(super::HELLOS_PER_DATAGRAM)
+            .collect();
+
+        for id in overdue {
             let reported = self.unproven.remove(&id);
-            if reported.is_some_and(|(_, member)| self.plausible(&member).is_err()) {
+            if reported.is_some_and(|(_, member)| self.check_plausible(&member).is_err()) {
                 self.hello_if_due(now, id, out);
             }
         }

@@ -13,7 +13,7 @@ const NEAR: Duration = Duration::from_millis(150);
 /// round trips of 900 ms and a fifth of all datagrams lost; they only cause more traffic than
 /// necessary. And a peer that was suspended shows round trips of seconds for minutes, which must
 /// not delay the detection of other deaths to a quarter of a minute.
-const SLOWEST: u32 = 2;
+const MAX_STRETCH: u32 = 2;
 
 /// All times, stretched by a small factor that follows the round-trip time and this node's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,18 +32,21 @@ impl Default for Pace {
     }
 }
 
+fn stretch_for(rtt: Duration) -> u32 {
+    let mut stretch = 1;
+    while stretch < MAX_STRETCH && rtt > NEAR * stretch {
+        stretch *= 2;
+    }
+    stretch
+}
+
 impl Pace {
     /// Returns the pace for `rtt`, if it is another one. It slows down at once, but speeds up only
     /// well below the limit, so that it doesn't oscillate.
     pub(super) fn for_rtt(self, rtt: Duration) -> Option<Self> {
-        let fits = |rtt: Duration| {
-            let mut stretch = 1;
-            while stretch < SLOWEST && rtt > NEAR * stretch {
-                stretch *= 2;
-            }
-            stretch
-        };
-        let (needed, relaxed) = (fits(rtt), fits(rtt + rtt / 2));
+        let needed = stretch_for(rtt);
+        let relaxed = stretch_for(rtt + rtt / 2);
+
         if needed > self.stretch {
             Some(Self {
                 stretch: needed,
@@ -155,7 +158,7 @@ mod tests {
         assert_eq!(far.for_rtt(Duration::from_millis(140)), None);
         assert_eq!(far.for_rtt(Duration::from_millis(90)), Some(near));
         let farthest = near.for_rtt(Duration::from_secs(60)).unwrap();
-        assert_eq!(farthest.stretch, SLOWEST);
+        assert_eq!(farthest.stretch, MAX_STRETCH);
         assert_eq!(farthest.for_rtt(Duration::from_secs(60)), None);
     }
 }

@@ -4,14 +4,15 @@
 //! ```text
 //! kind 1 | digest 8 | generation 8 | renewals 8 | incarnation 2 | body
 //!
-//! 1 gossip   generation 8, renewals 8 (of the recipient) | message 2 or 50 | count 2 | member 51 ...
+//! 1 gossip   the recipient's generation 8, renewals 8 | message 2 or 50 | count 2 | member 51 ...
 //! 2 hello    state of the recipient at the sender: 1 | generation 8 | renewals 8
 //! 3 answer   the same
 //! 4 list     1 = "send me yours", 0 = not | count 2 | member 51 ...
 //! 5 check    generation 8, renewals 8, incarnation 2: the recipient's, as suspected
 //! 6 leave    -
 //!
-//! member     node id 32 | generation 8 | renewals 8 | incarnation 2 | state 1 (1 alive, 2 suspect, 3 down)
+//! member     node id 32 | generation 8 | renewals 8 | incarnation 2 | state 1
+//! state      1 = alive, 2 = suspect, 3 = down
 //! message    tag 1 | probe number 1 | [node id 32, generation 8, renewals 8]
 //! ```
 //!
@@ -22,8 +23,8 @@ use bytes::{Buf, BufMut};
 use foca::{Incarnation, Member, Message};
 
 use super::ident::{Garbled, Ident, Life};
-use super::ident::{on_message, take_ident, take_life};
 use super::ident::{put_ident, put_life, put_message, state_of, state_tag};
+use super::ident::{take_ident, take_life, take_message};
 
 /// Length of the largest datagram, in bytes. With encryption and headers it fits the smallest MTU
 /// of the underlay.
@@ -84,6 +85,7 @@ impl Datagram {
         out.put_u64(self.digest);
         put_life(&self.life, &mut out);
         out.put_u16(self.incarnation);
+
         match &self.body {
             Body::Gossip {
                 to,
@@ -113,19 +115,21 @@ impl Datagram {
         if bytes.len() > MAX_DATAGRAM {
             return Err(Garbled);
         }
+
         let buf = &mut bytes;
         let kind = buf.try_get_u8().map_err(|_| Garbled)?;
         let digest = buf.try_get_u64().map_err(|_| Garbled)?;
         let life = take_life(buf)?;
         let incarnation = buf.try_get_u16().map_err(|_| Garbled)?;
+
         let body = match kind {
             1 => Body::Gossip {
                 to: take_life(buf)?,
-                message: on_message(buf)?,
+                message: take_message(buf)?,
                 members: take_members(buf)?,
             },
-            2 => Body::Hello(get_state(buf)?),
-            3 => Body::Answer(get_state(buf)?),
+            2 => Body::Hello(take_state(buf)?),
+            3 => Body::Answer(take_state(buf)?),
             4 => Body::List {
                 want: take_flag(buf)?,
                 members: take_members(buf)?,
@@ -140,6 +144,7 @@ impl Datagram {
         if buf.has_remaining() {
             return Err(Garbled);
         }
+
         Ok(Self {
             digest,
             life,
@@ -149,7 +154,7 @@ impl Datagram {
     }
 }
 
-/// Decodes a datagram and encodes what it said.
+/// Decodes a datagram and encodes it again.
 #[cfg(feature = "fuzz")]
 pub(crate) fn reencode(bytes: &[u8]) -> Option<Vec<u8>> {
     Datagram::decode(bytes)
@@ -206,7 +211,7 @@ fn put_state(reported: ReportedState, out: &mut Vec<u8>) {
     put_life(&life, out);
 }
 
-fn get_state(buf: &mut &[u8]) -> Result<ReportedState, Garbled> {
+fn take_state(buf: &mut &[u8]) -> Result<ReportedState, Garbled> {
     let tag = buf.try_get_u8().map_err(|_| Garbled)?;
     let life = take_life(buf)?;
     match tag {
