@@ -66,8 +66,8 @@ fn initial_mtu(path: Path) -> mtu::Mtu {
         Path::Direct(addr) if addr.ip().is_ipv6() => mtu::Mtu::new(mtu::BASE, mtu::BASE),
         Path::Direct(_) => mtu::Mtu::new(mtu::BASE, mtu::FLOOR),
         Path::Relayed(_) => {
-            let passed = |size: u16| size - RELAY_OVERHEAD as u16;
-            mtu::Mtu::new(passed(mtu::BASE), passed(mtu::FLOOR))
+            let overhead = RELAY_OVERHEAD as u16;
+            mtu::Mtu::new(mtu::BASE - overhead, mtu::FLOOR - overhead)
         }
     }
 }

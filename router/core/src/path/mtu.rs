@@ -117,6 +117,7 @@ impl Mtu {
             _ if self.ceiling == ceiling => return,
             _ => {}
         }
+
         self.state = State::Probing;
         self.ceiling = ceiling;
         // An answered size below the new ceiling still fits.
@@ -133,18 +134,20 @@ impl Mtu {
             State::Fixed => return Some(self.base),
             _ => {}
         }
-        let hoped = self.ceiling.min(USUAL);
+
+        let optimistic = self.ceiling.min(USUAL);
         // A search for a larger size must not send traffic into the black hole that the last one
         // found.
         let is_measured = self.raised.is_some() && self.confirmed.is_some();
-        let is_too_much = is_measured || self.bad.is_some_and(|bad| hoped >= bad);
+        let is_ruled_out = is_measured || self.bad.is_some_and(|bad| optimistic >= bad);
+
         let is_narrow = self.bad.is_some_and(|bad| bad <= self.base);
-        let unasked = if is_narrow { self.floor } else { self.base };
-        let confirmed = self.confirmed.unwrap_or(unasked.min(self.ceiling));
-        Some(if is_too_much {
-            confirmed
+        let assumed = if is_narrow { self.floor } else { self.base };
+        let safe = self.confirmed.unwrap_or(assumed.min(self.ceiling));
+        Some(if is_ruled_out {
+            safe
         } else {
-            confirmed.max(hoped)
+            safe.max(optimistic)
         })
     }
 
@@ -154,6 +157,7 @@ impl Mtu {
         if !is_searched || self.ceiling <= self.floor {
             return None;
         }
+
         if let Some(probe) = self.probe {
             if now.since(probe.at) < WAIT + slack {
                 return None;
@@ -163,12 +167,14 @@ impl Mtu {
             }
             self.on_too_large(probe.size);
         }
+
         if let State::Settled(at) = self.state {
             if now.since(at) < CONFIRM_INTERVAL {
                 return None;
             }
             self.state = self.after_settled(now);
         }
+
         match self.state {
             State::Confirming => self.confirmed,
             _ => self.next(now),
@@ -208,10 +214,12 @@ impl Mtu {
         let Some(bad) = self.bad else {
             return (confirmed < self.ceiling).then_some(self.ceiling);
         };
+
         let is_open = |size: &u16| *size > confirmed && *size < bad;
         if is_open(&USUAL) {
             return Some(USUAL);
         }
+
         let open: Vec<u16> = COMMON.into_iter().filter(is_open).collect();
         let is_floor_left = self.confirmed.is_none() && self.floor < bad;
         let last = is_floor_left.then_some(self.floor);
@@ -241,17 +249,19 @@ impl Mtu {
 
     /// Handles an echo reply. Returns whether it answers one of these probes.
     pub(crate) fn on_echo(&mut self, now: Now, nonce: u64) -> bool {
-        let Some(place) = self.sent.iter().position(|(_, sent)| *sent == nonce) else {
+        let Some(position) = self.sent.iter().position(|(_, sent)| *sent == nonce) else {
             return false;
         };
-        let (size, _) = self.sent[place];
-        self.sent.remove(place);
+        let (size, _) = self.sent[position];
+        self.sent.remove(position);
+
         self.probe = self.probe.filter(|probe| probe.size > size);
         self.confirmed = Some(self.confirmed.map_or(size, |confirmed| confirmed.max(size)));
         if self.bad.is_some_and(|bad| bad <= size) {
             // The answer was only late.
             self.bad = None;
         }
+
         let is_settled = matches!(self.state, State::Settled(_) | State::Confirming);
         if is_settled || self.confirmed == Some(self.ceiling) {
             self.state = State::Settled(now);

@@ -1,4 +1,7 @@
-//! All paths to one peer: where they are from, their measurements, and the current one.
+//! All paths to one peer: their origins, their measurements, and the current one.
+//!
+//! INVARIANT: a path becomes the current one only after an echo reply or a complete handshake
+//! along it. Updates of the peer's addresses and relays never remove the current path.
 
 mod known;
 
@@ -80,7 +83,8 @@ pub(crate) struct Paths {
     followed: Option<IpAddr>,
     /// Since when the peer has sent from elsewhere without an answer along the current path.
     unconfirmed: Option<Now>,
-    last_seen: Option<Now>,
+    /// When a datagram from an unknown address last added a path.
+    last_added: Option<Now>,
     /// Extra time that replies get while this host is slow.
     grace: Duration,
 }
@@ -106,11 +110,9 @@ impl Paths {
 
     /// The same order, with the peer's choice first among equal paths.
     fn rank(&self, path: Path) -> ((Class, bool), bool) {
-        let differs = |followed| {
-            path.udp()
-                .is_none_or(|to| to.ip().to_canonical() != followed)
-        };
-        (self.quality(path), self.followed.is_some_and(differs))
+        let address = path.udp().map(|to| to.ip().to_canonical());
+        let differs = self.followed.is_some() && address != self.followed;
+        (self.quality(path), differs)
     }
 
     /// Prefers this address of the peer to others of its class.
@@ -150,17 +152,23 @@ impl Paths {
     /// Adds paths from this host's other addresses, besides those that leave from the kernel's
     /// choice: another uplink may work if the first one fails.
     pub(crate) fn add_sources(&mut self, own: &[IpAddr]) {
-        // A single address is the kernel's choice.
-        let beside = |ip: &IpAddr| own.iter().any(|o| o != ip && o.is_ipv4() == ip.is_ipv4());
         let mut paths = Vec::new();
         for known in &self.known {
             let Path::Direct(UnderlayAddr::Udp(to)) = known.path else {
                 continue;
             };
-            let own = own.iter().filter(|ip| ip.is_ipv4() == to.is_ipv4());
-            let from = own.filter(|ip| beside(ip)).copied();
-            paths.extend(from.map(|from| Path::Direct(UnderlayAddr::UdpFrom(from, to))));
+            let sources = own
+                .iter()
+                .copied()
+                .filter(|ip| ip.is_ipv4() == to.is_ipv4());
+            for from in sources.clone() {
+                // A single address is the kernel's choice.
+                if sources.clone().any(|other| other != from) {
+                    paths.push(Path::Direct(UnderlayAddr::UdpFrom(from, to)));
+                }
+            }
         }
+
         // Paths along which the peer was heard are known already.
         paths.retain(|path| {
             let known = self.look_up(*path);
@@ -184,35 +192,34 @@ impl Paths {
     /// Handles the end of the TCP connection along `path`. Returns whether it was the current path
     /// and this host can connect again.
     pub(crate) fn lose_connection(&mut self, now: Now, path: Path) -> bool {
-        let is_present = self.current == Some(path);
+        let is_current = self.current == Some(path);
         // Nobody listens at the source address of an incoming connection.
         self.known
-            .retain(|known| known.path != path || known.origin != Origin::Heard || is_present);
+            .retain(|known| known.path != path || known.origin != Origin::Heard || is_current);
+
         let Some(known) = self.find(path) else {
             return false;
         };
         known.proven = None;
         let is_recorded = known.origin == Origin::Record;
-        if is_present {
+        if is_current {
             self.unconfirmed.get_or_insert(now);
         }
-        is_present && is_recorded
+        is_current && is_recorded
     }
 
     fn replace(&mut self, origin: Origin, paths: &[Path]) {
         let mut rest = std::mem::take(&mut self.known);
-        let mut take = |path: Path| {
-            let place = rest.iter().position(|known| known.path == path)?;
-            Some(rest.remove(place))
-        };
-        let mut listed: Vec<Known> = paths
-            .iter()
-            .map(|path| {
-                let mut known = take(*path).unwrap_or_else(|| Known::new(*path, origin));
-                known.origin = origin;
-                known
-            })
-            .collect();
+        let mut listed = Vec::with_capacity(paths.len());
+        for path in paths {
+            let mut known = match rest.iter().position(|known| known.path == *path) {
+                Some(position) => rest.remove(position),
+                None => Known::new(*path, origin),
+            };
+            known.origin = origin;
+            listed.push(known);
+        }
+
         for known in &mut rest {
             if known.origin == origin && Some(known.path) == self.current {
                 known.origin = Origin::Heard;
@@ -220,6 +227,7 @@ impl Paths {
         }
         rest.retain(|known| known.origin != origin);
         listed.append(&mut rest);
+
         // Handshakes are tried in this order.
         listed.sort_by_key(|known| known.origin);
         self.known = listed;
@@ -236,7 +244,19 @@ impl Paths {
 
     /// State of all paths, in the same order.
     pub(crate) fn list(&self) -> Vec<PathInfo> {
-        let info = |known: &Known| PathInfo {
+        self.known
+            .iter()
+            .filter(|known| {
+                // Hide paths from this host's other addresses that never worked.
+                let works = known.samples > 0 || Some(known.path) == self.current;
+                known.origin != Origin::OtherSource || works
+            })
+            .map(|known| self.info(known))
+            .collect()
+    }
+
+    fn info(&self, known: &Known) -> PathInfo {
+        PathInfo {
             path: known.path,
             in_use: Some(known.path) == self.current,
             rtt_micros: known
@@ -248,14 +268,7 @@ impl Paths {
             loss_percent: known.history.loss_percent(known.rtt.slack()),
             mtu: known.mtu.size(),
             state: self.state(known),
-        };
-        // Hide paths from this host's other addresses that never worked.
-        let is_of_interest = |known: &&Known| {
-            let works = known.samples > 0 || Some(known.path) == self.current;
-            known.origin != Origin::OtherSource || works
-        };
-        let known = self.known.iter().filter(is_of_interest);
-        known.map(info).collect()
+        }
     }
 
     fn state(&self, known: &Known) -> PathState {
@@ -267,6 +280,7 @@ impl Paths {
                 None => PathState::Unanswered,
             };
         };
+
         match (has_answered, known.missed) {
             (false, 0) => PathState::Untried,
             (false, _) => PathState::Unanswered,
@@ -289,14 +303,19 @@ impl Paths {
 
     /// Number of paths without a relay that leave from the kernel's choice of address.
     pub(crate) fn direct(&self) -> usize {
-        let direct = |known: &&Known| known.origin < Origin::OtherSource;
-        self.known.iter().filter(direct).count()
+        self.known
+            .iter()
+            .filter(|known| known.origin < Origin::OtherSource)
+            .count()
     }
 
     /// Whether the current address of the peer is missing in its record.
     pub(crate) fn is_off_record(&self) -> bool {
-        let is_recorded = |known: &&Known| known.origin == Origin::Record;
-        let mut recorded = self.known.iter().filter(is_recorded).peekable();
+        let mut recorded = self
+            .known
+            .iter()
+            .filter(|known| known.origin == Origin::Record)
+            .peekable();
         let current = self.current.map(Path::far_end);
         recorded.peek().is_some() && recorded.all(|known| Some(known.path) != current)
     }
@@ -305,24 +324,18 @@ impl Paths {
     /// whether to send an echo request there.
     pub(crate) fn on_received(&mut self, now: Now, path: Path) -> bool {
         self.unconfirmed.get_or_insert(now);
-        let asked_lately = |known: &Known| {
-            known
-                .requested
-                .is_some_and(|at| now.since(at) < HEARD_INTERVAL)
-                || known.is_proven(now)
-        };
-        if let Some(known) = self.find(path) {
-            return !asked_lately(known);
+        if let Some(known) = self.look_up(path) {
+            return !known.is_requested_within(now, HEARD_INTERVAL) && !known.is_proven(now);
         }
+
         if self
-            .last_seen
+            .last_added
             .is_some_and(|at| now.since(at) < HEARD_INTERVAL)
         {
             return false;
         }
-        self.last_seen = Some(now);
-        let place = self.position_of_heard();
-        self.known.insert(place, Known::new(path, Origin::Heard));
+        self.last_added = Some(now);
+        self.add_heard(path);
         true
     }
 
@@ -336,28 +349,30 @@ impl Paths {
             && self.has_answered_within(now, HEARD_INTERVAL + self.slack() * 4)
     }
 
-    /// Position for a new address that the peer was heard from. Removes the oldest such address if
-    /// there are too many.
-    fn position_of_heard(&mut self) -> usize {
+    /// Adds an address that the peer was heard from. Removes the oldest such address if there are
+    /// too many.
+    fn add_heard(&mut self, path: Path) {
         let is_idle =
             |known: &Known| known.origin == Origin::Heard && Some(known.path) != self.current;
-        let seen = self.known.iter().filter(|known| is_idle(known)).count();
-        if seen >= MAX_HEARD
+        let idle = self.known.iter().filter(|known| is_idle(known)).count();
+        if idle >= MAX_HEARD
             && let Some(oldest) = self.known.iter().position(is_idle)
         {
             self.known.remove(oldest);
         }
-        self.known
+
+        let position = self
+            .known
             .iter()
             .position(|known| known.origin > Origin::Heard)
-            .unwrap_or(self.known.len())
+            .unwrap_or(self.known.len());
+        self.known.insert(position, Known::new(path, Origin::Heard));
     }
 
     /// Whether echo requests along the current path get no reply, even if the peer is heard along
     /// it.
     pub(crate) fn is_one_way(&self) -> bool {
-        let current = self.current.and_then(|path| self.look_up(path));
-        current.is_some_and(|known| {
+        self.in_use().is_some_and(|known| {
             known.missed >= ONE_WAY
                 && known.history.unanswered_for() >= ONE_WAY_AFTER + self.slack()
         })
@@ -365,8 +380,7 @@ impl Paths {
 
     /// Whether the current path answered within the last `time`.
     pub(crate) fn has_answered_within(&self, now: Now, time: Duration) -> bool {
-        let current = self.current.and_then(|path| self.look_up(path));
-        let proven = current.and_then(|known| known.proven);
+        let proven = self.in_use().and_then(|known| known.proven);
         proven.is_some_and(|at| now.since(at) < time)
     }
 
@@ -377,21 +391,19 @@ impl Paths {
 
     /// Paths along which to send an echo request now.
     pub(crate) fn due(&self, now: Now, activity: Activity) -> Vec<Path> {
-        let is_due = |known: &&Known| {
-            let every = self.interval(known, activity);
-            Some(known.path) != self.current
-                && every
-                    .is_some_and(|every| known.requested.is_none_or(|at| now.since(at) >= every))
-        };
         self.known
             .iter()
-            .filter(is_due)
+            .filter(|known| Some(known.path) != self.current)
+            .filter(|known| {
+                self.interval(known, activity)
+                    .is_some_and(|interval| !known.is_requested_within(now, interval))
+            })
             .map(|known| known.path)
             .collect()
     }
 
     fn interval(&self, known: &Known, activity: Activity) -> Option<Duration> {
-        let current = self.current.and_then(|path| self.look_up(path))?;
+        let current = self.in_use()?;
         let backed_off = Backoff::new(REPLACEMENT_INTERVAL, Duration::MAX).delay(known.missed);
         if known.path == current.path {
             // Keepalives measure the current path. Measure it faster at first, because the others
@@ -407,18 +419,18 @@ impl Paths {
         if known.path.tcp().is_some() && !self.wants_tcp(current.path) {
             return None;
         }
+
         let is_promising = known.missed == 0 && known.samples < SAMPLES && known.is_faster(current);
         if is_promising {
             return Some(REPLACEMENT_INTERVAL);
         }
+
         let (busy, idle) = match current.path.tcp() {
             Some(_) => (FROM_TCP_BUSY, FROM_TCP_IDLE),
             None => (BETTER_BUSY, BETTER_IDLE),
         };
-        match (
-            self.rank(known.path) < self.rank(current.path),
-            activity.busy,
-        ) {
+        let is_better = self.rank(known.path) < self.rank(current.path);
+        match (is_better, activity.busy) {
             (true, true) => Some(backed_off.min(busy)),
             (true, false) => Some(backed_off.min(idle)),
             (false, true) => Some(OTHERS_BUSY),
@@ -448,13 +460,16 @@ impl Paths {
 
     /// MTU of the current path in bytes, IP header included; `None` before it is known.
     pub(crate) fn mtu(&self) -> Option<u16> {
-        let current = self.current.and_then(|path| self.look_up(path))?;
-        current.mtu.size()
+        self.in_use()?.mtu.size()
     }
 
     /// Size of the next MTU probe along the current path, if one is due.
     pub(crate) fn size_due(&mut self, now: Now, activity: Activity) -> Option<(Path, u16)> {
-        let path = self.current.filter(|_| activity.busy && !activity.silent)?;
+        if !activity.busy || activity.silent {
+            return None;
+        }
+
+        let path = self.current?;
         let slack = self.slack();
         let known = self.find(path)?;
         Some((path, known.mtu.due(now, slack)?))
@@ -504,32 +519,33 @@ impl Paths {
     /// if no better one works.
     pub(crate) fn on_handshake(&mut self, now: Now, path: Path, is_silent: bool) {
         if self.find(path).is_none() {
-            let place = self.position_of_heard();
-            self.known.insert(place, Known::new(path, Origin::Heard));
+            self.add_heard(path);
         }
         if let Some(known) = self.find(path) {
             known.proven = Some(now);
             known.missed = 0;
         }
+
         let is_lost = self.current.is_none() || is_silent;
         let is_better = self
             .current
             .is_some_and(|at| self.rank(path) < self.rank(at));
         if is_lost || is_better {
-            self.take(path);
+            self.switch_to(path);
         }
     }
 
-    fn take(&mut self, path: Path) {
+    fn switch_to(&mut self, path: Path) {
         self.current = Some(path);
         self.unconfirmed = None;
     }
 
     /// Takes the best working path. Returns whether the path changed.
     pub(crate) fn choose(&mut self, now: Now, activity: Activity) -> bool {
-        let Some(current) = self.current.and_then(|path| self.look_up(path)) else {
+        let Some(current) = self.in_use() else {
             return false;
         };
+
         let slack = self.slack() + DOUBT;
         let is_doubtful = self.unconfirmed.is_some_and(|at| now.since(at) >= slack);
         // After an outage any path may answer first. Without traffic, the current one gets time.
@@ -538,31 +554,33 @@ impl Paths {
 
         // A peer that is down answers nowhere. So a path counts only if it has answered since the
         // current one was last probed.
-        let since = current.requested.filter(|_| is_urgent);
-        let works = |known: &Known| known.is_proven(now) && known.proven >= since;
+        let since = if is_urgent { current.requested } else { None };
         let best = self
             .known
             .iter()
-            .filter(|known| works(known) && known.path != current.path)
+            .filter(|known| known.path != current.path)
+            .filter(|known| known.is_proven(now) && known.proven >= since)
             .min_by_key(|known| (self.rank(known.path), known.shortest()));
         let Some(best) = best else {
             return false;
         };
-        let faster = self.rank(best.path) == self.rank(current.path)
+
+        let is_faster = self.rank(best.path) == self.rank(current.path)
             && best.samples >= SAMPLES
             && current.samples >= SAMPLES
             && best.is_faster(current);
-        let path = best.path;
-        let changes = is_gone || self.rank(path) < self.rank(current.path) || faster;
-        if changes {
-            // Earlier answers along the silent path don't count any more.
-            let left = self.current.filter(|_| is_gone);
-            if let Some(left) = left.and_then(|left| self.find(left)) {
-                left.proven = None;
-            }
-            self.take(path);
+        let is_better = self.rank(best.path) < self.rank(current.path);
+        if !is_gone && !is_better && !is_faster {
+            return false;
         }
-        changes
+
+        let path = best.path;
+        // Earlier answers along the silent path don't count any more.
+        if is_gone && let Some(silent) = self.find(current.path) {
+            silent.proven = None;
+        }
+        self.switch_to(path);
+        true
     }
 
     /// Drops all measurements: the sessions are gone, or this host has moved.
@@ -588,8 +606,7 @@ impl Paths {
 
     /// Round-trip time of the current path.
     pub(crate) fn rtt(&self) -> Rtt {
-        let current = self.current.and_then(|path| self.look_up(path));
-        current.map(|known| known.rtt).unwrap_or_default()
+        self.in_use().map(|known| known.rtt).unwrap_or_default()
     }
 
     pub(crate) fn set_grace(&mut self, grace: Duration) {
@@ -603,8 +620,7 @@ impl Paths {
 
     /// Whether the round-trip time of the current path includes a delay that may be over.
     pub(crate) fn is_rtt_inflated(&self) -> bool {
-        let current = self.current.and_then(|path| self.look_up(path));
-        current.is_some_and(|known| {
+        self.in_use().is_some_and(|known| {
             // A single sample may itself have been delayed.
             let own = if known.samples < SAMPLES {
                 Duration::ZERO
@@ -613,6 +629,11 @@ impl Paths {
             };
             known.rtt.smoothed() > Some(own * 2 + QUEUED)
         })
+    }
+
+    /// Measurements of the current path.
+    fn in_use(&self) -> Option<&Known> {
+        self.look_up(self.current?)
     }
 
     fn find(&mut self, path: Path) -> Option<&mut Known> {

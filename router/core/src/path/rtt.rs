@@ -11,8 +11,11 @@ const MAX_OUTLIERS: u32 = 3;
 /// Estimator of RFC 6298 §2. Without its minimum of 1 s, because it times no retransmissions.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rtt {
+    /// SRTT and RTTVAR.
     smoothed: Option<(Duration, Duration)>,
+    /// Samples in a row below half of the estimate.
     shorter: u32,
+    /// Samples in a row above twice the estimate.
     longer: u32,
 }
 

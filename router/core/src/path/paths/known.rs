@@ -71,14 +71,20 @@ impl Known {
         self.proven.is_some_and(|at| now.since(at) < PROOF)
     }
 
+    /// Whether an echo request was sent within the last `time`.
+    pub(super) fn is_requested_within(&self, now: Now, time: Duration) -> bool {
+        self.requested.is_some_and(|at| now.since(at) < time)
+    }
+
     pub(super) fn measure(&mut self, rtt: Duration) {
         self.rtt.sample(rtt);
         self.minimum = self.minimum.min(rtt);
+
         if self.samples.is_multiple_of(WINDOW) {
             self.shortest = [None, self.shortest[0]];
         }
-        let now = &mut self.shortest[0];
-        *now = Some(now.map_or(rtt, |shortest| shortest.min(rtt)));
+        let current = &mut self.shortest[0];
+        *current = Some(current.map_or(rtt, |shortest| shortest.min(rtt)));
         self.samples = self.samples.saturating_add(1);
     }
 

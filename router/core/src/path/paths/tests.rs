@@ -164,7 +164,7 @@ fn a_closed_connection_proves_nothing_and_an_incoming_one_is_forgotten() {
     };
     assert!(!paths.choose(secs(1), silent), "both paths are gone");
     assert_eq!(paths.to_try(), [path(1), recorded]);
-    paths.take(recorded);
+    paths.switch_to(recorded);
     assert!(paths.lose_connection(secs(1), recorded));
 }
 
