@@ -546,7 +546,7 @@ fn send_bursts(
             continue;
         };
         let bytes = frame.encode();
-        if !peer.take_room(now, (bytes.len() as u64, frame.records())) {
+        if !peer.take_room(now, bytes.len() as u64, frame.records()) {
             // Keep the job at its old position until there is room for the burst.
             peer.jobs.push_front(Job {
                 at: start_of(&frame, &job),

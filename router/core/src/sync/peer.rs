@@ -27,12 +27,18 @@ pub(super) struct Peer {
     pub(super) jobs: VecDeque<Job>,
     bulk: TokenBucket,
     records: TokenBucket,
-    /// Bytes and records of the burst that waits for room.
-    waiting: (u64, u64),
+    /// The burst that waits for room.
+    waiting: BurstSize,
     intake: TokenBucket,
     pub(super) summary_at: Option<Now>,
     pub(super) differing: BTreeMap<(What, NodeId), Differing>,
     pub(super) whole_sent: BTreeMap<NodeId, Now>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct BurstSize {
+    bytes: u64,
+    records: u64,
 }
 
 /// Records to send in bursts.
@@ -44,10 +50,13 @@ pub(super) struct Job {
     pub(super) at: u64,
 }
 
+/// A chain or log whose checksum differs from the peer's.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Differing {
+    /// This node's checksum, and the peer's.
     pub(super) sums: (u64, u64),
     pub(super) since: Now,
+    /// When a complete exchange was last started.
     pub(super) requested: Option<Now>,
 }
 
@@ -57,7 +66,7 @@ impl Peer {
             jobs: VecDeque::new(),
             bulk: TokenBucket::full(now),
             records: TokenBucket::full(now),
-            waiting: (0, 0),
+            waiting: BurstSize::default(),
             intake: TokenBucket::full(now),
             summary_at: None,
             differing: BTreeMap::new(),
@@ -74,21 +83,23 @@ impl Peer {
     pub(super) fn has_room_again(&mut self, now: Now) -> bool {
         let has_room = self.has_room(now, self.waiting);
         if has_room {
-            self.waiting = (0, 0);
+            self.waiting = BurstSize::default();
         }
         has_room
     }
 
     /// Takes room for a burst of so many bytes and records, or notes that it waits.
-    pub(super) fn take_room(&mut self, now: Now, burst: (u64, u64)) -> bool {
-        self.waiting = burst;
-        self.has_room_again(now)
-            && self.bulk.take(BULK, now, burst.0)
-            && self.records.take(SEND, now, burst.1)
+    pub(super) fn take_room(&mut self, now: Now, bytes: u64, records: u64) -> bool {
+        self.waiting = BurstSize { bytes, records };
+        if !self.has_room_again(now) {
+            return false;
+        }
+
+        self.bulk.take(BULK, now, bytes) && self.records.take(SEND, now, records)
     }
 
-    fn has_room(&mut self, now: Now, (bytes, records): (u64, u64)) -> bool {
-        self.bulk.has(BULK, now, bytes) && self.records.has(SEND, now, records)
+    fn has_room(&mut self, now: Now, burst: BurstSize) -> bool {
+        self.bulk.has(BULK, now, burst.bytes) && self.records.has(SEND, now, burst.records)
     }
 
     /// Adds a job. `is_ours` marks this node's own log. Each node sends its own log first, so that
@@ -101,11 +112,12 @@ impl Peer {
         if known || self.jobs.len() >= MAX_JOBS {
             return;
         }
+
         // Roster records come before data, because data of unknown writers is refused.
         match job.what {
             What::Chain => {
                 self.jobs.push_front(job);
-                self.waiting = (0, 0);
+                self.waiting = BurstSize::default();
             }
             What::Log if is_ours => {
                 let chains = self.jobs.iter().take_while(|job| job.what == What::Chain);
