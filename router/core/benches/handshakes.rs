@@ -85,7 +85,7 @@ fn handshake([caller, called]: &[Identity; 2], is_hybrid: bool, random: &mut Ran
     let (mut hearing, first) = received.expect("it is for this host");
     let mut answered = None;
     if let Some(key_share) = &key_share {
-        let accepted = accept_key(&between, (&first, key_share), &second, random);
+        let accepted = accept_key(&between, &first, key_share, &second, random);
         let (payload, share, secret) = accepted.expect("a valid key");
         (second, answered) = (payload, Some(share));
         hearing = hearing.with_secret(secret);

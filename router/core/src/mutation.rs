@@ -77,7 +77,7 @@ pub enum Mutation {
 }
 
 impl Mutation {
-    /// Those that break a promise of progress or of bounded state, which only a long run shows.
+    /// Mutations that break a promise of progress or of bounded state. Only a long run shows them.
     pub const OF_AGEING: [Mutation; 4] = [
         Mutation::NeverSweep,
         Mutation::CountTheDead,
@@ -85,7 +85,7 @@ impl Mutation {
         Mutation::HideWaits,
     ];
 
-    /// The others.
+    /// Mutations that a short run detects.
     pub const ALL: [Mutation; 26] = [
         Mutation::ActBeforePersisted,
         Mutation::AcceptStaleSequence,

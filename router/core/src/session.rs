@@ -122,17 +122,21 @@ impl Sessions {
         peer: NodeId,
         candidates: &[UnderlayAddr],
     ) -> Vec<UnderlayAddr> {
-        let mut fresh = Vec::new();
+        let mut untried = Vec::new();
         if let Some(link) = self.link(now, peer) {
             if link.dial.is_some() {
                 let tried = link.paths.to_try();
-                let is_fresh = |addr: &&UnderlayAddr| !tried.contains(&Path::Direct(**addr));
-                fresh.extend(candidates.iter().filter(is_fresh));
+                untried.extend(
+                    candidates
+                        .iter()
+                        .filter(|addr| !tried.contains(&Path::Direct(**addr))),
+                );
             }
             link.paths.set_recorded(candidates);
         }
+
         self.links.tidy();
-        fresh
+        untried
     }
 
     /// Handles a datagram, and decrypts it if it carries data.
@@ -147,6 +151,7 @@ impl Sessions {
         if !self.is_permitted_path(from, trust) {
             return;
         }
+
         let result = match DatagramType::of(bytes) {
             Some(DatagramType::Init) => self.on_init(now, from, bytes, trust, out),
             Some(DatagramType::Response) => self.on_response(now, from, bytes, trust, out),
@@ -226,8 +231,9 @@ impl Sessions {
             self.registry.drops.count(DropReason::Full);
             return;
         };
-        let waits = !link.send(now, body, &mut self.registry, out);
-        if waits {
+
+        let is_sent = link.send(now, body, &mut self.registry, out);
+        if !is_sent {
             self.dial(now, to, trust, out);
         }
     }
@@ -271,9 +277,12 @@ impl Sessions {
     /// counters, so that the peer can be reached if it returns, and no old handshake can be
     /// replayed.
     pub fn close_session(&mut self, peer: &NodeId, out: &mut Vec<SessionEvent>) {
-        if let Some(link) = self.links.get_mut(peer)
-            && link.close(&mut self.registry, out)
-        {
+        let Some(link) = self.links.get_mut(peer) else {
+            return;
+        };
+
+        let was_open = link.close(&mut self.registry, out);
+        if was_open {
             out.push(SessionEvent::Lost { peer: *peer });
         }
     }
@@ -304,8 +313,10 @@ impl Sessions {
 
     /// Stops trying to establish a session with a peer that is down.
     pub(crate) fn give_up(&mut self, peer: &NodeId, out: &mut Vec<SessionEvent>) {
-        let is_in_vain = |link: &Link| link.current.is_none() && link.pending.is_empty();
-        if self.links.get(peer).is_some_and(is_in_vain) {
+        if let Some(link) = self.links.get(peer)
+            && link.current.is_none()
+            && link.pending.is_empty()
+        {
             self.close_session(peer, out);
         }
     }
@@ -336,12 +347,14 @@ impl Sessions {
         self.registry.random = random;
         self.gate = Gate::new(&mut self.registry.random, now);
         self.instance = self.registry.random.u64();
+
         let peers: Vec<NodeId> = self.links.active().map(|link| link.peer).collect();
         for peer in peers {
             let Some(link) = self.links.get_mut(&peer) else {
                 continue;
             };
-            if link.close(&mut self.registry, out) {
+            let was_open = link.close(&mut self.registry, out);
+            if was_open {
                 out.push(SessionEvent::Lost { peer });
                 self.dial(now, &peer, trust, out);
             }
@@ -375,10 +388,12 @@ impl Sessions {
             } else {
                 POLL
             });
+
             self.call_back(now, trust, out);
             self.offer_relays(now, trust, out);
             self.measure_relayed(out);
         }
+
         let due: Vec<NodeId> = self
             .links
             .active()
@@ -566,6 +581,7 @@ impl Sessions {
         link.confirm(now, local_index, registry, out);
         link.on_received(now, out);
         link.challenge(now, from, registry, out);
+
         match FrameKind::of(kind) {
             Some(FrameKind::Probe) => {
                 let probe = Probe::parse(body).ok_or(DropReason::BadFrame)?;
@@ -576,8 +592,8 @@ impl Sessions {
                 link.on_used(now);
                 let is_bye = message == Message::Bye;
                 out.push(SessionEvent::Frame { peer, message });
-                if is_bye && link.close(registry, out) {
-                    out.push(SessionEvent::Lost { peer });
+                if is_bye {
+                    self.close_session(&peer, out);
                 }
             }
             Some(

@@ -284,7 +284,7 @@ fn exchange_keys(between: &Parties<'_>, first: &[u8], second: &[u8]) -> Exchange
     let first = offer.announce(first).expect("a payload of a member");
     let key_share = offer.key_share(between);
     let mut random = Random::from_seed([4; 32]);
-    let accepted = accept_key(between, (&first, &key_share), second, &mut random);
+    let accepted = accept_key(between, &first, &key_share, second, &mut random);
     let (second, answer, secret) = accepted.expect("a valid key");
     let opened = offer.open(&answer).expect("a key share");
     Exchange {

@@ -327,7 +327,8 @@ fn a_refused_node_is_shown_the_removal_that_excludes_it() {
     roster.revoke(&identity(4), id(2), 0).unwrap();
     admit(&mut void, 2, 5, Rights::ALL).unwrap();
     let shown = roster.why_no_member(
-        (&id(5), &identity(5).noise_public()),
+        &id(5),
+        &identity(5).noise_public(),
         &void.admit_chain(&id(5)),
     );
     let record = void.read_refusal(&shown.unwrap());
@@ -342,13 +343,12 @@ fn a_node_admitted_on_another_branch_and_its_peer_both_see_the_fork() {
     let mut other = copy(&one);
     admit(&mut one, 2, 3, Rights::ALL).unwrap();
     admit(&mut other, 2, 4, Rights::ALL).unwrap();
-    let (caller, chain) = (
-        (&id(4), &identity(4).noise_public()),
-        other.admit_chain(&id(4)),
-    );
+    let chain = other.admit_chain(&id(4));
     assert_eq!(one.learn_chain(&chain), None);
     assert_eq!(one.forks().len(), 1);
-    let shown = one.why_no_member(caller, &chain).unwrap();
+    let shown = one
+        .why_no_member(&id(4), &identity(4).noise_public(), &chain)
+        .unwrap();
     let record = other.read_refusal(&shown).unwrap();
     assert_eq!(other.removal_in(&record), None);
     let fork = RosterError::Forked {
@@ -369,13 +369,13 @@ fn a_refused_node_is_shown_the_reason() {
     let revocation = roster.revocation(&id(2)).map(<[u8]>::to_vec);
     assert!(revocation.is_some());
     let (two, three) = (identity(2).noise_public(), identity(3).noise_public());
-    let shown = roster.why_no_member((&id(2), &two), &[]).unwrap();
+    let shown = roster.why_no_member(&id(2), &two, &[]).unwrap();
     assert_eq!(void.read_refusal(&shown), revocation);
     // Admitted by a node that did not know of its own removal.
     admit(&mut void, 2, 3, Rights::ALL).unwrap();
     let chain = void.admit_chain(&id(3));
     assert_eq!(roster.learn_chain(&chain), None);
-    let shown = roster.why_no_member((&id(3), &three), &chain).unwrap();
+    let shown = roster.why_no_member(&id(3), &three, &chain).unwrap();
     assert_eq!(void.read_refusal(&shown), revocation);
     let record = revocation.unwrap();
     let removal = void.removal_in(&record).unwrap();
@@ -384,9 +384,9 @@ fn a_refused_node_is_shown_the_reason() {
     assert_eq!(gone, [false, true, true]);
     assert_eq!(void.admitters_of(&id(3)), [id(2), id(1)]);
     // Unknown nodes get no answer.
-    assert_eq!(roster.why_no_member((&id(3), &two), &chain), None);
-    assert_eq!(roster.why_no_member((&id(4), &three), &chain), None);
-    assert_eq!(roster.why_no_member((&id(1), &two), &[]), None);
+    assert_eq!(roster.why_no_member(&id(3), &two, &chain), None);
+    assert_eq!(roster.why_no_member(&id(4), &three, &chain), None);
+    assert_eq!(roster.why_no_member(&id(1), &two, &[]), None);
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn the_end_of_a_long_chain_proves_that_its_holder_is_no_member() {
     let mut roster = copy(&old);
     roster.revoke(&identity(1), id(2), 0).unwrap();
     let (noise, chain) = (rogue.noise_key(&id(5)).unwrap(), rogue.admit_chain(&id(5)));
-    assert!(roster.why_no_member((&id(5), &noise), &chain).is_some());
+    assert!(roster.why_no_member(&id(5), &noise, &chain).is_some());
 }
 
 #[test]

@@ -238,11 +238,7 @@ impl Trust for Roster {
         None
     }
 
-    fn why_no_member(
-        &self,
-        (caller, noise): (&NodeId, &[u8; 32]),
-        chain: &[u8],
-    ) -> Option<Vec<u8>> {
+    fn why_no_member(&self, caller: &NodeId, noise: &[u8; 32], chain: &[u8]) -> Option<Vec<u8>> {
         let known = self.verdict.admitted.get(caller);
         if known.is_some_and(|keys| keys.noise == *noise) {
             return Some(self.with_issuer_chain(self.revocation(caller)?));

@@ -26,7 +26,7 @@ const PER_SOURCE: u32 = 20;
 /// Most senders that are counted per second. Beyond that each new one needs a cookie.
 const MAX_SOURCES: usize = 4096;
 /// The key of cookies changes after this time. Cookies of the previous key are still valid.
-const COOKIE_LIFE: Duration = Duration::from_secs(60);
+const COOKIE_LIFETIME: Duration = Duration::from_secs(60);
 /// Header, index, nonce, encrypted cookie, tag, mac1.
 const COOKIE_LEN: usize = 8 + 12 + MAC + TAG_LEN + MAC;
 
@@ -110,11 +110,13 @@ impl MacKeys {
         if datagram.len() > MAX_DATAGRAM || datagram.len() < 8 + MACS {
             return Err(DropReason::Malformed);
         }
+
         let (body, macs) = datagram.split_at(datagram.len() - MACS);
         let (mac1, mac2) = macs.split_at(MAC);
         if !check_mac16(self.mac1.expose(), &[body], mac1) {
             return Err(DropReason::NoSecret);
         }
+
         Ok(Checked {
             body,
             mac1: mac1.try_into().map_err(|_| DropReason::Malformed)?,
@@ -136,12 +138,14 @@ impl MacKeys {
             .cookie_key(&checked.mac1, &nonce)
             .seal(0, &checked.mac1, &mut text)
             .unwrap_or_default();
+
         let mut datagram = DatagramType::Cookie.head().to_vec();
         // In all datagrams that start a handshake the sender's index is at the same offset.
         datagram.extend_from_slice(&checked.body[4..8]);
         datagram.extend_from_slice(&nonce);
         datagram.extend_from_slice(&text);
         datagram.extend_from_slice(&tag);
+
         let mac1 = mac16(self.mac1.expose(), &[&datagram]);
         datagram.extend_from_slice(&mac1);
         datagram
@@ -195,6 +199,7 @@ pub(super) enum Verdict {
 
 /// Counts handshakes and issues cookies.
 pub(super) struct Gate {
+    /// Start of the second in which `total` and `sources` count handshakes.
     second: Now,
     total: u32,
     sources: BTreeMap<u128, u32>,
@@ -224,6 +229,7 @@ impl Gate {
     ) -> Verdict {
         self.expire(now, random);
         self.total = self.total.saturating_add(1);
+
         let is_proven = self.is_proven(from, checked);
         let source = source(from);
         let is_crowded = self.sources.len() >= MAX_SOURCES && !self.sources.contains_key(&source);
@@ -233,6 +239,7 @@ impl Gate {
         if is_crowded {
             return Verdict::Pass;
         }
+
         let count = self.sources.entry(source).or_default();
         *count = count.saturating_add(1);
         if *count > PER_SOURCE {
@@ -248,7 +255,8 @@ impl Gate {
             self.total = 0;
             self.sources.clear();
         }
-        if now.since(self.rotated) >= COOKIE_LIFE {
+
+        if now.since(self.rotated) >= COOKIE_LIFETIME {
             let fresh = random.secret();
             self.previous = std::mem::replace(&mut self.secret, fresh);
             self.rotated = now;

@@ -58,7 +58,8 @@ pub trait Trust {
     fn learn_chain(&mut self, chain: &[u8]) -> Option<NodeId>;
     /// Record that explains to a caller with this Noise key and chain why it is no member: its own
     /// removal, or that of the node that admitted it. `None` for unknown nodes.
-    fn why_no_member(&self, caller: (&NodeId, &[u8; 32]), chain: &[u8]) -> Option<Vec<u8>>;
+    fn why_no_member(&self, caller: &NodeId, noise_key: &[u8; 32], chain: &[u8])
+    -> Option<Vec<u8>>;
 }
 
 /// An effect for the caller to carry out, or a change of state.
@@ -201,6 +202,7 @@ impl Probe {
             Probe::Request(nonce) => (ECHO_REQUEST, nonce, None),
             Probe::Reply(nonce, seen) => (ECHO_REPLY, nonce, seen),
         };
+
         let mut bytes = vec![flag];
         bytes.extend_from_slice(&nonce.to_le_bytes());
         if let Some(addr) = seen {
@@ -219,14 +221,14 @@ impl Probe {
         let nonce = u64::from_le_bytes(*nonce);
         match *flag {
             ECHO_REQUEST => Some(Probe::Request(nonce)),
-            ECHO_REPLY => Some(Probe::Reply(nonce, seen(rest))),
+            ECHO_REPLY => Some(Probe::Reply(nonce, parse_address(rest))),
             _ => None,
         }
     }
 }
 
 /// Port and address, 6 bytes for IPv4 and 18 for IPv6. Other lengths carry no address.
-fn seen(bytes: &[u8]) -> Option<SocketAddr> {
+fn parse_address(bytes: &[u8]) -> Option<SocketAddr> {
     let (port, ip) = bytes.split_first_chunk()?;
     let ip = match ip.len() {
         4 => IpAddr::from(<[u8; 4]>::try_from(ip).ok()?),

@@ -5,8 +5,10 @@
 //! | type | field |
 //! |---|---|
 //! | 1 | [`Abilities`] of the sender, big endian |
-//! | 2 | for joining nodes: the cluster's range, as four bytes of address and one of prefix length |
-//! | 3 | id of the sender's [key share](super::hybrid) (16 bytes). In an initiation, the last 96 bytes of the public key follow |
+//! | 2 | for joining nodes: the cluster's range, as address (4 bytes) and prefix length (1) |
+//! | 3 | id of the sender's [key share](super::hybrid) (16 bytes) |
+//!
+//! In an initiation, the last 96 bytes of the public key follow the id of the share.
 
 use std::net::Ipv4Addr;
 

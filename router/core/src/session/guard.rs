@@ -48,6 +48,7 @@ impl Guard {
         if datagram.len() > MAX_DATAGRAM {
             return false;
         }
+
         match DatagramType::of(datagram) {
             Some(DatagramType::Init | DatagramType::Response) => self.macs.check(datagram).is_ok(),
             Some(DatagramType::Cookie) => {

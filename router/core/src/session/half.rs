@@ -61,26 +61,29 @@ struct Parameters<'a> {
     types: [DatagramType; 2],
 }
 
-impl<'a> Parties<'a> {
-    fn parameters(&self) -> Parameters<'a> {
-        let members = [DatagramType::Init, DatagramType::Response];
-        let joining = [DatagramType::JoinInit, DatagramType::JoinResponse];
-        let with_secret = |cluster: &ClusterId, secret: Secret<32>, signed| Parameters {
+impl<'a> Parameters<'a> {
+    fn of_join(cluster: &ClusterId, secret: Secret<32>, signed: &'a [u8]) -> Self {
+        Self {
             prologue: join::prologue(cluster),
             macs: MacKeys::new(&secret),
             psk: Some(secret),
             clear: Some(signed),
-            types: joining,
-        };
+            types: [DatagramType::JoinInit, DatagramType::JoinResponse],
+        }
+    }
+}
+
+impl<'a> Parties<'a> {
+    fn parameters(&self) -> Parameters<'a> {
         match self {
             Parties::Members(cluster, secret) => Parameters {
                 prologue: session_prologue(cluster),
                 psk: None,
                 macs: MacKeys::new(secret),
                 clear: None,
-                types: members,
+                types: [DatagramType::Init, DatagramType::Response],
             },
-            Parties::Joiner(token) => with_secret(
+            Parties::Joiner(token) => Parameters::of_join(
                 &token.body().cluster,
                 token.secret().clone(),
                 token.signed(),
@@ -89,7 +92,7 @@ impl<'a> Parties<'a> {
                 cluster,
                 secret,
                 signed,
-            } => with_secret(cluster, secret_of(secret, signed), signed),
+            } => Parameters::of_join(cluster, secret_of(secret, signed), signed),
         }
     }
 }
@@ -122,17 +125,20 @@ impl KeyOffer {
 /// datagram after the response, and the secret.
 pub fn accept_key(
     between: &Parties<'_>,
-    (init, key_share): (&[u8], &[u8]),
+    init: &[u8],
+    key_share: &[u8],
     response: &[u8],
     random: &mut Random,
 ) -> Option<(Vec<u8>, Vec<u8>, Secret<32>)> {
     let init: InitPayload = wire::decode(init).ok()?;
     let accepted = Accepted::new(&init.extra, &parse(key_share)?, random)?;
+
     let mut payload: ResponsePayload = wire::decode(response).ok()?;
     payload.extra = extra::without_share(&payload.extra);
     payload
         .extra
         .extend(extra::of_share(&accepted.share.id(), &[]));
+
     let datagram = accepted.share.to_datagram(&between.parameters().macs);
     Some((wire::encode(&payload), datagram, accepted.secret))
 }
@@ -166,6 +172,7 @@ impl HandshakeSide {
             psk: parameters.psk.as_ref(),
         };
         let mut noise = Noise::initiator(&terms, to, random).ok()?;
+
         let mut datagram = parameters.types[0].head().to_vec();
         datagram.extend_from_slice(&index.to_le_bytes());
         if let Some(clear) = parameters.clear {
@@ -174,6 +181,7 @@ impl HandshakeSide {
         }
         datagram.extend_from_slice(&noise.write(payload).ok()?);
         parameters.macs.finish(&mut datagram, None);
+
         let half = Self {
             noise,
             macs: parameters.macs,
@@ -194,6 +202,7 @@ impl HandshakeSide {
         let parameters = between.parameters();
         let checked = parameters.macs.check(datagram).ok()?;
         let clear = parameters.clear.map_or(0, |clear| 2 + clear.len());
+
         let terms = Terms {
             identity,
             prologue: &parameters.prologue,
@@ -201,6 +210,7 @@ impl HandshakeSide {
         };
         let mut noise = Noise::responder(&terms, random).ok()?;
         let payload = noise.read(checked.body.get(8 + clear..)?).ok()?;
+
         let half = Self {
             noise,
             remote_index: index_at(datagram, 4)?,
@@ -230,6 +240,7 @@ impl HandshakeSide {
         datagram.extend_from_slice(&self.remote_index.to_le_bytes());
         datagram.extend_from_slice(&self.noise.write(payload).ok()?);
         self.macs.finish(&mut datagram, None);
+
         let remote = self.remote_index;
         Some((
             datagram,
@@ -241,7 +252,8 @@ impl HandshakeSide {
     pub fn finish(mut self, peer: NodeId, datagram: &[u8], cipher: Cipher) -> Option<Completed> {
         let checked = self.macs.check(datagram).ok()?;
         let payload = self.noise.read(checked.body.get(12..)?).ok()?;
-        let (remote, index) = (index_at(datagram, 4)?, index_at(datagram, 8)?);
+        let remote = index_at(datagram, 4)?;
+        let index = index_at(datagram, 8)?;
         Some(self.complete(payload, peer, index, remote, cipher))
     }
 

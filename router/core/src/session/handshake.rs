@@ -2,10 +2,10 @@
 //! protected by MACs.
 //!
 //! ```text
-//! A                                                  B
-//! | init: index, {id, generation, counter, caps, chain} |
-//! |---------------------------------------------------->| length, mac1, cookie under load, DH, roster, (generation, counter)
-//! |             response: both indices, {caps, generation}|
+//! A                                                     B
+//! | init: index, {id, generation, counter, caps, chain} | length, mac1, cookie under load,
+//! |---------------------------------------------------->| DH, roster, (generation, counter)
+//! |          response: both indices, {caps, generation} |
 //! |<----------------------------------------------------| may open now, sends nothing yet
 //! |                        or: why not (`Refusal`)      | there is no session
 //! | data: a probe                                       |
@@ -176,25 +176,28 @@ impl Context {
         }
     }
 
-    /// Creates an initiation with this index, of at most `max` bytes. Leaves out the chain if that
+    /// Creates an initiation with this index, of at most `max_len` bytes. Leaves out a chain that
     /// is too long: the peer may know this node already.
     pub(super) fn initiate(
         &self,
         noise_key: &[u8; 32],
-        (index, max): (u32, usize),
+        index: u32,
+        max_len: usize,
         payload: &mut InitPayload,
         cookie: Option<&Cookie>,
         random: &mut Random,
     ) -> Option<Initiation> {
         let mut noise = Noise::initiator(&self.terms(), noise_key, random).ok()?;
-        let mut inside = wire::encode(payload);
-        if 8 + FIRST_OVERHEAD + inside.len() + MACS > max {
+        let mut plaintext = wire::encode(payload);
+        if 8 + FIRST_OVERHEAD + plaintext.len() + MACS > max_len {
             payload.chain.clear();
-            inside = wire::encode(payload);
+            plaintext = wire::encode(payload);
         }
+
         let mut datagram = DatagramType::Init.head().to_vec();
         datagram.extend_from_slice(&index.to_le_bytes());
-        datagram.extend_from_slice(&noise.write(&inside).ok()?);
+        datagram.extend_from_slice(&noise.write(&plaintext).ok()?);
+
         let macs = self.macs.choose(random).clone();
         let mac1 = macs.finish(&mut datagram, cookie);
         Some(Initiation {
@@ -215,10 +218,11 @@ impl Context {
         let index = index_at(body, 4).ok_or(DropReason::Malformed)?;
         let mut noise =
             Noise::responder(&self.terms(), random).map_err(|_| DropReason::BadHandshake)?;
-        let inside = noise
+        let plaintext = noise
             .read(&body[8..])
             .map_err(|_| DropReason::BadHandshake)?;
-        let payload = wire::decode(&inside).map_err(|_| DropReason::BadHandshake)?;
+
+        let payload = wire::decode(&plaintext).map_err(|_| DropReason::BadHandshake)?;
         let noise_key = noise.remote_static().ok_or(DropReason::BadHandshake)?;
         Ok(Received {
             index,
@@ -244,6 +248,7 @@ impl Context {
         datagram.extend_from_slice(&arrived.index.to_le_bytes());
         datagram.extend_from_slice(&noise.write(&wire::encode(payload)).ok()?);
         arrived.macs.finish(&mut datagram, None);
+
         let cipher = payload.capabilities.agree(&arrived.payload.capabilities);
         Some((datagram, noise.into_keys(cipher, shared)))
     }
@@ -256,8 +261,8 @@ pub(super) fn read_answer(
 ) -> Result<(u32, ResponsePayload), DropReason> {
     let index = index_at(body, 4).ok_or(DropReason::Malformed)?;
     let message = body.get(12..).ok_or(DropReason::Malformed)?;
-    let inside = noise.read(message).map_err(|_| DropReason::BadHandshake)?;
-    let payload = wire::decode(&inside).map_err(|_| DropReason::BadHandshake)?;
+    let plaintext = noise.read(message).map_err(|_| DropReason::BadHandshake)?;
+    let payload = wire::decode(&plaintext).map_err(|_| DropReason::BadHandshake)?;
     Ok((index, payload))
 }
 

@@ -28,7 +28,7 @@ use std::collections::VecDeque;
 use super::cookie::MacKeys;
 use super::drops::DropReason;
 use super::handshake::Received;
-use super::link::{Answer, Attempt, Incomplete, Link};
+use super::link::{Answer, Attempt, Incomplete};
 use super::{SessionEvent, Sessions, extra};
 use crate::crypto::Random;
 use crate::crypto::kem::{self, CIPHERTEXT, PUBLIC_KEY, PrivateKey};
@@ -81,10 +81,11 @@ impl Offer {
         if !older::is_current() {
             return None;
         }
+
         let key = PrivateKey::generate(random);
         let public = key.public();
-        let (max, rest) = public.split_first_chunk()?;
-        let share = Share(Box::new(*max));
+        let (head, rest) = public.split_first_chunk()?;
+        let share = Share(Box::new(*head));
         let field = extra::of_share(&share.id(), rest);
         Some(Self { key, share, field })
     }
@@ -102,6 +103,7 @@ impl Accepted {
         let mut public = [0; PUBLIC_KEY];
         public[..SHARE].copy_from_slice(&share.0[..]);
         public[SHARE..].copy_from_slice(rest.first_chunk::<REST>()?);
+
         let (ciphertext, secret) = kem::encapsulate(&public, random)?;
         Some(Self {
             to: *id,
@@ -113,8 +115,8 @@ impl Accepted {
 
 /// Id of the share that a Noise message announces. `None` if the sender runs an earlier version.
 pub(super) fn announced(extra: &[u8]) -> Option<ShareId> {
-    let (id, _) = extra::share(extra).filter(|_| older::is_current())?;
-    Some(*id)
+    let (id, _) = extra::share(extra)?;
+    older::is_current().then_some(*id)
 }
 
 impl Share {
@@ -171,13 +173,13 @@ impl Sessions {
         let announced = announced(extra);
         link.accepted
             .take_if(|accepted| Some(accepted.to) != announced);
+
         if let (Some(id), None) = (announced, &link.accepted) {
             let Some(share) = self.early.take(&id) else {
-                let since = now;
                 link.incomplete = Some(Incomplete {
                     arrived,
                     from,
-                    since,
+                    since: now,
                     is_called_back: false,
                 });
                 return Ok(());
@@ -185,6 +187,7 @@ impl Sessions {
             let accepted = Accepted::new(extra, &share, &mut self.registry.random);
             link.accepted = Some(accepted.ok_or(DropReason::BadHandshake)?);
         }
+
         self.answer(now, from, arrived, out)
     }
 
@@ -193,7 +196,8 @@ impl Sessions {
         &mut self,
         now: Now,
         peer: NodeId,
-        (mut attempt, answer): (Attempt, Answer),
+        mut attempt: Attempt,
+        answer: Answer,
         out: &mut Vec<SessionEvent>,
     ) -> Result<(), DropReason> {
         let link = self.links.get_mut(&peer).ok_or(DropReason::Full)?;
@@ -206,7 +210,8 @@ impl Sessions {
             };
             secret = Some(offer.open(&share));
         }
-        self.establish(now, peer, (attempt, answer), secret.as_ref(), out);
+
+        self.establish(now, peer, attempt, answer, secret.as_ref(), out);
         Ok(())
     }
 
@@ -220,15 +225,20 @@ impl Sessions {
         let share = Share::parse(body).ok_or(DropReason::Malformed)?;
         let id = share.id();
         self.early.store(id, share);
+
         let incomplete = self.links.active_mut().find_map(|l| l.take_incomplete(&id));
         if let Some(incomplete) = incomplete {
             return self.respond(now, incomplete.from, incomplete.arrived, out);
         }
-        let answer_of = |link: &mut Link| Some((link.peer, link.take_answered(&id)?));
-        let answered = self.links.active_mut().find_map(answer_of);
-        answered.map_or(Ok(()), |(peer, answered)| {
-            self.conclude(now, peer, answered, out)
-        })
+
+        let answered = self
+            .links
+            .active_mut()
+            .find_map(|link| Some((link.peer, link.take_answered(&id)?)));
+        match answered {
+            Some((peer, (attempt, answer))) => self.conclude(now, peer, attempt, answer, out),
+            None => Ok(()),
+        }
     }
 }
 

@@ -1,17 +1,20 @@
 //! Establishes sessions: sends handshake initiations, responses, and the cookies that a busy peer
 //! demands.
+//!
+//! INVARIANT: only a member whose Noise key is the one in the roster gets a session. If both sides
+//! initiate at once, the node with the lower id insists on its own handshake for [`INSIST_TIME`].
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::budget::{Cost, Urgency};
-use super::cookie::{MacKeys, Verdict, index_at};
+use super::cookie::{Verdict, index_at};
 use super::drops::DropReason;
 use super::handshake::{
     Capabilities, InitPayload, Received, Refusal, ResponsePayload, read_answer,
 };
 use super::hybrid::Offer;
-use super::link::{ATTEMPTS, Answer, Attempt, Live, Pending};
+use super::link::{ATTEMPTS, Answer, Attempt, Live, Pending, ReceivedCookie};
 use super::timers::{COOKIE_USE, INSIST_TIME, POLL, retry_after};
 use super::transport::Transport;
 use super::{MAX_HALF_OPEN, SessionEvent, Sessions, Trust, extra, link_at};
@@ -31,6 +34,20 @@ pub(super) enum Form {
     Broadcast,
     /// Without the key share and the chain of admissions.
     Knock,
+}
+
+/// The recipient of an initiation, and the path to it.
+#[derive(Clone, Copy)]
+pub(super) struct Recipient {
+    pub(super) peer: NodeId,
+    pub(super) noise_key: [u8; 32],
+    pub(super) path: Path,
+}
+
+/// Returns the Noise key of `peer` if it is a member.
+fn member_key(peer: &NodeId, trust: &impl Trust) -> Option<[u8; 32]> {
+    let noise_key = trust.noise_key(peer)?;
+    trust.is_member(peer).then_some(noise_key)
 }
 
 impl Sessions {
@@ -64,13 +81,10 @@ impl Sessions {
             return;
         };
         let urgency = link.urgency(now);
-        let noise_key = trust.noise_key(peer).filter(|_| trust.is_member(peer));
-        let (Some(noise_key), Some(dial)) = (noise_key, &mut link.dial) else {
-            if link.close(&mut self.registry, out) {
-                out.push(SessionEvent::Lost { peer: *peer });
-            }
-            return;
+        let (Some(noise_key), Some(dial)) = (member_key(peer, trust), &mut link.dial) else {
+            return self.close_session(peer, out);
         };
+
         let paths = link.paths.to_try();
         let count = paths.len().max(1);
         let tries = dial.tries as usize;
@@ -85,12 +99,20 @@ impl Sessions {
             return;
         }
 
+        if is_full {
+            return;
+        }
         let next = paths.get(tries % count).copied();
-        let Some(to) = path.or(next).filter(|_| !is_full) else {
+        let Some(path) = path.or(next) else {
             return;
         };
         dial.tries = dial.tries.saturating_add(1);
-        self.send_initiation(now, peer, (&noise_key, to), Form::Complete, trust, out);
+        let recipient = Recipient {
+            peer: *peer,
+            noise_key,
+            path,
+        };
+        self.send_initiation(now, recipient, Form::Complete, trust, out);
     }
 
     /// Sends handshake initiations to all of these addresses at once.
@@ -120,19 +142,28 @@ impl Sessions {
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
-        let is_full = self.half_open() >= MAX_HALF_OPEN;
-        let noise_key = trust.noise_key(peer).filter(|_| trust.is_member(peer));
-        let Some(noise_key) = noise_key.filter(|_| !is_full && self.link(now, *peer).is_some())
-        else {
+        if self.half_open() >= MAX_HALF_OPEN {
+            return;
+        }
+        let Some(noise_key) = member_key(peer, trust) else {
             return;
         };
+
+        let link = self.links.open(*peer, &self.registry, now);
+        if link.is_none() {
+            return;
+        }
         if !self.registry.spend(now, Cost::Handshake, Urgency::Traffic) {
             return;
         }
 
-        for everybody in links.iter().take(ATTEMPTS) {
-            let to = Path::from(*everybody);
-            self.send_initiation(now, peer, (&noise_key, to), Form::Broadcast, trust, out);
+        for broadcast in links.iter().take(ATTEMPTS) {
+            let recipient = Recipient {
+                peer: *peer,
+                noise_key,
+                path: Path::from(*broadcast),
+            };
+            self.send_initiation(now, recipient, Form::Broadcast, trust, out);
         }
     }
 
@@ -140,15 +171,14 @@ impl Sessions {
     pub(super) fn send_initiation(
         &mut self,
         now: Now,
-        peer: &NodeId,
-        to: (&[u8; 32], Path),
+        recipient: Recipient,
         form: Form,
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
-        let datagrams = self.initiation(now, peer, to, form, trust);
+        let datagrams = self.initiation(now, recipient, form, trust);
         for datagram in datagrams.into_iter().flatten() {
-            out.push(SessionEvent::send(to.1, *peer, datagram));
+            out.push(SessionEvent::send(recipient.path, recipient.peer, datagram));
         }
     }
 
@@ -156,17 +186,18 @@ impl Sessions {
     fn initiation(
         &mut self,
         now: Now,
-        peer: &NodeId,
-        (noise_key, to): (&[u8; 32], Path),
+        recipient: Recipient,
         form: Form,
         trust: &impl Trust,
     ) -> Option<Vec<Vec<u8>>> {
         let capabilities = self.capabilities();
-        let link = self.links.get_mut(peer)?;
+        let link = self.links.get_mut(&recipient.peer)?;
+        let to = recipient.path;
         let cookie = link
             .cookie
-            .filter(|(_, at, when)| *at == to && now.since(*when) < COOKIE_USE)
-            .map(|(cookie, _, _)| cookie);
+            .filter(|cookie| cookie.path == to && now.since(cookie.since) < COOKIE_USE)
+            .map(|cookie| cookie.value);
+
         self.counter += 1;
         if link.offer.is_none() {
             link.offer = Offer::new(&mut self.registry.random);
@@ -184,15 +215,19 @@ impl Sessions {
             extra: extra::ours(),
         };
         let offer = link.offer.as_ref();
-        payload.extra.extend(offer.iter().flat_map(|o| &o.field));
-        let index = self.registry.draw(*peer);
-        let max = match to {
+        if let Some(offer) = offer {
+            payload.extra.extend(&offer.field);
+        }
+
+        let index = self.registry.draw(recipient.peer);
+        let max_len = match to {
             Path::Direct(_) => MAX_DATAGRAM,
             Path::Relayed(_) => MAX_RELAYED,
         };
         let initiation = self.context.initiate(
-            noise_key,
-            (index, max),
+            &recipient.noise_key,
+            index,
+            max_len,
             &mut payload,
             cookie.as_ref(),
             &mut self.registry.random,
@@ -201,6 +236,7 @@ impl Sessions {
             self.registry.release(index);
             return None;
         };
+
         let share = match form {
             Form::Complete | Form::Broadcast => {
                 offer.map(|offer| offer.share.to_datagram(&initiation.macs))
@@ -242,42 +278,48 @@ impl Sessions {
                 out.push(SessionEvent::Send { to, datagram });
                 return Err(DropReason::CookieAsked);
             }
-            // The sender is not known yet, and a relay's word proves no address.
+            // The sender is not known yet, and a cookie through a relay proves no address.
             (Verdict::DemandCookie(_), Path::Relayed(_)) => return Err(DropReason::TooMany),
         }
+
         let arrived =
             self.context
                 .read_initiation(checked.body, macs.clone(), &mut self.registry.random)?;
         let peer = arrived.payload.node;
         if let Err(reason) = self.check_initiator(&arrived, trust) {
-            let caller = (&peer, &arrived.noise_key);
-            let record = trust.why_no_member(caller, &arrived.payload.chain);
+            let record = trust.why_no_member(&peer, &arrived.noise_key, &arrived.payload.chain);
             if let Some(record) = record {
                 self.refuse(now, from, arrived, Refusal::NoMember(record), out);
             }
             return Err(reason);
         }
+
         let is_full = self.half_open() >= MAX_HALF_OPEN;
         let me = self.registry.me;
         let link = self.link(now, peer).ok_or(DropReason::Full)?;
-        let fresh = (arrived.payload.generation, arrived.payload.counter);
-        if link.starts.is_old(fresh) {
-            if link.starts.note_old(now, fresh) {
+        let generation = arrived.payload.generation;
+        let serial = (generation, arrived.payload.counter);
+        if link.starts.is_old(serial) {
+            let is_copy = link.starts.note_old(now, serial);
+            if is_copy {
                 out.push(SessionEvent::CloneSuspected { peer });
             }
             let latest = link.starts.latest();
-            if fresh.0 < latest {
+            if generation < latest {
                 self.refuse(now, from, arrived, Refusal::Outdated(latest), out);
             }
             return Err(DropReason::Stale);
         }
-        if link.starts.note(now, fresh, arrived.payload.instance) {
+
+        let is_copy = link.starts.note(now, serial, arrived.payload.instance);
+        if is_copy {
             out.push(SessionEvent::CloneSuspected { peer });
             // Copies that started in the same second share a generation. Tell one of them, so that
             // it continues as a later start.
-            self.refuse(now, from, arrived, Refusal::Outdated(fresh.0), out);
+            self.refuse(now, from, arrived, Refusal::Outdated(generation), out);
             return Err(DropReason::Stale);
         }
+
         let insists = me < peer
             && link
                 .dial
@@ -289,6 +331,7 @@ impl Sessions {
             }
             return Err(DropReason::Yielded);
         }
+
         if is_full {
             return Err(DropReason::Full);
         }
@@ -304,13 +347,14 @@ impl Sessions {
         if node == self.registry.me {
             return Err(DropReason::NotAMember);
         }
-        if trust.noise_key(&node).is_none()
-            && trust.learn_chain(&arrived.payload.chain) != Some(node)
-        {
-            return Err(DropReason::NotAMember);
+        if trust.noise_key(&node).is_none() {
+            let admitted = trust.learn_chain(&arrived.payload.chain);
+            if admitted != Some(node) {
+                return Err(DropReason::NotAMember);
+            }
         }
-        let is_it = trust.noise_key(&node) == Some(arrived.noise_key);
-        if is_it && trust.is_member(&node) {
+
+        if member_key(&node, trust) == Some(arrived.noise_key) {
             Ok(())
         } else {
             Err(DropReason::NotAMember)
@@ -327,11 +371,10 @@ impl Sessions {
     ) -> Result<(), DropReason> {
         let peer = arrived.payload.node;
         let remote_index = arrived.index;
-        let theirs = (
-            arrived.payload.capabilities,
-            extra::abilities(&arrived.payload.extra),
-        );
+        let capabilities = arrived.payload.capabilities;
+        let abilities = extra::abilities(&arrived.payload.extra);
         let generation = arrived.payload.generation;
+
         let mut payload = self.response(None);
         let link = self.links.get_mut(&peer).ok_or(DropReason::Full)?;
         let accepted = link.accepted.as_ref();
@@ -342,16 +385,26 @@ impl Sessions {
         }
         let share = accepted.map(|accepted| accepted.share.to_datagram(&arrived.macs));
         let secret = accepted.map(|accepted| &accepted.secret);
+
         let index = self.registry.draw(peer);
         let answer = self.context.answer(arrived, index, &payload, secret);
         let Some((datagram, keys)) = answer else {
             self.registry.release(index);
             return Err(DropReason::BadHandshake);
         };
+
         let transport = Transport::new(peer, index, remote_index, &keys);
         let transport = Arc::new(transport.within(self.config.vm));
-        let live = Live::new(transport.clone(), false, now, generation, theirs)
-            .post_quantum(share.is_some());
+        let live = Live::new(
+            transport.clone(),
+            false,
+            now,
+            generation,
+            capabilities,
+            abilities,
+        )
+        .post_quantum(share.is_some());
+
         link.yield_dial(now);
         link.add_pending(Pending { live, from }, &mut self.registry, out);
         out.push(SessionEvent::Accepting { peer, transport });
@@ -385,6 +438,7 @@ impl Sessions {
         if index == 0 {
             return self.on_share(now, checked.body, out);
         }
+
         let link = link_at(&mut self.links, &self.registry, index)?;
         let peer = link.peer;
         let position = link
@@ -395,6 +449,7 @@ impl Sessions {
         let (remote_index, payload) =
             read_answer(&mut link.attempts[position].noise, checked.body)?;
         let attempt = link.attempts.remove(position);
+
         if !trust.is_member(&peer) {
             self.registry.release(index);
             return Err(DropReason::NotAMember);
@@ -408,8 +463,10 @@ impl Sessions {
             self.registry.release(index);
             return Err(DropReason::Stale);
         }
+
         let start = (payload.generation, 0);
-        if link.starts.note(now, start, payload.instance) {
+        let is_copy = link.starts.note(now, start, payload.instance);
+        if is_copy {
             out.push(SessionEvent::CloneSuspected { peer });
         }
         let answer = Answer {
@@ -417,7 +474,7 @@ impl Sessions {
             payload,
             from,
         };
-        self.conclude(now, peer, (attempt, answer), out)
+        self.conclude(now, peer, attempt, answer, out)
     }
 
     /// Uses the session of a complete own handshake. `shared` is the secret of the ML-KEM exchange.
@@ -425,7 +482,8 @@ impl Sessions {
         &mut self,
         now: Now,
         peer: NodeId,
-        (attempt, answer): (Attempt, Answer),
+        attempt: Attempt,
+        answer: Answer,
         shared: Option<&Secret<32>>,
         out: &mut Vec<SessionEvent>,
     ) {
@@ -437,13 +495,22 @@ impl Sessions {
             payload,
             from,
         } = answer;
-        let theirs = (payload.capabilities, extra::abilities(&payload.extra));
-        let cipher = Capabilities::new(self.config.cipher).agree(&theirs.0);
+
+        let abilities = extra::abilities(&payload.extra);
+        let cipher = Capabilities::new(self.config.cipher).agree(&payload.capabilities);
         let keys = attempt.noise.into_keys(cipher, shared);
         let transport = Transport::new(peer, attempt.index, remote_index, &keys);
         let transport = Arc::new(transport.within(self.config.vm));
-        let live = Live::new(transport, true, now, payload.generation, theirs)
-            .post_quantum(shared.is_some());
+        let live = Live::new(
+            transport,
+            true,
+            now,
+            payload.generation,
+            payload.capabilities,
+            abilities,
+        )
+        .post_quantum(shared.is_some());
+
         // If the response came from the address that the initiation went to, the kernel uses the
         // right source address as well.
         let is_there = attempt.is_broadcast || from.far_end() == attempt.to.far_end();
@@ -462,6 +529,7 @@ impl Sessions {
         if bytes.len() > MAX_DATAGRAM {
             return Err(DropReason::Malformed);
         }
+
         let index = index_at(bytes, 4).ok_or(DropReason::Malformed)?;
         let link = link_at(&mut self.links, &self.registry, index)?;
         let peer = link.peer;
@@ -470,17 +538,22 @@ impl Sessions {
             .iter()
             .find(|attempt| attempt.index == index)
             .ok_or(DropReason::UnknownSession)?;
-        let open = |keys: &Arc<MacKeys>| keys.open_cookie(bytes, &attempt.mac1);
+
         let cookie = self
             .context
             .macs
             .all()
-            .find_map(open)
+            .find_map(|keys| keys.open_cookie(bytes, &attempt.mac1))
             .ok_or(DropReason::Forged)?;
+
         let to = attempt.to;
         // One initiation per new cookie: a replayed cookie is the same again.
-        let is_new = link.cookie.is_none_or(|(old, _, _)| old != cookie);
-        link.cookie = Some((cookie, to, now));
+        let is_new = link.cookie.is_none_or(|old| old.value != cookie);
+        link.cookie = Some(ReceivedCookie {
+            value: cookie,
+            path: to,
+            since: now,
+        });
         if is_new && link.dial.is_some() {
             self.initiate(now, &peer, Some(to), trust, out);
         }

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! joiner                                              member
-//! | join-init: signed body of the invitation in clear,   |  length, mac1 (keyed by the invitation's secret), rate and
-//! |   Noise IKpsk1 {id, name, signature}                 |  cookie, Diffie-Hellman, signature, expiry
-//! |----------------------------------------------------->|  Request: the caller asks its issuer, and decides
+//! | join-init: signed body of the invitation in clear,   |  length, mac1 (keyed by the
+//! |   Noise IKpsk1 {id, name, signature}                 |  invitation's secret), rate, cookie,
+//! |----------------------------------------------------->|  Diffie-Hellman, signature, expiry
+//! |                                                      |  Request: the caller asks its issuer,
+//! |                                                      |  and decides
 //! |                                 join-response: status|
 //! |<-----------------------------------------------------|
 //! | Ready {signature over the handshake's hash}          |
@@ -72,7 +74,8 @@ pub enum JoinRefusal {
     #[error("this invitation has expired; create a new one with: weft token")]
     Expired,
     #[error(
-        "this invitation has no uses left; create a new one with: weft token (for several hosts: weft token --uses N)"
+        "this invitation has no uses left; create a new one with: weft token (for several hosts: \
+         weft token --uses N)"
     )]
     UsedUp,
     #[error("the cluster refused: {0}")]
@@ -92,8 +95,9 @@ pub enum JoinRefusal {
 fn in_use_text(users: &str, [network, vips]: &[Ipv4Net; 2], free: Option<&Ipv4Net>) -> String {
     let range = free.map_or(String::new(), |range| format!(" --range {range}"));
     format!(
-        "the cluster's addresses {network} and {vips} are in use on this host: {users}. Change them there and join again, or \
-         create the cluster again with free addresses: run weft reset on all its hosts, then weft up{range} on the first"
+        "the cluster's addresses {network} and {vips} are in use on this host: {users}. Change \
+         them there and join again, or create the cluster again with free addresses: run weft \
+         reset on all its hosts, then weft up{range} on the first"
     )
 }
 

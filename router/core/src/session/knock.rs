@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use super::initiation::Form;
+use super::initiation::{Form, Recipient};
 use super::{SessionEvent, Sessions, Trust};
 use weft_model::wire::Message;
 use weft_model::{NodeId, Now};
@@ -90,7 +90,12 @@ impl Sessions {
         let random = &mut self.registry.random;
         let index = random.range(2) * random.range(paths.len() as u64);
         if let Some(path) = paths.get(index as usize) {
-            self.send_initiation(now, peer, (&noise_key, *path), form, trust, out);
+            let recipient = Recipient {
+                peer: *peer,
+                noise_key,
+                path: *path,
+            };
+            self.send_initiation(now, recipient, form, trust, out);
         }
     }
 

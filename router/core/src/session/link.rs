@@ -4,9 +4,11 @@
 //! ```text
 //!            send, want                    answer came, or its first datagram
 //!   idle ------------------> dialling ------------------------------------------> live
-//!    ^                          |  30 s without success: Lost                     | |
-//!    |<-------------------------+                                                 | | 120 s, worn out, or 3 s of silence:
-//!    |<---------------------------------------------------------------------------+ +-> dialling beside the live session
+//!    ^                          |  30 s without success: Lost                     | | 120 s, worn
+//!    |<-------------------------+                                                 | | out, or 3 s
+//!    |                                                                            | | of silence
+//!    |                                        dialling beside the live session <--|-+
+//!    |<---------------------------------------------------------------------------+
 //!                               10 min unused, spare, Bye, or given up: Lost
 //! ```
 //!
@@ -77,7 +79,8 @@ impl Live {
         initiated: bool,
         since: Now,
         generation: Generation,
-        (capabilities, abilities): (Capabilities, Abilities),
+        capabilities: Capabilities,
+        abilities: Abilities,
     ) -> Self {
         Self {
             transport,
@@ -100,7 +103,7 @@ impl Live {
     }
 
     /// Returns what has passed since the last check.
-    fn check(&mut self) -> Passed {
+    fn take_passed(&mut self) -> Passed {
         let now = self.transport.counters();
         let before = std::mem::replace(&mut self.seen, now);
         Passed {
@@ -154,6 +157,14 @@ pub(super) struct Answer {
     pub(super) from: Path,
 }
 
+/// A cookie that the peer demands in initiations along one path.
+#[derive(Clone, Copy)]
+pub(super) struct ReceivedCookie {
+    pub(super) value: Cookie,
+    pub(super) path: Path,
+    pub(super) since: Now,
+}
+
 /// A replaced session, which still decrypts datagrams in flight.
 struct Former {
     live: Live,
@@ -189,7 +200,7 @@ pub(super) struct Link {
     pub(super) dial: Option<Dial>,
     /// Handshakes were given up since the last session.
     pub(super) is_unreachable: bool,
-    pub(super) cookie: Option<(Cookie, Path, Now)>,
+    pub(super) cookie: Option<ReceivedCookie>,
     queue: VecDeque<Vec<u8>>,
     pub(super) starts: Starts,
     last_probe: Option<Now>,
@@ -204,8 +215,9 @@ pub(super) struct Link {
     unanswered: Option<Unanswered>,
     /// Echo requests since the last reply. A peer that is heard may still receive nothing.
     unreplied: Option<Unanswered>,
-    /// When the first message since the peer was last heard was sent that may get an answer.
+    /// Since when a message has waited for any datagram from the peer.
     awaiting_since: Option<Now>,
+    /// Since when the link has had traffic or an overdue reply. Earlier silence does not count.
     fast_since: Option<Now>,
     /// [`SessionEvent::Silent`] was sent: new connections avoid the peer.
     reported_silent: bool,
@@ -289,6 +301,7 @@ impl Link {
             dial.is_for_silence = false;
             return;
         }
+
         let is_answered = self
             .pending
             .iter()
@@ -324,17 +337,20 @@ impl Link {
 
     /// Returns the peer's initiation that needs this key share.
     pub(super) fn take_incomplete(&mut self, share: &ShareId) -> Option<Incomplete> {
-        let needs_it = |incomplete: &mut Incomplete| {
+        self.incomplete.take_if(|incomplete| {
             hybrid::announced(&incomplete.arrived.payload.extra) == Some(*share)
-        };
-        self.incomplete.take_if(needs_it)
+        })
     }
 
     /// Returns the latest own initiation whose response needs this key share.
     pub(super) fn take_answered(&mut self, share: &ShareId) -> Option<(Attempt, Answer)> {
-        let needs_it = |answer: &Answer| hybrid::announced(&answer.payload.extra) == Some(*share);
-        let mut attempts = self.attempts.iter();
-        let position = attempts.rposition(|a| a.answer.as_ref().is_some_and(needs_it))?;
+        let position = self.attempts.iter().rposition(|attempt| {
+            attempt
+                .answer
+                .as_ref()
+                .is_some_and(|answer| hybrid::announced(&answer.payload.extra) == Some(*share))
+        })?;
+
         let mut attempt = self.attempts.remove(position);
         let answer = attempt.answer.take()?;
         Some((attempt, answer))
@@ -369,6 +385,7 @@ impl Link {
         let Some(position) = position else {
             return;
         };
+
         let confirmed = self.pending.remove(position);
         for older in self.pending.drain(..position) {
             registry.retire(&older.live, out);
@@ -393,6 +410,7 @@ impl Link {
         for attempt in self.attempts.drain(..) {
             registry.release(attempt.index);
         }
+
         let was_silent = self.silent;
         self.unreplied = None;
         self.on_received(now, out);
@@ -400,6 +418,7 @@ impl Link {
             self.keep_replaced(now, live, registry, out);
             return;
         }
+
         let established = SessionEvent::Established {
             peer: self.peer,
             transport: live.transport.clone(),
@@ -408,10 +427,12 @@ impl Link {
         if let Some(former) = self.current.replace(live) {
             self.keep_replaced(now, former, registry, out);
         }
+
         let before = self.paths.current();
         self.paths.on_handshake(now, path, was_silent);
         self.report_path(before, out);
         out.push(established);
+
         self.fast_since = None;
         self.probe(now, registry, out);
         for body in std::mem::take(&mut self.queue) {
@@ -452,7 +473,8 @@ impl Link {
         out: &mut Vec<SessionEvent>,
     ) -> bool {
         self.last_used = now;
-        if self.seal(FrameKind::Control, &body, None, registry, out) {
+        let is_sent = self.seal(FrameKind::Control, &body, None, registry, out);
+        if is_sent {
             // After a long silence, check soon whether this gets an answer instead of waiting for
             // the next keepalive.
             if now.since(self.last_seen) > KEEPALIVE_BUSY * 2 {
@@ -460,6 +482,7 @@ impl Link {
             }
             return true;
         }
+
         if self.queue.len() >= QUEUE {
             self.queue.pop_front();
             registry.drops.count(DropReason::Unsendable);
@@ -486,6 +509,7 @@ impl Link {
         let (Some(live), Some(path)) = (&self.current, path.or(self.paths.current())) else {
             return false;
         };
+
         let mut datagram = Vec::new();
         match live.transport.seal(kind, body, &mut datagram) {
             Ok(()) => {
@@ -528,7 +552,9 @@ impl Link {
         self.awaiting_since = None;
         self.silent = false;
         self.dial.take_if(|dial| dial.is_for_silence);
-        if self.unreplied.is_none() && std::mem::take(&mut self.reported_silent) {
+
+        if self.unreplied.is_none() && self.reported_silent {
+            self.reported_silent = false;
             out.push(SessionEvent::Answering { peer });
         }
         out.push(SessionEvent::Heard { peer });
@@ -541,7 +567,8 @@ impl Link {
 
     /// Deletes all keys and queued messages. Returns false if there were none.
     pub(super) fn close(&mut self, registry: &mut Registry, out: &mut Vec<SessionEvent>) -> bool {
-        let had = self.is_busy() || self.dial.is_some();
+        let was_open = !self.is_at_rest();
+
         for live in self
             .current
             .take()
@@ -554,12 +581,14 @@ impl Link {
         for attempt in self.attempts.drain(..) {
             registry.release(attempt.index);
         }
+
         self.incomplete = None;
         self.offer = None;
         self.accepted = None;
         for _ in self.queue.drain(..) {
             registry.drops.count(DropReason::Unsendable);
         }
+
         self.dial = None;
         self.paths.close();
         self.unreplied = None;
@@ -571,6 +600,6 @@ impl Link {
         self.reported_silent = false;
         self.reported_deaf = false;
         self.silent = false;
-        had
+        was_open
     }
 }

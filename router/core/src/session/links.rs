@@ -70,11 +70,18 @@ impl Links {
 
     /// Sets links aside that are at rest, and deletes those without addresses.
     pub(super) fn tidy(&mut self) {
-        let at_rest = self.active().filter(|link| link.is_at_rest());
-        for peer in at_rest.map(|link| link.peer).collect::<Vec<_>>() {
-            let link = self.active.remove(&peer);
-            let link = link.filter(|link| !link.paths.is_empty());
-            self.resting.extend(link.map(|link| (peer, link)));
+        let at_rest: Vec<NodeId> = self
+            .active()
+            .filter(|link| link.is_at_rest())
+            .map(|link| link.peer)
+            .collect();
+
+        for peer in at_rest {
+            if let Some(link) = self.active.remove(&peer)
+                && !link.paths.is_empty()
+            {
+                self.resting.insert(peer, link);
+            }
         }
     }
 }

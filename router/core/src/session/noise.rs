@@ -89,6 +89,7 @@ impl Noise {
         if message.len() > MAX_DATAGRAM {
             return Err(NoiseError);
         }
+
         let mut payload = vec![0; message.len()];
         let len = self.state.read_message(message, &mut payload)?;
         payload.truncate(len);
@@ -114,51 +115,60 @@ impl Noise {
     ) -> TransportKeys {
         let is_initiator = self.state.is_initiator();
         let (to_responder, to_initiator) = self.state.dangerously_get_raw_split();
-        let mix = |split: [u8; 32]| match (Secret::new(split), shared) {
-            (split, None) => split,
-            (split, Some(shared)) => hkdf_sha256(
-                split.expose(),
-                shared.expose(),
-                &[b"weft session 1 ml-kem-768"],
-            ),
-        };
-        let (to_responder, to_initiator) = (mix(to_responder), mix(to_initiator));
+        let to_responder = mix(Secret::new(to_responder), shared);
+        let to_initiator = mix(Secret::new(to_initiator), shared);
         let (send, receive) = if is_initiator {
             (&to_responder, &to_initiator)
         } else {
             (&to_initiator, &to_responder)
         };
-        let data = |split: &Secret<32>| {
-            hkdf_sha256(
-                split.expose(),
-                b"weft session 1",
-                &[b"data ", cipher.name().as_bytes()],
-            )
-        };
-        let esp = |split: &Secret<32>| {
-            hkdf_sha256(
-                split.expose(),
-                b"weft session 1",
-                &[b"esp ", b"rfc4106(gcm(aes))"],
-            )
-        };
+
         TransportKeys {
             cipher,
-            send: data(send),
-            receive: data(receive),
+            send: data_key(send, cipher),
+            receive: data_key(receive, cipher),
             esp: Some(EspKeys {
-                send: esp(send),
-                receive: esp(receive),
+                send: esp_key(send),
+                receive: esp_key(receive),
             }),
         }
     }
 }
 
+/// Mixes the secret of the ML-KEM exchange, if any, into the Noise key of one direction.
+fn mix(split: Secret<32>, shared: Option<&Secret<32>>) -> Secret<32> {
+    match shared {
+        None => split,
+        Some(shared) => hkdf_sha256(
+            split.expose(),
+            shared.expose(),
+            &[b"weft session 1 ml-kem-768"],
+        ),
+    }
+}
+
+fn data_key(split: &Secret<32>, cipher: crypto::Cipher) -> Secret<32> {
+    hkdf_sha256(
+        split.expose(),
+        b"weft session 1",
+        &[b"data ", cipher.name().as_bytes()],
+    )
+}
+
+fn esp_key(split: &Secret<32>) -> Secret<36> {
+    hkdf_sha256(
+        split.expose(),
+        b"weft session 1",
+        &[b"esp ", b"rfc4106(gcm(aes))"],
+    )
+}
+
 fn builder<'a>(terms: &'a Terms<'a>, random: &mut Random) -> Result<Builder<'a>, NoiseError> {
     let params = if terms.psk.is_some() { &IK_PSK1 } else { &IK };
-    let ours = Ours(RefCell::new(random.fork()));
+    let ours = OwnResolver(RefCell::new(random.fork()));
     let rest = FallbackResolver::new(Box::new(RingResolver), Box::new(DefaultResolver));
     let resolver = FallbackResolver::new(Box::new(ours), Box::new(rest));
+
     let builder = Builder::with_resolver((*params).clone(), Box::new(resolver))
         .local_private_key(terms.identity.noise_secret().expose())?
         .prologue(terms.prologue)?;
@@ -170,9 +180,9 @@ fn builder<'a>(terms: &'a Terms<'a>, random: &mut Random) -> Result<Builder<'a>,
 
 /// Provides the node's own random generator and key agreement. Ciphers and hashes are those of
 /// ring.
-struct Ours(RefCell<Random>);
+struct OwnResolver(RefCell<Random>);
 
-impl CryptoResolver for Ours {
+impl CryptoResolver for OwnResolver {
     fn resolve_rng(&self) -> Option<Box<dyn SnowRandom>> {
         Some(Box::new(Source(self.0.borrow_mut().fork())))
     }

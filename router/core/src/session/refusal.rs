@@ -20,7 +20,7 @@ pub(super) struct Refused(BTreeMap<NodeId, Now>);
 
 impl Refused {
     /// Whether this node may be refused again. If so, notes the time.
-    fn is_due(&mut self, now: Now, caller: NodeId) -> bool {
+    fn take_turn(&mut self, now: Now, caller: NodeId) -> bool {
         self.0.retain(|_, refused| now.since(*refused) < GAP);
         let due = self.0.len() < MAX_REFUSED && !self.0.contains_key(&caller);
         if due {
@@ -40,10 +40,11 @@ impl Sessions {
         refusal: Refusal,
         out: &mut Vec<SessionEvent>,
     ) {
-        if !self.refused.is_due(now, arrived.payload.node) {
+        let caller = arrived.payload.node;
+        if !self.refused.take_turn(now, caller) {
             return;
         }
-        let caller = arrived.payload.node;
+
         let payload = self.response(Some(refusal));
         // No session has index 0.
         if let Some((datagram, _)) = self.context.answer(arrived, 0, &payload, None) {

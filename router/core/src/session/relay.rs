@@ -26,7 +26,8 @@ impl Sessions {
         out: &mut Vec<SessionEvent>,
     ) {
         let head = RelayHead::first(to);
-        if !self.pass(now, by, head, datagram, out) {
+        let is_sent = self.pass(now, by, head, datagram, out);
+        if !is_sent {
             self.registry.drops.count(DropReason::Unsendable);
         }
     }
@@ -47,14 +48,17 @@ impl Sessions {
             .paths
             .current()
             .is_some_and(|path| path.direct().is_some());
-        is_direct
-            && link.send_frame(
-                now,
-                FrameKind::Relay,
-                &head.with(datagram),
-                &mut self.registry,
-                out,
-            )
+        if !is_direct {
+            return false;
+        }
+
+        link.send_frame(
+            now,
+            FrameKind::Relay,
+            &head.with(datagram),
+            &mut self.registry,
+            out,
+        )
     }
 
     /// Handles a datagram from a relay: it is for this node, or to be passed on.
@@ -72,10 +76,13 @@ impl Sessions {
             self.handle_datagram(now, Path::Relayed(via), &mut datagram, trust, out);
             return Ok(());
         }
+
+        if !self.config.relay || !trust.may_relay(&self.registry.me) {
+            return Err(DropReason::NotRelayed);
+        }
         let to = self
             .linked()
             .find(|peer| head.is_for(peer))
-            .filter(|_| self.config.relay && trust.may_relay(&self.registry.me))
             .ok_or(DropReason::NotRelayed)?;
         let path = self.links.get(&to).and_then(|link| {
             link.current.as_ref()?;
@@ -85,6 +92,7 @@ impl Sessions {
             self.dial_for_other(now, &to, trust, out);
             return Err(DropReason::NotRelayed);
         };
+
         let next = path.onward(to, head, &via).ok_or(DropReason::NotRelayed)?;
         if self.pass(now, &next, head.next(), datagram, out) {
             Ok(())
@@ -101,20 +109,21 @@ impl Sessions {
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
-        if !trust.is_large() && self.links.get(peer).is_none_or(|link| !link.is_unreachable) {
-            if self
-                .link(now, *peer)
-                .is_some_and(|link| link.current.is_none())
-            {
-                self.dial(now, peer, trust, out);
-            }
-        } else if self
-            .link(now, *peer)
-            .is_some_and(|l| l.current.is_none() && l.dial.is_none())
-        {
+        let Some(link) = self.link(now, *peer) else {
+            return;
+        };
+        if link.current.is_some() {
+            return;
+        }
+
+        let may_use_relays = !trust.is_large() && !link.is_unreachable;
+        if may_use_relays {
             self.dial(now, peer, trust, out);
-            let dial = self.links.get_mut(peer).and_then(|link| link.dial.as_mut());
-            dial.into_iter().for_each(|dial| dial.is_for_other = true);
+        } else if link.dial.is_none() {
+            self.dial(now, peer, trust, out);
+            if let Some(dial) = self.links.get_mut(peer).and_then(|link| link.dial.as_mut()) {
+                dial.is_for_other = true;
+            }
         }
     }
 
@@ -157,11 +166,12 @@ impl Sessions {
             .active()
             .filter_map(|link| Some((link.peer, link.paths.current()?.relay()?)))
             .collect();
+
         for (peer, by) in relayed {
-            let datagram = self.links.get(&by).and_then(Link::relay_capacity);
+            let capacity = self.links.get(&by).and_then(Link::relay_capacity);
             let path = Path::Relayed(by);
-            if let (Some(datagram), Some(link)) = (datagram, self.links.get_mut(&peer)) {
-                link.set_ceiling(path, datagram.saturating_add(headers(path)), out);
+            if let (Some(capacity), Some(link)) = (capacity, self.links.get_mut(&peer)) {
+                link.set_ceiling(path, capacity.saturating_add(headers(path)), out);
             }
         }
     }
@@ -179,6 +189,7 @@ impl Sessions {
             .filter(|link| link.wants_relay(now) && !link.waits_for_network(now, &self.registry))
             .map(|link| link.peer)
             .collect();
+
         for peer in wanting {
             let relays = self.relays_for(&peer, trust);
             if let Some(link) = self.links.get_mut(&peer) {
@@ -206,6 +217,7 @@ impl Sessions {
                 self.dial(now, relay, trust, out);
             }
         }
+
         let mut nearest = self.relays_for(peer, trust);
         nearest.retain(|relay| !relays.contains(relay));
         relays.append(&mut nearest);

@@ -25,6 +25,7 @@ impl ReplayWindow {
         } else if self.last - counter >= WINDOW {
             return false;
         }
+
         let word = &mut self.words[((counter / 64) % WORDS) as usize];
         let bit = 1 << (counter % 64);
         let fresh = *word & bit == 0;
@@ -33,7 +34,8 @@ impl ReplayWindow {
     }
 
     fn advance(&mut self, counter: u64) {
-        let (from, to) = (self.last / 64, counter / 64);
+        let from = self.last / 64;
+        let to = counter / 64;
         // Clear one word more than the window has, because the oldest word is only partly outside.
         for step in 1..=(to - from).min(WORDS) {
             self.words[((from + step) % WORDS) as usize] = 0;

@@ -13,14 +13,15 @@ const OVERLAP: Duration = Duration::from_secs(30);
 const INSTANCES: usize = 8;
 
 /// Order of handshakes: by generation, then by counter.
-pub(super) type Place = (Generation, u64);
+pub(super) type Serial = (Generation, u64);
 
 pub(super) struct Starts {
     /// The latest handshake.
-    seen: Place,
-    /// When the current generation was first seen, and the latest handshake of the one before.
+    seen: Serial,
+    /// When the current generation was first seen.
     began: Now,
-    before: Place,
+    /// The latest handshake of the previous generation.
+    before: Serial,
     /// Instance numbers of the current generation, the latest last, and when that one was first
     /// seen.
     instances: Vec<u64>,
@@ -43,14 +44,14 @@ impl Starts {
     }
 
     /// Whether this handshake is a replay, or older than one seen before.
-    pub(super) fn is_old(&self, call: Place) -> bool {
-        call <= self.seen
+    pub(super) fn is_old(&self, handshake: Serial) -> bool {
+        handshake <= self.seen
     }
 
     /// Returns whether an old handshake comes from a copy. If it arrives long after the later start
     /// was first seen, it can't have been delayed that long, so the earlier start still runs. A
     /// replay of a known handshake proves nothing.
-    pub(super) fn note_old(&mut self, now: Now, old: Place) -> bool {
+    pub(super) fn note_old(&mut self, now: Now, old: Serial) -> bool {
         let lives_on = old.0 < self.seen.0 && old > self.before;
         let is_copy = lives_on && now.since(self.began) >= OVERLAP;
         if is_copy {
@@ -63,13 +64,14 @@ impl Starts {
     /// counts as the first handshake of its start. Each start draws an instance number, and so does
     /// a resumed snapshot. If an earlier number returns long after a later one was first seen, two
     /// copies run.
-    pub(super) fn note(&mut self, now: Now, fresh: Place, instance: u64) -> bool {
+    pub(super) fn note(&mut self, now: Now, fresh: Serial, instance: u64) -> bool {
         if fresh.0 > self.seen.0 {
             self.before = self.seen;
             self.began = now;
             self.instances.clear();
         }
         self.seen = self.seen.max(fresh);
+
         if self.instances.last() == Some(&instance) {
             return false;
         }
@@ -80,6 +82,7 @@ impl Starts {
             None if self.instances.len() >= INSTANCES => drop(self.instances.remove(0)),
             None => {}
         }
+
         self.instances.push(instance);
         self.since = now;
         known.is_some()
@@ -97,7 +100,7 @@ mod tests {
         Now(Duration::from_secs(seconds))
     }
 
-    fn handshake(generation: u64, counter: u64) -> Place {
+    fn handshake(generation: u64, counter: u64) -> Serial {
         (Generation(generation), counter)
     }
 

@@ -66,7 +66,7 @@ impl Trust for Roster {
         self.keys.insert(id, key);
         Some(id)
     }
-    fn why_no_member(&self, (caller, noise): (&NodeId, &[u8; 32]), _: &[u8]) -> Option<Vec<u8>> {
+    fn why_no_member(&self, caller: &NodeId, noise: &[u8; 32], _: &[u8]) -> Option<Vec<u8>> {
         let removed = self.removed.get(caller);
         removed
             .filter(|key| *key == noise)

@@ -26,13 +26,13 @@ pub(super) const REPORT_SILENT_AFTER: Duration = Duration::from_millis(600);
 /// Number of lost keepalives that this needs: a network may lose one or two, or this host may have
 /// been suspended.
 pub(super) const REPORT_SILENT_PROBES: u32 = 3;
-/// The same two for a peer that is heard but does not reply. They are higher, because a congested
-/// path also loses replies.
+/// Time and number of lost keepalives after which new connections avoid a peer that is heard but
+/// does not reply. They are higher than for silence, because a congested path also loses replies.
 pub(super) const DEAF_AFTER: Duration = Duration::from_millis(1000);
 pub(super) const DEAF_PROBES: u32 = 6;
 /// Time without a reply after which the user is warned of such a peer.
 pub(super) const WARN_DEAF_AFTER: Duration = Duration::from_secs(8);
-/// Silence after which that time starts again. A peer that receives nothing probes more often.
+/// Silence that restarts [`WARN_DEAF_AFTER`]. A peer that receives nothing probes more often.
 pub(super) const OUTAGE: Duration = Duration::from_secs(6);
 /// Interval at which an idle link measures a round-trip time again that was unusually long.
 pub(super) const REMEASURE_INTERVAL: Duration = Duration::from_secs(5);

@@ -13,7 +13,7 @@ use weft_model::layout::{REKEY_AFTER_DATAGRAMS, STOP_AFTER_DATAGRAMS};
 use weft_model::wire::{DATA_HEADER, DataHeader, FrameKind};
 use weft_model::{NodeId, Secret};
 
-/// The same limits once the key has encrypted a datagram longer than [`LARGE`].
+/// Limits in datagrams for a key that has encrypted a datagram longer than [`LARGE`].
 const REKEY_AFTER_LARGE: u64 = 1 << 22;
 const STOP_AFTER_LARGE: u64 = 1 << 23;
 /// Longest datagram, in bytes, for which the normal limits hold. With longer ones a key is safe for
@@ -145,6 +145,7 @@ impl Transport {
         out.push(kind as u8);
         out.extend_from_slice(body);
         out.resize(out.len() + TAG_LEN, 0);
+
         self.seal_in_place(&mut out[start..], 1 + body.len())
             .map(drop)
             .inspect_err(|_| out.truncate(start))
@@ -158,12 +159,14 @@ impl Transport {
         if frame_len == 0 || buf.len() < end + TAG_LEN {
             return Err(SealError::NoRoom);
         }
+
         let counter = self.next_counter(frame_len)?;
         // INVARIANT: counter and plaintext are fixed here. A copy of the machine made after this
         // line encrypts the same bytes.
         if self.vm.next().is_some() {
             return Err(SealError::Copied);
         }
+
         let header = DataHeader {
             receiver: self.remote_index,
             counter,
@@ -176,6 +179,7 @@ impl Transport {
             .seal(counter, &header, &mut buf[DATA_HEADER..end])
             .ok_or(SealError::NoRoom)?;
         buf[end..end + TAG_LEN].copy_from_slice(&tag);
+
         if is_packet {
             self.tx_packets.fetch_add(1, Ordering::Relaxed);
             self.tx_bytes
@@ -190,6 +194,7 @@ impl Transport {
         if frame_len > LARGE {
             self.large.store(true, Ordering::Relaxed);
         }
+
         let stop = self.by_size(STOP_AFTER_DATAGRAMS, STOP_AFTER_LARGE);
         if self.counter.load(Ordering::Relaxed) >= stop {
             return Err(SealError::Exhausted);
@@ -215,11 +220,13 @@ impl Transport {
         if header.receiver != self.local_index {
             return Err(DropReason::UnknownSession);
         }
+
         let (aad, sealed) = datagram.split_at_mut(DATA_HEADER);
         let frame = self
             .receive
             .open(header.counter, aad, sealed)
             .ok_or(DropReason::Forged)?;
+
         let fresh = self
             .window
             .lock()
@@ -227,6 +234,7 @@ impl Transport {
         if !fresh {
             return Err(DropReason::Replayed);
         }
+
         let (kind, body) = frame.split_first_mut().ok_or(DropReason::BadFrame)?;
         self.rx_datagrams.fetch_add(1, Ordering::Relaxed);
         if carries_packets(*kind) {

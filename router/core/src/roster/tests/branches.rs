@@ -255,9 +255,12 @@ fn a_node_admitted_on_the_void_branch_learns_it_from_an_unknown_remover() {
     talk(&mut one, &mut other);
     admit(&mut one, 3, 30, Rights::ALL).unwrap();
     one.revoke(&identity(30), id(2), 0).unwrap();
-    let caller = (&id(20), &identity(20).noise_public());
     let shown = one
-        .why_no_member(caller, &other.admit_chain(&id(20)))
+        .why_no_member(
+            &id(20),
+            &identity(20).noise_public(),
+            &other.admit_chain(&id(20)),
+        )
         .unwrap();
     for cut in 0..shown.len() {
         let _ = other.clone().read_refusal(&shown[..cut]);

@@ -1,4 +1,7 @@
-//! The side of the joining node.
+//! The side of the joining node. It sends initiations to the members in the token until one
+//! accepts, and then fetches the welcome from that member.
+//!
+//! INVARIANT: the last event is `Welcome`, `Refused` or `TimedOut`, and nothing is sent after it.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +30,7 @@ use weft_model::{AddressPlan, Generation, NodeId, NodeName, Now};
 /// Time without an answer or progress after which joining fails.
 const TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(250);
-const RETRY_LAST: Duration = Duration::from_secs(1);
+const MAX_RETRY: Duration = Duration::from_secs(1);
 /// Most initiations that wait for a response.
 const ATTEMPTS: usize = 16;
 /// Maximum number of chunks that are requested per round trip.
@@ -170,6 +173,7 @@ impl Joiner {
         let Some(member) = members.find(|known| known.id == *member).cloned() else {
             return;
         };
+
         for addr in at.iter().copied().map(UnderlayAddr::Udp) {
             if self.targets.iter().any(|target| target.addr == addr) {
                 continue;
@@ -187,12 +191,14 @@ impl Joiner {
         if matches!(self.phase, Phase::Over) {
             return;
         }
+
         let may_find_more = self.refusal.is_none() && !self.token.body().names().is_empty();
         let is_hopeless = self.targets.is_empty() && !may_find_more;
         if now >= self.give_up || is_hopeless {
             self.fail(out);
             return;
         }
+
         if now < self.next {
             return;
         }
@@ -227,12 +233,12 @@ impl Joiner {
             self.next = self.give_up;
             return;
         }
+
         let round = (self.tries / count) as u32 + 1;
-        self.next = now.plus((RETRY * round).min(RETRY_LAST));
+        self.next = now.plus((RETRY * round).min(MAX_RETRY));
         let target = &self.targets[self.tries % count];
-        let (member, to) = (target.member.clone(), target.addr);
         self.tries += 1;
-        self.initiate_at(member, to, out);
+        self.initiate_at(target.member.clone(), target.addr, out);
     }
 
     fn initiate_at(&mut self, member: TokenMember, to: UnderlayAddr, out: &mut Vec<JoinerEvent>) {
@@ -243,6 +249,7 @@ impl Joiner {
         let Phase::Initiating(attempts) = &mut self.phase else {
             return;
         };
+
         if attempts.len() >= ATTEMPTS {
             attempts.remove(0);
         }
@@ -273,6 +280,7 @@ impl Joiner {
             capabilities: Capabilities::new(self.config.cipher),
             extra: extra::ours(),
         };
+
         let terms = Terms {
             identity: &self.identity,
             prologue: &prologue(&body.cluster),
@@ -280,12 +288,14 @@ impl Joiner {
         };
         let mut noise = Noise::initiator(&terms, &member.noise_key, &mut self.random).ok()?;
         let message = noise.write(&wire::encode(&payload)).ok()?;
+
         let signed = self.token.signed();
         let mut datagram = DatagramType::JoinInit.head().to_vec();
         datagram.extend_from_slice(&index.to_le_bytes());
         datagram.extend_from_slice(&u16::try_from(signed.len()).ok()?.to_le_bytes());
         datagram.extend_from_slice(signed);
         datagram.extend_from_slice(&message);
+
         let cookie = self.cookie.filter(|(_, at)| *at == to).map(|(c, _)| c);
         let mac1 = self.macs.finish(&mut datagram, cookie.as_ref());
         Some((noise, datagram, mac1))
@@ -296,14 +306,16 @@ impl Joiner {
         let Phase::Initiating(attempts) = &mut self.phase else {
             return None;
         };
+
         let index = index_at(checked.body, 8)?;
         let position = attempts.iter().position(|a| a.index == index)?;
-        let inside = attempts[position]
+        let plaintext = attempts[position]
             .noise
             .read(checked.body.get(12..)?)
             .ok()?;
-        let answer: JoinAnswer = wire::decode(&inside).ok()?;
+        let answer: JoinAnswer = wire::decode(&plaintext).ok()?;
         let attempt = attempts.remove(position);
+
         match answer.verdict {
             Verdict::Accepted => {
                 // Check this before the member admits the node.
@@ -358,6 +370,7 @@ impl Joiner {
         let cipher = Capabilities::new(self.config.cipher).agree(theirs);
         let keys = attempt.noise.into_keys(cipher, None);
         let member = attempt.member.id;
+
         self.phase = Phase::Answered(Session {
             transport: Arc::new(Transport::new(member, attempt.index, remote, &keys)),
             member,
@@ -367,6 +380,7 @@ impl Joiner {
             awaited: 0,
             window: BURST,
         });
+
         self.give_up = now.plus(TIMEOUT);
         self.request_chunks(now, out);
     }
@@ -381,6 +395,7 @@ impl Joiner {
             let signature = self.identity.sign(&ready(&session.hash)).to_vec();
             return session.send(&JoinMessage::Ready { signature }, out);
         }
+
         session.window = match session.awaited {
             0 => MAX_WINDOW.min(2 * session.window),
             _ => BURST.max(session.window / 2),
@@ -399,10 +414,12 @@ impl Joiner {
         let index = index_at(bytes, 4)?;
         let attempt = attempts.iter().find(|a| a.index == index)?;
         let cookie = self.macs.open_cookie(bytes, &attempt.mac1)?;
-        let (member, to) = (attempt.member.clone(), attempt.to);
-        if self.cookie.replace((cookie, to)) != Some((cookie, to)) {
+
+        let received = Some((cookie, attempt.to));
+        if self.cookie != received {
+            self.cookie = received;
             self.next = now.plus(RETRY);
-            self.initiate_at(member, to, out);
+            self.initiate_at(attempt.member.clone(), attempt.to, out);
         }
         Some(())
     }
@@ -417,11 +434,14 @@ impl Joiner {
         let Phase::Answered(session) = &mut self.phase else {
             return None;
         };
-        DataHeader::parse(bytes).filter(|h| h.receiver == session.transport.local_index())?;
+        if DataHeader::parse(bytes)?.receiver != session.transport.local_index() {
+            return None;
+        }
         let (kind, body) = session.transport.open(bytes).ok()?;
         if FrameKind::of(kind) != Some(FrameKind::Control) {
             return None;
         }
+
         let JoinMessage::Chunk {
             index,
             total,
@@ -430,9 +450,12 @@ impl Joiner {
         else {
             return None;
         };
-        if session.put(index, total, bytes)? {
+
+        let is_new = session.put(index, total, bytes)?;
+        if is_new {
             self.give_up = now.plus(TIMEOUT);
         }
+
         if session.chunks.iter().rev().all(Option::is_some) {
             session.send(&JoinMessage::Done, out);
             let bytes = session.chunks.iter().flatten().flatten().copied().collect();
@@ -453,29 +476,30 @@ impl Joiner {
 /// Order of addresses: every member's best one, then every member's second best, and so on. TCP
 /// comes last: a stateful firewall that permits UDP should see no TCP connections.
 fn targets(members: &[TokenMember]) -> Vec<Target> {
-    let by = |of: fn(&TokenMember) -> Vec<UnderlayAddr>| {
-        let rounds = 0..crate::token::MAX_ADDRESSES;
-        rounds.flat_map(move |round| {
-            members.iter().filter_map(move |member| {
-                Some(Target {
-                    addr: *of(member).get(round)?,
-                    member: member.clone(),
-                })
-            })
-        })
-    };
-    by(TokenMember::udp).chain(by(TokenMember::tcp)).collect()
+    let mut targets = Vec::new();
+    for addresses_of in [TokenMember::udp, TokenMember::tcp] {
+        for rank in 0..crate::token::MAX_ADDRESSES {
+            for member in members {
+                if let Some(&addr) = addresses_of(member).get(rank) {
+                    targets.push(Target {
+                        member: member.clone(),
+                        addr,
+                    });
+                }
+            }
+        }
+    }
+    targets
 }
 
 impl Session {
     fn send(&self, message: &JoinMessage, out: &mut Vec<JoinerEvent>) {
         let mut datagram = Vec::new();
         let body = wire::encode(message);
-        if self
+        let sealed = self
             .transport
-            .seal(FrameKind::Control, &body, &mut datagram)
-            .is_ok()
-        {
+            .seal(FrameKind::Control, &body, &mut datagram);
+        if sealed.is_ok() {
             let to = self.addr;
             out.push(JoinerEvent::Send { to, datagram });
         }
@@ -492,6 +516,7 @@ impl Session {
         if total == 0 || total > MAX_WELCOME.div_ceil(CHUNK) || bytes.len() > CHUNK {
             return None;
         }
+
         if self.chunks.is_empty() {
             self.chunks.resize(total, None);
             // The member sends the first chunks without a request.
@@ -500,6 +525,7 @@ impl Session {
         if self.chunks.len() != total {
             return None;
         }
+
         let slot = self.chunks.get_mut(usize::from(index))?;
         let is_new = slot.is_none();
         if is_new {

@@ -1,4 +1,8 @@
-//! The side of the member that admits a node.
+//! The side of the member that admits a node. It keeps an *applicant* for each pair of node and
+//! token, until the node has been silent for [`FORGET_AFTER`].
+//!
+//! INVARIANT: an applicant causes at most one `Request`, one `Confirmed` and one `Done`, however
+//! often its messages are repeated. Only a confirmed applicant gets the welcome.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -111,9 +115,10 @@ struct Applicant {
     /// Index of the session in use, and the node's address.
     confirmed: Option<(u32, UnderlayAddr)>,
     welcome: Vec<Vec<u8>>,
-    is_asked: bool,
+    /// [`JoinEvent::Request`] was sent.
+    is_requested: bool,
     is_done: bool,
-    touched: Now,
+    last_seen: Now,
 }
 
 /// Handles handshakes of joining nodes. The caller decides which nodes may join.
@@ -181,7 +186,7 @@ impl JoinResponder {
         out: &mut Vec<JoinEvent>,
     ) {
         let result = match DatagramType::of(bytes) {
-            Some(DatagramType::JoinInit) => self.on_init((now, wall), from, bytes, secrets, out),
+            Some(DatagramType::JoinInit) => self.on_init(now, wall, from, bytes, secrets, out),
             Some(DatagramType::Data) => self.on_data(now, from, bytes, out),
             _ => Err(DropReason::Malformed),
         };
@@ -211,6 +216,7 @@ impl JoinResponder {
             Verdict::Refused(reason) => Verdict::Refused(shorten(reason)),
             other => other,
         };
+
         if let Some(key) = self.key(handle) {
             if let Some(applicant) = self.applicants.get_mut(&key) {
                 applicant.verdict.get_or_insert(verdict);
@@ -229,10 +235,10 @@ impl JoinResponder {
     ) -> Option<()> {
         let key = self.key(handle)?;
         let applicant = self.applicants.get_mut(&key)?;
-        if bytes.len() > MAX_WELCOME || bytes.is_empty() {
+        if bytes.len() > MAX_WELCOME || bytes.is_empty() || applicant.confirmed.is_none() {
             return None;
         }
-        applicant.confirmed?;
+
         applicant.welcome = bytes.chunks(CHUNK).map(<[u8]>::to_vec).collect();
         applicant.send_first(out);
         Some(())
@@ -240,19 +246,24 @@ impl JoinResponder {
 
     /// Forgets silent nodes.
     pub fn expire(&mut self, now: Now, out: &mut Vec<JoinEvent>) {
-        self.applicants.retain(|_, applicant| {
-            let keep = now.since(applicant.touched) < FORGET_AFTER;
-            if !keep {
-                applicant.sessions.iter().for_each(|s| s.retire(out));
+        let silent: Vec<Key> = self
+            .applicants
+            .iter()
+            .filter(|(_, applicant)| now.since(applicant.last_seen) >= FORGET_AFTER)
+            .map(|(key, _)| *key)
+            .collect();
+
+        for key in silent {
+            if let Some(applicant) = self.applicants.remove(&key) {
+                applicant.retire(out);
             }
-            keep
-        });
+        }
     }
 
     /// When to call [`Self::expire`] next.
     pub fn deadline(&self) -> Option<Now> {
-        let touched = self.applicants.values().map(|a| a.touched);
-        Some(touched.min()?.plus(FORGET_AFTER))
+        let last_seen = self.applicants.values().map(|a| a.last_seen);
+        Some(last_seen.min()?.plus(FORGET_AFTER))
     }
 
     /// Indices of joining nodes' sessions, for which data datagrams may arrive.
@@ -275,7 +286,8 @@ impl JoinResponder {
 
     fn on_init(
         &mut self,
-        (now, wall): (Now, u64),
+        now: Now,
+        wall: u64,
         from: UnderlayAddr,
         bytes: &[u8],
         secrets: &Secrets,
@@ -284,10 +296,12 @@ impl JoinResponder {
         if bytes.len() > MAX_DATAGRAM {
             return Err(DropReason::Malformed);
         }
+
         let (signed, message) = split_init(bytes).ok_or(DropReason::Malformed)?;
         let (cluster, secret) = self.invited_to(secrets, signed, bytes);
         let macs = MacKeys::new(&secret);
         let checked = macs.check(bytes)?;
+
         match self
             .gate
             .check(now, from.into(), &checked, &mut self.random)
@@ -300,6 +314,7 @@ impl JoinResponder {
                 return Err(DropReason::CookieAsked);
             }
         }
+
         // The sender has the secret, and the secret is derived from this very body.
         let token = read_body(signed).ok_or(DropReason::BadHandshake)?;
         if token.cluster != cluster {
@@ -307,6 +322,7 @@ impl JoinResponder {
         }
         let (noise, payload) = self.read(message, &cluster, &secret)?;
         let noise_key = self.check_claim(&noise, &payload, &token)?;
+
         let waiting = Waiting {
             noise,
             remote_index: index_at(bytes, 4).ok_or(DropReason::Malformed)?,
@@ -324,11 +340,13 @@ impl JoinResponder {
             abilities: extra::abilities(&payload.extra),
             token,
         };
-        self.note(now, key, request, secret, waiting, out)?;
+
+        self.note_applicant(now, key, request, secret, waiting, out)?;
         if is_expired && let Some(applicant) = self.applicants.get_mut(&key) {
             // A node that was accepted in time may complete its join.
             applicant.verdict.get_or_insert(Verdict::Expired);
         }
+
         self.respond(&key, out);
         self.request(&key, out);
         Ok(())
@@ -347,6 +365,7 @@ impl JoinResponder {
             let secret = secret_of(&former.secret(), signed);
             (former.cluster, secret)
         });
+
         let mut others = secrets.all().skip(1).map(derived).chain(former);
         let fits = others.find(|(_, secret)| MacKeys::new(secret).check(bytes).is_ok());
         fits.unwrap_or_else(|| derived(secrets.first()))
@@ -363,10 +382,11 @@ impl JoinResponder {
             prologue: &prologue(cluster),
             psk: Some(secret),
         };
-        let bad = |_| DropReason::BadHandshake;
-        let mut noise = Noise::responder(&terms, &mut self.random).map_err(bad)?;
-        let inside = noise.read(message).map_err(bad)?;
-        let payload = wire::decode(&inside).map_err(|_| DropReason::BadHandshake)?;
+        let mut noise =
+            Noise::responder(&terms, &mut self.random).map_err(|_| DropReason::BadHandshake)?;
+
+        let plaintext = noise.read(message).map_err(|_| DropReason::BadHandshake)?;
+        let payload = wire::decode(&plaintext).map_err(|_| DropReason::BadHandshake)?;
         Ok((noise, payload))
     }
 
@@ -387,7 +407,7 @@ impl JoinResponder {
         }
     }
 
-    fn note(
+    fn note_applicant(
         &mut self,
         now: Now,
         key: Key,
@@ -399,17 +419,19 @@ impl JoinResponder {
         if let Some(applicant) = self.applicants.get_mut(&key)
             && applicant.request.noise_key == request.noise_key
         {
-            applicant.touched = now;
+            applicant.last_seen = now;
             applicant.waiting = Some(waiting);
             return Ok(());
         }
+
         // The node has a new X25519 key, as after losing its disk: start again.
         if let Some(former) = self.applicants.remove(&key) {
-            former.sessions.iter().for_each(|s| s.retire(out));
+            former.retire(out);
         }
         if self.applicants.len() >= MAX_JOINERS {
             return Err(DropReason::Full);
         }
+
         self.serial += 1;
         let applicant = Applicant {
             request,
@@ -419,9 +441,9 @@ impl JoinResponder {
             sessions: Vec::new(),
             confirmed: None,
             welcome: Vec::new(),
-            is_asked: false,
+            is_requested: false,
             is_done: false,
-            touched: now,
+            last_seen: now,
         };
         self.applicants.insert(key, applicant);
         Ok(())
@@ -431,15 +453,16 @@ impl JoinResponder {
     fn request(&mut self, key: &Key, out: &mut Vec<JoinEvent>) {
         if let Some(applicant) = self.applicants.get_mut(key)
             && applicant.verdict.is_none()
-            && !std::mem::replace(&mut applicant.is_asked, true)
+            && !applicant.is_requested
         {
+            applicant.is_requested = true;
             out.push(JoinEvent::Request(applicant.request.clone()));
         }
     }
 
     /// Responds to the node's latest initiation, once the decision is known.
     fn respond(&mut self, key: &Key, out: &mut Vec<JoinEvent>) {
-        let index = self.draw();
+        let index = self.draw_index();
         let capabilities = self.capabilities;
         let Some(applicant) = self.applicants.get_mut(key) else {
             return;
@@ -450,6 +473,7 @@ impl JoinResponder {
         let Some(mut waiting) = applicant.waiting.take() else {
             return;
         };
+
         let is_accepted = verdict == Verdict::Accepted;
         let is_final = !matches!(verdict, Verdict::Refused(_));
         let answer = JoinAnswer {
@@ -460,11 +484,13 @@ impl JoinResponder {
         let Ok(message) = waiting.noise.write(&wire::encode(&answer)) else {
             return;
         };
+
         let mut datagram = DatagramType::JoinResponse.head().to_vec();
         datagram.extend_from_slice(&index.to_le_bytes());
         datagram.extend_from_slice(&waiting.remote_index.to_le_bytes());
         datagram.extend_from_slice(&message);
         MacKeys::new(&applicant.secret).finish(&mut datagram, None);
+
         if is_accepted {
             let hash = waiting.noise.hash();
             let keys = waiting
@@ -475,6 +501,7 @@ impl JoinResponder {
             let transport = Arc::new(transport.within(self.vm));
             applicant.add_session(Session { transport, hash }, out);
         }
+
         let to = waiting.from;
         out.push(JoinEvent::Send { to, datagram });
         // After a refusal the node may try again, since the reason may be gone.
@@ -483,7 +510,7 @@ impl JoinResponder {
         }
     }
 
-    fn draw(&mut self) -> u32 {
+    fn draw_index(&mut self) -> u32 {
         loop {
             let index = self.random.u64() as u32 | JOIN_BIT;
             if self.find(index).is_none() {
@@ -530,16 +557,23 @@ impl JoinResponder {
             return Err(DropReason::UnknownKind);
         }
         let message = wire::decode(body).map_err(|_| DropReason::BadFrame)?;
+
         let applicant = self
             .applicants
             .get_mut(&key)
             .ok_or(DropReason::UnknownSession)?;
-        applicant.touched = now;
+        applicant.last_seen = now;
         applicant.on_message(local_index, from, message, out)
     }
 }
 
 impl Applicant {
+    fn retire(&self, out: &mut Vec<JoinEvent>) {
+        for session in &self.sessions {
+            session.retire(out);
+        }
+    }
+
     fn session(&self, index: u32) -> Option<&Session> {
         self.sessions
             .iter()
@@ -558,6 +592,7 @@ impl Applicant {
                 self.sessions.remove(oldest).retire(out);
             }
         }
+
         let transport = session.transport.clone();
         self.sessions.push(session);
         out.push(JoinEvent::Accepting { transport });
@@ -576,6 +611,7 @@ impl Applicant {
                 if !verify(&self.request.id, &ready(&session.hash), &signature) {
                     return Err(DropReason::Forged);
                 }
+
                 let is_first = self.confirmed.is_none();
                 self.confirmed = Some((index, from));
                 if is_first {
@@ -597,7 +633,8 @@ impl Applicant {
             }
             JoinMessage::Done => {
                 let handle = self.request.handle;
-                if !std::mem::replace(&mut self.is_done, true) {
+                if !self.is_done {
+                    self.is_done = true;
                     out.push(JoinEvent::Done { handle });
                 }
                 Ok(())
@@ -619,12 +656,15 @@ impl Applicant {
         let Some(session) = self.session(used) else {
             return;
         };
+
         let chunk = JoinMessage::Chunk {
             index: index as u16,
             total: self.welcome.len() as u16,
             bytes: bytes.clone(),
         };
-        let (body, mut datagram) = (wire::encode(&chunk), Vec::new());
+
+        let body = wire::encode(&chunk);
+        let mut datagram = Vec::new();
         let sealed = session
             .transport
             .seal(FrameKind::Control, &body, &mut datagram);

@@ -38,6 +38,7 @@ impl Link {
         let Some(path) = self.paths.current() else {
             return;
         };
+
         self.last_probe = Some(now);
         for requests in [&mut self.unanswered, &mut self.unreplied] {
             let requests = requests.get_or_insert(Unanswered {
@@ -46,6 +47,7 @@ impl Link {
             });
             requests.count = requests.count.saturating_add(1);
         }
+
         self.send_echo_request(now, path, registry, out);
     }
 
@@ -83,7 +85,8 @@ impl Link {
         }
 
         let is_new = !self.paths.is_unconfirmed();
-        if self.paths.on_received(now, from) {
+        let should_probe = self.paths.on_received(now, from);
+        if should_probe {
             registry.spend(now, Cost::of_probe(from), Urgency::Traffic);
             self.send_echo_request(now, from, registry, out);
         }
@@ -117,6 +120,7 @@ impl Link {
     ) {
         self.offered = Some(now);
         self.paths.add_sources(&registry.own);
+
         if relays.len() > MAX_RELAYS {
             let others = relays.len() - (MAX_RELAYS - 1);
             let drawn = registry.random.range(others as u64) as usize;
@@ -151,7 +155,8 @@ impl Link {
         registry: &mut Registry,
         out: &mut Vec<SessionEvent>,
     ) {
-        if self.paths.lose_relay(relay) {
+        let was_current = self.paths.lose_relay(relay);
+        if was_current {
             self.probe(now, registry, out);
         }
     }
@@ -164,7 +169,8 @@ impl Link {
         registry: &mut Registry,
         out: &mut Vec<SessionEvent>,
     ) {
-        if self.paths.lose_connection(now, path) {
+        let may_reconnect = self.paths.lose_connection(now, path);
+        if may_reconnect {
             self.probe(now, registry, out);
             // Most often the peer has restarted and lost its keys.
             self.start_dial(now);
@@ -181,6 +187,7 @@ impl Link {
         if self.current.is_none() {
             return;
         }
+
         let activity = self.activity(now);
         for path in self.paths.due(now, activity) {
             if registry.spend(now, Cost::of_probe(path), self.urgency(now)) {
@@ -207,6 +214,7 @@ impl Link {
     ) {
         let nonce = registry.random.u64();
         self.paths.on_probe(now, path, size, nonce);
+
         let mut request = Probe::Request(nonce).to_bytes();
         let body = usize::from(size.saturating_sub(headers(path))).saturating_sub(OVERHEAD);
         request.resize(body.max(request.len()), 0);
@@ -228,7 +236,12 @@ impl Link {
         out: &mut Vec<SessionEvent>,
     ) {
         // Called for each link every few seconds, so check the path first.
-        if self.paths.current() == Some(path) && self.paths.set_ceiling(path, ceiling) {
+        if self.paths.current() != Some(path) {
+            return;
+        }
+
+        let has_changed = self.paths.set_ceiling(path, ceiling);
+        if has_changed {
             out.push(SessionEvent::Mtu { peer: self.peer });
         }
     }
@@ -236,8 +249,8 @@ impl Link {
     /// Largest inner packet that fits into one datagram; `None` before it is known.
     pub(in crate::session) fn inner_mtu(&self) -> Option<u16> {
         let path = self.paths.current()?;
-        let around = headers(path) + OVERHEAD as u16;
-        Some(self.paths.mtu()?.saturating_sub(around))
+        let overhead = headers(path) + OVERHEAD as u16;
+        Some(self.paths.mtu()?.saturating_sub(overhead))
     }
 
     /// Longest datagram that this peer can relay.
@@ -247,7 +260,8 @@ impl Link {
 
     fn choose(&mut self, now: Now, activity: Activity, out: &mut Vec<SessionEvent>) {
         let before = self.paths.current();
-        if self.paths.choose(now, activity) {
+        let has_changed = self.paths.choose(now, activity);
+        if has_changed {
             self.unanswered = None;
             self.report_path(before, out);
         }
@@ -281,7 +295,8 @@ impl Link {
             }
             Probe::Reply(nonce, seen) => {
                 self.unreplied = None;
-                if std::mem::take(&mut self.reported_silent) {
+                if self.reported_silent {
+                    self.reported_silent = false;
                     out.push(SessionEvent::Answering { peer: self.peer });
                 }
                 self.on_echo(now, from, nonce, seen, out);
@@ -294,12 +309,15 @@ impl Link {
     fn on_request(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
         let before = self.last_request.replace(now);
         let is_hurried = before.is_some_and(|at| now.since(at) < KEEPALIVE_BUSY * 2);
-        let asked_lately = |at: Now| now.since(at) < KEEPALIVE_BUSY;
-        if is_hurried
-            && !self.last_probe.is_some_and(asked_lately)
-            && !self.paths.has_answered_within(now, KEEPALIVE_BUSY * 2)
-            && registry.spend(now, Cost::Probe, self.urgency(now))
-        {
+        let is_checked = self
+            .last_probe
+            .is_some_and(|at| now.since(at) < KEEPALIVE_BUSY)
+            || self.paths.has_answered_within(now, KEEPALIVE_BUSY * 2);
+        if !is_hurried || is_checked {
+            return;
+        }
+
+        if registry.spend(now, Cost::Probe, self.urgency(now)) {
             self.probe(now, registry, out);
         }
     }
@@ -316,6 +334,7 @@ impl Link {
         if !self.paths.on_echo(now, from, nonce) {
             return;
         }
+
         self.report_mtu(before, out);
         let peer = self.peer;
         self.choose(now, self.activity(now), out);

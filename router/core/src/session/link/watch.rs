@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Action, Link, Live, Passed, Unanswered};
+use super::{Action, Link, Passed};
 use crate::path::paths::silent_interval;
 use crate::session::SessionEvent;
 use crate::session::budget::{Cost, Urgency};
@@ -25,8 +25,8 @@ impl Link {
         out: &mut Vec<SessionEvent>,
     ) -> Action {
         self.paths.set_grace(registry.grace());
-        self.check(now, registry, out);
-        self.forget(now, registry, out);
+        self.read_counters(now, registry, out);
+        self.remove_expired(now, registry, out);
         self.keep_alive(now, idle, registry, out);
         self.report_silence(now, out);
 
@@ -48,7 +48,7 @@ impl Link {
     }
 
     /// Reads the transports' counters, because the carrier doesn't report each packet.
-    fn check(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
+    fn read_counters(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
         let confirmed = self
             .pending
             .iter()
@@ -59,17 +59,19 @@ impl Link {
         if let Some(index) = confirmed {
             self.confirm(now, index, registry, out);
         }
+
         let mut passed = Passed::default();
         for former in &mut self.former {
-            let late = former.live.check();
+            let late = former.live.take_passed();
             if late.received {
                 former.retire = now.plus(KEEP_REPLACED);
             }
             passed |= late;
         }
         if let Some(live) = &mut self.current {
-            passed |= live.check();
+            passed |= live.take_passed();
         }
+
         if passed.received {
             self.on_received(now, out);
         }
@@ -85,41 +87,49 @@ impl Link {
     /// doesn't answer, the search for another path costs more than a later handshake, and would add
     /// to the load of hosts that are only slow.
     pub(in crate::session) fn is_spare(&self, now: Now) -> bool {
-        let unused = now.since(self.last_used);
-        let is_due = |live: &Live| match self.is_unresponsive() {
-            true => unused >= SPARE_IF_SILENT,
-            false => live.initiated && unused >= SPARE_AFTER,
+        let Some(live) = &self.current else {
+            return false;
         };
-        let has_carried = self
+        if self
             .last_packet
-            .is_some_and(|at| now.since(at) < IDLE_AFTER);
-        !has_carried && self.current.as_ref().is_some_and(is_due)
+            .is_some_and(|at| now.since(at) < IDLE_AFTER)
+        {
+            return false;
+        }
+
+        let unused = now.since(self.last_used);
+        if self.is_unresponsive() {
+            unused >= SPARE_IF_SILENT
+        } else {
+            live.initiated && unused >= SPARE_AFTER
+        }
     }
 
-    fn forget(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
-        self.former.retain(|former| {
-            let keep = now < former.retire && now.since(former.live.since) < REKEY_AFTER * 2;
-            if !keep {
-                registry.retire(&former.live, out);
-            }
-            keep
+    /// Removes replaced sessions and incomplete handshakes whose time is over.
+    fn remove_expired(&mut self, now: Now, registry: &mut Registry, out: &mut Vec<SessionEvent>) {
+        let replaced = self.former.extract_if(.., |former| {
+            now >= former.retire || now.since(former.live.since) >= REKEY_AFTER * 2
         });
+        for former in replaced {
+            registry.retire(&former.live, out);
+        }
+
         self.incomplete
             .take_if(|incomplete| now.since(incomplete.since) >= HALF_OPEN);
-        self.pending.retain(|pending| {
-            let keep = now.since(pending.live.since) < HALF_OPEN;
-            if !keep {
-                registry.retire(&pending.live, out);
-            }
-            keep
-        });
-        self.attempts.retain(|attempt| {
-            let keep = now.since(attempt.sent) < HALF_OPEN;
-            if !keep {
-                registry.release(attempt.index);
-            }
-            keep
-        });
+        let unconfirmed = self
+            .pending
+            .extract_if(.., |pending| now.since(pending.live.since) >= HALF_OPEN);
+        for pending in unconfirmed {
+            registry.retire(&pending.live, out);
+        }
+
+        let unanswered = self
+            .attempts
+            .extract_if(.., |attempt| now.since(attempt.sent) >= HALF_OPEN);
+        for attempt in unanswered {
+            registry.release(attempt.index);
+        }
+
         if self.attempts.is_empty() {
             self.offer = None;
         }
@@ -138,6 +148,7 @@ impl Link {
         if self.current.is_none() {
             return;
         }
+
         let overdue = self
             .unanswered
             .map(|requested| requested.since)
@@ -149,11 +160,13 @@ impl Link {
             (_, overdue) => overdue,
         };
 
-        if self.is_keepalive_due(now, idle)
-            || (!is_busy
-                && self.is_idle_probe_due(now)
-                && registry.spend(now, Cost::Probe, Urgency::Idle))
-        {
+        if self.is_keepalive_due(now, idle) {
+            return self.probe(now, registry, out);
+        }
+        if is_busy || !self.is_idle_probe_due(now) {
+            return;
+        }
+        if registry.spend(now, Cost::Probe, Urgency::Idle) {
             self.probe(now, registry, out);
         }
     }
@@ -213,6 +226,7 @@ impl Link {
         if self.current.is_none() {
             return;
         }
+
         let peer = self.peer;
         let unanswered = self.unanswered.map_or(0, |requests| requests.count);
         self.silent |= unanswered > 1 && self.silence(now) > SILENT_AFTER;
@@ -258,8 +272,8 @@ impl Link {
     }
 
     fn owes_reply_for(&self, now: Now, time: Duration) -> bool {
-        let is_late = |requests: Unanswered| now.since(requests.since) >= time + self.paths.slack();
-        self.unreplied.is_some_and(is_late)
+        self.unreplied
+            .is_some_and(|requests| now.since(requests.since) >= time + self.paths.slack())
     }
 
     /// Whether packets passed lately.
@@ -297,12 +311,17 @@ impl Link {
         let Some(live) = &self.current else {
             return;
         };
-        let carries = self.last_packet.is_some_and(|at| at > live.since);
-        let lasts = if carries { REKEY_AFTER } else { REKEY_QUIET };
-        let due = if live.initiated {
-            lasts
+
+        let has_carried = self.last_packet.is_some_and(|at| at > live.since);
+        let lifetime = if has_carried {
+            REKEY_AFTER
         } else {
-            lasts + REKEY_GRACE
+            REKEY_QUIET
+        };
+        let due = if live.initiated {
+            lifetime
+        } else {
+            lifetime + REKEY_GRACE
         };
         // The initiator sees only its own counter, so the responder steps in when its own is used
         // up.

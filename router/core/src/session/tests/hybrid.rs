@@ -177,7 +177,7 @@ fn a_relayed_initiation_has_room_for_the_longest_chain() {
         extra: [extra::ours(), offer.field].concat(),
     };
     let context = &net.nodes[0].sessions.context;
-    let initiation = context.initiate(&peer, (1, MAX_RELAYED), &mut payload, None, &mut random);
+    let initiation = context.initiate(&peer, 1, MAX_RELAYED, &mut payload, None, &mut random);
     assert!(!payload.chain.is_empty());
     assert!(initiation.unwrap().datagram.len() <= MAX_RELAYED);
 }
