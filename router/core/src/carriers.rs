@@ -403,16 +403,15 @@ impl Carriers {
         &mut self,
         now: Now,
         number: PeerNumber,
-        from: (IpAddr, u16),
+        from: SocketAddr,
         out: &mut Vec<Event>,
     ) {
-        let (address, port) = from;
         let mut peers = self.peers.values_mut();
-        let sender = peers.find(|peer| peer.facts.number == number && peer.is_at(address));
+        let sender = peers.find(|peer| peer.facts.number == number && peer.is_at(from.ip()));
         if let Some(peer) = sender
-            && peer.nat.port() != port
+            && peer.nat.port() != from.port()
         {
-            peer.nat.set_port(port);
+            peer.nat.set_port(from.port());
             self.settle(now, out);
         }
     }

@@ -61,7 +61,7 @@ use weft_model::wire::{DataHeader, DatagramType, FrameKind, MAX_CONTROL, Message
 use weft_model::{Generation, NodeId, Now};
 
 pub(crate) use events::Probe;
-pub use events::{SessionConfig, SessionEvent, SessionInfo, Trust};
+pub use events::{Frame, SessionConfig, SessionEvent, SessionInfo, Trust};
 pub(crate) use link::MAX_SESSIONS;
 
 /// Most handshakes in progress, in both directions.
@@ -183,7 +183,7 @@ impl Sessions {
         now: Now,
         local_index: u32,
         from: Path,
-        frame: (u8, &[u8]),
+        frame: Frame<'_>,
         trust: &mut impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
@@ -339,7 +339,8 @@ impl Sessions {
     pub fn rekey_all(
         &mut self,
         now: Now,
-        (random, vm): (Random, VmGeneration),
+        random: Random,
+        vm: VmGeneration,
         trust: &impl Trust,
         out: &mut Vec<SessionEvent>,
     ) {
@@ -376,7 +377,7 @@ impl Sessions {
     ) {
         self.config.generation = generation;
         let random = self.registry.random.fork();
-        self.rekey_all(now, (random, self.config.vm), trust, out);
+        self.rekey_all(now, random, self.config.vm, trust, out);
     }
 
     pub fn expire(&mut self, now: Now, trust: &impl Trust, out: &mut Vec<SessionEvent>) {
@@ -563,7 +564,7 @@ impl Sessions {
             .and_then(|peer| self.links.get(&peer)?.transport(header.receiver))
             .ok_or(DropReason::UnknownSession)?;
         let (kind, body) = transport.open(bytes)?;
-        self.on_frame(now, header.receiver, from, (kind, body), trust, out)
+        self.on_frame(now, header.receiver, from, Frame { kind, body }, trust, out)
     }
 
     fn on_frame(
@@ -571,7 +572,7 @@ impl Sessions {
         now: Now,
         local_index: u32,
         from: Path,
-        (kind, body): (u8, &[u8]),
+        Frame { kind, body }: Frame<'_>,
         trust: &mut impl Trust,
         out: &mut Vec<SessionEvent>,
     ) -> Result<(), DropReason> {

@@ -76,9 +76,15 @@ impl Admissions {
     ) -> Self {
         let former = Former::restore(stored);
         let guard = Arc::new(Guard::new(meta.secrets.clone()).with_former(&former));
-        let cluster = (meta.cluster, meta.range);
-        let random = (random, config.vm);
-        let responder = JoinResponder::new(me.clone(), cluster, config.cipher, random, now);
+        let responder = JoinResponder::new(
+            me.clone(),
+            meta.cluster,
+            meta.range,
+            config.cipher,
+            random,
+            config.vm,
+            now,
+        );
 
         Self {
             responder: responder.with_former(former),

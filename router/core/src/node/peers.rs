@@ -31,7 +31,7 @@ use crate::mutation;
 use crate::mutation::Mutation;
 use crate::roster::Roster;
 use crate::session::transport::Transport;
-use crate::session::{SessionEvent, Sessions};
+use crate::session::{Frame, SessionEvent, Sessions};
 use crate::store::{Batch, Stored};
 use numbers::Numbers;
 use outages::Outages;
@@ -151,7 +151,7 @@ impl Peers {
                     now,
                     local_index,
                     from,
-                    (kind, body),
+                    Frame { kind, body },
                     roster,
                     &mut events.sessions,
                 );
@@ -187,7 +187,7 @@ impl Peers {
             Input::Esp(state) => self.carriers.set_esp(now, state, &mut events.carriers),
             Input::EspPort { peer, from } => {
                 self.carriers
-                    .set_esp_port(now, peer, from, &mut events.carriers)
+                    .set_esp_port(now, peer, from.into(), &mut events.carriers)
             }
             Input::VxlanProbe { from, nonce } => {
                 self.carriers

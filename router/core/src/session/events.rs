@@ -62,6 +62,14 @@ pub trait Trust {
     -> Option<Vec<u8>>;
 }
 
+/// The decrypted content of a data datagram.
+#[derive(Clone, Copy, Debug)]
+pub struct Frame<'a> {
+    /// A [`FrameKind`](weft_model::wire::FrameKind), or a kind that this version does not know.
+    pub kind: u8,
+    pub body: &'a [u8],
+}
+
 /// An effect for the caller to carry out, or a change of state.
 #[derive(Debug)]
 pub enum SessionEvent {

@@ -349,7 +349,12 @@ fn esp_through_a_nat_uses_udp_and_keys_of_its_own() {
     // The NAT changes the port. Packets from another address must not change it.
     for (from, port) in [([192, 0, 2, 7], ESP_UDP_PORT), ([192, 0, 2, 1], 40_000)] {
         pair.act(1, |carriers, now, out| {
-            carriers.set_esp_port(now, PeerNumber(1), (from.into(), 40_000), out)
+            carriers.set_esp_port(
+                now,
+                PeerNumber(1),
+                SocketAddr::new(from.into(), 40_000),
+                out,
+            )
         });
         assert_eq!(esp(1, &pair).udp, Some(port));
     }

@@ -114,7 +114,7 @@ impl Peers {
         roster: &Roster,
     ) {
         self.sessions
-            .rekey_all(now, (random, vm), roster, &mut self.events.sessions);
+            .rekey_all(now, random, vm, roster, &mut self.events.sessions);
     }
 
     pub(in crate::node) fn set_secrets(&mut self, secrets: &Secrets) {

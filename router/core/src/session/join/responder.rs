@@ -18,7 +18,6 @@ use crate::crypto::{Cipher, Random, is_sound_noise_key, verify};
 use crate::former::Former;
 use crate::identity::Identity;
 use crate::secrets::Secrets;
-use crate::session::cookie;
 use crate::session::cookie::{Gate, MacKeys, index_at};
 use crate::session::drops::{DropReason, Drops};
 use crate::session::extra;
@@ -26,6 +25,7 @@ use crate::session::handshake::Capabilities;
 use crate::session::noise::{Noise, Terms};
 use crate::session::registry::JOIN_BIT;
 use crate::session::transport::Transport;
+use crate::session::{Frame, cookie};
 use crate::token::{TokenBody, read_body, secret_of};
 use crate::vm::VmGeneration;
 use weft_model::objects::Abilities;
@@ -141,9 +141,11 @@ pub struct JoinResponder {
 impl JoinResponder {
     pub fn new(
         identity: Identity,
-        (cluster, range): (ClusterId, Ipv4Net),
+        cluster: ClusterId,
+        range: Ipv4Net,
         cipher: Cipher,
-        (mut random, vm): (Random, VmGeneration),
+        mut random: Random,
+        vm: VmGeneration,
         now: Now,
     ) -> Self {
         Self {
@@ -201,7 +203,7 @@ impl JoinResponder {
         now: Now,
         local_index: u32,
         from: UnderlayAddr,
-        frame: (u8, &[u8]),
+        frame: Frame<'_>,
         out: &mut Vec<JoinEvent>,
     ) {
         if let Err(reason) = self.on_frame(now, local_index, from, frame, out) {
@@ -538,7 +540,7 @@ impl JoinResponder {
             .find(header.receiver)
             .ok_or(DropReason::UnknownSession)?;
         let (kind, body) = transport.open(bytes)?;
-        self.on_frame(now, header.receiver, from, (kind, body), out)
+        self.on_frame(now, header.receiver, from, Frame { kind, body }, out)
     }
 
     fn on_frame(
@@ -546,7 +548,7 @@ impl JoinResponder {
         now: Now,
         local_index: u32,
         from: UnderlayAddr,
-        (kind, body): (u8, &[u8]),
+        Frame { kind, body }: Frame<'_>,
         out: &mut Vec<JoinEvent>,
     ) -> Result<(), DropReason> {
         if !is_join_index(local_index) {

@@ -106,9 +106,11 @@ impl Net {
         let members = identities.into_iter().map(|identity| Member {
             responder: JoinResponder::new(
                 identity.clone(),
-                (ClusterId([1; 16]), AddressPlan::DEFAULT_RANGE),
+                ClusterId([1; 16]),
+                AddressPlan::DEFAULT_RANGE,
                 Cipher::Aes256Gcm,
-                (random.fork(), VmGeneration::default()),
+                random.fork(),
+                VmGeneration::default(),
                 now,
             ),
             identity,

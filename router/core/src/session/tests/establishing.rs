@@ -178,10 +178,14 @@ fn frames_decrypted_by_the_carrier_are_handled_alike() {
         sessions, roster, ..
     } = &mut net.nodes[0];
     let from = |node| Path::Direct(addr(node));
-    sessions.handle_opened(now, to, from(1), (kind, body), roster, &mut out);
+    sessions.handle_opened(now, to, from(1), Frame { kind, body }, roster, &mut out);
     sessions.handle_moved(now, to, from(44), &Roster::default(), &mut out);
     sessions.handle_moved(now, to, from(45), &Roster::default(), &mut out);
-    sessions.handle_opened(now, 5, from(1), (200, b""), roster, &mut out);
+    let unknown = Frame {
+        kind: 200,
+        body: b"",
+    };
+    sessions.handle_opened(now, 5, from(1), unknown, roster, &mut out);
     let challenged: Vec<_> = out
         .iter()
         .filter_map(|e| match e {

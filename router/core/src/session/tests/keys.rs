@@ -66,12 +66,8 @@ fn a_resumed_snapshot_drops_every_key_before_the_next_packet() {
     let (now, mut out) = (net.now, Vec::new());
     let node = &mut net.nodes[0];
     let fresh = Random::from_seed([99; 32]);
-    node.sessions.rekey_all(
-        now,
-        (fresh, VmGeneration::default()),
-        &node.roster,
-        &mut out,
-    );
+    node.sessions
+        .rekey_all(now, fresh, VmGeneration::default(), &node.roster, &mut out);
     net.collect(0, out);
     assert!(net.nodes[0].info().is_none());
     net.say(0, 1, "anew");
@@ -86,9 +82,14 @@ fn a_key_encrypts_nothing_in_a_later_generation_of_the_virtual_machine() {
     let mut net = Net::pair(25);
     let (now, mut out) = (net.now, Vec::new());
     let node = &mut net.nodes[0];
-    let renewed = (Random::from_seed([98; 32]), VmGeneration::present(counter));
-    node.sessions
-        .rekey_all(now, renewed, &node.roster, &mut out);
+    let random = Random::from_seed([98; 32]);
+    node.sessions.rekey_all(
+        now,
+        random,
+        VmGeneration::present(counter),
+        &node.roster,
+        &mut out,
+    );
     net.collect(0, out);
     net.say(0, 1, "before");
     net.run(secs(1));
@@ -107,9 +108,14 @@ fn a_key_encrypts_nothing_in_a_later_generation_of_the_virtual_machine() {
 
     let (now, mut out) = (net.now, Vec::new());
     let node = &mut net.nodes[0];
-    let renewed = (Random::from_seed([99; 32]), VmGeneration::present(counter));
-    node.sessions
-        .rekey_all(now, renewed, &node.roster, &mut out);
+    let random = Random::from_seed([99; 32]);
+    node.sessions.rekey_all(
+        now,
+        random,
+        VmGeneration::present(counter),
+        &node.roster,
+        &mut out,
+    );
     net.collect(0, out);
     net.say(0, 1, "under a new key");
     net.run(secs(1));
@@ -152,12 +158,8 @@ fn a_handshake_in_flight_during_rekeying_is_no_copy() {
     let (now, mut out) = (net.now, Vec::new());
     let node = &mut net.nodes[0];
     let fresh = Random::from_seed([99; 32]);
-    node.sessions.rekey_all(
-        now,
-        (fresh, VmGeneration::default()),
-        &node.roster,
-        &mut out,
-    );
+    node.sessions
+        .rekey_all(now, fresh, VmGeneration::default(), &node.roster, &mut out);
     net.collect(0, out);
     net.set_addresses(0, 1, vec![addr(1)]);
     net.say(0, 1, "anew");
