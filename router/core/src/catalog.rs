@@ -329,8 +329,13 @@ impl Catalog {
             is_stored: true,
             ..Applied::default()
         };
+        let is_full = self
+            .logs
+            .get(&writer)
+            .is_some_and(|log| log.is_full_for(record));
         if let Some(other) = self.twin(record) {
-            if other.hash() < record.hash() {
+            // The other record also stays if there is no room for its replacement.
+            if other.hash() < record.hash() || is_full {
                 return Err(DropReason::Clone(writer));
             }
             let node = writer.into();
@@ -344,11 +349,7 @@ impl Catalog {
             }
         }
 
-        if self
-            .logs
-            .get(&writer)
-            .is_some_and(|log| log.is_full_for(record))
-        {
+        if is_full {
             return Err(DropReason::Limit);
         }
 

@@ -85,11 +85,24 @@ impl Log {
             return false;
         }
 
-        let replaced = self.length_of(&slot_of(record));
+        let slot = slot_of(record);
+        let mut replaced = self.length_of(&slot);
+        let mut replaced_later = replaced;
+        // A record with the same generation and sequence is replaced, too.
+        if let Some(twin) = self.at_place_of(record)
+            && slot_of(twin) != slot
+        {
+            replaced += twin.bytes().len();
+            if twin.kind().is_later() {
+                replaced_later += twin.bytes().len();
+            }
+        }
+
         let added = record.bytes().len();
         (replaced == 0 && self.slots.len() >= MAX_RECORDS)
             || self.bytes + added - replaced > MAX_BYTES
-            || (record.kind().is_later() && self.later_bytes + added - replaced > MAX_LATER_BYTES)
+            || (record.kind().is_later()
+                && self.later_bytes + added - replaced_later > MAX_LATER_BYTES)
     }
 
     /// Whether records of later kinds with these lengths fit, in whichever order they are written.

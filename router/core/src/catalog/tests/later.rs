@@ -128,3 +128,39 @@ fn a_removed_member_gains_no_right_to_publish_by_a_restart() {
     assert_eq!(restarted.winner(&slot_of(&record)), None);
     assert_eq!(restarted.records_after(&subject.id(), 0), [record]);
 }
+
+#[test]
+fn a_record_in_a_full_log_yields_only_to_a_twin_that_fits() {
+    let roster = roster(2);
+    let sign = |sequence: u64, key: u64, length: usize| {
+        let draft = Draft {
+            generation: Generation(1),
+            sequence,
+            stamp: Stamp::at(NOON),
+            network: 0,
+            kind: OWN,
+            key: &key.to_be_bytes(),
+            value: Some(&[7; 800][..length]),
+        };
+        Record::sign(&roster.cluster(), &identity(2), &draft).unwrap()
+    };
+    let records: Vec<Record> = (1..=220).map(|n| sign(n, n, 300)).collect();
+    let mut one = catalog(1, &roster);
+    insert_all(&mut one, &records, &roster, NOON);
+    let writer = identity(2).id();
+    let before = one.records_after(&writer, 0);
+    assert!(before.len() < records.len());
+
+    let winning_twin = |length| {
+        (1000..)
+            .map(|key| sign(1, key, length))
+            .find(|twin| twin.hash() < records[0].hash())
+            .unwrap()
+    };
+    let refused = one.insert(&winning_twin(800), &roster, NOON);
+    assert!(matches!(refused, Err(DropReason::Clone(_))));
+    assert_eq!(one.records_after(&writer, 0), before);
+
+    let applied = one.insert(&winning_twin(300), &roster, NOON).unwrap();
+    assert!(applied.is_stored && applied.warning.is_some());
+}
