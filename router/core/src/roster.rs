@@ -40,7 +40,7 @@ use weft_model::wire;
 use weft_model::{ClusterId, NodeId, NodeName, WallMicros};
 
 pub use crate::rights::Rights;
-pub use branch::Fork;
+pub use branch::{Fork, KnownForks};
 pub use error::RosterError;
 #[cfg(feature = "fuzz")]
 pub(crate) use link::reencode;
@@ -124,6 +124,8 @@ pub struct Roster {
     /// Admissions that are known from handshakes only, by issuer and index.
     loose: BTreeMap<(NodeId, u32), Link>,
     forks: Vec<Fork>,
+    /// Number of forks so far, including forgotten ones.
+    forks_noted: u64,
     /// Records that continue another branch of a removed node's forked chain than the one in
     /// `chains`, by hash.
     astray: BTreeMap<[u8; 32], Link>,
@@ -195,7 +197,7 @@ impl Roster {
 
         let mut roster = roster.ok_or(RosterError::NotFounding)?;
         roster.judge();
-        batch.append(roster.fork_rows(0));
+        batch.append(roster.fork_rows(&KnownForks::default()));
         Ok((roster, batch))
     }
 
@@ -521,6 +523,7 @@ impl Roster {
             admissions: BTreeMap::new(),
             loose: BTreeMap::new(),
             forks: Vec::new(),
+            forks_noted: 0,
             astray: BTreeMap::new(),
             is_new: false,
             verdict: Arc::default(),

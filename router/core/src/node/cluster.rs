@@ -484,11 +484,11 @@ impl Cluster {
 
         // A handshake may carry a chain of roster records that admits a node, or that forks a chain
         // known here.
-        let known_forks = self.replica.roster().forks().len();
+        let known_forks = self.replica.roster().known_forks();
         self.peers
             .handle_datagram(now, from, bytes, &mut self.replica.meta.roster);
         self.sync
-            .report_forks(known_forks, self.replica.roster(), &mut self.sync_events);
+            .report_forks(&known_forks, self.replica.roster(), &mut self.sync_events);
 
         if let Some(mut batch) = self.replica.meta.roster.take_updates() {
             batch.append(self.replica.prune());

@@ -36,6 +36,17 @@ pub struct Fork {
     void: Link,
     /// Ends of chains for which this node has left the branch that it had.
     left_for: BTreeSet<Tip>,
+    /// Number of forks that this roster had noted before this one.
+    serial: u64,
+}
+
+/// The forks of a roster at one moment, from which later changes are found. The default is a
+/// roster without forks.
+#[derive(Debug, Default)]
+pub struct KnownForks {
+    noted: u64,
+    /// Keys on disk, by the serial of the fork.
+    rows: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Fork {
@@ -51,10 +62,33 @@ impl Roster {
         &self.forks
     }
 
-    /// Proof of the forks beyond the first `written`, to be written to disk.
-    pub(crate) fn fork_rows(&self, written: usize) -> Batch {
+    pub fn known_forks(&self) -> KnownForks {
+        let rows = self.forks.iter().map(|fork| (fork.serial, void_row(fork)));
+        KnownForks {
+            noted: self.forks_noted,
+            rows: rows.collect(),
+        }
+    }
+
+    /// Forks that were noted after `known`.
+    pub(crate) fn forks_since(&self, known: &KnownForks) -> impl Iterator<Item = &Fork> {
+        self.forks.iter().filter(|fork| fork.serial >= known.noted)
+    }
+
+    /// Changes to be written for the forks noted after `known`: their proofs, and the deletion of
+    /// the forks that they displaced.
+    pub(crate) fn fork_rows(&self, known: &KnownForks) -> Batch {
         let mut batch = Batch::new();
-        for fork in self.forks.iter().skip(written) {
+        if self.forks_noted == known.noted {
+            return batch;
+        }
+
+        for (serial, row) in &known.rows {
+            if self.forks.iter().all(|fork| fork.serial != *serial) {
+                batch.delete(row.clone());
+            }
+        }
+        for fork in self.forks_since(known) {
             batch.put(void_row(fork), fork.void());
         }
         batch
@@ -132,7 +166,9 @@ impl Roster {
             index: link.index,
             void: link.clone(),
             left_for: BTreeSet::new(),
+            serial: self.forks_noted,
         });
+        self.forks_noted += 1;
         self.digest ^= link.short_hash();
         self.prune_forks(&link.issuer);
         self.judge();

@@ -10,7 +10,7 @@ use super::peer::{Differing, Job, MAX_JOBS};
 use super::take::send_forks;
 use super::{Answer, Stores, Sync, SyncEvent, digest, send, send_wants};
 use crate::catalog::{SHARED, WriterState};
-use crate::roster::Head;
+use crate::roster::{Head, KnownForks};
 use weft_model::{NodeId, Now};
 
 /// Up to this many writers, all states are sent at once. With more, only the parts that differ.
@@ -76,7 +76,7 @@ impl Sync {
             let heads: Vec<(NodeId, Head)> = stores.roster.heads().into_iter().collect();
             let frames = spans(&heads, 12).into_iter();
             out.extend(frames.map(|span| send(to, &Frame::Heads(span))));
-            send_forks(stores.roster, 0, &[to], out);
+            send_forks(stores.roster, &KnownForks::default(), &[to], out);
         }
 
         if !differs.catalog {

@@ -4,7 +4,7 @@ use super::frame::Frame;
 use super::{MAX_DIRECT_PEERS, Stores, Sync, SyncEvent, push_records};
 use crate::catalog::DropReason;
 use crate::record::Record;
-use crate::roster::{Roster, RosterError};
+use crate::roster::{KnownForks, Roster, RosterError};
 use crate::store::Batch;
 use weft_model::warning::ClusterWarning;
 use weft_model::{NodeId, Now};
@@ -22,7 +22,7 @@ impl Sync {
         let mut batch = Batch::new();
         let mut updates = Vec::new();
         let mut admissions_only = true;
-        let reported = stores.roster.forks().len();
+        let reported = stores.roster.known_forks();
 
         for record in records {
             match stores.roster.insert(record, stores.time) {
@@ -48,7 +48,7 @@ impl Sync {
             }
         }
 
-        self.report_forks(reported, stores.roster, out);
+        self.report_forks(&reported, stores.roster, out);
         if updates.is_empty() {
             return;
         }
@@ -169,13 +169,19 @@ impl Sync {
         }
     }
 
-    /// Reports forks of the roster beyond the first `reported`: as warnings, and to all peers.
-    pub fn report_forks(&mut self, reported: usize, roster: &Roster, out: &mut Vec<SyncEvent>) {
-        if roster.forks().len() <= reported {
+    /// Reports forks of the roster noted after `reported`: as warnings, and to all peers.
+    pub fn report_forks(
+        &mut self,
+        reported: &KnownForks,
+        roster: &Roster,
+        out: &mut Vec<SyncEvent>,
+    ) {
+        let rows = roster.fork_rows(reported);
+        if rows.is_empty() {
             return;
         }
 
-        for fork in roster.forks().iter().skip(reported) {
+        for fork in roster.forks_since(reported) {
             let warning = ClusterWarning::RosterForked {
                 issuer: fork.issuer.into(),
                 index: fork.index,
@@ -183,20 +189,20 @@ impl Sync {
             self.warning(warning, out);
         }
 
-        out.push(SyncEvent::Persist(roster.fork_rows(reported)));
+        out.push(SyncEvent::Persist(rows));
         send_forks(roster, reported, &self.audience(), out);
     }
 }
 
-/// Sends both branches of the forks beyond the first `reported`. A node that has only one branch
+/// Sends both branches of the forks noted after `reported`. A node that has only one branch
 /// can't detect the fork.
 pub(super) fn send_forks(
     roster: &Roster,
-    reported: usize,
+    reported: &KnownForks,
     to: &[NodeId],
     out: &mut Vec<SyncEvent>,
 ) {
-    for fork in roster.forks().iter().skip(reported) {
+    for fork in roster.forks_since(reported) {
         push_records(roster.proof_of(fork), to, Frame::Roster, out);
     }
 }

@@ -298,3 +298,27 @@ fn a_record_from_a_handshake_disappears_with_its_chain_if_another_replaces_it() 
     assert!(third.is_member(&id(10)) && !third.is_member(&id(21)));
     assert_eq!((third.forks().len(), third.heads().len()), (1, 2));
 }
+
+#[test]
+fn a_fork_that_displaces_another_is_new_and_replaces_it_on_disk() {
+    let mut one = cluster(2);
+    let mut rivals = Vec::new();
+    for index in 0..6 {
+        let mut other = copy(&one);
+        admit(&mut other, 2, 20 + index, Rights::ALL).unwrap();
+        rivals.push(other.records_from(&id(2), 0).last().unwrap().to_vec());
+        admit(&mut one, 2, 10 + index, Rights::ALL).unwrap();
+    }
+
+    let mut stored = Stored::default();
+    for rival in rivals.iter().rev() {
+        let known = one.known_forks();
+        let _ = one.insert(rival, WALL);
+        stored.apply(&one.fork_rows(&known));
+
+        let new: Vec<&[u8]> = one.forks_since(&known).map(Fork::void).collect();
+        assert_eq!(new, [rival.as_slice()]);
+        assert_eq!(stored.rows(Table::Roster).count(), one.forks().len());
+    }
+    assert!(one.forks().len() < rivals.len());
+}
