@@ -23,6 +23,9 @@ const SUMMARY_GAP: Duration = Duration::from_millis(150);
 const WHOLE_AFTER: Duration = Duration::from_secs(2);
 /// Shortest time between two such exchanges.
 const WHOLE_GAP: Duration = Duration::from_secs(10);
+/// With this many differences from one peer, more are noted only for chains and logs that this node
+/// has. If only the peer has records, the peer starts the exchange.
+pub(super) const MAX_DIFFERING: usize = 1024;
 
 impl Sync {
     pub(super) fn handle_digest(
@@ -274,8 +277,15 @@ impl Sync {
             return false;
         };
 
+        // A peer can name any id. This node's checksum is 0 if it has no records under that id.
+        let key = (what, both.id);
+        let is_full = peer.differing.len() >= MAX_DIFFERING && !peer.differing.contains_key(&key);
+        if is_full && both.ours == 0 {
+            return false;
+        }
+
         let sums = (both.ours, both.theirs);
-        let seen = peer.differing.entry((what, both.id)).or_insert(Differing {
+        let seen = peer.differing.entry(key).or_insert(Differing {
             sums,
             since: now,
             requested: None,

@@ -490,6 +490,26 @@ fn records_that_all_nodes_have_count_as_settled() {
 }
 
 #[test]
+fn unknown_writers_take_limited_memory_and_do_not_crowd_out_known_ones() {
+    use crate::catalog::WriterState;
+
+    let mut world = World::new(2, 1, 0);
+    let peer = identity(2).id();
+    let sync = &mut world.nodes[0].sync;
+    let nothing = WriterState::default();
+    let some = WriterState { sum: 1, ..nothing };
+
+    for _ in 0..2 * compare::MAX_DIFFERING {
+        let unknown = NodeId(world.random.bytes());
+        sync.handle_differing(world.now, &peer, unknown, nothing, some, &mut Vec::new());
+    }
+    assert_eq!(sync.peers[&peer].differing.len(), compare::MAX_DIFFERING);
+
+    sync.handle_differing(world.now, &peer, peer, some, nothing, &mut Vec::new());
+    assert!(sync.peers[&peer].differing.len() > compare::MAX_DIFFERING);
+}
+
+#[test]
 fn without_changes_there_is_little_traffic() {
     let mut world = World::new(4, 11, 0);
     world.put(0, &endpoint(1, 1));
