@@ -411,7 +411,7 @@ impl Allocator {
         let grant = self.ring.grant(start, last, to);
         let counts = self.ring.apply(&self.me, &grant, &BTreeSet::new());
         debug_assert!(
-            counts || crate::mutation::is_any_on(),
+            counts || self.ring.has_highest_version(start) || crate::mutation::is_any_on(),
             "only own parts are given"
         );
 

@@ -218,12 +218,13 @@ impl Ring {
     /// The grant by which the owner gives `start..=last` to another node.
     pub(crate) fn grant(&self, start: u32, last: u32, to: NodeId) -> Grant {
         let covered = self.overlapping(start, last);
-        let version = covered.iter().map(|(_, p)| p.version).max().unwrap_or(0);
+        // A faulty member may have set the highest version. It must not spread to other parts.
+        let versions = covered.iter().filter_map(|(_, p)| p.version.checked_add(1));
         Grant {
             start,
             last,
             to,
-            version: version + 1,
+            version: versions.max().unwrap_or(1),
             epoch: covered.iter().map(|(_, p)| p.epoch).max().unwrap_or(0),
         }
     }
@@ -233,9 +234,15 @@ impl Ring {
     pub(crate) fn takeover(&self, start: u32, last: u32, to: NodeId, force: bool) -> Grant {
         let grant = self.grant(start, last, to);
         Grant {
-            epoch: grant.epoch + u32::from(force),
+            epoch: grant.epoch.saturating_add(u32::from(force)),
             ..grant
         }
+    }
+
+    /// Whether no grant can exceed the version of the part with this address.
+    pub(super) fn has_highest_version(&self, ip: u32) -> bool {
+        let part = self.parts.range(..=ip).next_back();
+        part.is_some_and(|(_, part)| part.version == u64::MAX)
     }
 
     fn overlapping(&self, start: u32, last: u32) -> Vec<(u32, Part)> {

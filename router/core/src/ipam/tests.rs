@@ -509,3 +509,27 @@ fn a_network_lasts_for_a_thousand_hosts_that_return_nothing() {
     let hosts = std::iter::repeat_with(|| allocator.donate(&net, NodeId(random.bytes())));
     assert!(hosts.take_while(Result::is_ok).count() > 1000);
 }
+
+#[test]
+fn the_highest_epoch_and_version_do_not_void_a_takeover() {
+    let range = small().range;
+    let start = u32::from(range.network());
+    let last = u32::from(range.broadcast());
+    let removed = BTreeSet::from([node(1)]);
+
+    for (epoch, version) in [(u32::MAX, 1), (0, u64::MAX)] {
+        let extreme = Grant {
+            start,
+            last: start,
+            to: node(1),
+            version,
+            epoch,
+        };
+        let mut grants = vec![(node(1), extreme)];
+        let ring = Ring::compute(node(1), range, &grants, &removed);
+
+        grants.push((node(2), ring.takeover(start, last, node(2), true)));
+        let ring = Ring::compute(node(1), range, &grants, &removed);
+        assert_eq!(ring.owner(range.broadcast()), Some(node(2)));
+    }
+}
