@@ -74,7 +74,7 @@ mod tests {
         let mut random = Random::from_seed([0; 32]);
         let ids = Vec::from_iter((0..=MAX).map(|_| NodeId(random.bytes())));
         for (id, expected) in ids.iter().zip((1..=MAX).chain([2])) {
-            if numbers.0.len() == MAX.into() {
+            if numbers.0.len() == usize::from(MAX) {
                 assert!(numbers.assign(*id, |_| true).is_none());
             }
             let (number, batch) = numbers.assign(*id, |id| *id == ids[0]).unwrap();
