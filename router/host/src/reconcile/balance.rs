@@ -13,8 +13,9 @@ use weft_model::view::View;
 
 /// The current plan and its rules.
 pub(crate) struct Balance {
-    /// Input of the plan.
-    made_of: (Arc<View>, LocalFacts),
+    /// The view and the facts from which the plan was made.
+    view: Arc<View>,
+    facts: LocalFacts,
     pub(crate) plan: LbPlan,
     /// Rules for weft's network namespace.
     pub(crate) netns_rules: Table,
@@ -31,38 +32,39 @@ pub(crate) struct Balance {
 impl Balance {
     /// Returns the plan for a view. `last` is reused if nothing has changed.
     pub(crate) fn of(view: &Arc<View>, facts: LocalFacts, last: Option<Self>) -> Self {
-        let made_of = (view.clone(), facts);
-        let (view, facts) = &made_of;
-        let is_same = |last: &Self| Arc::ptr_eq(&last.made_of.0, view) && last.made_of.1 == *facts;
+        let last = match last {
+            Some(last) if Arc::ptr_eq(&last.view, view) && last.facts == facts => return last,
+            outdated => outdated,
+        };
+
+        let before = last.as_ref().map(|last| PreviousPlan {
+            plan: &last.plan,
+            view: &last.view,
+            local: &last.facts,
+        });
+        let plan = weft_lb::next_plan(view, &facts, before);
+        let moves = last
+            .as_ref()
+            .is_none_or(|last| last.moves || weft_lb::may_move_flows(&last.plan, &plan));
+
+        let view = view.clone();
         match last {
-            Some(last) if is_same(&last) => last,
-            last => {
-                let before = last.as_ref().map(|last| PreviousPlan {
-                    plan: &last.plan,
-                    view: &last.made_of.0,
-                    local: &last.made_of.1,
-                });
-                let plan = weft_lb::next_plan(view, facts, before);
-                let moves = last
-                    .as_ref()
-                    .is_none_or(|last| last.moves || weft_lb::may_move_flows(&last.plan, &plan));
-                match last {
-                    Some(last) if last.plan == plan => Self {
-                        made_of,
-                        takes_over: false,
-                        ..last
-                    },
-                    last => Self {
-                        netns_rules: netns_fragment(&plan),
-                        takes_over: last.is_some_and(|last| last.hands_over(&plan)),
-                        service_map: Arc::new(service_map(&plan)),
-                        host: host_fragment(&plan),
-                        plan,
-                        moves,
-                        made_of,
-                    },
-                }
-            }
+            Some(last) if last.plan == plan => Self {
+                view,
+                facts,
+                takes_over: false,
+                ..last
+            },
+            last => Self {
+                netns_rules: netns_fragment(&plan),
+                takes_over: last.is_some_and(|last| last.hands_over(&plan)),
+                service_map: Arc::new(service_map(&plan)),
+                host: host_fragment(&plan),
+                plan,
+                moves,
+                view,
+                facts,
+            },
         }
     }
 

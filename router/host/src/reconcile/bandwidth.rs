@@ -24,18 +24,24 @@ impl BandwidthLimits {
         view: &View,
         facts: &LocalFacts,
     ) -> bool {
-        let limit = |id| facts.limits.get(id).copied().unwrap_or_default();
-        let veths = facts.veths.iter();
-        let wanted: BTreeMap<String, Limits> = veths
-            .map(|veth| (veth_name(&veth.id), limit(&veth.id)))
+        let mut wanted = BTreeMap::new();
+        for veth in &facts.veths {
+            let limits = facts.limits.get(&veth.id).copied().unwrap_or_default();
+            wanted.insert(veth_name(&veth.id), limits);
+        }
+        self.warnings = view
+            .own_endpoints()
+            .filter_map(|e| Some(unlimited(e, &e.limit_error()?.to_string())))
             .collect();
-        let own = || view.endpoints.iter().filter(|e| e.node == view.me);
-        let invalid = own().filter_map(|e| Some(unlimited(e, &e.limit_error()?.to_string())));
-        self.warnings = invalid.collect();
-        let had_none = |limits: &BTreeMap<_, _>| limits.values().all(Limits::is_none);
-        if facts.limits.is_empty() && self.applied.as_ref().is_some_and(had_none) {
+
+        let had_no_limits = self
+            .applied
+            .as_ref()
+            .is_some_and(|limits| limits.values().all(Limits::is_none));
+        if facts.limits.is_empty() && had_no_limits {
             return false;
         }
+
         let (changes, refused) = match weft_netns.reconcile_limits(&wanted) {
             Ok(report) => {
                 let refused = report.refused.into_iter();
@@ -49,11 +55,12 @@ impl BandwidthLimits {
                 (0, refused)
             }
         };
-        for endpoint in own() {
+        for endpoint in view.own_endpoints() {
             if let Some(why) = refused.get(&veth_name(&endpoint.id)) {
                 self.warnings.push(unlimited(endpoint, why));
             }
         }
+
         let were_changed = changes > 0 && self.applied.as_ref() == Some(&wanted);
         self.applied = refused.is_empty().then_some(wanted);
         were_changed

@@ -30,7 +30,8 @@ impl OpenConnections {
         view: &View,
         max: u32,
     ) -> Vec<(Label, Usage)> {
-        let (begun, max) = (Instant::now(), max as usize);
+        let begun = Instant::now();
+        let max = max as usize;
         if self.next.is_none_or(|next| begun >= next) {
             let counts = weft_netns.open_by_client(max / 10);
             self.next = Some(Instant::now() + MAX_PAUSE.min(begun.elapsed() * PAUSE_FACTOR));
@@ -78,6 +79,7 @@ impl ConnectionLimits {
             Ok(found) => self.update(found),
             Err(error) => debug!(%error, "can't read which containers have too many connections"),
         }
+
         let mut refused: BTreeMap<Ipv4Addr, u64> = BTreeMap::new();
         for (ip, Refused { total, .. }) in &self.0 {
             let ip = match ip {
@@ -88,13 +90,11 @@ impl ConnectionLimits {
                 *refused.entry(ip).or_default() += total;
             }
         }
-        let name = |ip: Ipv4Addr| {
+
+        let warnings = refused.into_iter().map(|(ip, refused)| {
             let endpoint = view.endpoints.iter().find(|endpoint| endpoint.ip == ip);
             let name = endpoint.and_then(|endpoint| endpoint.names.first());
-            name.map_or_else(|| ip.to_string(), ToString::to_string)
-        };
-        let warnings = refused.into_iter().map(|(ip, refused)| {
-            let container = name(ip);
+            let container = name.map_or_else(|| ip.to_string(), ToString::to_string);
             KernelWarning::TooManyConnections {
                 container,
                 ip,

@@ -31,21 +31,20 @@ impl ExternalRules {
                 )
             })
         });
-        let range = |subnet: IpNet| {
-            if subnet.addr().is_ipv4() {
-                view.plan.range.into()
-            } else {
-                view.plan.range6().into()
-            }
-        };
+
+        let mut subnets = Vec::new();
+        for &subnet in view.own_externals().flat_map(|e| e.subnets()) {
+            let range = match subnet {
+                IpNet::V4(_) => view.plan.range.into(),
+                IpNet::V6(_) => view.plan.range6().into(),
+            };
+            subnets.push((subnet, range));
+        }
+
         Self {
             gateways: gateways.collect(),
             translations: view.translations(),
-            subnets: view
-                .own_externals()
-                .flat_map(|e| e.subnets())
-                .map(|&subnet| (subnet, range(subnet)))
-                .collect(),
+            subnets,
         }
     }
 
@@ -55,13 +54,14 @@ impl ExternalRules {
     }
 
     pub(super) fn is_stale_on_host(&self, before: &Self, flow: &Tracked) -> bool {
-        let admits = |rules: &Self| {
-            rules.subnets.iter().any(|(subnet, range)| {
-                subnet.contains(&flow.client.ip()) && range.contains(&flow.to.ip())
-            })
-        };
         has_moved(&before.translations, &self.translations, flow)
-            || (admits(before) && !admits(self))
+            || (before.admits_from_lan(flow) && !self.admits_from_lan(flow))
+    }
+
+    fn admits_from_lan(&self, flow: &Tracked) -> bool {
+        self.subnets.iter().any(|(subnet, range)| {
+            subnet.contains(&flow.client.ip()) && range.contains(&flow.to.ip())
+        })
     }
 }
 

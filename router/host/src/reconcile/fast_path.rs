@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use weft_kernel::{Backend, FastMemory, FastPath, FastTable, WeftNetns, plan_fast_path};
+use weft_kernel::{
+    Backend, FastMemory, FastPath, FastTable, KernelError, WeftNetns, plan_fast_path,
+};
 use weft_lb::LbPlan;
 use weft_model::host::LocalFacts;
 use weft_model::view::View;
@@ -17,7 +19,7 @@ pub(super) struct FastPathState {
     /// `None` until it is read from what an earlier daemon left.
     memory: Option<FastMemory>,
     /// The memory is stored where the next daemon will find it.
-    is_kept: bool,
+    is_memory_saved: bool,
     wanted: Option<FastPath>,
     /// Devices of the `vxlan` carrier that the fast path may use, as of the last pass.
     by_vxlan: BTreeSet<&'static str>,
@@ -30,7 +32,7 @@ impl FastPathState {
             weft_netns,
             table: FastTable::default(),
             memory: None,
-            is_kept: false,
+            is_memory_saved: false,
             wanted: None,
             by_vxlan: BTreeSet::new(),
             problem: None,
@@ -39,13 +41,15 @@ impl FastPathState {
 
     /// First step of a pass: removes the fast path if anything changes.
     pub(super) fn prepare(&mut self, view: &View, facts: &LocalFacts, balance: &LbPlan) {
-        if let Err(error) = self.remember(view, balance) {
+        if let Err(error) = self.update_memory(view, balance) {
             self.log_problem(Some(error));
         }
+
         self.wanted = self.plan(view, facts);
         self.remove_if_changed();
-        // Afterwards, because an older weft kept its memory in what is removed.
-        if let Err(error) = self.reconcile() {
+
+        // This comes last, because an older weft kept its memory in the table that is removed.
+        if let Err(error) = self.save_memory() {
             self.log_problem(Some(error));
         }
     }
@@ -63,19 +67,20 @@ impl FastPathState {
             self.by_vxlan = by_vxlan;
             self.wanted = self.plan(view, facts);
         }
-        if !may_be_used || !self.is_kept {
+        if !may_be_used || !self.is_memory_saved {
             self.wanted = None;
         }
+
         match &self.wanted {
             Some(wanted) => {
                 let added = self.table.reconcile(&self.weft_netns, devices, wanted);
-                self.log_problem(added.err().map(|error| error.to_string()));
+                self.log_problem(added.err());
             }
             None => self.remove_if_changed(),
         }
     }
 
-    /// Returns an empty plan while an earlier daemon's state is unknown.
+    /// Returns `None` while an earlier daemon's state is unknown.
     fn plan(&self, view: &View, facts: &LocalFacts) -> Option<FastPath> {
         plan_fast_path(view, facts, self.memory.as_ref()?, &self.by_vxlan)
     }
@@ -83,23 +88,28 @@ impl FastPathState {
     /// Virtual addresses as of [`Self::prepare`]. `None` while they can't be stored for the next
     /// daemon.
     pub(super) fn memory(&self) -> Option<&FastMemory> {
-        self.memory.as_ref().filter(|_| self.is_kept)
-    }
-
-    fn reconcile(&mut self) -> Result<(), String> {
-        let result = match &self.memory {
-            Some(memory) => self.weft_netns.save_fast_memory(memory),
-            None => return Ok(()),
-        };
-        self.is_kept = result.is_ok();
-        result.map_err(|error| error.to_string())
-    }
-
-    fn remember(&mut self, view: &View, balance: &LbPlan) -> Result<(), String> {
-        if self.memory.is_none() {
-            let memory = self.weft_netns.fast_memory();
-            self.memory = Some(memory.map_err(|error| error.to_string())?);
+        if self.is_memory_saved {
+            self.memory.as_ref()
+        } else {
+            None
         }
+    }
+
+    fn save_memory(&mut self) -> Result<(), KernelError> {
+        let Some(memory) = &self.memory else {
+            return Ok(());
+        };
+
+        let result = self.weft_netns.save_fast_memory(memory);
+        self.is_memory_saved = result.is_ok();
+        result
+    }
+
+    fn update_memory(&mut self, view: &View, balance: &LbPlan) -> Result<(), KernelError> {
+        if self.memory.is_none() {
+            self.memory = Some(self.weft_netns.fast_memory()?);
+        }
+
         let memory = self.memory.get_or_insert_default();
         memory.note(view, backends(balance));
         Ok(())
@@ -113,7 +123,8 @@ impl FastPathState {
     }
 
     /// Logs the problem once. Traffic then takes the normal path.
-    fn log_problem(&mut self, problem: Option<String>) {
+    fn log_problem(&mut self, error: Option<KernelError>) {
+        let problem = error.map(|error| error.to_string());
         if self.problem != problem
             && let Some(error) = &problem
         {

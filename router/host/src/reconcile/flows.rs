@@ -23,6 +23,14 @@ use super::balance::Balance;
 use super::external_rules::ExternalRules;
 use notifier::Notifier;
 
+/// The parts of a view that decide which connections are allowed.
+#[derive(Default, PartialEq)]
+struct PolicyState {
+    rules: Vec<Rule>,
+    /// For each network, whether it is internal, and its mode.
+    networks: Vec<(bool, PolicyMode)>,
+}
+
 /// State of the last pass.
 pub(super) struct Flows {
     weft_netns: Arc<WeftNetns>,
@@ -30,17 +38,17 @@ pub(super) struct Flows {
     notifier: Notifier,
     destinations: Destinations,
     /// This host's containers.
-    here: BTreeSet<Ipv4Addr>,
-    /// A container has left since the host's own connections were checked, which may lead to it
-    /// directly.
-    left_here: bool,
+    local_ips: BTreeSet<Ipv4Addr>,
+    /// A container has left since the host's connections were checked. They may be forwarded to
+    /// the container directly.
+    has_container_left: bool,
     /// Nothing has changed since the last pass. False at first, because an earlier daemon may have
     /// missed something.
     is_settled: bool,
-    /// Rules, and the state of each network, when connections were last compared with them.
-    policy: (Vec<Rule>, Vec<(bool, PolicyMode)>),
+    /// The policy with which connections were last compared.
+    policy: PolicyState,
     /// Whether the last pass found balanced connections of the host itself.
-    led_hosts: Option<bool>,
+    concerned_host: Option<bool>,
     external: ExternalRules,
 }
 
@@ -51,11 +59,11 @@ impl Flows {
             weft_netns,
             host,
             destinations: Destinations::default(),
-            here: BTreeSet::new(),
-            left_here: false,
+            local_ips: BTreeSet::new(),
+            has_container_left: false,
             is_settled: false,
-            policy: Default::default(),
-            led_hosts: None,
+            policy: PolicyState::default(),
+            concerned_host: None,
             external: ExternalRules::default(),
         })
     }
@@ -77,12 +85,18 @@ impl Flows {
         let destinations = Destinations::of(view);
         let may_end_flows = destinations.may_end_flows(&self.destinations);
         self.destinations = destinations;
-        let here = veths.iter().map(|veth| veth.ip).collect();
-        self.left_here |= !self.here.is_subset(&here);
-        self.here = here;
+        let local_ips = veths.iter().map(|veth| veth.ip).collect();
+        self.has_container_left |= !self.local_ips.is_subset(&local_ips);
+        self.local_ips = local_ips;
 
-        let networks = view.networks.iter().map(|n| (n.internal, n.policy));
-        let policy = (view.rules.clone(), networks.collect());
+        let policy = PolicyState {
+            rules: view.rules.clone(),
+            networks: view
+                .networks
+                .iter()
+                .map(|n| (n.internal, n.policy))
+                .collect(),
+        };
         let policed = (self.policy != policy).then(|| view.with_awaited());
         let refusals = policed.as_ref().map(|view| Refusals::new(view, outside));
         let backends_moved = balance.take_moves();
@@ -99,9 +113,10 @@ impl Flows {
                 self.policy = policy;
                 debug!(count, "removed outdated connection tracking entries");
             }
-            Err(error) => {
-                warn!(%error, "can't remove outdated connection tracking entries; some clients may hang")
-            }
+            Err(error) => warn!(
+                %error,
+                "can't remove outdated connection tracking entries; some clients may hang"
+            ),
         }
     }
 
@@ -123,25 +138,26 @@ impl Flows {
         balance: &Balance,
         refusals: Option<&Refusals<'_>>,
     ) -> Result<usize, KernelError> {
-        let leads = CurrentRules::new(&balance.plan, &self.destinations);
+        let rules = CurrentRules::new(&balance.plan, &self.destinations);
         let inside = self.weft_netns.forget_flows(|flow| {
-            leads.is_stale(flow) || refusals.is_some_and(|refusals| refusals.contains(flow))
+            rules.is_stale(flow) || refusals.is_some_and(|refusals| refusals.contains(flow))
         })?;
         probes::probe_local_ends(&self.weft_netns, view, &inside);
         self.notifier.update(view, inside.clone());
 
-        let leads_hosts = leads.concern_host();
-        let may_have_led = leads_hosts
-            || self.led_hosts != Some(false)
-            || (self.left_here && !balance.plan.published.is_empty());
-        let outside = if may_have_led {
+        let concerns_host = rules.concern_host();
+        let must_check_host = concerns_host
+            || self.concerned_host != Some(false)
+            || (self.has_container_left && !balance.plan.published.is_empty());
+        let outside = if must_check_host {
             self.host
-                .forget_flows(|flow| leads.is_stale_on_host(flow))?
+                .forget_flows(|flow| rules.is_stale_on_host(flow))?
         } else {
             Vec::new()
         };
-        self.led_hosts = Some(leads_hosts);
-        self.left_here = false;
+
+        self.concerned_host = Some(concerns_host);
+        self.has_container_left = false;
         Ok(inside.len() + outside.len())
     }
 }

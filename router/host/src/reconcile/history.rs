@@ -81,6 +81,7 @@ impl History {
         if self.names.is_none() {
             self.take_over(netns, view, &names, now);
         }
+
         let before = self.names.replace(names.clone()).unwrap_or_default();
         let mut lookups = self.lookups.lock();
         lookups.on_rules(&before, &names, now);
@@ -90,12 +91,22 @@ impl History {
 
     fn take_over(&mut self, netns: &WeftNetns, view: &View, names: &BTreeSet<Domain>, now: u64) {
         self.stored = read(&self.path).unwrap_or_else(|error| {
-            warn!(%error, file = %self.path.display(), "can't read what the policy has recorded; starting again");
+            warn!(
+                %error, file = %self.path.display(),
+                "can't read what the policy has recorded; starting again"
+            );
             Stored::default()
         });
-        let left = |name: &Domain| (name.clone(), netns.addresses_of(name).unwrap_or_default());
-        let left = names.iter().map(left).collect();
-        let counted = view.has_policy().then(|| netns.unmatched().ok()).flatten();
+        let left = names
+            .iter()
+            .map(|name| (name.clone(), netns.addresses_of(name).unwrap_or_default()))
+            .collect();
+        let counted = if view.has_policy() {
+            netns.unmatched().unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+
         let Stored {
             addresses,
             connections,
@@ -104,8 +115,7 @@ impl History {
         let mut lookups = self.lookups.lock();
         lookups.take_over(addresses.clone(), left, now);
         self.traffic = UnmatchedTraffic::resume(connections, since.clone());
-        self.traffic
-            .on_left_counters(view, &lookups, counted.unwrap_or_default(), now);
+        self.traffic.on_left_counters(view, &lookups, counted, now);
     }
 
     /// Reads the kernel's counters, and adds the multicast flows that the daemon has `distributed`.
@@ -117,23 +127,25 @@ impl History {
         now: u64,
     ) -> Recorded {
         self.traffic.on_networks(view, now);
-        match view.has_policy().then(|| netns.unmatched()) {
-            Some(Ok(mut counted)) => {
-                let surplus = UnmatchedTraffic::surplus(&counted);
-                counted.extend(distributed);
-                self.traffic
-                    .on_counters(view, &self.lookups.lock(), counted, now);
+        if view.has_policy() {
+            match netns.unmatched() {
+                Ok(mut counted) => {
+                    let surplus = UnmatchedTraffic::surplus(&counted);
+                    counted.extend(distributed);
+                    self.traffic
+                        .on_counters(view, &self.lookups.lock(), counted, now);
 
-                match netns.forget_unmatched(&surplus) {
-                    Ok(()) => self.traffic.on_forgotten(&surplus),
-                    Err(error) => debug!(%error, "can't make room to record more connections"),
+                    match netns.forget_unmatched(&surplus) {
+                        Ok(()) => self.traffic.on_forgotten(&surplus),
+                        Err(error) => debug!(%error, "can't make room to record more connections"),
+                    }
+                }
+                Err(error) => {
+                    debug!(%error, "can't read which connections no policy rule allows")
                 }
             }
-            Some(Err(error)) => {
-                debug!(%error, "can't read which connections no policy rule allows")
-            }
-            None => {}
         }
+
         let recorded = self.traffic.recorded();
         if now.abs_diff(self.stored_at) >= SAVE_INTERVAL || recorded.since != self.stored.since {
             self.stored_at = now;
@@ -160,6 +172,7 @@ impl History {
         if present == self.stored {
             return;
         }
+
         let bytes = serde_json::to_vec(&present).expect("plain data with string keys");
         self.spool.push(bytes);
         self.stored = present;

@@ -88,14 +88,14 @@ impl Saver {
 
     /// Ends a pass. Returns whether its callers should wait for the next pass.
     pub(super) fn end_pass(&mut self) -> bool {
-        if !std::mem::take(&mut self.has_deferred) {
+        if !self.has_deferred {
             self.deferring_since = None;
             return false;
         }
-        self.deferring_since
-            .get_or_insert_with(Instant::now)
-            .elapsed()
-            < WRITE_TIMEOUT
+
+        self.has_deferred = false;
+        let since = self.deferring_since.get_or_insert_with(Instant::now);
+        since.elapsed() < WRITE_TIMEOUT
     }
 
     pub(super) fn flush(&self) {

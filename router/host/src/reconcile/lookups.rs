@@ -1,6 +1,6 @@
 //! Addresses of names outside of the cluster, from the name server's answers. Containers may
-//! connect to those of names that policy rules have. The others name the sites in
-//! `weft policy suggest`, and let connections continue that are older than their rule.
+//! connect to the addresses of names in policy rules. The addresses of other names identify sites
+//! in `weft policy suggest`, and let connections continue that are older than their rule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -13,10 +13,10 @@ use weft_model::view::View;
 
 use super::fair_share;
 
-/// How long an address can be used after its TTL. Programs keep addresses, too. In seconds.
-const LONGER: u64 = 60;
+/// How long an address can be used after its TTL, because programs cache addresses, too.
+const TTL_GRACE_SECS: u64 = 60;
 /// How long the addresses that an earlier daemon left in the packet filter can be used.
-const LEFT: u64 = 600;
+const INHERITED_TTL_SECS: u64 = 600;
 /// Limits of the addresses of a rule's name or wildcard, and of any other name. The oldest ones are
 /// dropped first.
 const MAX_ADDRESSES: usize = 4096;
@@ -40,6 +40,21 @@ pub(crate) struct Use {
     /// Open connections may continue. False for the answer of a server that a container chose.
     is_trusted: bool,
     last_seen: u64,
+}
+
+impl Use {
+    fn of_answer(by: Answerer, ttl: u32, now: u64) -> Self {
+        let until = if by == Answerer::Host {
+            now + u64::from(ttl) + TTL_GRACE_SECS
+        } else {
+            0
+        };
+        Self {
+            until,
+            is_trusted: by != Answerer::Container,
+            last_seen: now,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +91,7 @@ fn merge(
             last_seen: known.last_seen.max(new.last_seen),
         };
     }
+
     if known.len() > limit {
         let mut all: Vec<(Use, IpAddr)> = known.iter().map(|(ip, usage)| (*usage, *ip)).collect();
         all.sort_unstable();
@@ -105,27 +121,24 @@ impl Lookups {
                 return 0;
             }
         };
-        let usage = |ttl: u32| Use {
-            until: if by == Answerer::Host {
-                now + u64::from(ttl) + LONGER
-            } else {
-                0
-            },
-            is_trusted: by != Answerer::Container,
-            last_seen: now,
-        };
+
         let addresses = addresses
             .into_iter()
-            .map(|(ip, ttl)| (ip, usage(ttl)))
+            .map(|(ip, ttl)| (ip, Use::of_answer(by, ttl, now)))
             .collect();
         self.add_site(name, &addresses, client, now);
+
         if by == Answerer::Container || rules.is_empty() {
             return 0;
         }
         for pattern in rules {
             let known = self.of_rules.entry(pattern).or_default();
-            self.revision += u64::from(merge(known, &addresses, MAX_ADDRESSES, now));
+            let is_opened = merge(known, &addresses, MAX_ADDRESSES, now);
+            if is_opened {
+                self.revision += 1;
+            }
         }
+
         if by == Answerer::Host {
             self.revision
         } else {
@@ -142,7 +155,7 @@ impl Lookups {
     ) {
         if self.sites.len() >= MAX_NAMES && !self.sites.contains_key(&name) {
             // A quarter at once, so that a flood of names costs little for each.
-            let mut all = Vec::from_iter(std::mem::take(&mut self.sites));
+            let mut all: Vec<_> = std::mem::take(&mut self.sites).into_iter().collect();
             fair_share::shrink(
                 &mut all,
                 MAX_NAMES / 4 * 3,
@@ -151,10 +164,13 @@ impl Lookups {
             );
             self.sites = all.into_iter().collect();
         }
+
         let site = self.sites.entry(name).or_default();
         merge(&mut site.addresses, addresses, MAX_OTHER_ADDRESSES, now);
         site.last_seen = now;
-        if let Some(client) = client.filter(|client| !site.clients.contains(client)) {
+        if let Some(client) = client
+            && !site.clients.contains(&client)
+        {
             if site.clients.len() == MAX_CLIENTS {
                 site.clients.remove(0);
             }
@@ -196,12 +212,14 @@ impl Lookups {
         now: u64,
     ) {
         let usage = Use {
-            until: now + LEFT,
+            until: now + INHERITED_TTL_SECS,
             is_trusted: true,
             last_seen: now,
         };
-        let usable = |ips: BTreeSet<IpAddr>| ips.into_iter().map(|ip| (ip, usage)).collect();
-        let left = left.into_iter().map(|(name, ips)| (name, usable(ips)));
+        let left = left
+            .into_iter()
+            .map(|(name, ips)| (name, ips.into_iter().map(|ip| (ip, usage)).collect()));
+
         for (name, addresses) in stored.into_iter().chain(left) {
             merge(
                 self.of_rules.entry(name).or_default(),
@@ -222,6 +240,7 @@ impl Lookups {
         for removed in before.difference(present) {
             self.of_rules.remove(removed);
         }
+
         for pattern in present.difference(before) {
             let known = self.of_rules.entry(pattern.clone()).or_default();
             let sites = self
@@ -258,19 +277,20 @@ impl Lookups {
     fn addresses(
         &self,
         view: &View,
-        is_meant: impl Fn(&Use) -> bool,
+        is_wanted: impl Fn(&Use) -> bool,
     ) -> BTreeMap<Domain, BTreeSet<IpAddr>> {
-        let of_name = |name: Domain| {
+        let mut by_name = BTreeMap::new();
+        for name in rule_names(view) {
             let known = self.of_rules.get(&name).into_iter().flatten();
-            let meant = known.filter(|(_, usage)| is_meant(usage));
-            (name, meant.map(|(ip, _)| *ip).collect())
-        };
-        rule_names(view).into_iter().map(of_name).collect()
+            let wanted = known.filter(|(_, usage)| is_wanted(usage));
+            by_name.insert(name, wanted.map(|(ip, _)| *ip).collect());
+        }
+        by_name
     }
 }
 
-/// The names and wildcards of rules. A name of `weft dns add` is none: it has only the addresses
-/// that were given there.
+/// Returns the names and wildcards of rules. Names of `weft dns add` are left out: they have only
+/// the addresses that were given there.
 pub(crate) fn rule_names(view: &View) -> BTreeSet<Domain> {
     let names = view.rules.iter().filter_map(|rule| {
         let name = rule.to.at.domain()?;

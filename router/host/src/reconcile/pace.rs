@@ -11,12 +11,12 @@ use super::thread::Kernel;
 
 /// Interval of complete checks in a small cluster.
 pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
-/// The same per member of a large cluster, and its limit. The kernel reports most changes by other
-/// programs at once.
+/// Interval of complete checks per member of a large cluster. The kernel reports most changes by
+/// other programs at once.
 const RESYNC_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(200);
 const MAX_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Up to this many members, each change of the view is applied without a pause.
-const FEW: u32 = 8;
+const SMALL_CLUSTER: u32 = 8;
 /// Limit of the pause, unless the host is so busy that passes would still take more than a tenth of
 /// its time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ pub(super) fn resync_pause(interval: Duration, took: Duration) -> Duration {
 /// Returns the pause after a pass that took this long.
 fn pause(members: usize, took: Duration) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
-    (took * (members.saturating_sub(FEW) / 2)).min(LONGEST_PAUSE.max(took * 10))
+    (took * (members.saturating_sub(SMALL_CLUSTER) / 2)).min(LONGEST_PAUSE.max(took * 10))
 }
 
 /// Requests passes for changes of the view. Dropping this ends its task.
@@ -53,7 +53,8 @@ impl ViewPasses {
         let (wanted, mut requests) = watch::channel(0);
         tokio::spawn(async move {
             while requests.changed().await.is_ok() {
-                let (members, begun) = (*requests.borrow_and_update(), Instant::now());
+                let members = *requests.borrow_and_update();
+                let begun = Instant::now();
                 // The thread logs failures.
                 let _ = kernel.apply().await;
                 tokio::time::sleep(pause(members, begun.elapsed())).await;
@@ -65,8 +66,9 @@ impl ViewPasses {
     /// Requests a pass, unless only the view's revision has changed, as with each new session.
     pub fn request(&mut self, view: Arc<View>) {
         let is_same = self.last.take().is_some_and(|last| {
-            let (revision, last) = (view.revision, Arc::unwrap_or_clone(last));
-            View { revision, ..last } == *view
+            let mut last = Arc::unwrap_or_clone(last);
+            last.revision = view.revision;
+            last == *view
         });
         if !is_same {
             self.wanted.send_replace(view.members.len());

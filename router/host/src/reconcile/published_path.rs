@@ -51,6 +51,7 @@ impl PublishedPathState {
                 balance.tcp_targets()
             },
         };
+
         let (is_active, problem) = match self.path.reconcile(&self.weft_netns, devices, &wanted) {
             Ok(is_active) => (is_active, None),
             Err(error) => (false, Some(error.to_string())),
@@ -62,6 +63,9 @@ impl PublishedPathState {
             info!(%error, "published ports are not forwarded directly");
         }
         self.problem = problem;
-        std::mem::replace(&mut self.is_active, is_active) != is_active
+
+        let has_changed = self.is_active != is_active;
+        self.is_active = is_active;
+        has_changed
     }
 }

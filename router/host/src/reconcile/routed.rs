@@ -19,28 +19,30 @@ impl Routed {
         let Some(routed) = &self.0 else {
             return view.clone();
         };
-        let is_early = |id: &NodeId| *id != view.me && !routed.contains(id);
-        if !has_routes(view).any(|id| is_early(&id)) {
+        let lacks_routes = |id: &NodeId| *id != view.me && !routed.contains(id);
+        if !hosts_to_route(view).any(|id| lacks_routes(&id)) {
             return view.clone();
         }
+
         let mut reachable = View::clone(view);
-        let early = reachable.members.iter_mut().filter(|m| is_early(&m.id));
-        early
-            .filter(|member| member.liveness == Liveness::Alive)
-            .for_each(|member| member.liveness = Liveness::Silent);
+        for member in &mut reachable.members {
+            if lacks_routes(&member.id) && member.liveness == Liveness::Alive {
+                member.liveness = Liveness::Silent;
+            }
+        }
         Arc::new(reachable)
     }
 
     /// Called when the routes of this view are in force. Returns whether hosts were waiting for
     /// them.
     pub(super) fn update(&mut self, view: &View) -> bool {
-        let now: BTreeSet<NodeId> = has_routes(view).collect();
+        let now: BTreeSet<NodeId> = hosts_to_route(view).collect();
         let before = self.0.replace(now.clone());
         before.is_some_and(|before| !now.is_subset(&before))
     }
 }
 
-fn has_routes(view: &View) -> impl Iterator<Item = NodeId> {
+fn hosts_to_route(view: &View) -> impl Iterator<Item = NodeId> {
     let members = view.members.iter();
     let members = members.filter(|member| member.liveness != Liveness::Down);
     members.map(|member| member.id)

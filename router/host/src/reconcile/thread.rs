@@ -1,6 +1,9 @@
 //! The thread that keeps the kernel's state as it should be. It computes the wanted state from the
 //! view and the local attachments, compares it with the kernel's, and applies the differences: on
 //! every change, on request, and every few seconds in case other programs changed something.
+//!
+//! Within a pass, packet filters are applied before routes, and the fast path is added last. So no
+//! packet is forwarded that the filters of the same view would refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,7 +49,7 @@ use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
 
 /// Changes within this time are applied together.
-const SETTLE: Duration = Duration::from_millis(5);
+const BATCH_WINDOW: Duration = Duration::from_millis(5);
 
 enum Job {
     /// Apply the current state, and report when it is in force.
@@ -140,6 +143,7 @@ impl Kernel {
             lookups: SharedLookups::default(),
             names_applied: Arc::default(),
         };
+
         let ipv6 = weft_kernel::ipv6_available();
         let handle = kernel.clone();
         let saver = Saver::start(record.file.clone(), move || handle.trigger())?;
@@ -172,6 +176,7 @@ impl Kernel {
             netns_plan: None,
             devices: BTreeMap::new(),
         };
+
         let thread = std::thread::Builder::new()
             .name("weft-kernel".to_owned())
             .spawn(move || worker.run(&queue))?;
@@ -229,24 +234,25 @@ fn seconds() -> u64 {
 }
 
 /// Restores the routes to peers in a network namespace that an earlier daemon left, as the peers
-/// are heard, until `enough` is closed. Containers need these routes while the start still waits
+/// are heard, until `stop` is closed. Containers need these routes while the start still waits
 /// for other members. Peers that were not heard yet get no route, so packets to them are dropped
 /// silently instead of causing an error.
 pub async fn restore_routes(
     weft_netns: Arc<WeftNetns>,
     core: Core,
-    mut enough: oneshot::Receiver<()>,
+    mut stop: oneshot::Receiver<()>,
 ) {
     let mut views = core.watch();
     let mut known = Vec::new();
     loop {
         tokio::select! {
-            _ = &mut enough => return,
+            _ = &mut stop => return,
             changed = views.changed() => if changed.is_err() { return },
         }
         let Some(mut view) = views.borrow_and_update().as_deref().cloned() else {
             continue;
         };
+
         view.members.retain(|m| m.liveness.is_known_alive());
         let alive: Vec<_> = view.members.iter().map(|m| (m.id, m.mtu)).collect();
         let only_this_host = alive.len() < 2;
@@ -254,12 +260,13 @@ pub async fn restore_routes(
             continue;
         }
         known = alive;
+
         let weft_netns = weft_netns.clone();
         let mut facts = LocalFacts::from_view(&view);
         facts.ipv6 = weft_kernel::ipv6_available();
-        let put =
+        let restoring =
             tokio::task::spawn_blocking(move || weft_netns.reconcile(&plan_netns(&view, &facts)));
-        if let Ok(Err(error)) = put.await {
+        if let Ok(Err(error)) = restoring.await {
             warn!(%error, "can't restore the routes yet; trying again");
         }
     }
@@ -331,16 +338,18 @@ impl Worker {
             deadline.renew(Duration::ZERO);
             let begun = Instant::now();
             let outcome = self.reconcile();
+
             let members = self.core.view().map_or(0, |view| view.members.len());
             let interval = outcome
                 .as_ref()
                 .map_or(RESYNC_INTERVAL, |()| resync_interval(members));
             next = Instant::now() + resync_pause(interval, begun.elapsed());
-            self.remember(&outcome);
+            self.record_outcome(&outcome);
             let applied = &self.kernel.names_applied;
             applied.store(self.names_revision, Ordering::Release);
 
-            if self.saver.end_pass() && outcome.is_ok() {
+            let has_deferred = self.saver.end_pass();
+            if has_deferred && outcome.is_ok() {
                 next = begun + RESYNC_INTERVAL;
                 continue;
             }
@@ -359,20 +368,22 @@ impl Worker {
             return Ok(());
         };
         self.history.on_view(&self.weft_netns, &view, seconds());
-        let mut inputs = LocalInputs::default();
-        self.kernel.change(|shared| inputs.clone_from(shared));
+        let mut inputs = self.kernel.inputs.lock().clone();
+        let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
         self.container_connections = inputs.container_connections;
+
         self.vxlan.guard(&view);
         let mut facts = self.facts(&view, inputs);
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
         self.fast.prepare(&view, &facts, &balance.plan);
+
         // Without its awaited endpoints, a policy would reset their connections.
         let policed = view.with_awaited();
         // Filters come first: an address must not work before it is policed, and nothing is
         // forwarded unfiltered.
-        let netns_rules = self.netns_rules(&policed, &facts, &balance);
+        let netns_rules = self.netns_rules(&policed, &facts, &balance, refuses_ended);
         let host_plan = plan_host(&view, &facts);
         let host_rules = self.host_rules(&policed, &facts, &host_plan, &balance);
         let rules = netns_rules.clone().and(host_rules.clone());
@@ -385,26 +396,33 @@ impl Worker {
                 .update(&reachable, &known, &facts.veths, &mut balance);
         }
         self.balance = Some(balance);
+
         let rules = rules.map_err(|refused| refused.to_string());
         self.vxlan.install_keys(&view);
         facts.vxlan = self.vxlan.reconcile(&view, rules);
         let netns = self.reconcile_netns(&view, &facts);
         if netns.is_ok() {
             self.vxlan.remove_unused(&view);
-            if self.routed.update(&view) {
+            let has_new_hosts = self.routed.update(&view);
+            if has_new_hosts {
                 self.kernel.trigger();
             }
         }
-        if self.bandwidth.reconcile(&self.weft_netns, &view, &facts) {
+
+        let limits_restored = self.bandwidth.reconcile(&self.weft_netns, &view, &facts);
+        if limits_restored {
             self.record_restored(Part::Netns);
         }
-        if let Some(balance) = &self.balance
-            && self
+
+        if let Some(balance) = &self.balance {
+            let needs_pass = self
                 .published_path
-                .reconcile(&self.devices, &facts, &balance.plan)
-        {
-            self.kernel.trigger();
+                .reconcile(&self.devices, &facts, &balance.plan);
+            if needs_pass {
+                self.kernel.trigger();
+            }
         }
+
         let may_be_fast = netns_rules.is_ok() && netns.is_ok();
         let by_vxlan = if self.vxlan.is_counted() {
             facts.vxlan.clone()
@@ -413,6 +431,7 @@ impl Worker {
         };
         self.fast
             .finish(&self.devices, &view, &facts, may_be_fast, by_vxlan);
+
         let host = self.reconcile_host(&view, &host_plan);
         self.read_counters(&view, distributed);
         netns_rules.and(netns).and(host_rules).and(host)
@@ -426,6 +445,7 @@ impl Worker {
                 warn!(%error, "can't read the host's networks; using those of the last pass")
             }
         }
+
         facts.set_own_networks(&self.own_networks);
         facts.ipv6 = self.ipv6;
         facts.in_user_namespace = host_facts::in_user_namespace();
@@ -434,10 +454,12 @@ impl Worker {
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;
         facts.forwards_directly = self.published_path.is_active && facts.externals.is_empty();
+
         let lookups = self.kernel.lookups.lock();
         facts.outside.names = lookups.usable(view, seconds());
         self.names_revision = lookups.revision();
         drop(lookups);
+
         // The view may hold the ports of an earlier start.
         facts.host_ports = inputs.host_ports;
         facts
@@ -453,6 +475,7 @@ impl Worker {
             .map_err(refused)?;
         let plan = plan_netns(view, facts);
         let report = self.weft_netns.reconcile(&plan).map_err(refused)?;
+
         // A VXLAN device that weft has just created or closed needs changes that no plan explains.
         if report.changes > 0
             && let Some((before, vxlan)) = &self.netns_plan
@@ -462,6 +485,7 @@ impl Worker {
         {
             self.record_restored(Part::Netns);
         }
+
         self.devices = report.devices;
         let is_whole = report.absent.is_empty() && report.failures.is_empty();
         self.netns_plan = is_whole.then(|| (plan, facts.vxlan.clone()));
@@ -470,14 +494,13 @@ impl Worker {
 
     fn reconcile_host(&mut self, view: &View, plan: &HostPlan) -> Result<(), Refused> {
         let mut ports = self.ports.clone();
-        ports.extend(view.vxlan.is_some().then_some((Proto::Udp, VXLAN_PORT)));
-        ports.extend(
-            self.kernel
-                .inputs
-                .lock()
-                .wireguard_port
-                .map(|port| (Proto::Udp, port)),
-        );
+        if view.vxlan.is_some() {
+            ports.insert((Proto::Udp, VXLAN_PORT));
+        }
+        if let Some(port) = self.kernel.inputs.lock().wireguard_port {
+            ports.insert((Proto::Udp, port));
+        }
+
         let mut done = self
             .host
             .reconcile(plan, &ports, &mut self.record.state, &mut |state| {
@@ -500,12 +523,15 @@ impl Worker {
     /// Reads the counters of the policy and of the connection limit. `multicast`: flows that the
     /// daemon has counted.
     fn read_counters(&mut self, view: &View, multicast: BTreeMap<UnmatchedFlow, u64>) {
-        let (netns, max) = (&self.weft_netns, self.container_connections);
+        let netns = &self.weft_netns;
+        let max = self.container_connections;
         let recorded = self.history.update(netns, view, multicast, seconds());
         let over_limit = self.connection_limits.check(netns, view, max);
         let usage = self.open_connections.usage(netns, view, max);
+
         let mut status = self.kernel.status.lock();
-        (status.recorded, status.usage) = (recorded, usage);
+        status.recorded = recorded;
+        status.usage = usage;
         status.over_limit = over_limit;
     }
 
@@ -514,15 +540,17 @@ impl Worker {
         view: &View,
         facts: &LocalFacts,
         balance: &Balance,
+        refuses_ended: bool,
     ) -> Result<(), Refused> {
         if balance.takes_over {
             // The next transaction removes the chains that services had, so the service table must
             // be complete before.
             self.reconcile_services(balance)?;
         }
+
         let filter = filter::netns_filter(view, facts, self.fast.memory());
-        let crowd = filter::connection_limit_filter(self.container_connections);
-        let ended = if self.kernel.inputs.lock().refuses_ended {
+        let limits = filter::connection_limit_filter(self.container_connections);
+        let ended = if refuses_ended {
             filter::ended_filter(view)
         } else {
             Table::default()
@@ -531,13 +559,14 @@ impl Worker {
             .netns_table
             .reconcile(
                 nft::Where::Netns(&self.weft_netns),
-                &[&filter, &crowd, &ended, &balance.netns_rules],
+                &[&filter, &limits, &ended, &balance.netns_rules],
             )
             .map_err(|error| Refused::at(Part::NetnsRules, &error));
         if self.netns_table.was_changed() {
             self.record_restored(Part::NetnsRules);
         }
         result?;
+
         // After the filter, which must know the backends before they get connections.
         self.reconcile_services(balance)
     }
@@ -562,6 +591,7 @@ impl Worker {
             .host
             .guard(plan, &self.record.state)
             .map_err(|error| Refused::at(Part::Host, &error))?;
+
         let filter = filter::host_filter(view, facts, &guard);
         let result = self
             .host_table
@@ -578,23 +608,23 @@ impl Worker {
         let mut status = self.kernel.status.lock();
         let (times, last) = status.restored.entry(part).or_default();
         *times += 1;
-        *last = Clock::wall().0 / 1_000_000;
+        *last = seconds();
     }
 
     /// Logs a problem when it begins, changes or ends, but not in every pass.
-    fn remember(&self, outcome: &Result<(), Refused>) {
-        let now = outcome.as_ref().err().cloned();
+    fn record_outcome(&self, outcome: &Result<(), Refused>) {
+        let refused = outcome.as_ref().err().cloned();
         let mut status = self.kernel.status.lock();
-        if status.refused != now {
-            match &now {
-                Some(refused) => {
-                    let code = refused.error;
-                    warn!(code, error = %refused, "can't apply the kernel's state completely; trying again");
-                }
+        if status.refused != refused {
+            match &refused {
+                Some(refused) => warn!(
+                    code = refused.error, error = %refused,
+                    "can't apply the kernel's state completely; trying again"
+                ),
                 None => debug!("the kernel's state is complete"),
             }
         }
-        status.refused = now;
+        status.refused = refused;
     }
 }
 
@@ -610,7 +640,7 @@ fn collect_jobs(
     queue: &Receiver<Job>,
     waiting: &mut Vec<oneshot::Sender<Result<(), String>>>,
 ) -> bool {
-    let until = Instant::now() + SETTLE;
+    let until = Instant::now() + BATCH_WINDOW;
     loop {
         match queue.recv_timeout(until.saturating_duration_since(Instant::now())) {
             Ok(Job::Apply(sender)) => waiting.extend(sender),

@@ -70,9 +70,11 @@ impl UnmatchedTraffic {
     pub(super) fn on_networks(&mut self, view: &View, now: u64) {
         let Recorded { rows, since } = &mut self.recorded;
         let before = std::mem::take(since);
-        let networks = view.networks.iter().filter(|network| network.has_policy());
-        let begun = |name: &NetworkName| (name.clone(), before.get(name).copied().unwrap_or(now));
-        *since = networks.map(|network| begun(&network.name)).collect();
+        for network in view.networks.iter().filter(|network| network.has_policy()) {
+            let begun = before.get(&network.name).copied().unwrap_or(now);
+            since.insert(network.name.clone(), begun);
+        }
+
         if before != *since {
             Arc::make_mut(rows)
                 .retain(|_, row| row.networks.iter().any(|name| since.contains_key(name)));
@@ -117,36 +119,39 @@ impl UnmatchedTraffic {
         &mut self,
         view: &View,
         lookups: &Lookups,
-        counted: Vec<(UnmatchedFlow, u64)>,
+        mut counted: Vec<(UnmatchedFlow, u64)>,
         now: u64,
     ) {
-        let stored = &self.recorded.rows;
-        let is_stored = |unmatched: &UnmatchedFlow| {
-            // The names of addresses are lost, so any row for the client and port of an outside
-            // destination counts.
-            rows(view, lookups, *unmatched).iter().all(|new| {
-                stored.keys().any(|old| {
-                    let is_site = matches!(new.rule.to.at, Selector::Outside(_))
-                        && old.to.at.domain().is_some();
-                    (&old.from, old.to.ports) == (&new.rule.from, new.rule.to.ports)
-                        && (is_site || old.to.at == new.rule.to.at)
-                })
-            })
-        };
-        let new = counted
-            .into_iter()
-            .filter(|(unmatched, _)| !is_stored(unmatched));
-        self.add(rows_of(view, lookups, new.collect()), now);
+        counted.retain(|(flow, _)| {
+            rows(view, lookups, *flow)
+                .iter()
+                .any(|row| !self.is_recorded(&row.rule))
+        });
+        self.add(rows_of(view, lookups, counted), now);
+    }
+
+    /// Whether an earlier daemon has recorded the rule. The names of addresses are lost, so any row
+    /// for the client and port of an outside destination counts.
+    fn is_recorded(&self, rule: &Rule) -> bool {
+        self.recorded.rows.keys().any(|old| {
+            let is_site =
+                matches!(rule.to.at, Selector::Outside(_)) && old.to.at.domain().is_some();
+            old.from == rule.from
+                && old.to.ports == rule.to.ports
+                && (is_site || old.to.at == rule.to.at)
+        })
     }
 
     /// Adds a row without a port for each name that the name server has refused.
     pub(super) fn on_refused_names(&mut self, view: &View, refused: RefusedNames, now: u64) {
         let rows = refused.into_iter().filter_map(|((client, name), queries)| {
             let client = view.endpoint_at(client)?;
-            let (at, ports) = (name.into(), None);
             let rule = Rule {
                 from: selector_of(view, client),
-                to: Servers { at, ports },
+                to: Servers {
+                    at: name.into(),
+                    ports: None,
+                },
             };
             Some((row(rule, &[client]), queries))
         });
@@ -158,6 +163,7 @@ impl UnmatchedTraffic {
         if new.is_empty() {
             return;
         }
+
         let rows = Arc::make_mut(&mut self.recorded.rows);
         for (row, more) in new {
             let refused = row.refused;
@@ -166,8 +172,9 @@ impl UnmatchedTraffic {
             known.connections += more;
             known.last = now;
         }
+
         if rows.len() > MAX_ROWS {
-            let mut all = Vec::from_iter(std::mem::take(rows));
+            let mut all: Vec<_> = std::mem::take(rows).into_iter().collect();
             fair_share::shrink(
                 &mut all,
                 MAX_ROWS,
@@ -194,24 +201,21 @@ fn rows_of(
 
 /// Returns a row for each name by which the client may have found the address. None if a container
 /// has ended.
-fn rows(
-    view: &View,
-    lookups: &Lookups,
-    UnmatchedFlow {
+fn rows(view: &View, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow> {
+    let UnmatchedFlow {
         from,
         to,
         proto,
         port,
-    }: UnmatchedFlow,
-) -> Vec<UnmatchedRow> {
-    let container = |ip| {
-        let endpoint = view.endpoint_at(view.overlay_ip(ip)?);
-        endpoint.filter(|endpoint| endpoint.is_workload())
-    };
+    } = flow;
     let Some(from) = view.client_at(from).filter(|e| e.is_workload()) else {
         return Vec::new();
     };
-    let mut ends = Vec::from_iter([from].into_iter().chain(container(to)));
+    let server = view
+        .overlay_ip(to)
+        .and_then(|ip| view.endpoint_at(ip))
+        .filter(|endpoint| endpoint.is_workload());
+
     let mut names = Vec::new();
     if view.overlay_ip(to).is_none() && !view.is_member_address(to) {
         names.extend(
@@ -229,12 +233,17 @@ fn rows(
         .into_iter()
         .filter_map(|name| allowing(view, from, to, name, Traffic::Port(proto, port)));
     let rules: Vec<Rule> = rules.collect();
-    if let (true, Some(rule)) = (view.is_member_address(to), rules.first()) {
+
+    let mut ends = vec![from];
+    ends.extend(server);
+    if view.is_member_address(to)
+        && let Some(rule) = rules.first()
+    {
         // The backends of a published port.
         ends.extend(view.containers_of(&rule.to.at));
     }
 
-    let refused = container(to).is_some_and(|to| is_kept_out(view, from, to, proto, port));
+    let refused = server.is_some_and(|server| is_kept_out(view, from, server, proto, port));
     rules
         .into_iter()
         .map(|rule| UnmatchedRow {

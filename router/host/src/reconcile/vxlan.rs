@@ -44,10 +44,11 @@ pub async fn watch_traffic(core: Core, weft_netns: Arc<WeftNetns>) {
         let Ok(Ok(received)) = read.await else {
             continue;
         };
+
         for peer in vxlan.peers {
-            let now = received.get(&peer.mac).copied().unwrap_or(0);
+            let count = received.get(&peer.mac).copied().unwrap_or(0);
             // The table may have been replaced, which resets its counters.
-            if now > 0 && known.get(&peer.mac) != Some(&now) {
+            if count > 0 && known.get(&peer.mac) != Some(&count) {
                 let wanted = CarrierEvent::Wanted(peer.number);
                 core.tell(Message::Carrier(wanted));
             }
@@ -80,20 +81,25 @@ struct Counts {
     macs: Vec<[u8; 6]>,
 }
 
+/// A device that is up.
+struct UpDevice {
+    index: u32,
+    probes: Arc<VxlanProbes>,
+}
+
 /// State of the kernel thread for this carrier.
 pub(crate) struct VxlanDevices {
     weft_netns: Arc<WeftNetns>,
     host: Arc<Host>,
     core: Core,
-    /// Devices that are up: interface index and sender of probes.
-    up: BTreeMap<&'static str, (u32, Arc<VxlanProbes>)>,
+    up: BTreeMap<&'static str, UpDevice>,
     /// Devices that don't exist, not even from an earlier daemon.
     absent: BTreeSet<&'static str>,
     /// Present counters.
     counts: Option<Counts>,
     is_counted: bool,
     /// The kernel doesn't support tables that belong to a process, and this was logged.
-    is_bare: bool,
+    lacks_extra_filter: bool,
     problem: Option<String>,
     /// Keys for ESP that this process added to the kernel.
     keys: InstalledEspKeys,
@@ -113,7 +119,7 @@ impl VxlanDevices {
             absent: BTreeSet::new(),
             counts: None,
             is_counted: false,
-            is_bare: false,
+            lacks_extra_filter: false,
             problem: None,
             keys: InstalledEspKeys::default(),
             esp_port: None,
@@ -124,10 +130,11 @@ impl VxlanDevices {
     /// Adds policies and keys. Must be called before routes use the encrypted devices.
     pub(crate) fn install_keys(&mut self, view: &View) {
         let plan = plan_esp(view);
-        let opened = self.keep_esp_port(&plan);
+        let opened = self.reconcile_esp_port(&plan);
         if plan.is_empty() {
             return;
         }
+
         let state = self.host.put_esp(&plan, &mut self.keys);
         let mut state = state.unwrap_or_else(|error| {
             let text = error.to_string();
@@ -142,12 +149,13 @@ impl VxlanDevices {
             let problem = behind_nat.map(|peer| (peer, error.to_string()));
             state.problem.extend(problem);
         }
+
         // Repeated in each pass, because messages are dropped while the core is overloaded.
         self.core.tell(Message::Esp(state));
     }
 
     /// Opens the UDP port for ESP while a peer needs it.
-    fn keep_esp_port(&mut self, plan: &EspPlan) -> Result<(), KernelError> {
+    fn reconcile_esp_port(&mut self, plan: &EspPlan) -> Result<(), KernelError> {
         let is_wanted = plan.peers_in_udp().next().is_some();
         match (is_wanted, &self.esp_port) {
             (false, _) => self.esp_port = None,
@@ -177,6 +185,7 @@ impl VxlanDevices {
         if was_empty && plan.is_empty() {
             return;
         }
+
         match self.host.remove_stray_esp(&plan) {
             Ok(()) => self.esp_plan = Some(plan),
             Err(error) => warn!(%error, "can't remove unused keys for ESP"),
@@ -189,7 +198,9 @@ impl VxlanDevices {
             return;
         }
         match self.weft_netns.remove_vxlan(device) {
-            Ok(()) => drop(self.absent.insert(device)),
+            Ok(()) => {
+                self.absent.insert(device);
+            }
             Err(error) => warn!(%error, "can't remove a device of the vxlan carrier"),
         }
     }
@@ -215,6 +226,7 @@ impl VxlanDevices {
             self.remove_vxlan_filter();
             return BTreeSet::new();
         };
+
         let guarded = rules.and_then(|()| {
             if self.is_guarded() {
                 Ok(())
@@ -225,17 +237,19 @@ impl VxlanDevices {
         if guarded.is_ok() {
             self.install_vxlan_filter(vxlan);
         }
+
         let devices = Devices {
             v4: self.reconcile_device(VXLAN_CARRIER, vxlan, &guarded),
             v6: self.reconcile_device(VXLAN_CARRIER6, vxlan, &guarded),
         };
         self.count(vxlan);
-        let problem = |device, state: &Result<_, String>| {
-            let problem = state.as_ref().err().cloned();
-            problem.filter(|_| is_wanted(device, Some(vxlan)))
-        };
-        let v6 = problem(VXLAN_CARRIER6, &devices.v6);
-        self.remember(problem(VXLAN_CARRIER, &devices.v4).or(v6));
+
+        let problem = [(VXLAN_CARRIER, &devices.v4), (VXLAN_CARRIER6, &devices.v6)]
+            .into_iter()
+            .filter(|(device, _)| is_wanted(device, Some(vxlan)))
+            .find_map(|(_, state)| state.as_ref().err().cloned());
+        self.set_problem(problem);
+
         // Repeated in each pass, because messages are dropped while the core is overloaded.
         self.core.tell(Message::Vxlan(devices));
         self.up.keys().copied().collect()
@@ -250,6 +264,7 @@ impl VxlanDevices {
         if !is_wanted(device, Some(vxlan)) {
             return Err("not requested yet".to_owned());
         }
+
         self.absent.remove(device);
         let state = guarded.clone().and_then(|()| {
             let index = self.weft_netns.ensure_vxlan(&self.host, device, vxlan.mac);
@@ -279,7 +294,7 @@ impl VxlanDevices {
 
     /// Counts traffic for `weft peers`. Failure has no other effect.
     fn count(&mut self, vxlan: &VxlanView) {
-        let devices = self.up.iter().map(|(device, (index, _))| (*device, *index));
+        let devices = self.up.iter().map(|(name, device)| (*name, device.index));
         let wanted = Counts {
             devices: devices.collect(),
             macs: vxlan.peers.iter().map(|peer| peer.mac).collect(),
@@ -287,12 +302,14 @@ impl VxlanDevices {
         if wanted.devices.is_empty() || self.counts.as_ref() == Some(&wanted) {
             return;
         }
+
         let devices = wanted.devices.keys().copied().collect();
         let counting = nft::count_vxlan(&self.weft_netns, &devices, &wanted.macs);
         self.is_counted = counting.is_ok();
         if let Err(error) = counting {
             info!(%error, "can't count traffic of the vxlan carrier")
         }
+
         // Not retried until something changes, because a kernel without support won't gain it.
         self.counts = Some(wanted);
     }
@@ -308,7 +325,8 @@ impl VxlanDevices {
                 }
             },
             Ok(false) => {}
-            Err(error) if !std::mem::replace(&mut self.is_bare, true) => {
+            Err(error) if !self.lacks_extra_filter => {
+                self.lacks_extra_filter = true;
                 info!(%error, "the vxlan carrier has no extra filter");
             }
             Err(_) => {}
@@ -330,22 +348,29 @@ impl VxlanDevices {
     }
 
     fn probes_on(&mut self, device: &'static str, index: u32) -> Result<Arc<VxlanProbes>, String> {
-        if let Some((of, probes)) = self.up.get(device)
-            && *of == index
+        if let Some(known) = self.up.get(device)
+            && known.index == index
         {
-            return Ok(probes.clone());
+            return Ok(known.probes.clone());
         }
+
         let core = self.core.clone();
         let on_event = move |from, nonce| core.tell(Message::VxlanProbe(from, nonce));
         let weft_netns = self.weft_netns.fd().map_err(|error| error.to_string())?;
         let probes = VxlanProbes::start(&weft_netns, index, on_event);
         let probes = Arc::new(probes.map_err(|error| format!("can't send probes: {error}"))?);
-        self.up.insert(device, (index, probes.clone()));
+        self.up.insert(
+            device,
+            UpDevice {
+                index,
+                probes: probes.clone(),
+            },
+        );
         Ok(probes)
     }
 
     /// Logs a problem when it begins, changes or ends.
-    fn remember(&mut self, problem: Option<String>) {
+    fn set_problem(&mut self, problem: Option<String>) {
         if self.problem != problem {
             match &problem {
                 Some(error) => warn!(%error, "plain VXLAN is not used"),
