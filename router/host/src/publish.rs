@@ -63,6 +63,7 @@ impl Publisher {
         let publishing = placeholders.publishing();
         let conflicts = placeholders.conflicts();
         drop(placeholders);
+
         self.core.tell(Message::Conflicts(conflicts));
         self.kernel.change(|inputs| inputs.publishing = publishing);
         Ok(())
@@ -75,10 +76,14 @@ impl Publisher {
 pub fn unheld_addresses(view: &View) -> Vec<DaemonWarning> {
     let is_held =
         |addr: &IpAddr| view.members.iter().any(|m| m.host_addrs.contains(addr)) || is_here(*addr);
+
     let mut warnings = Vec::new();
     for service in view.publishing() {
-        let addresses =
-            BTreeSet::from_iter(service.spec.published().filter_map(|(place, _)| place.addr));
+        let addresses: BTreeSet<IpAddr> = service
+            .spec
+            .published()
+            .filter_map(|(port, _)| port.addr)
+            .collect();
         for address in addresses.into_iter().filter(|addr| !is_held(addr)) {
             let backends = view.selected(service);
             if backends.is_empty() || backends.iter().any(|e| e.node == view.me) {

@@ -28,27 +28,36 @@ const PODMAN_MONITOR: &str = "conmon";
 
 const PODMAN: [&str; 2] = ["/usr/bin/podman", "/usr/local/bin/podman"];
 
+fn any_exists(paths: &[&str]) -> bool {
+    paths.iter().any(|path| Path::new(path).exists())
+}
+
 /// Published ports on this host that container runtimes bind themselves, such as podman.
 pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
     let mut found = RuntimePorts::default();
-    let has = |programs: &[&str]| programs.iter().any(|path| Path::new(path).exists());
-    if has(&PODMAN_DRIVERS) && has(&PODMAN) {
+    if any_exists(&PODMAN_DRIVERS) && any_exists(&PODMAN) {
         // podman binds the port of a new container before weft is notified of it.
-        let services = view.container_ports.iter();
-        let places = services.flat_map(|service| service.spec.published());
-        let places = places.map(|(place, _)| place).filter(|p| !p.is_range());
-        found
-            .single
-            .extend(places.map(|place| (place, ListenPort::AnyIfFree)));
+        for service in &view.container_ports {
+            for (port, _) in service.spec.published() {
+                if !port.is_range() {
+                    found.single.insert(port, ListenPort::AnyIfFree);
+                }
+            }
+        }
     }
-    let is_taken = |endpoint: &&Endpoint| attachments.is_of_plugin(&endpoint.id);
-    let endpoints = view.endpoints.iter().filter(is_taken);
-    let ports = endpoints.flat_map(Endpoint::published_ports).copied();
-    for place in ports.flat_map(ContainerPorts::host_ports) {
-        if place.is_range() {
-            found.ranges.insert(place);
+
+    let ports = view
+        .endpoints
+        .iter()
+        .filter(|endpoint| attachments.is_of_plugin(&endpoint.id))
+        .flat_map(Endpoint::published_ports)
+        .copied()
+        .flat_map(ContainerPorts::host_ports);
+    for port in ports {
+        if port.is_range() {
+            found.ranges.insert(port);
         } else {
-            found.single.insert(place, ListenPort::Any);
+            found.single.insert(port, ListenPort::Any);
         }
     }
     found
@@ -63,8 +72,8 @@ impl Publisher {
         names: Option<&[Label]>,
         labels: &BTreeMap<String, String>,
     ) -> Result<(), ApiError> {
-        let places = self.wanted_ports(names, labels)?;
-        self.check_programs(places, |_| false).await
+        let ports = self.wanted_ports(names, labels)?;
+        self.check_programs(ports, |_| false).await
     }
 
     /// Like [`Self::check_container_ports`] for a container of a CNI runtime. Podman binds the
@@ -75,24 +84,26 @@ impl Publisher {
         names: &[Label],
         labels: &BTreeMap<String, String>,
     ) -> Result<(), ApiError> {
-        let places = self.wanted_ports(Some(names), labels)?;
+        let ports = self.wanted_ports(Some(names), labels)?;
         let is_podman = |owner: &str| owner.split(' ').next() == Some(PODMAN_MONITOR);
-        self.check_programs(places, is_podman).await
+        self.check_programs(ports, is_podman).await
     }
 
-    /// Returns an error if another program uses one of these ports. `may_have`: whether its owner
-    /// may have it.
+    /// Returns an error if a program uses one of these ports, unless `is_exempt` accepts its name.
     async fn check_programs(
         &self,
-        places: Vec<Published>,
-        may_have: impl Fn(&str) -> bool,
+        ports: Vec<Published>,
+        is_exempt: impl Fn(&str) -> bool,
     ) -> Result<(), ApiError> {
-        for place in places {
-            let found = self.placeholders.lock().await.owner_of([place]);
-            if let Some((_, owner)) = found.filter(|(_, owner)| !may_have(owner)) {
-                let Published { proto, port, .. } = place;
+        for published in ports {
+            let found = self.placeholders.lock().await.owner_of([published]);
+            if let Some((_, owner)) = found
+                && !is_exempt(&owner)
+            {
+                let Published { proto, port, .. } = published;
                 let text = format!(
-                    "can't publish {port}/{proto}: in use on this host by {owner}; choose another port, or stop that program"
+                    "can't publish {port}/{proto}: in use on this host by {owner}; choose another \
+                     port, or stop that program"
                 );
                 return Err(ApiError::new(ErrorKind::Conflict, text));
             }
@@ -114,19 +125,24 @@ impl Publisher {
         let ports = read_container_ports(label).map_err(|error| invalid(error.to_string()))?;
         let wanted = ports.into_iter().flat_map(ContainerPorts::host_ports);
         let wanted: Vec<Published> = wanted.collect();
+
         let spans: Vec<Span> = wanted.iter().map(Published::span).collect();
         let (port, tcp_port) = self.own_ports;
-        placeholders::refuse_reserved(&spans, port, tcp_port).map_err(invalid)?;
+        placeholders::refuse_reserved(&spans, port, tcp_port)
+            .map_err(|error| invalid(error.to_string()))?;
+
         let project = labels.get(PROJECT_LABEL);
-        if let Some((place, holder)) = self.holder_here(&wanted, names, project)? {
-            let Published { proto, port, .. } = place;
+        if let Some((published, holder)) = self.holder_here(&wanted, names, project)? {
+            let Published { proto, port, .. } = published;
             let text = format!(
-                "can't publish {port}/{proto}: already published by {holder}; choose another port, or stop publishing it there"
+                "can't publish {port}/{proto}: already published by {holder}; choose another \
+                 port, or stop publishing it there"
             );
             return Err(ApiError::new(ErrorKind::Conflict, text));
         }
+
         // Within a range, ports that other programs use are left to them.
-        let single = wanted.into_iter().filter(|place| !place.is_range());
+        let single = wanted.into_iter().filter(|port| !port.is_range());
         Ok(single.collect())
     }
 
@@ -140,36 +156,51 @@ impl Publisher {
     ) -> Result<Option<(Published, String)>, ApiError> {
         let view = self.core.current_view()?;
         let taken = reach::published(&view);
-        let holder = |place: &Published| {
-            let meets = |other: &Published| {
-                other.addr == place.addr && other.span().meets(&place.span()).is_some()
+        for port in wanted {
+            let holder = taken.get_key_value(port).or_else(|| {
+                taken.iter().find(|(other, _)| {
+                    other.addr == port.addr && other.span().meets(&port.span()).is_some()
+                })
+            });
+            let Some((_, (service, _))) = holder else {
+                continue;
             };
-            let (service, _) = match taken.get(place) {
-                Some(holder) => holder,
-                None => taken.iter().find(|(other, _)| meets(other))?.1,
-            };
-            let called = &service.spec.name;
             // This may become another container of a declared service, which the engine reports
             // later.
             if is_declared(&service.spec) {
-                return None;
+                continue;
             }
+
+            let name = &service.spec.name;
             if !service.is_of_containers() {
-                return Some((*place, format!("service \"{called}\"")));
+                return Ok(Some((*port, format!("service \"{name}\""))));
             }
-            let shares = |other: &Endpoint| {
-                let is_called = |name: &Label| other.names.contains(name);
-                // Docker reports the names of a container once it runs.
-                if other.names.is_empty() && self.containers.driver.awaits(&other.id) {
-                    return true;
-                }
-                let is_same = names.is_none_or(|names| names.iter().any(is_called));
-                is_same && (names.is_none() || other.project() == project.map(String::as_str))
-            };
-            let mut here = view.endpoints.iter().filter(|e| e.node == view.me);
-            let is_other = here.any(|e| service.selects(e) && !shares(e));
-            is_other.then(|| (*place, format!("container \"{called}\"")))
+            if view
+                .own_endpoints()
+                .any(|e| service.selects(e) && !self.may_be_replica(e, names, project))
+            {
+                return Ok(Some((*port, format!("container \"{name}\""))));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether `other` may share its ports with a new container of these names and this project.
+    fn may_be_replica(
+        &self,
+        other: &Endpoint,
+        names: Option<&[Label]>,
+        project: Option<&String>,
+    ) -> bool {
+        // Docker reports the names of a container once it runs.
+        if other.names.is_empty() && self.containers.driver.awaits(&other.id) {
+            return true;
+        }
+        let Some(names) = names else {
+            return true;
         };
-        Ok(wanted.iter().find_map(holder))
+
+        names.iter().any(|name| other.names.contains(name))
+            && other.project() == project.map(String::as_str)
     }
 }

@@ -109,31 +109,38 @@ impl Placeholders {
     pub fn update(&mut self, view: &View, runtime_ports: &RuntimePorts) {
         // The firewall filters by the published port, so a placeholder must listen there.
         let nothing = RuntimePorts::default();
-        let RuntimePorts { single, ranges } = if self.respects_firewall {
+        let runtime_ports = if self.respects_firewall {
             &nothing
         } else {
             runtime_ports
         };
-        let listen_port = |port: &Published| {
-            let at_all = single.get(&Published {
-                addr: None,
-                ..*port
-            });
-            single.get(port).or(at_all).copied()
-        };
-        // A container runtime wants to bind the same port.
-        let in_the_way = |port: &Published, bound: Option<u16>| {
-            listen_port(port).is_some() && bound == Some(port.port)
-        };
         self.bound
-            .retain(|port, open| !in_the_way(port, open.port()));
+            .retain(|port, open| !runtime_ports.needs(port, open.port()));
         self.inherited
-            .retain(|port, socket| !in_the_way(port, port_of(&SockRef::from(&*socket))));
-        let open = self.bound.iter();
-        let open = open.map(|(port, open)| (*port, open.target));
+            .retain(|port, socket| !runtime_ports.needs(port, port_of(&SockRef::from(&*socket))));
+
+        let mut wanted = self.select_allowed(view);
+        self.ranges
+            .update(&wanted.ranges, &runtime_ports.ranges, &self.relays);
+        self.split = wanted.split(self.addresses.as_ref());
+
+        let targets = self.bound.iter().map(|(port, open)| (*port, open.target));
+        let (closed, opened) = changes(&targets.collect(), wanted.single);
+        for port in closed {
+            self.release(port, opened.contains_key(&port));
+        }
+        for (port, target) in opened {
+            self.open(port, Target::new(view.plan, target), runtime_ports);
+        }
+        self.inherited.clear();
+    }
+
+    /// Returns the ports that this host may serve, and records the other ports as conflicts.
+    fn select_allowed(&mut self, view: &View) -> Wanted {
         let mut wanted = Wanted::of(view);
         self.conflicts.clear();
         self.addresses = self.allowed.here();
+
         self.conflicts
             .extend(wanted.leave_out(&self.allowed, self.addresses.as_ref()));
         if self.allowed.has_no_allowed_address() {
@@ -145,43 +152,48 @@ impl Placeholders {
         if self.respects_firewall {
             self.conflicts.extend(wanted.one_by_one());
         }
-        self.ranges.update(&wanted.ranges, ranges, &self.relays);
-        self.split = wanted.split(self.addresses.as_ref());
-        let (closed, opened) = changes(&open.collect(), wanted.single);
-        self.bound.retain(|port, open| {
-            let stays = !closed.contains(port);
-            if !stays && port.proto == Proto::Tcp {
-                open.close();
-            } else if opened.contains_key(port) {
-                // Reuse the socket: established connections may keep the port occupied after it is
-                // closed.
-                let socket = open.socket.as_fd().try_clone_to_owned();
-                self.inherited
-                    .extend(socket.ok().map(|socket| (*port, socket)));
+        wanted
+    }
+
+    /// Removes a placeholder. `is_reopened`: the port stays published, with another target.
+    fn release(&mut self, port: Published, is_reopened: bool) {
+        let Some(placeholder) = self.bound.remove(&port) else {
+            return;
+        };
+
+        if port.proto == Proto::Tcp {
+            placeholder.close();
+        } else if is_reopened && let Ok(socket) = placeholder.socket.as_fd().try_clone_to_owned() {
+            // Reuse the socket: the clients' sockets may keep the port occupied after it is closed.
+            self.inherited.insert(port, socket);
+        }
+    }
+
+    /// Starts a placeholder, or records a conflict.
+    fn open(&mut self, port: Published, target: Target, runtime_ports: &RuntimePorts) {
+        let clients = if self.respects_firewall {
+            Clients::All
+        } else {
+            Clients::Own
+        };
+        let socket = match self.inherited.remove(&port) {
+            Some(socket) => Ok(Socket::from(socket)),
+            None => runtime_ports
+                .listen_port(&port)
+                .unwrap_or(ListenPort::Published)
+                .bind(port),
+        };
+
+        match socket
+            .and_then(|socket| Placeholder::start(port, socket, target, clients, &self.relays))
+        {
+            Ok(placeholder) => {
+                self.bound.insert(port, placeholder);
             }
-            stays
-        });
-        for (port, target) in opened {
-            let target = Target::new(view.plan, target);
-            let clients = if self.respects_firewall {
-                Clients::All
-            } else {
-                Clients::Own
-            };
-            let socket = match self.inherited.remove(&port) {
-                Some(socket) => Ok(Socket::from(socket)),
-                None => listen_port(&port)
-                    .unwrap_or(ListenPort::Published)
-                    .bind(port),
-            };
-            let open = socket
-                .and_then(|socket| Placeholder::start(port, socket, target, clients, &self.relays));
-            match open {
-                Ok(open) => drop(self.bound.insert(port, open)),
-                Err(error) => drop(self.conflicts.insert(port, conflict_text(port, &error))),
+            Err(error) => {
+                self.conflicts.insert(port, conflict_text(port, &error));
             }
         }
-        self.inherited.clear();
     }
 
     /// Ports that this host serves.
@@ -234,17 +246,12 @@ impl Placeholders {
         ports: impl IntoIterator<Item = Published>,
     ) -> Option<(Published, String)> {
         // A port that may not be published here can't conflict.
-        let ports = ports
+        ports
             .into_iter()
-            .filter(|port| self.allowed.has(port.span()));
-        let mut listeners = ports.flat_map(|port| listeners(port, self.addresses.as_ref()));
-        listeners.find_map(|port| {
-            if self.is_placeholder(port) {
-                None
-            } else {
-                Some((port, port_holder(port)?))
-            }
-        })
+            .filter(|port| self.allowed.has(port.span()))
+            .flat_map(|port| listeners(port, self.addresses.as_ref()))
+            .filter(|port| !self.is_placeholder(*port))
+            .find_map(|port| Some((port, port_holder(port)?)))
     }
 
     /// Whether a placeholder occupies the port. This is no conflict, because weft can release it.
@@ -262,6 +269,24 @@ impl Placeholders {
 pub struct RuntimePorts {
     pub(crate) single: BTreeMap<Published, ListenPort>,
     pub(crate) ranges: BTreeSet<Published>,
+}
+
+impl RuntimePorts {
+    fn listen_port(&self, port: &Published) -> Option<ListenPort> {
+        let at_all_addresses = Published {
+            addr: None,
+            ..*port
+        };
+        self.single
+            .get(port)
+            .or(self.single.get(&at_all_addresses))
+            .copied()
+    }
+
+    /// Whether a runtime wants to bind the port to which a placeholder is `bound`.
+    fn needs(&self, port: &Published, bound: Option<u16>) -> bool {
+        self.listen_port(port).is_some() && bound == Some(port.port)
+    }
 }
 
 /// Port on which a placeholder listens.
@@ -288,7 +313,8 @@ impl Placeholder {
         clients: Clients,
         relays: &Relays,
     ) -> io::Result<Self> {
-        let (served, target) = (socket.try_clone()?, to.vip());
+        let served = socket.try_clone()?;
+        let target = to.vip();
         let task = match port.proto {
             Proto::Udp => {
                 let limit = relays.limit_for_udp(called(port));
@@ -309,6 +335,7 @@ impl Placeholder {
                 ))
             }
         };
+
         Ok(Self {
             target,
             task,
@@ -332,10 +359,10 @@ fn changes(
     bound: &BTreeMap<Published, SocketAddr>,
     wanted: BTreeMap<Published, SocketAddr>,
 ) -> (BTreeSet<Published>, BTreeMap<Published, SocketAddr>) {
-    let (retained, opened): (BTreeMap<_, _>, BTreeMap<_, _>) = wanted
+    let (unchanged, opened): (BTreeMap<_, _>, BTreeMap<_, _>) = wanted
         .into_iter()
         .partition(|(port, target)| bound.get(port) == Some(target));
-    let closed = bound.keys().filter(|port| !retained.contains_key(port));
+    let closed = bound.keys().filter(|port| !unchanged.contains_key(port));
     (closed.copied().collect(), opened)
 }
 
@@ -345,27 +372,37 @@ impl Drop for Placeholder {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReservedPort {
+    #[error("can't publish port {0}: it would lock you out of SSH on every host")]
+    Ssh(u16),
+    #[error("can't publish port {0}: weft itself uses it")]
+    Weft(u16),
+}
+
 /// Returns an error for ports that must not be published.
 pub(crate) fn refuse_reserved(
     spans: &[Span],
     own_port: u16,
     own_tcp: Option<u16>,
-) -> Result<(), String> {
-    let why = |span: &Span| {
-        let is_own = |port: &u16| span.has(span.proto, *port);
-        let own_tcp = own_tcp.filter(|port| span.proto == Proto::Tcp && is_own(port));
-        let own = Some(own_port).filter(is_own).or(own_tcp);
-        reach::reserved_of(*span).or(own.map(|port| (port, Reserved::Weft)))
-    };
-    match spans.iter().find_map(why) {
-        Some((port, Reserved::Ssh)) => Err(format!(
-            "can't publish port {port}: it would lock you out of SSH on every host"
-        )),
-        Some((port, Reserved::Weft)) => {
-            Err(format!("can't publish port {port}: weft itself uses it"))
+) -> Result<(), ReservedPort> {
+    for span in spans {
+        match reach::reserved_of(*span) {
+            Some((port, Reserved::Ssh)) => return Err(ReservedPort::Ssh(port)),
+            Some((port, Reserved::Weft)) => return Err(ReservedPort::Weft(port)),
+            None => {}
         }
-        None => Ok(()),
+
+        if span.has(span.proto, own_port) {
+            return Err(ReservedPort::Weft(own_port));
+        }
+        if let Some(port) = own_tcp
+            && span.has(Proto::Tcp, port)
+        {
+            return Err(ReservedPort::Weft(port));
+        }
     }
+    Ok(())
 }
 
 impl ListenPort {
@@ -407,6 +444,7 @@ fn bind_one(proto: Proto, addr: IpAddr, port: u16) -> io::Result<Socket> {
         kind,
         Some(protocol),
     )?;
+
     if addr == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
         socket.set_only_v6(false)?;
     } else if addr.is_ipv6() {
@@ -418,6 +456,7 @@ fn bind_one(proto: Proto, addr: IpAddr, port: u16) -> io::Result<Socket> {
         Proto::Tcp => socket.set_reuse_address(true)?,
         Proto::Udp => {}
     }
+
     socket.set_nonblocking(true)?;
     socket.bind(&SockAddr::from(SocketAddr::new(addr, port)))?;
     Ok(socket)
@@ -489,6 +528,7 @@ async fn relay(
             None => TcpStream::connect(target).await,
         }
     };
+
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, connected).await;
     match connected.unwrap_or_else(|late| Err(late.into())) {
         Ok(server) => carry(client, server).await,

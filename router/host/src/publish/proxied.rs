@@ -3,8 +3,9 @@
 //! the header first:
 //!
 //! ```text
-//! client --VIP or published port, any host--> container's address --container's rules--> weft's listener there
-//!                       server, at the same address, over loopback <--header, then the client's data--/
+//! client --VIP or published port, any host--> container's address
+//!        --container's rules--> weft's listener in the container
+//!        --header, then the client's data, over loopback--> server, at the same address
 //! ```
 //!
 //! So no client can bypass it and send a forged header, and hosts with an older weft can send
@@ -47,13 +48,34 @@ use crate::warning::DaemonWarning;
 /// port of its listener.
 const DIRECTORY: &str = "proxied";
 /// Delay before a failed setup is repeated.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval for checking whether the next daemon has taken over, or weft was stopped.
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to accept connections that were redirected before the rules changed.
 const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for a successor to take over. An older one never does.
-const SUCCESSION: Duration = Duration::from_secs(30);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A container's listener or rules could not be changed.
+#[derive(Debug, thiserror::Error)]
+enum SetupError {
+    #[error(transparent)]
+    Listener(#[from] io::Error),
+    #[error("can't enter its network namespace: {0}")]
+    Enter(io::Error),
+    #[error(transparent)]
+    Rules(#[from] weft_kernel::NftError),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// Loopback ports of a container's listener.
+#[derive(Clone, Copy, Debug)]
+struct ListenerPorts {
+    v4: u16,
+    /// `None` if the container has no IPv6.
+    v6: Option<u16>,
+}
 
 /// Ports of one container that need a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,14 +94,14 @@ struct Frontend {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PortMapping {
     inside: Span,
-    vip: (Ipv4Addr, Ipv6Addr),
+    vip: Ipv4Addr,
+    vip6: Ipv6Addr,
     port: u16,
 }
 
 impl Frontend {
     fn new(view: &View, endpoint: &Endpoint) -> Self {
-        let mut endpoints = view.endpoints.iter();
-        let host = endpoints.find(|e| e.is_host() && e.node == view.me);
+        let host = view.own_endpoints().find(|e| e.is_host());
         Self {
             ip: endpoint.ip,
             ip6: view.plan.v6(endpoint.ip),
@@ -95,8 +117,8 @@ impl Frontend {
         let mut mappings = self.mappings.iter();
         let mapping = mappings.find(|mapping| mapping.inside.has(Proto::Tcp, port))?;
         let ip = match client {
-            IpAddr::V4(_) => IpAddr::V4(mapping.vip.0),
-            IpAddr::V6(_) => IpAddr::V6(mapping.vip.1),
+            IpAddr::V4(_) => IpAddr::V4(mapping.vip),
+            IpAddr::V6(_) => IpAddr::V6(mapping.vip6),
         };
         Some(SocketAddr::new(
             ip,
@@ -111,24 +133,25 @@ fn frontends(view: &View) -> BTreeMap<EndpointId, Frontend> {
     let mut frontends = BTreeMap::new();
     let proxied = view.services.iter().filter(|s| s.has_proxy_protocol());
     for service in proxied {
-        let vip = (service.vip, view.plan.v6(service.vip));
-        let forwarded_ports = service
+        let mappings: Vec<PortMapping> = service
             .spec
             .ports
             .iter()
-            .flat_map(|port| port.forwarded_ports());
-        let forwarded_ports = forwarded_ports.filter(|forwarded| forwarded.proto == Proto::Tcp);
-        let mappings: Vec<PortMapping> = forwarded_ports
+            .flat_map(|port| port.forwarded_ports())
+            .filter(|forwarded| forwarded.proto == Proto::Tcp)
             .map(|forwarded| PortMapping {
                 inside: Span::new(forwarded.proto, forwarded.target, forwarded.count),
-                vip,
+                vip: service.vip,
+                vip6: view.plan.v6(service.vip),
                 port: forwarded.port,
             })
             .collect();
+
         let selected = view.selected(service).into_iter();
         for endpoint in selected.filter(|e| e.node == view.me) {
-            let new = || Frontend::new(view, endpoint);
-            let frontend = frontends.entry(endpoint.id).or_insert_with(new);
+            let frontend = frontends
+                .entry(endpoint.id)
+                .or_insert_with(|| Frontend::new(view, endpoint));
             frontend.mappings.extend(mappings.iter().cloned());
         }
     }
@@ -138,7 +161,7 @@ fn frontends(view: &View) -> BTreeMap<EndpointId, Frontend> {
 /// All listeners of this host, or the reasons why they are missing. Clones share their state.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyListeners {
-    all: Arc<watch::Sender<BTreeMap<EndpointId, Result<ProxyListener, String>>>>,
+    all: Arc<watch::Sender<BTreeMap<EndpointId, Result<ProxyListener, SetupError>>>>,
     /// Directory for the files of containers with rules.
     dir: Arc<OnceLock<PathBuf>>,
     worker: Arc<OnceLock<NetnsWorker>>,
@@ -146,11 +169,15 @@ pub struct ProxyListeners {
 
 /// Keeps the listeners as the view requires for as long as the daemon lives.
 pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) {
-    let (relays, containers) = (publisher.relays().await, &publisher.containers);
+    let relays = publisher.relays().await;
+    let containers = &publisher.containers;
     let proxy_listeners = relays.proxy_listeners().clone();
     proxy_listeners.dir.get_or_init(|| run_dir.join(DIRECTORY));
-    let (mut views, mut changes) = (publisher.core.watch(), containers.changes());
-    let (mut ipv4_only, mut next_check) = (BTreeMap::new(), Instant::now());
+
+    let mut views = publisher.core.watch();
+    let mut changes = containers.changes();
+    let mut ipv4_only = BTreeMap::new();
+    let mut next_check = Instant::now();
     loop {
         changes.borrow_and_update();
         let view = views.borrow_and_update().clone();
@@ -165,18 +192,20 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
                 .reconcile(containers, &relays, frontends)
                 .await;
         }
+
         let has_failed = proxy_listeners.all.borrow().values().any(Result::is_err);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { break },
             _ = changes.changed() => {}
-            () = tokio::time::sleep(RETRY), if has_failed => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
             () = tokio::time::sleep_until(next_check.into()) => {}
         }
     }
+
     // The daemon is stopping. If weft's network namespace is removed, the containers' rules must be
     // removed as well.
     while weft_netns.exists() {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     proxy_listeners
         .reconcile(containers, &relays, BTreeMap::new())
@@ -197,30 +226,38 @@ impl ProxyListeners {
             if let Some(netns) = containers.namespace_of(id)
                 && let Err(why) = rules::remove(netns, id).await
             {
-                warn!(endpoint = %id, why, "can't remove the rules for the PROXY protocol from a container");
+                warn!(
+                    endpoint = %id, why = why.to_string(),
+                    "can't remove the rules for the PROXY protocol from a container"
+                );
             }
             self.forget(id);
         }
+
         for (id, frontend) in wanted {
             let Some(netns) = containers.namespace_of(id) else {
                 self.forget(id);
                 continue;
             };
+
             let number = weft_kernel::netns_number(netns.as_fd()).unwrap_or_default();
-            let is_current = |listener: &Result<ProxyListener, String>| {
-                let listener = listener.as_ref();
-                listener.is_ok_and(|listener| listener.matches(number, &frontend))
-            };
-            if !self.all.borrow().get(&id).is_some_and(is_current) {
-                let wants_header = !frontend.mappings.is_empty();
-                let opened = self.open(id, Arc::new(netns), frontend, relays).await;
-                if let Err(why) = &opened
-                    && wants_header
-                {
-                    warn!(endpoint = %id, why, "can't send its connections with a PROXY protocol header");
-                }
-                self.replace(id, Some(opened));
+            if let Some(Ok(listener)) = self.all.borrow().get(&id)
+                && listener.matches(number, &frontend)
+            {
+                continue;
             }
+
+            let wants_header = !frontend.mappings.is_empty();
+            let opened = self.open(id, Arc::new(netns), frontend, relays).await;
+            if let Err(why) = &opened
+                && wants_header
+            {
+                warn!(
+                    endpoint = %id, why = why.to_string(),
+                    "can't send its connections with a PROXY protocol header"
+                );
+            }
+            self.replace(id, Some(opened));
         }
     }
 
@@ -230,25 +267,22 @@ impl ProxyListeners {
         netns: Arc<OwnedFd>,
         frontend: Frontend,
         relays: &Relays,
-    ) -> Result<ProxyListener, String> {
-        let made = async {
-            let number = weft_kernel::netns_number(netns.as_fd())?;
-            let access = ContainerAccess::new(netns, self.worker()?, &frontend);
-            let made = ProxyListener::make(access, number, frontend.clone()).await?;
-            // Written first, so that the rules are found again however the daemon ends.
-            self.save(id, made.0.ports().0).await?;
-            Ok(made)
-        };
-        let made: io::Result<_> = made.await;
-        let (listener, sockets) = made.map_err(|error| error.to_string())?;
+    ) -> Result<ProxyListener, SetupError> {
+        let number = weft_kernel::netns_number(netns.as_fd())?;
+        let access = ContainerAccess::new(netns, self.worker()?, &frontend);
+        let (listener, sockets) = ProxyListener::make(access, number, frontend.clone()).await?;
+
+        // The file comes first, so that the rules are found again however the daemon ends.
         let ports = listener.ports();
+        self.save(id, ports.v4).await?;
         rules::add(listener.namespace(), id, &frontend, ports).await?;
+
         let proxy_listeners = self.clone();
         Ok(listener.serve(sockets, relays, move || proxy_listeners.forget(id)))
     }
 
     /// Replaces a listener. Connections that have already reached the old one are still served.
-    fn replace(&self, id: EndpointId, new: Option<Result<ProxyListener, String>>) {
+    fn replace(&self, id: EndpointId, new: Option<Result<ProxyListener, SetupError>>) {
         let mut old = None;
         self.all.send_modify(|all| {
             old = match new {
@@ -285,23 +319,27 @@ impl ProxyListeners {
     fn saved(&self) -> Vec<EndpointId> {
         let files = self.dir.get().and_then(|dir| fs::read_dir(dir).ok());
         let files = files.into_iter().flatten().flatten();
-        let id = |file: fs::DirEntry| file.file_name().to_str()?.parse().ok();
-        files.filter_map(id).collect()
+        files
+            .filter_map(|file| file.file_name().to_str()?.parse().ok())
+            .collect()
     }
 
     /// Warnings for containers without a listener.
     pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
-        let (all, frontends) = (self.all.borrow(), frontends(view));
-        let wanted = all.iter().filter(|(id, _)| frontends.contains_key(id));
-        let failed = wanted.filter_map(|(id, listener)| Some((id, listener.as_ref().err()?)));
-        let cause = |(id, why): (&EndpointId, &String)| {
-            let endpoint = view.endpoints.iter().find(|e| e.id == *id)?;
-            Some(DaemonWarning::NoProxyHeader {
-                container: endpoint.called().to_string(),
-                why: why.clone(),
-            })
-        };
-        failed.filter_map(cause).collect()
+        let frontends = frontends(view);
+        let mut warnings = Vec::new();
+        for (id, listener) in self.all.borrow().iter() {
+            if let Err(error) = listener
+                && frontends.contains_key(id)
+                && let Some(endpoint) = view.endpoints.iter().find(|e| e.id == *id)
+            {
+                warnings.push(DaemonWarning::NoProxyHeader {
+                    container: endpoint.called().to_string(),
+                    why: error.to_string(),
+                });
+            }
+        }
+        warnings
     }
 
     fn worker(&self) -> io::Result<NetnsWorker> {
@@ -326,31 +364,33 @@ impl ProxyListeners {
             },
             Err(_) => return Err("the daemon is stopping".to_owned()),
         };
+
         let server = access.server(port, &header::of_our_own()).await;
         server.map_err(|error| format!("port {port}: {error}"))
+    }
+
+    /// Whether the rules of a container still redirect to a listener of this daemon.
+    fn receives_clients(&self) -> bool {
+        let Some(dir) = self.dir.get() else {
+            return false;
+        };
+
+        self.all.borrow().iter().any(|(id, listener)| {
+            let saved_port = fs::read_to_string(dir.join(id.to_string())).ok();
+            listener
+                .as_ref()
+                .is_ok_and(|listener| saved_port == Some(listener.ports().v4.to_string()))
+        })
     }
 
     /// Waits until a successor has redirected all clients to itself. An older one, which can't, is
     /// not waited for.
     pub(super) async fn wait_for_successor(&self) {
-        let end = Instant::now() + SUCCESSION;
-        let is_ours = |id: &EndpointId, listener: &Result<ProxyListener, String>| {
-            let file = self.dir.get().map(|dir| dir.join(id.to_string()));
-            let port = file.and_then(|file| fs::read_to_string(file).ok());
-            let listener = listener.as_ref();
-            listener.is_ok_and(|listener| port == Some(listener.ports().0.to_string()))
-        };
-        while self
-            .all
-            .borrow()
-            .iter()
-            .any(|(id, listener)| is_ours(id, listener))
-        {
-            if Instant::now() >= end {
-                break;
-            }
-            tokio::time::sleep(POLL).await;
+        let end = Instant::now() + SUCCESSOR_TIMEOUT;
+        while self.receives_clients() && Instant::now() < end {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         if !self.all.borrow().is_empty() {
             tokio::time::sleep(GRACE).await;
             self.all.send_replace(BTreeMap::new());

@@ -47,58 +47,71 @@ impl Drop for LocalListener {
 }
 
 impl Ranges {
-    /// Serves these ranges, each with its virtual address. Ports in `left` are bound by a container
-    /// runtime.
+    /// Serves these ranges, each with its virtual address. A container runtime binds the ports of
+    /// `runtime_ranges`.
     pub(super) fn update(
         &mut self,
         wanted: &BTreeMap<Published, IpAddr>,
-        left: &BTreeSet<Published>,
+        runtime_ranges: &BTreeSet<Published>,
         relays: &Relays,
     ) {
         self.served.retain(|range, redirected| {
             let target = wanted.get(range);
             target.is_some_and(|target| redirected.as_ref().is_none_or(|a| a.target == *target))
         });
+
         for (range, target) in wanted {
             if !self.served.contains_key(range) {
-                let redirected = (range.proto == Proto::Tcp)
-                    .then(|| LocalListener::new(*target, wanted, relays));
-                self.served.insert(*range, redirected.flatten());
+                let listener = match range.proto {
+                    Proto::Tcp => LocalListener::new(*target, wanted, relays),
+                    Proto::Udp => None,
+                };
+                self.served.insert(*range, listener);
             }
         }
-        self.find_occupied(left);
+
+        self.find_occupied(runtime_ranges);
     }
 
     /// Finds the programs that listen within the ranges.
-    fn find_occupied(&mut self, left: &BTreeSet<Published>) {
+    fn find_occupied(&mut self, runtime_ranges: &BTreeSet<Published>) {
         let mut occupied = BTreeMap::new();
         let mut seen = BTreeSet::new();
         let clients = client_ports();
         for proto in [Proto::Tcp, Proto::Udp] {
-            let ranges = self.served.keys().filter(|range| range.proto == proto);
-            let ranges: Vec<&Published> = ranges.filter(|range| !left.contains(range)).collect();
+            let ranges: Vec<&Published> = self
+                .served
+                .keys()
+                .filter(|range| range.proto == proto && !runtime_ranges.contains(range))
+                .collect();
             if ranges.is_empty() {
                 continue;
             }
+
             for socket in listening(proto) {
                 let port = socket.port;
                 if !ranges.iter().any(|range| range.span().has(proto, port)) {
                     continue;
                 }
+
                 // An unconnected UDP socket of a client looks like a server's. If it is still there
                 // in the next pass, it is a server.
                 let may_be_client = proto == Proto::Udp && clients.contains(&port);
                 if !may_be_client || self.seen.contains(&socket) {
                     let known = self.occupied.get(&(proto, port)).cloned();
-                    let find_owner = || {
-                        owner(proto, port).unwrap_or_else(|| placeholders::UNKNOWN_OWNER.to_owned())
-                    };
-                    occupied.insert((proto, port), known.unwrap_or_else(find_owner));
+                    let program = known
+                        .or_else(|| owner(proto, port))
+                        .unwrap_or_else(|| placeholders::UNKNOWN_OWNER.to_owned());
+                    occupied.insert((proto, port), program);
                 }
-                seen.extend(may_be_client.then_some(socket));
+                if may_be_client {
+                    seen.insert(socket);
+                }
             }
         }
-        (self.occupied, self.seen) = (occupied, seen);
+
+        self.occupied = occupied;
+        self.seen = seen;
     }
 
     pub(super) fn served(&self) -> impl Iterator<Item = &Published> {
@@ -129,19 +142,15 @@ impl Ranges {
 
 impl LocalListener {
     fn new(target: IpAddr, ranges: &BTreeMap<Published, IpAddr>, relays: &Relays) -> Option<Self> {
-        let is_free = |socket: &Socket| {
-            let port = placeholders::port_of(socket)?;
-            let mut spans = ranges.keys().map(Published::span);
-            (!spans.any(|span| span.has(Proto::Tcp, port))).then_some(port)
-        };
         // Rejected ports are held until one fits, or the kernel would assign them again.
         let mut rejected = Vec::new();
         for _ in 0..ATTEMPTS {
             let socket = placeholders::bind(Published::one(Proto::Tcp, None, 0)).ok()?;
-            let Some(port) = is_free(&socket) else {
+            let Some(port) = port_outside_ranges(&socket, ranges) else {
                 rejected.push(socket);
                 continue;
             };
+
             socket.listen(128).ok()?;
             let listener = TcpListener::from_std(socket.into()).ok()?;
             let destination = Destination::SamePort(target);
@@ -158,9 +167,19 @@ impl LocalListener {
                 )),
             });
         }
+
         warn!("no free port is left for this host's own connections to a published range");
         None
     }
+}
+
+/// Returns the socket's TCP port, unless a range contains it.
+fn port_outside_ranges(socket: &Socket, ranges: &BTreeMap<Published, IpAddr>) -> Option<u16> {
+    let port = placeholders::port_of(socket)?;
+    let is_in_range = ranges
+        .keys()
+        .any(|range| range.span().has(Proto::Tcp, port));
+    (!is_in_range).then_some(port)
 }
 
 /// Ephemeral ports, which the kernel assigns to clients.

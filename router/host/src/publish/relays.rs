@@ -23,7 +23,7 @@ use crate::system::signals::Signals;
 use crate::warning::DaemonWarning;
 
 /// Interval for checking whether weft was stopped.
-const POLL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Limit for relayed connections on all ports.
 const MAX_RELAYS: usize = 8192;
@@ -34,7 +34,7 @@ const UDP_CLIENTS: usize = 1024;
 const BUFFER: usize = 32 * 1024;
 /// Idle time after which TCP keepalive probes are sent, so that connections of vanished clients
 /// end.
-const IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 
 /// Counts and limits relayed connections. Clones share their state.
 #[derive(Clone, Debug)]
@@ -54,6 +54,12 @@ pub struct Relays {
 struct LimitInUse {
     slots: Weak<Semaphore>,
     proto: Proto,
+}
+
+impl LimitInUse {
+    fn free_slots(&self) -> Option<usize> {
+        Some(self.slots.upgrade()?.available_permits())
+    }
 }
 
 impl Default for Relays {
@@ -126,22 +132,20 @@ impl Relays {
     /// Warnings for ports and containers that have reached their limit.
     pub fn warnings(&self) -> Vec<DaemonWarning> {
         let port_limits = self.port_limits.lock();
-        let is_full = |limit: &LimitInUse| {
-            let slots = limit.slots.upgrade();
-            slots.is_some_and(|slots| slots.available_permits() == 0)
-        };
-        let full = port_limits.iter().filter(|(_, limit)| is_full(limit));
-        let cause = |(name, limit): (&String, &LimitInUse)| match limit.proto {
-            Proto::Tcp => DaemonWarning::RelaysFull {
-                of: name.clone(),
-                max: self.limit_of_one,
-            },
-            Proto::Udp => DaemonWarning::UdpClientsFull {
-                of: name.clone(),
-                max: UDP_CLIENTS,
-            },
-        };
-        full.map(cause).collect()
+        port_limits
+            .iter()
+            .filter(|(_, limit)| limit.free_slots() == Some(0))
+            .map(|(name, limit)| match limit.proto {
+                Proto::Tcp => DaemonWarning::RelaysFull {
+                    of: name.clone(),
+                    max: self.limit_of_one,
+                },
+                Proto::Udp => DaemonWarning::UdpClientsFull {
+                    of: name.clone(),
+                    max: UDP_CLIENTS,
+                },
+            })
+            .collect()
     }
 
     /// Returns the use of all relays, and of the fullest TCP and UDP port.
@@ -149,7 +153,7 @@ impl Relays {
         let port_limits = self.port_limits.lock();
         let fullest = |limit, proto, max: usize| {
             let ports = port_limits.values().filter(|port| port.proto == proto);
-            let free = ports.filter_map(|port| Some(port.slots.upgrade()?.available_permits()));
+            let free = ports.filter_map(LimitInUse::free_slots);
             Usage::new(limit, max.saturating_sub(free.min().unwrap_or(max)), max)
         };
         [
@@ -161,23 +165,23 @@ impl Relays {
 
     /// Waits for a free slot. Must be called before a connection is accepted, so that further
     /// connections queue in the kernel.
-    async fn slots(&self, one: &PortLimit) -> Option<[OwnedSemaphorePermit; 2]> {
-        let of_one = one.0.clone().acquire_owned().await.ok()?;
-        let of_all = self.slots.clone().acquire_owned().await.ok()?;
-        Some([of_one, of_all])
+    async fn slots(&self, limit: &PortLimit) -> Option<[OwnedSemaphorePermit; 2]> {
+        let port_slot = limit.0.clone().acquire_owned().await.ok()?;
+        let host_slot = self.slots.clone().acquire_owned().await.ok()?;
+        Some([port_slot, host_slot])
     }
 
     /// Accepts connections of a listener for ever, and relays each in its own task.
     pub(super) async fn accept_all<F>(
         self,
         listener: TcpListener,
-        one: PortLimit,
+        limit: PortLimit,
         relay: impl Fn(TcpStream) -> F + Send,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
         loop {
-            let Some(slots) = self.slots(&one).await else {
+            let Some(slots) = self.slots(&limit).await else {
                 return;
             };
             let client = match listener.accept().await {
@@ -189,7 +193,9 @@ impl Relays {
                     continue;
                 }
             };
-            let (relayed, relaying) = (self.begin(slots), relay(client));
+
+            let relayed = self.begin(slots);
+            let relaying = relay(client);
             tokio::spawn(async move {
                 relaying.await;
                 drop(relayed);
@@ -221,9 +227,10 @@ impl Relays {
         };
         let gone = async {
             while weft_netns.exists() {
-                tokio::time::sleep(POLL).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
+
         tokio::select! {
             () = ended => {}
             () = signals.received() => {}
@@ -242,8 +249,9 @@ impl Drop for Relayed {
 /// reset.
 pub(super) async fn carry(mut client: TcpStream, mut server: TcpStream) -> io::Result<()> {
     client.set_nodelay(true)?;
-    let keepalive = TcpKeepalive::new().with_time(IDLE);
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE_TIME);
     SockRef::from(&client).set_tcp_keepalive(&keepalive)?;
+
     let carried =
         tokio::io::copy_bidirectional_with_sizes(&mut client, &mut server, BUFFER, BUFFER).await;
     if carried.is_err() {

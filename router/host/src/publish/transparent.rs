@@ -26,11 +26,11 @@ use super::relays::PortLimit;
 use crate::system::host_addresses::socket_address;
 
 /// Idle time after which a UDP client is forgotten.
-const QUIET: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Limit for packets that wait for a client's own socket.
-const WAITING: usize = 64;
+const MAX_QUEUED: usize = 64;
 /// Largest UDP packet, in bytes.
-const DATAGRAM: usize = 65_535;
+const MAX_DATAGRAM: usize = 65_535;
 
 /// Target of a published port, in the client's IP version.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +68,7 @@ pub(crate) enum Clients {
 /// Connects from the client's address. Clients on this host are connected from the host's address
 /// in the cluster.
 pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<TcpStream> {
-    let client = plain(client);
+    let client = canonical(client);
     let target = target.for_client(client.ip());
     let socket = Socket::new(
         Domain::for_address(target),
@@ -76,7 +76,9 @@ pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<Tc
         Some(Protocol::TCP),
     )?;
     socket.set_nonblocking(true)?;
-    if bind_foreign(&socket, SocketAddr::new(client.ip(), 0))? {
+
+    let is_foreign = bind_foreign(&socket, SocketAddr::new(client.ip(), 0))?;
+    if is_foreign {
         let socket = StdTcpStream::from(socket);
         TcpSocket::from_std_stream(socket).connect(target).await
     } else {
@@ -85,28 +87,33 @@ pub(crate) async fn connect(client: SocketAddr, target: Target) -> io::Result<Tc
 }
 
 /// Binds the socket to a foreign address. Returns false if it belongs to this host.
-fn bind_foreign(socket: &Socket, as_who: SocketAddr) -> io::Result<bool> {
-    let as_who = SockAddr::from(as_who);
-    match socket.bind(&as_who) {
+fn bind_foreign(socket: &Socket, source: SocketAddr) -> io::Result<bool> {
+    let source = SockAddr::from(source);
+    match socket.bind(&source) {
         Ok(()) => return Ok(false),
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {}
         Err(error) => return Err(error),
     }
-    if as_who.is_ipv4() {
+
+    if source.is_ipv4() {
         socket.set_ip_transparent_v4(true)?
     } else {
         socket.set_ip_transparent_v6(true)?
     }
-    socket.bind(&as_who).map(|()| true)
+    socket.bind(&source).map(|()| true)
 }
 
 /// Converts an IPv4-mapped IPv6 address to IPv4.
-fn plain(addr: SocketAddr) -> SocketAddr {
+fn canonical(addr: SocketAddr) -> SocketAddr {
     SocketAddr::new(addr.ip().to_canonical(), addr.port())
 }
 
-/// Client, and the address of this host that it uses, from which replies must be sent.
-type Flow = (SocketAddr, IpAddr);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    client: SocketAddr,
+    /// Address of this host to which the client sends. Replies must be sent from it.
+    local_ip: IpAddr,
+}
 
 /// Relays UDP packets of a published port. Each client gets its own sockets from its second packet
 /// on. Packets of clients beyond the limit are dropped.
@@ -129,37 +136,41 @@ async fn carry(
 ) -> io::Result<()> {
     // The clients' sockets are bound to the same port.
     socket.set_reuse_address(true)?;
-    socket.set_recv_buffer_size(DATAGRAM * 4)?;
+    socket.set_recv_buffer_size(MAX_DATAGRAM * 4)?;
     if socket.local_addr()?.is_ipv4() {
         setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?
     } else {
         setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?
     }
+
     let socket = into_async(socket)?;
     let port = socket.local_addr()?.port();
     let mut known: BTreeMap<Flow, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
-    let mut buffer = vec![0; DATAGRAM];
+    let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
         let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut buffer));
         let Some((flow, length)) = received.await? else {
             continue;
         };
+
         let datagram = buffer[..length].to_vec();
         if let Some(client) = known.get(&flow).filter(|client| !client.is_closed()) {
             // Packets beyond the limit are dropped.
             let _ = client.try_send(datagram);
             continue;
         }
+
         let Some(slot) = limit.try_acquire() else {
             continue;
         };
         known.retain(|_, client| !client.is_closed());
-        let (sender, more) = mpsc::channel(WAITING);
+        let (sender, queued) = mpsc::channel(MAX_QUEUED);
         let _ = sender.try_send(datagram);
         known.insert(flow, sender);
+
         tokio::spawn(async move {
-            if let Err(error) = relay_client(flow, port, (target, clients), more).await {
-                debug!(%error, client = %flow.0, "can't relay a client's packets");
+            if let Err(error) = relay_client(flow, port, target, clients, queued).await {
+                debug!(%error, client = %flow.client, "can't relay a client's packets");
             }
             drop(slot);
         });
@@ -176,6 +187,7 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, us
         Some(&mut space),
         MsgFlags::MSG_DONTWAIT,
     )?;
+
     let to = message.cmsgs()?.find_map(|control| match control {
         ControlMessageOwned::Ipv4PacketInfo(info) => Some(IpAddr::from(
             u32::from_be(info.ipi_addr.s_addr).to_be_bytes(),
@@ -184,59 +196,64 @@ fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<(Flow, us
         _ => None,
     });
     let from = message.address.as_ref().and_then(socket_address);
-    let between = from
-        .zip(to)
-        .map(|(from, to)| (plain(from), to.to_canonical()));
-    Ok(between.map(|between| (between, message.bytes)))
+    let flow = from.zip(to).map(|(from, to)| Flow {
+        client: canonical(from),
+        local_ip: to.to_canonical(),
+    });
+    Ok(flow.map(|flow| (flow, message.bytes)))
 }
 
 /// Relays packets in both directions until neither side has sent any for a while.
 async fn relay_client(
-    (client, here): Flow,
+    Flow { client, local_ip }: Flow,
     port: u16,
-    (target, clients): (Target, Clients),
-    mut first: mpsc::Receiver<Vec<u8>>,
+    target: Target,
+    clients: Clients,
+    mut queued: mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<()> {
     let target = target.for_client(client.ip());
-    let datagrams = || {
-        Socket::new(
-            Domain::for_address(target),
-            Type::DGRAM,
-            Some(Protocol::UDP),
-        )
-    };
-    let mut server = datagrams()?;
-    match (
-        bind_foreign(&server, SocketAddr::new(client.ip(), 0))?,
-        clients,
-    ) {
+    let mut server = udp_socket(target)?;
+    let is_foreign = bind_foreign(&server, SocketAddr::new(client.ip(), 0))?;
+    match (is_foreign, clients) {
         (true, Clients::All) => {}
         // The packet arrived before the rules that forward it.
         (true, Clients::Own) => return Ok(()),
         // For the host's own processes, the kernel chooses the source: the host's address in the
         // cluster.
-        (false, _) => server = datagrams()?,
+        (false, _) => server = udp_socket(target)?,
     }
     server.connect(&target.into())?;
+
     // From now on, the kernel delivers this client's packets to this socket.
-    let outside = datagrams()?;
+    let outside = udp_socket(target)?;
     outside.set_reuse_address(true)?;
-    outside.bind(&SocketAddr::new(here, port).into())?;
+    outside.bind(&SocketAddr::new(local_ip, port).into())?;
     outside.connect(&client.into())?;
-    let (server, outside) = (into_async(server)?, into_async(outside)?);
-    let (mut up, mut down) = (vec![0; DATAGRAM], vec![0; DATAGRAM]);
+
+    let server = into_async(server)?;
+    let outside = into_async(outside)?;
+    let mut up = vec![0; MAX_DATAGRAM];
+    let mut down = vec![0; MAX_DATAGRAM];
     loop {
         tokio::select! {
-            datagram = first.recv() => match datagram {
+            datagram = queued.recv() => match datagram {
                 Some(datagram) => drop(server.send(&datagram).await?),
                 // The port is no longer published, or has another target.
                 None => return Ok(()),
             },
             length = outside.recv(&mut up) => drop(server.send(&up[..length?]).await?),
             length = server.recv(&mut down) => drop(outside.send(&down[..length?]).await?),
-            () = tokio::time::sleep(QUIET) => return Ok(()),
+            () = tokio::time::sleep(IDLE_TIMEOUT) => return Ok(()),
         }
     }
+}
+
+fn udp_socket(target: SocketAddr) -> io::Result<Socket> {
+    Socket::new(
+        Domain::for_address(target),
+        Type::DGRAM,
+        Some(Protocol::UDP),
+    )
 }
 
 fn into_async(socket: Socket) -> io::Result<UdpSocket> {

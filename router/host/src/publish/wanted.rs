@@ -13,6 +13,7 @@ use crate::config::allowed::Allowed;
 /// Longest port range for which the host's firewall can apply, because each port needs its own
 /// listener.
 const MAX_RELAYED: u16 = 256;
+
 /// Published ports with their targets.
 pub(super) struct Wanted {
     pub(super) single: BTreeMap<Published, SocketAddr>,
@@ -46,37 +47,38 @@ impl Wanted {
         at: Option<&BTreeSet<IpAddr>>,
     ) -> Vec<(Published, String)> {
         let is_allowed = |port: &Published| {
-            let here = |addr: IpAddr| at.is_none_or(|at| at.contains(&addr));
-            allowed.has(port.span()) && port.addr.is_none_or(here)
+            allowed.has(port.span())
+                && port
+                    .addr
+                    .is_none_or(|addr| at.is_none_or(|at| at.contains(&addr)))
         };
-        let why = |what: &str| {
-            format!("no program, but [publish] in its weft.toml does not allow {what}")
-        };
+
         let mut left_out = Vec::new();
-        self.ranges.retain(|range, _| {
-            let stays = is_allowed(range);
-            let all = || why(&format!("the whole range {}", range.span()));
-            left_out.extend((!stays).then(|| (first_of(range), all())));
-            stays
-        });
-        self.single.retain(|port, _| {
-            let stays = is_allowed(port);
-            left_out.extend((!stays).then(|| (*port, why("it"))));
-            stays
-        });
+        for range in self.ranges.keys().filter(|range| !is_allowed(range)) {
+            let why = not_allowed(&format!("the whole range {}", range.span()));
+            left_out.push((first_of(range), why));
+        }
+        for port in self.single.keys().filter(|port| !is_allowed(port)) {
+            left_out.push((*port, not_allowed("it")));
+        }
+
+        self.ranges.retain(|range, _| is_allowed(range));
+        self.single.retain(|port, _| is_allowed(port));
         left_out
     }
 
     /// Replaces listeners for all addresses by one for each of these. Returns the replaced ones.
     pub(super) fn split(&mut self, at: Option<&BTreeSet<IpAddr>>) -> BTreeSet<Published> {
-        let all = std::mem::take(&mut self.single);
-        for (port, target) in &all {
-            let listeners = listeners(*port, at).into_iter();
-            self.single
-                .extend(listeners.map(|listener| (listener, *target)));
+        let mut replaced = BTreeSet::new();
+        for (port, target) in std::mem::take(&mut self.single) {
+            for listener in listeners(port, at) {
+                self.single.insert(listener, target);
+            }
+            if port.addr.is_none() && at.is_some() {
+                replaced.insert(port);
+            }
         }
-        let is_split = |port: &Published| port.addr.is_none() && at.is_some();
-        all.into_keys().filter(is_split).collect()
+        replaced
     }
 
     /// Replaces ranges by listeners for each port. Returns ranges that are too long.
@@ -85,18 +87,24 @@ impl Wanted {
         for (range, vip) in std::mem::take(&mut self.ranges) {
             if range.count > MAX_RELAYED {
                 let why = format!(
-                    "no program, but with --respect-firewall, a range can have at most {MAX_RELAYED} ports"
+                    "no program, but with --respect-firewall, a range can have at most \
+                     {MAX_RELAYED} ports"
                 );
                 left_out.push((first_of(&range), why));
                 continue;
             }
-            let ports = range.span().first..=range.span().last;
-            let single = |port| Published::one(range.proto, range.addr, port);
-            self.single
-                .extend(ports.map(|port| (single(port), (vip, port).into())));
+
+            for port in range.span().first..=range.span().last {
+                let single = Published::one(range.proto, range.addr, port);
+                self.single.insert(single, (vip, port).into());
+            }
         }
         left_out
     }
+}
+
+fn not_allowed(ports: &str) -> String {
+    format!("no program, but [publish] in its weft.toml does not allow {ports}")
 }
 
 /// First port of a range. Conflicts are reported for single ports.
@@ -130,6 +138,7 @@ pub fn is_here(addr: IpAddr) -> bool {
     if bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
         return false;
     }
+
     // With this switch, which is common beside keepalived, the kernel binds any address.
     let binds_any = std::fs::read(switch).is_ok_and(|value| !value.starts_with(b"0"));
     !binds_any || addr.is_loopback() || is_on_interface(addr)

@@ -39,6 +39,7 @@ impl Services {
         let in_use = tokio::task::spawn_blocking(move || host.in_use()).await;
         let in_use = in_use.map_err(anyhow::Error::from)?;
         let in_use = in_use.map_err(anyhow::Error::from)?;
+
         let command = Command::CreateNetwork(spec, in_use);
         match self.core.command(command).await? {
             Reply::Network(network) => Ok(rows::network_row(&*self.core.current_view()?, &network)),
@@ -70,14 +71,18 @@ impl Services {
     async fn check_ports(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
         let (port, tcp_port) = self.publisher.own_ports;
         placeholders::refuse_reserved(&spec.published_spans(), port, tcp_port)
-            .map_err(|error| ApiError::new(ErrorKind::Invalid, error))?;
+            .map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?;
+
         // Within a range, ports that other programs use are left to them.
-        let places = spec.published().map(|(place, _)| place);
-        let single = places.filter(|place| !place.is_range());
-        if let Some((place, owner)) = self.publisher.placeholders.lock().await.owner_of(single) {
-            let Published { proto, port, .. } = place;
+        let single = spec
+            .published()
+            .map(|(port, _)| port)
+            .filter(|port| !port.is_range());
+        if let Some((taken, owner)) = self.publisher.placeholders.lock().await.owner_of(single) {
+            let Published { proto, port, .. } = taken;
             let text = format!(
-                "can't publish {port}/{proto}: in use on this host, {}, by {owner}; choose another port, or stop that program",
+                "can't publish {port}/{proto}: in use on this host, {}, by {owner}; choose \
+                 another port, or stop that program",
                 self.name()?
             );
             return Err(ApiError::new(ErrorKind::Conflict, text));

@@ -16,9 +16,9 @@ use crate::error::ApiError;
 
 /// Changes within this time are handled together, because containers of one deployment start on
 /// several hosts at once.
-const SETTLE: Duration = Duration::from_millis(200);
+const BATCH_WINDOW: Duration = Duration::from_millis(200);
 /// Delay before a failed change is repeated.
-const RETRY: Duration = Duration::from_secs(10);
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Change that this host has to make.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,14 +42,15 @@ pub async fn watch(services: Services) {
                 refused = true;
             }
         }
+
         let changed = async {
             let changed = views.changed().await;
-            tokio::time::sleep(SETTLE).await;
+            tokio::time::sleep(BATCH_WINDOW).await;
             changed
         };
         tokio::select! {
             changed = changed => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if refused => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if refused => {}
         }
     }
 }
@@ -78,16 +79,16 @@ fn steps(view: &View) -> Vec<Step> {
         .filter(|(name, _)| deciding_host(view, name) == Some(view.me))
         .filter_map(|(name, ports)| step_for(view, name, ports))
         .collect();
+
     // Containers of hosts that are down may return.
-    let all_here = view.members.iter().all(|m| m.liveness == Liveness::Alive);
+    let all_alive = view.members.iter().all(|m| m.liveness == Liveness::Alive);
     let first = view.members.iter().map(|m| m.id).min();
-    if all_here && first == Some(view.me) {
-        let declared = view.services.iter().map(|service| &service.spec);
-        let is_left = |s: &&ServiceSpec| {
-            is_declared(s) && !view.endpoints.iter().any(|e| declares(e, &s.name))
-        };
-        let left = declared.filter(is_left);
-        steps.extend(left.map(|spec| Step::Remove(spec.name.clone())));
+    if all_alive && first == Some(view.me) {
+        for spec in view.services.iter().map(|service| &service.spec) {
+            if is_declared(spec) && !view.endpoints.iter().any(|e| declares(e, &spec.name)) {
+                steps.push(Step::Remove(spec.name.clone()));
+            }
+        }
     }
     steps
 }
@@ -107,13 +108,17 @@ fn step_for(view: &View, name: &ServiceName, ports: &[ServicePort]) -> Option<St
             if !same_ports(&spec.ports, ports) {
                 next.ports = ports.to_vec();
             }
+
             // Users may have changed the check's intervals, or added a check that no container
             // declares.
-            let is_new = |health: &HealthCheck| {
-                let known = spec.health.as_ref();
-                known.is_none_or(|known| known.check != health.check)
-            };
-            next.health = health.filter(is_new).or(next.health);
+            if let Some(health) = health
+                && spec
+                    .health
+                    .as_ref()
+                    .is_none_or(|known| known.check != health.check)
+            {
+                next.health = Some(health);
+            }
             (next != *spec).then_some(Step::Update(next))
         }
     }
@@ -135,12 +140,15 @@ fn declares(endpoint: &Endpoint, name: &ServiceName) -> bool {
 
 /// Returns the first host in order that has a container of this service and is up.
 fn deciding_host(view: &View, name: &ServiceName) -> Option<NodeId> {
-    let declaring = view.endpoints.iter().filter(|e| declares(e, name));
-    let is_alive = |id: &NodeId| {
-        view.member(id)
-            .is_some_and(|m| m.liveness == Liveness::Alive)
-    };
-    declaring.map(|e| e.node).filter(is_alive).min()
+    view.endpoints
+        .iter()
+        .filter(|e| declares(e, name))
+        .map(|e| e.node)
+        .filter(|id| {
+            view.member(id)
+                .is_some_and(|m| m.liveness == Liveness::Alive)
+        })
+        .min()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! the time limit.
 //!
 //! ```text
-//!  label of the endpoint --> gossip --> rules of every live host --> each confirms --> open connections end
+//! endpoint's label --> gossip --> rules of every live host --> each confirms --> connections end
 //! ```
 
 use std::collections::BTreeSet;
@@ -44,26 +44,37 @@ impl Services {
             // It is stopped once, however many networks it is in.
             chosen.containers.truncate(1);
         }
+
         for endpoint in &chosen.marked {
-            let (id, begins) = (endpoint.id, !undo);
-            self.core.command(Command::Drain { id, begins }).await?;
+            let command = Command::Drain {
+                id: endpoint.id,
+                begins: !undo,
+            };
+            self.core.command(command).await?;
         }
         let mut unconfirmed = if chosen.marked.is_empty() {
             None
         } else {
             self.in_force_everywhere().await.err()
         };
+
         let open = if undo || chosen.marked.is_empty() {
             0
         } else {
-            let (begin, limit) = (Instant::now(), Duration::from_millis(limit_ms));
+            let begin = Instant::now();
+            let limit = Duration::from_millis(limit_ms);
             unconfirmed = unconfirmed.or(self.wait_for_proxies(&view, limit).await.err());
-            self.outlast(&chosen, limit.saturating_sub(begin.elapsed()))
+            self.wait_for_connections(&chosen, limit.saturating_sub(begin.elapsed()))
                 .await
         };
-        let (containers, view) = (chosen.containers.iter(), self.core.current_view()?);
+
+        let view = self.core.current_view()?;
         Ok(Drained {
-            containers: containers.map(|e| self.drained_row(&view, e)).collect(),
+            containers: chosen
+                .containers
+                .iter()
+                .map(|e| self.drained_row(&view, e))
+                .collect(),
             open,
             unconfirmed,
         })
@@ -98,6 +109,7 @@ impl Services {
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+
         let view = self.core.current_view().map_err(|error| error.0.text)?;
         let older = view.lacking(Abilities::HEALTH);
         let older = older.filter(|member| member.liveness != Liveness::Down);
@@ -116,21 +128,24 @@ impl Services {
     /// member.
     pub async fn open_for_member(&self, id: Option<EndpointId>) -> Result<Vec<u8>, String> {
         let view = self.core.current_view().map_err(|error| error.0.text)?;
-        let here = view.endpoints.iter().filter(|e| e.node == view.me);
-        let meant = here.filter(|e| id.is_none_or(|id| e.id == id));
-        let chosen = Chosen::of(&view, meant.cloned().collect());
+        let requested = view
+            .own_endpoints()
+            .filter(|e| id.is_none_or(|id| e.id == id));
+        let chosen = Chosen::of(&view, requested.cloned().collect());
         Ok(self.open_connections(&chosen).await.to_string().into())
     }
 
     /// Waits until the services' connections to these containers have ended. Returns how many are
     /// left after `limit`.
-    async fn outlast(&self, chosen: &Chosen, limit: Duration) -> usize {
-        let (begin, mut end) = (Instant::now(), DrainEnd::new(limit));
+    async fn wait_for_connections(&self, chosen: &Chosen, limit: Duration) -> usize {
+        let begin = Instant::now();
+        let mut end = DrainEnd::new(limit);
         let interval = if chosen.elsewhere.is_empty() {
             POLL_INTERVAL
         } else {
             RETRY_INTERVAL
         };
+
         loop {
             let open = self.open_connections(chosen).await + self.open_elsewhere(chosen).await;
             if end.is_reached(begin.elapsed(), open) {
@@ -154,22 +169,19 @@ impl Services {
     }
 
     async fn open_connections(&self, chosen: &Chosen) -> usize {
-        let netns = |(id, ports): &(EndpointId, Ports)| {
-            Some((self.containers.namespace_of(*id)?, ports.clone()))
-        };
-        let served: Vec<(OwnedFd, Ports)> = chosen.served.iter().filter_map(netns).collect();
-        let count = move || {
-            // If they can't be counted, assumes one, so that the time limit applies.
-            let open =
-                |netns: &OwnedFd, ports| weft_kernel::tcp_served(netns.as_fd(), ports).unwrap_or(1);
-            // A connection with a header has two ends in the container: to the client and to the
-            // server.
-            let counts = served.iter().map(|(netns, Ports { plain, with_header })| {
-                open(netns, plain) + open(netns, with_header).div_ceil(2)
-            });
-            counts.sum()
-        };
-        tokio::task::spawn_blocking(count).await.unwrap_or_default()
+        let served: Vec<(OwnedFd, Ports)> = chosen
+            .served
+            .iter()
+            .filter_map(|(id, ports)| Some((self.containers.namespace_of(*id)?, ports.clone())))
+            .collect();
+        tokio::task::spawn_blocking(move || {
+            served
+                .iter()
+                .map(|(netns, ports)| ports.count_connections(netns))
+                .sum()
+        })
+        .await
+        .unwrap_or_default()
     }
 
     fn drained_row(&self, view: &View, endpoint: &Endpoint) -> DrainedRow {
@@ -204,16 +216,20 @@ struct DrainEnd {
 
 impl DrainEnd {
     fn new(limit: Duration) -> Self {
-        let idle_since = None;
-        Self { limit, idle_since }
+        Self {
+            limit,
+            idle_since: None,
+        }
     }
 
     fn is_reached(&mut self, now: Duration, open: usize) -> bool {
-        self.idle_since = (open == 0).then(|| self.idle_since.unwrap_or(now));
-        now >= self.limit
-            || self
-                .idle_since
-                .is_some_and(|since| now - since >= DELIVERY_DELAY)
+        if open > 0 {
+            self.idle_since = None;
+            return now >= self.limit;
+        }
+
+        let idle_since = *self.idle_since.get_or_insert(now);
+        now >= self.limit || now - idle_since >= DELIVERY_DELAY
     }
 }
 
@@ -223,6 +239,32 @@ struct Ports {
     plain: BTreeSet<u16>,
     /// Ports whose connections start with a PROXY protocol header.
     with_header: BTreeSet<u16>,
+}
+
+impl Ports {
+    fn of(view: &View, endpoint: &Endpoint) -> Self {
+        let (proxied, others): (Vec<&Service>, Vec<&Service>) = view
+            .balanced()
+            .filter(|service| service.selects(endpoint))
+            .partition(|service| service.has_proxy_protocol());
+
+        let with_header: BTreeSet<u16> = proxied.into_iter().flat_map(tcp_targets).collect();
+        let plain = others
+            .into_iter()
+            .flat_map(tcp_targets)
+            .filter(|port| !with_header.contains(port))
+            .collect();
+        Self { plain, with_header }
+    }
+
+    /// Counts the container's open connections. Blocks.
+    fn count_connections(&self, netns: &OwnedFd) -> usize {
+        // An error counts as one connection, so that the time limit applies.
+        let count = |ports| weft_kernel::tcp_served(netns.as_fd(), ports).unwrap_or(1);
+        // A connection with a header has two ends in the container: to the client and to the
+        // server.
+        count(&self.plain) + count(&self.with_header).div_ceil(2)
+    }
 }
 
 /// Containers selected by a request.
@@ -241,17 +283,6 @@ struct Chosen {
 impl Chosen {
     /// Selects containers. Those that neither a service nor a proxy may use are left out.
     fn of(view: &View, containers: Vec<Endpoint>) -> Self {
-        let ports = |endpoint: &Endpoint| {
-            let services = view.balanced().filter(|service| service.selects(endpoint));
-            let (proxied, others): (Vec<&Service>, Vec<&Service>) =
-                services.partition(|service| service.has_proxy_protocol());
-            let with_header: BTreeSet<u16> = proxied.into_iter().flat_map(tcp_targets).collect();
-            let plain = others.into_iter().flat_map(tcp_targets);
-            Ports {
-                plain: plain.filter(|port| !with_header.contains(port)).collect(),
-                with_header,
-            }
-        };
         let has_proxies = super::proxies::hosts(view).next().is_some();
         let is_used =
             |e: &&Endpoint| has_proxies || view.balanced().any(|service| service.selects(e));
@@ -259,7 +290,10 @@ impl Chosen {
             containers.iter().partition(|e| e.node == view.me);
         Self {
             marked: containers.iter().filter(is_used).cloned().collect(),
-            served: here.into_iter().map(|e| (e.id, ports(e))).collect(),
+            served: here
+                .into_iter()
+                .map(|e| (e.id, Ports::of(view, e)))
+                .collect(),
             elsewhere: elsewhere.iter().map(|e| (e.node, Some(e.id))).collect(),
             containers,
         }
@@ -288,11 +322,19 @@ fn chosen(
             Ok(Chosen::of(view, found.collect()))
         }
         ToDrain::Container(requested) => {
+            // A container in several networks matches only once.
             let mut seen = BTreeSet::new();
-            let distinct =
-                here().filter(|e| is_called(e, requested) && seen.insert(interfaces_of(e.id)));
-            let found = one(distinct, requested, "container on this host")?;
-            let (id, all) = (found.id, interfaces_of(found.id));
+            let mut distinct = Vec::new();
+            for endpoint in here().filter(|e| is_called(e, requested)) {
+                let is_new = seen.insert(interfaces_of(endpoint.id));
+                if is_new {
+                    distinct.push(endpoint);
+                }
+            }
+            let found = find_one(distinct.into_iter(), requested, "container on this host")?;
+
+            let id = found.id;
+            let all = interfaces_of(id);
             let others = here()
                 .filter(|e| e.id != id && all.contains(&e.id))
                 .cloned();
@@ -303,15 +345,21 @@ fn chosen(
         }
         ToDrain::Service(name, backend) => {
             let service = view.service(name.as_str());
-            let service = service.ok_or_else(|| none(format!("there is no service \"{name}\"")))?;
+            let service =
+                service.ok_or_else(|| not_found(format!("there is no service \"{name}\"")))?;
             let backends = containers().filter(|e| service.selects(e));
             let backends = match backend {
-                Some(requested) => vec![one(backends, requested, &format!("backend of {name}"))?],
+                Some(requested) => vec![find_one(
+                    backends,
+                    requested,
+                    &format!("backend of {name}"),
+                )?],
                 None => backends.filter(|e| e.node == view.me).cloned().collect(),
             };
             if backends.is_empty() {
-                Err(none(format!(
-                    "{name} has no backend on this host; select one on another host with --backend, or run this there"
+                Err(not_found(format!(
+                    "{name} has no backend on this host; select one on another host with \
+                     --backend, or run this there"
                 )))
             } else {
                 Ok(Chosen::of(view, backends))
@@ -327,7 +375,7 @@ fn is_called(endpoint: &Endpoint, requested: &str) -> bool {
 }
 
 /// Finds one endpoint by name, address or id.
-fn one<'a>(
+fn find_one<'a>(
     among: impl Iterator<Item = &'a Endpoint>,
     requested: &str,
     kind: &str,
@@ -335,7 +383,7 @@ fn one<'a>(
     let found: Vec<&Endpoint> = among.filter(|e| is_called(e, requested)).collect();
     match found[..] {
         [endpoint] => Ok(endpoint.clone()),
-        [] => Err(none(format!(
+        [] => Err(not_found(format!(
             "there is no {kind} named {requested}; see: weft ps"
         ))),
         [..] => {
@@ -351,28 +399,33 @@ fn one<'a>(
 
 /// Selects a host's own endpoint, which stands for all of its containers.
 fn node(view: &View, requested: Option<&str>) -> Result<Chosen, ApiError> {
-    let is_it = |id: &NodeId| match requested {
+    let is_requested = |id: &NodeId| match requested {
         None => *id == view.me,
         Some(requested) => refers_to_node(requested, &node_name(view, id), &id.short()),
     };
     let mut hosts = view.endpoints.iter().filter(|e| e.is_host());
-    let host = hosts.find(|e| is_it(&e.node)).ok_or_else(|| {
+    let host = hosts.find(|e| is_requested(&e.node)).ok_or_else(|| {
         let requested = requested.unwrap_or("this node");
-        none(format!(
+        not_found(format!(
             "{requested} is not a node that is up; see: weft node ls"
         ))
     })?;
+
     let containers = view.endpoints.iter().filter(|e| e.node == host.node);
     let containers = containers.filter(|e| e.is_workload());
-    let is_other = host.node != view.me;
+    let elsewhere = if host.node == view.me {
+        Vec::new()
+    } else {
+        vec![(host.node, None)]
+    };
     Ok(Chosen {
         marked: vec![host.clone()],
-        elsewhere: is_other.then_some((host.node, None)).into_iter().collect(),
+        elsewhere,
         ..Chosen::of(view, containers.cloned().collect())
     })
 }
 
-fn none(text: String) -> ApiError {
+fn not_found(text: String) -> ApiError {
     ApiError::new(ErrorKind::NotFound, text)
 }
 

@@ -35,6 +35,7 @@ pub async fn watch(core: Core, containers: Arc<Containers>) {
         Ok(worker) => worker,
         Err(error) => return warn!(%error, "can't detect containers that listen on IPv4 only"),
     };
+
     let mut views = core.watch();
     let mut checks: BTreeMap<EndpointId, Check> = BTreeMap::new();
     loop {
@@ -42,6 +43,7 @@ pub async fn watch(core: Core, containers: Arc<Containers>) {
         if let Some(view) = view {
             check_containers(&core, &containers, &worker, &view, &mut checks).await;
         }
+
         let next = checks.values().map(|check| check.next).min();
         let next = next.unwrap_or_else(|| Instant::now() + PAUSES.max);
         tokio::select! {
@@ -58,10 +60,8 @@ async fn check_containers(
     view: &View,
     checks: &mut BTreeMap<EndpointId, Check>,
 ) {
-    let own = view.endpoints.iter().filter(|e| e.node == view.me);
-    let own = own.filter(|e| e.is_workload());
     let mut before = std::mem::take(checks);
-    for endpoint in own {
+    for endpoint in view.own_endpoints().filter(|e| e.is_workload()) {
         let now = Instant::now();
         let check = before.remove(&endpoint.id);
         let check = check.unwrap_or(Check {
@@ -75,15 +75,17 @@ async fn check_containers(
         let pause = PAUSES.after(check.pause);
         let next = now + pause;
         checks.insert(endpoint.id, Check { next, pause });
+
         let Some(netns) = containers.namespace_of(endpoint.id) else {
             continue;
         };
-        let addresses = (endpoint.ip, view.plan.v6(endpoint.ip));
         let netns = Arc::new(netns);
         let Ok(sockets) = run_in_netns(worker, &netns, || Ok(listening(Proto::Tcp))).await else {
             continue;
         };
-        let (id, only) = (endpoint.id, is_ipv4_only(&sockets, addresses));
+
+        let id = endpoint.id;
+        let only = is_ipv4_only(&sockets, endpoint.ip, view.plan.v6(endpoint.ip));
         if only != endpoint.health().ipv4_only
             && let Err(error) = core.command(Command::ListenOnIpv4 { id, only }).await
         {
@@ -93,7 +95,7 @@ async fn check_containers(
 }
 
 /// Whether there are listeners on the IPv4 address, and none on the IPv6 one.
-fn is_ipv4_only(sockets: &[SocketAddr], (ip, ip6): (Ipv4Addr, Ipv6Addr)) -> bool {
+fn is_ipv4_only(sockets: &[SocketAddr], ip: Ipv4Addr, ip6: Ipv6Addr) -> bool {
     let is_at = |at: IpAddr| sockets.iter().any(|socket| socket.ip() == at);
     let by_ipv4 = is_at(Ipv4Addr::UNSPECIFIED.into()) || is_at(ip.into());
     by_ipv4 && !is_at(Ipv6Addr::UNSPECIFIED.into()) && !is_at(ip6.into())
@@ -108,7 +110,7 @@ mod tests {
         let addresses = (Ipv4Addr::new(10, 32, 0, 1), Ipv6Addr::LOCALHOST);
         let only = |sockets: &[&str]| {
             let sockets: Vec<SocketAddr> = sockets.iter().map(|at| at.parse().unwrap()).collect();
-            is_ipv4_only(&sockets, addresses)
+            is_ipv4_only(&sockets, addresses.0, addresses.1)
         };
         assert!(only(&["0.0.0.0:80"]) && only(&["10.32.0.1:80", "127.0.0.1:81"]));
         assert!(!only(&["0.0.0.0:80", "[::]:81"]));

@@ -29,6 +29,7 @@ pub async fn watch(services: Services) {
         for due in schedule.due_checks(Instant::now()) {
             running.spawn(perform(services.clone(), due));
         }
+
         let next = schedule.deadline();
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
@@ -57,9 +58,11 @@ async fn perform(services: Services, due: DueCheck) -> (DueCheck, Result<(), Str
 async fn report(services: &Services, schedule: &Schedule, view: &View) {
     for (id, found) in schedule.changes(view) {
         for (service, result) in &found {
-            let (state, why) = (result.condition.word(), result.why.as_deref());
+            let state = result.condition.word();
+            let why = result.why.as_deref();
             info!(endpoint = %id, %service, state, why, "health");
         }
+
         // If the endpoint is gone, the next view won't have it. If the disk is full, the next
         // result tries again.
         if let Err(error) = services
@@ -67,7 +70,10 @@ async fn report(services: &Services, schedule: &Schedule, view: &View) {
             .command(Command::SetHealth { id, found })
             .await
         {
-            warn!(endpoint = %id, %error, "can't report the result of its health check to the cluster");
+            warn!(
+                endpoint = %id, %error,
+                "can't report the result of its health check to the cluster"
+            );
         }
     }
 }

@@ -38,14 +38,12 @@ impl Services {
     ) -> Result<(), String> {
         let mut waits = JoinSet::new();
         for node in hosts(view) {
-            let (services, name, is_here) = (self.clone(), node_name(view, &node), node == view.me);
+            let services = self.clone();
+            let name = node_name(view, &node);
+            let is_here = node == view.me;
             waits.spawn(async move {
-                match timeout(
-                    READ_TIMEOUT.min(limit),
-                    services.wait_until_read(node, is_here),
-                )
-                .await
-                {
+                let read = services.wait_until_read(node, is_here);
+                match timeout(READ_TIMEOUT.min(limit), read).await {
                     Ok(true) => sleep(APPLY_DELAY.min(limit)).await,
                     Ok(false) => {}
                     Err(_) => return Some(name.to_string()),
@@ -53,29 +51,37 @@ impl Services {
                 None
             });
         }
-        let late = Vec::from_iter(waits.join_all().await.into_iter().flatten());
-        match late.is_empty() {
-            true => Ok(()),
-            false => Err(format!(
-                "a client of --docker-api on {} has not read the change",
-                late.join(", ")
-            )),
+
+        let late: Vec<String> = waits.join_all().await.into_iter().flatten().collect();
+        if late.is_empty() {
+            return Ok(());
         }
+        Err(format!(
+            "a client of --docker-api on {} has not read the change",
+            late.join(", ")
+        ))
     }
 
     /// Returns whether the host has subscribers.
     async fn wait_until_read(&self, node: NodeId, is_here: bool) -> bool {
         let mut wanted = None;
         loop {
-            let answer = match is_here {
-                true => self.docker_api.readers().await,
-                false => self.core.ask_with_retry(node, &Question::Readers).await,
+            let answer = if is_here {
+                self.docker_api.readers().await
+            } else {
+                self.core.ask_with_retry(node, &Question::Readers).await
             };
-            if let Ok(Readers { current, oldest }) = answer
-                && oldest.is_none_or(|oldest| oldest >= *wanted.get_or_insert(current))
-            {
-                return oldest.is_some();
+            if let Ok(Readers { current, oldest }) = answer {
+                let Some(oldest) = oldest else {
+                    return false;
+                };
+                // Later changes of the list don't extend the wait.
+                let wanted = *wanted.get_or_insert(current);
+                if oldest >= wanted {
+                    return true;
+                }
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -19,7 +19,7 @@ use crate::system::listeners::{Acceptance, acceptance, listening};
 /// announce new ones.
 pub(super) const INTERVAL: Duration = Duration::from_secs(5);
 
-/// These ports by container.
+/// Ports with a server on IPv4 only, by container.
 type Ports = BTreeMap<EndpointId, BTreeSet<u16>>;
 
 impl ProxyListeners {
@@ -28,11 +28,13 @@ impl ProxyListeners {
         let Ok(worker) = self.worker() else {
             return found;
         };
+
         for (id, (endpoint, spans)) in published(view) {
             let Some(netns) = containers.namespace_of(id) else {
                 continue;
             };
-            let (ip, ip6) = (endpoint.ip, view.plan.v6(endpoint.ip));
+            let ip = endpoint.ip;
+            let ip6 = view.plan.v6(ip);
             let check = move || Ok(ipv4_only(ip, ip6, &spans));
             // Fails if the container has just ended.
             if let Ok(ports) = run_in_netns(&worker, &Arc::new(netns), check).await
@@ -47,12 +49,14 @@ impl ProxyListeners {
 
 /// Adds the ports to the listeners. With the PROXY protocol, both IP versions are served anyway.
 pub(super) fn add(view: &View, ports: &Ports, frontends: &mut BTreeMap<EndpointId, Frontend>) {
-    for endpoint in view.endpoints.iter().filter(|e| e.node == view.me) {
+    for endpoint in view.own_endpoints() {
         let Some(ports) = ports.get(&endpoint.id) else {
             continue;
         };
-        let new = || Frontend::new(view, endpoint);
-        let frontend = frontends.entry(endpoint.id).or_insert_with(new);
+
+        let frontend = frontends
+            .entry(endpoint.id)
+            .or_insert_with(|| Frontend::new(view, endpoint));
         let has_header = |port: &u16| {
             let mut mappings = frontend.mappings.iter();
             mappings.any(|mapping| mapping.inside.has(Proto::Tcp, *port))
@@ -65,9 +69,13 @@ pub(super) fn add(view: &View, ports: &Ports, frontends: &mut BTreeMap<EndpointI
 fn published(view: &View) -> BTreeMap<EndpointId, (&Endpoint, Vec<Span>)> {
     let mut found = BTreeMap::new();
     for (service, forwarded) in reach::published(view).into_values() {
+        if forwarded.proto != Proto::Tcp {
+            continue;
+        }
+
         let span = Span::new(forwarded.proto, forwarded.target, forwarded.count);
         let selected = view.selected(service).into_iter();
-        for endpoint in selected.filter(|e| e.node == view.me && forwarded.proto == Proto::Tcp) {
+        for endpoint in selected.filter(|e| e.node == view.me) {
             let (_, spans) = found.entry(endpoint.id).or_insert((endpoint, Vec::new()));
             spans.push(span);
         }
@@ -81,11 +89,13 @@ fn ipv4_only(ip: Ipv4Addr, ip6: Ipv6Addr, spans: &[Span]) -> BTreeSet<u16> {
     if !addresses.contains(&format!("{:032x}", u128::from(ip6))) {
         return BTreeSet::new();
     }
+
     let sockets = listening(Proto::Tcp);
     let ports: BTreeSet<u16> = sockets.iter().map(SocketAddr::port).collect();
-    let is_published = |port: &u16| spans.iter().any(|span| span.has(Proto::Tcp, *port));
     let accepts = |at: SocketAddr| acceptance(&sockets, at) == Acceptance::Yes;
-    let is_ipv4_only = |port: &u16| accepts((ip, *port).into()) && !accepts((ip6, *port).into());
-    let ports = ports.into_iter().filter(is_published);
-    ports.filter(is_ipv4_only).collect()
+    ports
+        .into_iter()
+        .filter(|&port| spans.iter().any(|span| span.has(Proto::Tcp, port)))
+        .filter(|&port| accepts((ip, port).into()) && !accepts((ip6, port).into()))
+        .collect()
 }

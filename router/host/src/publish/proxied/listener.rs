@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tracing::{debug, warn};
 use weft_kernel::NetnsWorker;
 
-use super::{Frontend, header};
+use super::{Frontend, ListenerPorts, header};
 use crate::publish::relays::{PortLimit, Relays, carry, reset};
 use crate::system::in_netns::run_in_netns;
 
@@ -27,16 +27,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct ContainerAccess {
     netns: Arc<OwnedFd>,
     worker: NetnsWorker,
-    addresses: [IpAddr; 2],
+    ip: Ipv4Addr,
+    ip6: Ipv6Addr,
 }
 
 /// An active listener. When dropped, it accepts no more connections, but keeps established ones.
 #[derive(Debug)]
 pub(super) struct ProxyListener {
-    number: u64,
+    netns_number: u64,
     access: ContainerAccess,
     frontend: Frontend,
-    ports: (u16, Option<u16>),
+    ports: ListenerPorts,
     tasks: JoinSet<()>,
 }
 
@@ -45,7 +46,8 @@ impl ContainerAccess {
         Self {
             netns,
             worker,
-            addresses: [frontend.ip.into(), frontend.ip6.into()],
+            ip: frontend.ip,
+            ip6: frontend.ip6,
         }
     }
 
@@ -57,22 +59,25 @@ impl ContainerAccess {
         run_in_netns(&self.worker, &self.netns, work).await
     }
 
-    /// Connects to the container's server and sends `first`. Tries IPv4 first, then IPv6,
+    /// Connects to the container's server and sends `header`. Tries IPv4 first, then IPv6,
     /// regardless of the client's IP version: most servers listen on both, some on one.
-    pub(super) async fn server(&self, port: u16, first: &[u8]) -> io::Result<TcpStream> {
-        let by = async |ip: IpAddr| {
-            let to = SocketAddr::new(ip, port);
-            let socket = self.run_in_netns(move || socket(to)).await?;
-            let socket = TcpSocket::from_std_stream(StdTcpStream::from(socket));
-            let mut server = socket.connect(to).await?;
-            server.set_nodelay(true)?;
-            server.write_all(first).await?;
-            Ok(server)
-        };
-        match by(self.addresses[0]).await {
+    pub(super) async fn server(&self, port: u16, header: &[u8]) -> io::Result<TcpStream> {
+        match self.connect((self.ip, port).into(), header).await {
             Ok(server) => Ok(server),
-            Err(refused) => by(self.addresses[1]).await.map_err(|_: io::Error| refused),
+            Err(ipv4_error) => self
+                .connect((self.ip6, port).into(), header)
+                .await
+                .map_err(|_| ipv4_error),
         }
+    }
+
+    async fn connect(&self, to: SocketAddr, header: &[u8]) -> io::Result<TcpStream> {
+        let socket = self.run_in_netns(move || socket(to)).await?;
+        let socket = TcpSocket::from_std_stream(StdTcpStream::from(socket));
+        let mut server = socket.connect(to).await?;
+        server.set_nodelay(true)?;
+        server.write_all(header).await?;
+        Ok(server)
     }
 }
 
@@ -96,49 +101,62 @@ fn listen(ip: IpAddr) -> io::Result<Socket> {
 }
 
 /// Listeners of one container: for IPv4, and for IPv6 if it is enabled.
-pub(super) struct Sockets(TcpListener, Option<TcpListener>);
+pub(super) struct Sockets {
+    v4: TcpListener,
+    v6: Option<TcpListener>,
+}
 
 impl ProxyListener {
     /// Creates the listeners. They get no connections before the rules are added.
     pub(super) async fn make(
         access: ContainerAccess,
-        number: u64,
+        netns_number: u64,
         frontend: Frontend,
     ) -> io::Result<(Self, Sockets)> {
-        let both = || {
-            let four = listen(Ipv4Addr::LOCALHOST.into())?;
-            Ok((four, listen(Ipv6Addr::LOCALHOST.into()).ok()))
+        let (v4, v6) = access
+            .run_in_netns(|| {
+                let v4 = listen(Ipv4Addr::LOCALHOST.into())?;
+                Ok((v4, listen(Ipv6Addr::LOCALHOST.into()).ok()))
+            })
+            .await?;
+        let v4 = TcpListener::from_std(v4.into())?;
+        let v6 = v6.map(|v6| TcpListener::from_std(v6.into())).transpose()?;
+
+        let ports = ListenerPorts {
+            v4: v4.local_addr()?.port(),
+            v6: match &v6 {
+                Some(v6) => Some(v6.local_addr()?.port()),
+                None => None,
+            },
         };
-        let (four, six) = access.run_in_netns(both).await?;
-        let four = TcpListener::from_std(four.into())?;
-        let six = six
-            .map(|six| TcpListener::from_std(six.into()))
-            .transpose()?;
-        let port = |listener: &TcpListener| Ok::<_, io::Error>(listener.local_addr()?.port());
-        let ports = (port(&four)?, six.as_ref().map(port).transpose()?);
         let listener = Self {
-            number,
+            netns_number,
             access,
             frontend,
             ports,
             tasks: JoinSet::new(),
         };
-        Ok((listener, Sockets(four, six)))
+        Ok((listener, Sockets { v4, v6 }))
     }
 
-    /// Accepts connections until only weft uses the namespace, and then calls `over`.
+    /// Accepts connections until only weft uses the namespace, and then calls `on_end`.
     pub(super) fn serve(
         mut self,
-        Sockets(four, six): Sockets,
+        Sockets { v4, v6 }: Sockets,
         relays: &Relays,
         on_end: impl FnOnce() + Send + 'static,
     ) -> Self {
-        let container = relays.limit_for(format!("the container at {}", self.frontend.ip));
-        for listener in [Some(four), six].into_iter().flatten() {
-            let (access, frontend) = (self.access.clone(), Arc::new(self.frontend.clone()));
-            let relays = (relays.clone(), container.clone());
-            self.tasks.spawn(accept(listener, access, frontend, relays));
+        let limit = relays.limit_for(format!("the container at {}", self.frontend.ip));
+        for listener in [Some(v4), v6].into_iter().flatten() {
+            self.tasks.spawn(accept(
+                listener,
+                self.access.clone(),
+                Arc::new(self.frontend.clone()),
+                relays.clone(),
+                limit.clone(),
+            ));
         }
+
         let netns = self.access.netns.clone();
         self.tasks.spawn(async move {
             if let Err(error) = weft_kernel::netns_unused(netns).await {
@@ -149,11 +167,11 @@ impl ProxyListener {
         self
     }
 
-    pub(super) fn matches(&self, number: u64, frontend: &Frontend) -> bool {
-        (self.number, &self.frontend) == (number, frontend)
+    pub(super) fn matches(&self, netns_number: u64, frontend: &Frontend) -> bool {
+        self.netns_number == netns_number && self.frontend == *frontend
     }
 
-    pub(super) fn ports(&self) -> (u16, Option<u16>) {
+    pub(super) fn ports(&self) -> ListenerPorts {
         self.ports
     }
 
@@ -170,33 +188,37 @@ async fn accept(
     listener: TcpListener,
     access: ContainerAccess,
     frontend: Arc<Frontend>,
-    (relays, container): (Relays, PortLimit),
+    relays: Relays,
+    limit: PortLimit,
 ) {
     let relay = move |client| {
-        let (access, frontend) = (access.clone(), frontend.clone());
+        let access = access.clone();
+        let frontend = frontend.clone();
         async move {
             if let Err(error) = relay(client, &access, &frontend).await {
                 debug!(%error, "a connection with a PROXY protocol header failed");
             }
         }
     };
-    relays.accept_all(listener, container, relay).await;
+    relays.accept_all(listener, limit, relay).await;
 }
 
 async fn relay(client: TcpStream, access: &ContainerAccess, frontend: &Frontend) -> io::Result<()> {
-    let (client_addr, here) = (client.peer_addr()?, client.local_addr()?);
+    let client_addr = client.peer_addr()?;
+    let port = client.local_addr()?.port();
     let server = async {
-        match frontend.service_address(client_addr.ip(), here.port()) {
+        match frontend.service_address(client_addr.ip(), port) {
             Some(to) => {
                 access
-                    .server(here.port(), &header::of_client(client_addr, to))
+                    .server(port, &header::of_client(client_addr, to))
                     .await
             }
             // From the host's own namespace, because a server may trust connections from its own
             // address.
-            None => TcpStream::connect((frontend.ip, here.port())).await,
+            None => TcpStream::connect((frontend.ip, port)).await,
         }
     };
+
     let server = tokio::time::timeout(CONNECT_TIMEOUT, server).await;
     match server.unwrap_or_else(|late| Err(late.into())) {
         Ok(server) => carry(client, server).await,

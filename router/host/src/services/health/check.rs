@@ -1,7 +1,7 @@
 //! Performs a single health check: connects from the host's namespace to the container's address,
 //! as a client would.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
@@ -10,7 +10,6 @@ use hyper::header::{CONNECTION, CONTENT_TYPE, HOST, HeaderMap, TE, USER_AGENT};
 use hyper::{Request, StatusCode};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::spawn_blocking;
-use weft_kernel::Listener;
 use weft_model::objects::{Check, HealthCheck};
 
 use super::schedule::DueCheck;
@@ -37,7 +36,7 @@ pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), S
     let answer = async {
         match check {
             Check::Engine => engine::healthy(&services.containers, due.key.0).await,
-            Check::Tcp => match listener(services, due).await {
+            Check::Tcp => match is_backlog_full(services, due).await {
                 Some(true) => Err("the server accepts no more connections".to_owned()),
                 Some(false) => Ok(()),
                 // Rules in the container may redirect the port.
@@ -54,26 +53,32 @@ pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), S
             )),
         }
     };
+
     let answer = tokio::time::timeout(timeout, answer).await;
     answer.unwrap_or_else(|_| Err(format!("no answer within {timeout_ms} ms")))
 }
 
-/// Finds the listener that a connection would reach, and whether its queue is full. The check does
-/// not connect to it: some servers count connections without a request as attacks, as MySQL does,
-/// and others log each.
-async fn listener(services: &Services, due: &DueCheck) -> Option<bool> {
-    let (ip, port) = (due.ip, due.port?);
-    let ends = [ip.into(), services.core.view()?.plan.v6(ip).into()];
+/// Returns whether the queue of the server's listener is full, or `None` without a listener. The
+/// check does not connect: some servers count connections without a request as attacks, as MySQL
+/// does, and others log each.
+async fn is_backlog_full(services: &Services, due: &DueCheck) -> Option<bool> {
+    let port = due.port?;
+    let ip6 = services.core.view()?.plan.v6(due.ip);
+    let addresses: [SocketAddr; 2] = [(due.ip, port).into(), (ip6, port).into()];
+
     let netns = services.containers.namespace_of(due.key.0)?;
     let listing = spawn_blocking(move || weft_kernel::tcp_listeners(netns.as_fd()));
     let listeners = listing.await.ok()?.ok()?;
-    let hears = |listener: &&Listener| {
-        let hears =
-            |ip: IpAddr| acceptance(&[listener.at], SocketAddr::new(ip, port)) == Acceptance::Yes;
-        ends.into_iter().any(hears)
-    };
-    let found = listeners.iter().filter(hears);
-    found.map(|listener| listener.is_full).min()
+
+    listeners
+        .iter()
+        .filter(|listener| {
+            addresses
+                .iter()
+                .any(|to| acceptance(&[listener.at], *to) == Acceptance::Yes)
+        })
+        .map(|listener| listener.is_full)
+        .min()
 }
 
 /// Connects over IPv4, or else over IPv6. Most servers listen on both, some on one.
@@ -84,19 +89,19 @@ async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, Sock
         let stream = relays.proxy_listeners().ask(due.key.0, port).await?;
         return Ok((stream, SocketAddr::new(due.ip.into(), port)));
     }
-    let by = async |ip: IpAddr| {
-        let to = SocketAddr::new(ip, port);
-        let stream = open(to, &due.health.check).await;
-        stream
-            .map(|stream| (stream, to))
-            .map_err(|error| format!("port {port}: {error}"))
+
+    let to = SocketAddr::from((due.ip, port));
+    let ipv4_error = match open(to, &due.health.check).await {
+        Ok(stream) => return Ok((stream, to)),
+        Err(error) => error,
     };
-    let refused = match by(due.ip.into()).await {
-        Ok(connected) => return Ok(connected),
-        Err(refused) => refused,
-    };
+
     let view = services.core.view().ok_or("the daemon is stopping")?;
-    by(view.plan.v6(due.ip).into()).await.map_err(|_| refused)
+    let to = SocketAddr::from((view.plan.v6(due.ip), port));
+    match open(to, &due.health.check).await {
+        Ok(stream) => Ok((stream, to)),
+        Err(_) => Err(format!("port {port}: {ipv4_error}")),
+    }
 }
 
 /// A TCP check does not complete the handshake: a server may be behind a redirect, or may have
@@ -140,9 +145,11 @@ fn judge_status(status: StatusCode, wanted: Option<u16>) -> Result<(), String> {
         Some(wanted) => number == wanted,
         None => status.is_success() || status.is_redirection(),
     };
-    is_fine
-        .then_some(())
-        .ok_or_else(|| format!("status {status}"))
+    if is_fine {
+        Ok(())
+    } else {
+        Err(format!("status {status}"))
+    }
 }
 
 fn no_http(error: hyper::Error) -> String {
@@ -166,14 +173,17 @@ async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<
     let mut answer = http::send_http2(stream, request).await.map_err(no_http)?;
     let body = answer.read_body(MAX_ANSWER).await;
     let body = body.map_err(|error| format!("no valid gRPC response: {error}"))?;
+
     // Errors may be in the headers, without a body.
-    let status_in =
-        |headers: &HeaderMap| Some(headers.get("grpc-status")?.to_str().ok()?.to_owned());
     let status = body
         .trailers()
-        .and_then(status_in)
-        .or_else(|| status_in(answer.headers()));
+        .and_then(grpc_status)
+        .or_else(|| grpc_status(answer.headers()));
     judge_grpc(service, status.as_deref(), &body.to_bytes())
+}
+
+fn grpc_status(headers: &HeaderMap) -> Option<String> {
+    Some(headers.get("grpc-status")?.to_str().ok()?.to_owned())
 }
 
 /// Encodes `HealthCheckRequest { string service = 1; }` with its flag (not compressed) and length.
@@ -191,6 +201,7 @@ fn grpc_request(service: &str) -> Vec<u8> {
         }
         message.extend(service.as_bytes());
     }
+
     let mut framed = vec![0];
     framed.extend((message.len() as u32).to_be_bytes());
     framed.extend(message);

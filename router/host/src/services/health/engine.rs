@@ -36,6 +36,7 @@ struct Run {
 pub(super) async fn healthy(containers: &Containers, endpoint: EndpointId) -> Result<(), String> {
     let container = containers.engine_id(endpoint);
     let container = container.ok_or("the container was not started by an engine")?;
+
     for engine in Engine::ALL {
         if let Some(state) = inspect(engine, &container).await {
             return judge(state);
@@ -51,6 +52,7 @@ fn judge(state: State) -> Result<(), String> {
     if health.status == "healthy" {
         return Ok(());
     }
+
     let last = health.log.and_then(|mut runs| runs.pop());
     let output = last.map(|run| run.output.trim().to_owned());
     match output.filter(|output| !output.is_empty()) {
@@ -64,6 +66,7 @@ async fn inspect(engine: Engine, container: &str) -> Option<State> {
     if engine == Engine::Docker && presence::is_stopped().await {
         return None;
     }
+
     let output = Command::new(engine.program())
         .args([
             "container",

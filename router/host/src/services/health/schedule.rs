@@ -20,8 +20,8 @@ pub(super) type Key = (EndpointId, ServiceName);
 
 /// First interval of checks for backends that are starting or have just failed. It is doubled after
 /// each check.
-const SOON: Duration = Duration::from_millis(100);
-const RECHECK: Backoff = Backoff::new(SOON, SOON.saturating_mul(1024));
+const FIRST_RECHECK: Duration = Duration::from_millis(100);
+const RECHECK: Backoff = Backoff::new(FIRST_RECHECK, FIRST_RECHECK.saturating_mul(1024));
 /// Failures in a row after which a backend is failing. A single one may be a lost packet.
 const FAILURES: u32 = 2;
 /// Like [`FAILURES`] for a backend that is starting, which may take a while: six checks take three
@@ -78,8 +78,11 @@ impl Schedule {
         let mut watch = |service: &Service, endpoint: &Endpoint| {
             let key = (endpoint.id, service.spec.name.clone());
             let before = self.watched.remove(&key);
-            watched.extend(Watched::of(now, service, endpoint, before).map(|w| (key, w)));
+            if let Some(backend) = Watched::of(now, service, endpoint, before) {
+                watched.insert(key, backend);
+            }
         };
+
         for service in checked {
             for endpoint in view.own_endpoints().filter(|e| service.selects(e)) {
                 watch(service, endpoint);
@@ -90,6 +93,7 @@ impl Schedule {
                 watch(&own, endpoint);
             }
         }
+
         self.watched = watched;
         self.update_leaders(now, view);
     }
@@ -106,13 +110,16 @@ impl Schedule {
             (service.spec.name.clone(), ids)
         });
         let before = std::mem::replace(&mut self.leaders, leaders.collect());
+
         for ((id, service), watched) in &mut self.watched {
-            let is_new = |leader: &&EndpointId| {
-                let before = before.get(service);
-                *leader != id && before.is_none_or(|before| !before.contains(leader))
-            };
-            let mut leaders = self.leaders.get(service).into_iter().flatten();
-            if leaders.any(|leader| is_new(&leader)) {
+            let former = before.get(service);
+            let has_new_leader = self
+                .leaders
+                .get(service)
+                .into_iter()
+                .flatten()
+                .any(|leader| leader != id && former.is_none_or(|former| !former.contains(leader)));
+            if has_new_leader {
                 watched.due = watched.due.min(now);
             }
         }
@@ -134,19 +141,21 @@ impl Schedule {
             .watched
             .iter_mut()
             .filter(|(_, w)| w.running.is_none() && w.due <= now);
-        let ask = |(key, watched): (&Key, &mut Watched)| {
+
+        let mut checks = Vec::new();
+        for (key, watched) in due.take(room) {
             self.number += 1;
             watched.running = Some(self.number);
-            DueCheck {
+            checks.push(DueCheck {
                 key: key.clone(),
                 number: self.number,
                 ip: watched.ip,
                 port: watched.port,
                 wants_header: watched.wants_header,
                 health: watched.health.clone(),
-            }
-        };
-        due.take(room).map(ask).collect()
+            });
+        }
+        checks
     }
 
     fn running(&self) -> usize {
@@ -158,8 +167,9 @@ impl Schedule {
 
     /// Handles the result of a check. It is ignored if the check has changed since it started.
     pub(super) fn record(&mut self, now: Instant, due: &DueCheck, answer: Result<(), String>) {
-        let watched = self.watched.get_mut(&due.key);
-        if let Some(watched) = watched.filter(|w| w.running == Some(due.number)) {
+        if let Some(watched) = self.watched.get_mut(&due.key)
+            && watched.running == Some(due.number)
+        {
             watched.record(now, answer);
         }
     }
@@ -169,17 +179,21 @@ impl Schedule {
         &self,
         view: &View,
     ) -> Vec<(EndpointId, BTreeMap<ServiceName, CheckResult>)> {
-        let changes = |endpoint: &Endpoint| {
-            let found = self.found(endpoint.id);
+        let mut changes = Vec::new();
+        for endpoint in view.own_endpoints() {
+            let results = self.found(endpoint.id);
             let reported = &endpoint.health().services;
-            let is_reported = |(name, result): (&ServiceName, &CheckResult)| {
-                let reported = reported.get(name);
-                reported.is_some_and(|reported| result.is_reported_by(&reported.result))
-            };
-            let all_reported = found.len() == reported.len() && found.iter().all(is_reported);
-            (!all_reported).then_some((endpoint.id, found))
-        };
-        view.own_endpoints().filter_map(changes).collect()
+            let all_reported = results.len() == reported.len()
+                && results.iter().all(|(name, result)| {
+                    reported
+                        .get(name)
+                        .is_some_and(|reported| result.is_reported_by(&reported.result))
+                });
+            if !all_reported {
+                changes.push((endpoint.id, results));
+            }
+        }
+        changes
     }
 
     /// Returns the results for an endpoint. Backends without a result yet are left out.
@@ -204,9 +218,12 @@ impl Watched {
         let port = health.checked_port(&service.spec.ports);
         let wants_header = port.is_some_and(|port| service.has_proxy_header_on(port));
         let ip = endpoint.ip;
+
         if let Some(before) = before {
-            let is_same = (before.ip, before.port, before.wants_header, &before.health)
-                == (ip, port, wants_header, &health);
+            let is_same = before.ip == ip
+                && before.port == port
+                && before.wants_header == wants_header
+                && before.health == health;
             if is_same {
                 return Some(before);
             }
@@ -222,6 +239,7 @@ impl Watched {
                 ..before
             });
         }
+
         let reported = endpoint.health().services.get(&service.spec.name).cloned();
         let starting = CheckResult {
             condition: Condition::Starting,
@@ -252,14 +270,15 @@ impl Watched {
             Err(why) => {
                 self.failures = self.failures.saturating_add(1);
                 self.due = now + RECHECK.delay(self.failures - 1).min(interval);
+
                 let tolerated = match self.result.condition {
                     Condition::Starting => FAILURES_AT_START,
                     _ => FAILURES,
                 };
                 let found = CheckResult::failing(&why);
                 let last = std::mem::replace(&mut self.last_why, found.why.clone());
-                let is_new = self.result.condition != Condition::Failing || last == found.why;
-                if self.failures >= tolerated && is_new {
+                let may_report = self.result.condition != Condition::Failing || last == found.why;
+                if self.failures >= tolerated && may_report {
                     self.result = found;
                 }
             }
@@ -410,7 +429,10 @@ mod tests {
         schedule.update(begin, &ready);
         assert_eq!(reported(&schedule, &ready), []);
         let (end, condition) = until_reported(&mut schedule, &ready, begin, &refused);
-        assert_eq!((end - begin, condition), (SOON, Condition::Failing));
+        assert_eq!(
+            (end - begin, condition),
+            (FIRST_RECHECK, Condition::Failing)
+        );
         let found = schedule.changes(&ready).remove(0).1.remove(&web()).unwrap();
         assert_eq!(found.why.as_deref(), Some("connection refused"));
     }
