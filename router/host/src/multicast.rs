@@ -3,7 +3,7 @@
 //! ```text
 //! container -- reports of groups (IGMP, MLD) --> label of its endpoint --> all hosts
 //!           -- other packets --> receivers --> containers of this host
-//!                                          --> a copy to each host with receivers --> its containers
+//!                                          --> each host with receivers --> its containers
 //! ```
 //!
 //! Each container has a task, so a container that floods delays only itself.
@@ -46,9 +46,9 @@ use port::{Dropped, Port};
 use routes::Routes;
 
 /// Interval at which interfaces that could not be opened are tried again.
-const RETRY: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a warning remains after the last dropped packet.
-const RECENT: Duration = Duration::from_secs(60);
+const WARNING_LIFETIME: Duration = Duration::from_secs(60);
 /// Most flows without a policy rule that are counted.
 const MAX_UNMATCHED: usize = 4096;
 /// Most packets from other hosts that wait.
@@ -102,14 +102,16 @@ impl Multicast {
 
     /// Keeps a task for each container in a network with multicast.
     async fn watch_containers(self: Arc<Self>) {
-        let (mut views, mut changes) = (self.core.watch(), self.containers.changes());
-        let mut ticks = tokio::time::interval(RETRY);
+        let mut views = self.core.watch();
+        let mut changes = self.containers.changes();
+        let mut ticks = tokio::time::interval(RETRY_INTERVAL);
         let mut tasks = Tasks::default();
         loop {
             let view = views.borrow_and_update().clone();
             if let Some(view) = view {
                 self.clone().update_tasks(&view, &mut tasks);
             }
+
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 changed = changes.changed() => if changed.is_err() { return },
@@ -123,18 +125,21 @@ impl Multicast {
     /// Ends the tasks of containers that are gone, and starts those of new ones.
     fn update_tasks(self: Arc<Self>, view: &View, tasks: &mut Tasks) {
         let wanted = self.wanted(view);
-        tasks.by_container.retain(|id, task| {
-            let is_kept = wanted.contains_key(id) && !task.is_finished();
-            if !is_kept {
+        for (id, task) in std::mem::take(&mut tasks.by_container) {
+            if wanted.contains_key(&id) && !task.is_finished() {
+                tasks.by_container.insert(id, task);
+            } else {
                 task.abort();
-                self.ports.lock().remove(id);
+                self.ports.lock().remove(&id);
             }
-            is_kept
-        });
+        }
+
         for (id, endpoint) in wanted {
             if tasks.by_container.contains_key(&id) {
                 let port = self.ports.lock().get(&id).cloned();
-                port.iter().for_each(|port| port.update(endpoint));
+                if let Some(port) = port {
+                    port.update(endpoint);
+                }
             } else if let Some(port) = self.open(view, endpoint) {
                 let multicast = self.clone();
                 let task = async move { port.serve(&multicast).await };
@@ -146,15 +151,12 @@ impl Multicast {
     /// This host's attached containers in networks with multicast.
     fn wanted<'a>(&self, view: &'a View) -> BTreeMap<EndpointId, &'a Endpoint> {
         let attached: BTreeSet<EndpointId> = self.containers.lock().ids().collect();
-        let has_multicast = |endpoint: &Endpoint| {
-            let network = view.network(endpoint.network.as_str());
-            network.is_some_and(|network| network.multicast)
-        };
-        let own = view
-            .endpoints
-            .iter()
-            .filter(|e| e.node == view.me && e.is_workload() && attached.contains(&e.id));
-        own.filter(|e| has_multicast(e))
+        view.own_endpoints()
+            .filter(|e| e.is_workload() && attached.contains(&e.id))
+            .filter(|e| {
+                view.network(e.network.as_str())
+                    .is_some_and(|network| network.multicast)
+            })
             .map(|e| (e.id, e))
             .collect()
     }
@@ -186,11 +188,13 @@ impl Multicast {
     fn neighbour(&self, from: Ipv4Addr, link_local: Ipv6Addr) -> Option<Ipv4Addr> {
         let view = self.core.view()?;
         let from = view.endpoint_at(from)?;
-        let network = view.network(from.network.as_str())?;
+        if view.network(from.network.as_str())?.enforces() {
+            return None;
+        }
+
         let to = Destination::Neighbour(container_at(link_local)?);
         let found = receivers(&view, from, to, None);
-        let neighbour = found.reached.first().filter(|_| !network.enforces())?;
-        Some(neighbour.ip)
+        Some(found.reached.first()?.ip)
     }
 
     /// Distributes a packet of this host's container. Returns whether policy rules had to be
@@ -213,6 +217,7 @@ impl Multicast {
         if is_own {
             self.count_unmatched(&found.unmatched);
         }
+
         let here: Vec<Arc<Port>> = {
             let ports = self.ports.lock();
             let here = found.route.here.iter();
@@ -221,6 +226,7 @@ impl Multicast {
         for port in here {
             port.deliver(to, frame);
         }
+
         if is_own
             && !found.route.hosts.is_empty()
             && let Some(carrier) = self.packets.carrier()
@@ -249,56 +255,66 @@ impl Multicast {
     /// Containers of this host that have sent more than they may, with the packets that were
     /// dropped.
     fn excess<'a>(&self, view: &'a View) -> Vec<(&'a Endpoint, Dropped)> {
-        let ports = self.ports.lock();
-        let dropped = ports.iter().map(|(id, port)| (id, port.dropped()));
-        let named = dropped.filter_map(|(id, dropped)| {
-            let endpoint = view.endpoints.iter().find(|e| e.id == *id)?;
-            dropped.last.map(|_| (endpoint, dropped))
-        });
-        named.collect()
+        let mut excess = Vec::new();
+        for (id, port) in self.ports.lock().iter() {
+            let dropped = port.dropped();
+            if dropped.last.is_some()
+                && let Some(endpoint) = view.endpoints.iter().find(|e| e.id == *id)
+            {
+                excess.push((endpoint, dropped));
+            }
+        }
+        excess
     }
 
     /// Returns how much of their limits the containers of this host use.
     pub fn usage(&self, view: &View) -> Vec<(Label, Usage)> {
         let ports = self.ports.lock();
-        let usage = |container: &Endpoint| {
-            let usage = Usage {
-                limit: Limit::ContainerMulticast,
-                used: ports.get(&container.id)?.bits_per_second(),
-                max: container.multicast_limit().bits(),
-            };
-            Some((container.called(), usage))
-        };
-        view.endpoints.iter().filter_map(usage).collect()
+        view.endpoints
+            .iter()
+            .filter_map(|container| {
+                let usage = Usage {
+                    limit: Limit::ContainerMulticast,
+                    used: ports.get(&container.id)?.bits_per_second(),
+                    max: container.multicast_limit().bits(),
+                };
+                Some((container.called(), usage))
+            })
+            .collect()
     }
 
     /// Warnings for containers that send too much now.
     pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
-        let excess = self.excess(view).into_iter();
-        let is_recent = |dropped: &Dropped| dropped.last.is_some_and(|at| at.elapsed() < RECENT);
-        let recent = excess.filter(|(_, dropped)| is_recent(dropped));
-        let cause = |(container, dropped): (&Endpoint, Dropped)| DaemonWarning::MulticastExceeded {
-            container: container.called(),
-            limit: container.multicast_limit(),
-            dropped: dropped.packets,
-        };
-        recent.map(cause).collect()
+        self.excess(view)
+            .into_iter()
+            .filter(|(_, dropped)| {
+                dropped
+                    .last
+                    .is_some_and(|at| at.elapsed() < WARNING_LIFETIME)
+            })
+            .map(|(container, dropped)| DaemonWarning::MulticastExceeded {
+                container: container.called(),
+                limit: container.multicast_limit(),
+                dropped: dropped.packets,
+            })
+            .collect()
     }
 
     /// Answers `weft multicast ls`.
     pub fn groups(&self) -> Result<MulticastView, ApiError> {
         let view = self.core.current_view()?;
         let packets = self.routes.lock().packets();
-        let excess = self.excess(&view).into_iter();
-        let row = |container: &Endpoint, dropped: Dropped| MulticastExcess {
-            name: container.called(),
-            dropped: dropped.packets,
-        };
+        let excess = self
+            .excess(&view)
+            .into_iter()
+            .map(|(container, dropped)| MulticastExcess {
+                name: container.called(),
+                dropped: dropped.packets,
+            });
+
         Ok(MulticastView {
             groups: listing::rows(&view, &packets),
-            excess: excess
-                .map(|(container, dropped)| row(container, dropped))
-                .collect(),
+            excess: excess.collect(),
         })
     }
 }

@@ -20,6 +20,7 @@ pub(super) fn rows(view: &View, packets: &BTreeMap<(NetworkName, IpAddr), u64>) 
         name: endpoint.called(),
         node: node_name(view, &endpoint.node),
     };
+
     let mut members: BTreeMap<(&NetworkName, String), Vec<GroupMember>> = BTreeMap::new();
     let networks = view.networks.iter().filter(|network| network.multicast);
     for network in networks.map(|network| &network.name) {
@@ -30,23 +31,26 @@ pub(super) fn rows(view: &View, packets: &BTreeMap<(NetworkName, IpAddr), u64>) 
             }
         }
     }
+
     for (network, group) in packets.keys() {
         let joined = members.entry((network, group.to_string())).or_default();
         if is_for_all(*group) {
             joined.extend(containers(view, network).map(member));
         }
     }
-    let row = |((network, group), members): ((&NetworkName, String), Vec<GroupMember>)| {
+
+    let mut rows = Vec::new();
+    for ((network, group), members) in members {
         let address = group.parse().ok();
         let counted = address.and_then(|ip: IpAddr| packets.get(&(network.clone(), ip)));
-        GroupRow {
+        rows.push(GroupRow {
             network: network.clone(),
             group,
             members,
             packets: counted.copied().unwrap_or_default(),
-        }
-    };
-    members.into_iter().map(row).collect()
+        });
+    }
+    rows
 }
 
 fn groups_of(endpoint: &Endpoint) -> Vec<String> {

@@ -26,15 +26,18 @@ pub(super) fn advertisement(target: Ipv6Addr, mac: [u8; 6], to: IpAddr) -> Optio
     let IpAddr::V6(to) = to else {
         return None;
     };
+
     let mut message = vec![ADVERTISEMENT, 0, 0, 0, FLAGS, 0, 0, 0];
     message.extend(target.octets());
     message.extend(TARGET_MAC);
     message.extend(mac);
+
     let addresses = [target.octets(), to.octets()].concat();
     let length = message.len() as u16;
     let pseudo = [&addresses[..], &length.to_be_bytes(), &[0, ICMPV6]].concat();
     let sum = !checksum(&[&pseudo[..], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
+
     let mut packet = vec![0x60, 0, 0, 0];
     packet.extend(length.to_be_bytes());
     packet.extend([ICMPV6, 255]);

@@ -56,7 +56,9 @@ impl<'a> Packet<'a> {
             IpAddr::V4(Ipv4Addr::from(bytes))
         };
         let fragment = u16::from_be_bytes([header[6], header[7]]);
-        let (has_more, offset) = (fragment & 0x2000 != 0, fragment & 0x1fff);
+        let has_more = fragment & 0x2000 != 0;
+        let offset = fragment & 0x1fff;
+
         Some(Self {
             from: address(12),
             to: address(16),
@@ -75,7 +77,9 @@ impl<'a> Packet<'a> {
             let bytes: [u8; 16] = header[at..at + 16].try_into().expect("16 bytes");
             IpAddr::V6(Ipv6Addr::from(bytes))
         };
-        let (mut protocol, mut fragment) = (header[6], None);
+
+        let mut protocol = header[6];
+        let mut fragment = None;
         loop {
             let next = payload.first_chunk::<8>();
             let length = if EXTENSIONS.contains(&protocol) {
@@ -93,6 +97,7 @@ impl<'a> Packet<'a> {
             protocol = next?[0];
             payload = payload.get(length..)?;
         }
+
         Some(Self {
             from: address(8),
             to: address(24),
@@ -119,18 +124,18 @@ impl<'a> Packet<'a> {
         if self.fragment.is_some_and(|fragment| !fragment.is_first) {
             return None;
         }
-        let port = || {
-            Some(u16::from_be_bytes([
-                *self.payload.get(2)?,
-                *self.payload.get(3)?,
-            ]))
-        };
+
         match (self.protocol, self.payload.first()?) {
-            (UDP, _) => Some(Traffic::Port(Proto::Udp, port()?)),
-            (TCP, _) => Some(Traffic::Port(Proto::Tcp, port()?)),
+            (UDP, _) => Some(Traffic::Port(Proto::Udp, self.destination_port()?)),
+            (TCP, _) => Some(Traffic::Port(Proto::Tcp, self.destination_port()?)),
             (ICMP, 8) | (ICMPV6, 128) => Some(Traffic::Echo),
             _ => None,
         }
+    }
+
+    fn destination_port(&self) -> Option<u16> {
+        let [_, _, high, low] = *self.payload.first_chunk()?;
+        Some(u16::from_be_bytes([high, low]))
     }
 }
 
@@ -213,7 +218,10 @@ pub(super) mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_cause_no_panic(version in 4u8..7, mut bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+        fn arbitrary_bytes_cause_no_panic(
+            version in 4u8..7,
+            mut bytes in proptest::collection::vec(any::<u8>(), 0..120),
+        ) {
             if let Some(first) = bytes.get_mut(FRAME_HEAD) {
                 *first = version << 4 | *first & 0xf;
             }

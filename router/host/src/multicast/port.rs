@@ -23,9 +23,9 @@ use super::reports::{Joined, QUERY_INTERVAL, QUERY4, QUERY6};
 /// Offset of the Ethernet header in a frame.
 const ETHERNET: usize = 10;
 /// Share of the bytes that count if a packet has only one receiver.
-const NEIGHBOUR: f64 = 0.1;
+const UNICAST_COST_FACTOR: f64 = 0.1;
 /// Seconds for which a container may send faster after a pause.
-const BURST: f64 = 0.2;
+const BURST_SECS: f64 = 0.2;
 /// Bytes of all fragments of the largest datagram.
 const LARGEST_DATAGRAM: f64 = 70_000.0;
 /// Longest time for which excess packets stay in the socket. They are dropped, because a late
@@ -34,7 +34,7 @@ const MAX_PAUSE: Duration = Duration::from_millis(10);
 /// Changes of a container's groups per second that are reported to the cluster.
 const REPORTS: Quota = Quota::per_second(5, 20);
 /// Bytes that a packet counts in addition if policy rules must be searched for it.
-const SEARCH: u64 = 5_000;
+const POLICY_SEARCH_COST: u64 = 5_000;
 
 pub(super) struct Port {
     id: EndpointId,
@@ -82,7 +82,7 @@ impl State {
 
 fn quota_in_bytes(limit: Rate) -> Quota {
     let rate = limit.bits() / 8;
-    let burst = (rate as f64 * BURST).max(LARGEST_DATAGRAM);
+    let burst = (rate as f64 * BURST_SECS).max(LARGEST_DATAGRAM);
     Quota::per_second(rate, burst as u64)
 }
 
@@ -90,7 +90,7 @@ fn quota_in_bytes(limit: Rate) -> Quota {
 fn cost(frame: &[u8], packet: Option<&Packet<'_>>) -> f64 {
     let length = frame.len().saturating_sub(FRAME_HEAD) as f64;
     match packet {
-        Some(packet) if !is_group(packet.to) => length * NEIGHBOUR,
+        Some(packet) if !is_group(packet.to) => length * UNICAST_COST_FACTOR,
         _ => length,
     }
 }
@@ -153,6 +153,7 @@ impl Port {
                 read = v6.receive(|frame| self.handle(multicast, frame)) => read?,
                 () = tokio::time::sleep_until(next.into()) => {}
             }
+
             let pause = self.state.lock().pause(Instant::now());
             if let Some(pause) = pause {
                 // The kernel drops most of a flood meanwhile, because the socket's queue is full.
@@ -181,6 +182,7 @@ impl Port {
         };
         frame[ETHERNET..ETHERNET + 6].copy_from_slice(&mac);
         frame[ETHERNET + 6..ETHERNET + 12].copy_from_slice(&GATEWAY_MAC);
+
         let [v4, v6] = &self.sockets;
         let socket = if to.is_ipv4() { v4 } else { v6 };
         if let Err(error) = socket.send(frame) {
@@ -192,7 +194,12 @@ impl Port {
     fn handle(&self, multicast: &Multicast, frame: &mut [u8]) {
         let now = Instant::now();
         let is_own = frame.get(ETHERNET + 6..ETHERNET + 12) == Some(&container_mac(self.ip)[..]);
-        let packet = Packet::of_frame(frame).filter(|_| is_own);
+        let packet = if is_own {
+            Packet::of_frame(frame)
+        } else {
+            None
+        };
+
         let mut state = self.state.lock();
         let is_excess = state.pause(now).is_some();
         if !is_excess {
@@ -200,11 +207,13 @@ impl Port {
             state.spend(now, cost.round() as u64);
             state.sent.add(now, cost);
         }
+
         let Some(packet) = packet else {
             return;
         };
         if packet.is_for_link() {
-            if state.joined.handle(now, &packet) {
+            let needs_query = state.joined.handle(now, &packet);
+            if needs_query {
                 state.next_query = now;
             }
             state.next_check = now;
@@ -218,8 +227,9 @@ impl Port {
             // INVARIANT: the lock is not held during the distribution, which locks the ports of
             // other containers.
             drop(state);
-            if multicast.distribute_own(self.ip, frame) {
-                self.state.lock().spend(now, SEARCH);
+            let has_searched = multicast.distribute_own(self.ip, frame);
+            if has_searched {
+                self.state.lock().spend(now, POLICY_SEARCH_COST);
             }
         }
     }
@@ -229,10 +239,10 @@ impl Port {
     async fn reconcile_groups(&self, multicast: &Multicast) -> Instant {
         let (next, changed) = self.check(Instant::now());
         if let Some(groups) = changed {
-            let (id, reported) = (self.id, groups.clone());
+            let id = self.id;
             let command = Command::SetGroups {
                 id,
-                groups: reported,
+                groups: groups.clone(),
             };
             match multicast.core.command(command).await {
                 Ok(_) => self.state.lock().reported = groups,
@@ -251,10 +261,12 @@ impl Port {
         if now < state.next_check {
             return (state.next_check, None);
         }
+
         if state.next_query <= now {
             state.next_query = now + QUERY_INTERVAL;
-            self.ask();
+            self.send_queries();
         }
+
         state.joined.expire(now);
         let groups = state.joined.groups();
         let mut changed = (groups.label() != state.reported.label()).then_some(groups);
@@ -270,6 +282,7 @@ impl Port {
                 None => state.reports.spend(REPORTS, bucket_time, 1),
             }
         }
+
         state.next_check = next;
         (next, changed)
     }
@@ -297,7 +310,7 @@ impl Port {
     }
 
     /// Sends queries, to which the container's kernel replies with its groups.
-    fn ask(&self) {
+    fn send_queries(&self) {
         self.send_packet([224, 0, 0, 1].into(), &QUERY4);
         self.send_packet([0xff02, 0, 0, 0, 0, 0, 0, 1].into(), &QUERY6);
     }

@@ -1,5 +1,8 @@
 //! Learns which groups a container has joined, from its kernel's reports: IGMP (RFC 3376 §4.2) and
 //! MLD (RFC 3810 §5.2), each in all versions. weft plays the router that asks for them.
+//!
+//! A group counts from a report until the container leaves it or stops answering queries. The
+//! number of groups is limited, and the caller provides the time.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,9 +17,9 @@ pub(super) const QUERY_INTERVAL: Duration = Duration::from_secs(125);
 /// How long a group is kept without a report: two queries may be lost (RFC 3376 §8.4).
 const LIFETIME: Duration = Duration::from_secs(260);
 /// How long a group is kept after a query that only its members answer. They take at most 100 ms.
-const CHECKED: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Most groups of a container. Linux permits 20 per socket.
-const MAX: usize = 1024;
+const MAX_GROUPS: usize = 1024;
 
 /// General query of IGMPv3 from 0.0.0.0, which all versions of Linux answer within 100 ms.
 pub(super) const QUERY4: [u8; 36] = [
@@ -52,7 +55,7 @@ impl Joined {
     /// Groups that an earlier daemon has reported. They count until the container has answered a
     /// query.
     pub(super) fn known(groups: &Groups, now: Instant) -> Self {
-        let until = now + CHECKED;
+        let until = now + ANSWER_TIMEOUT;
         match groups {
             Groups::Listed(groups) => Self {
                 groups: groups.iter().map(|group| (*group, until)).collect(),
@@ -71,15 +74,17 @@ impl Joined {
         for report in read(packet) {
             match report {
                 Report::Joined(group)
-                    if self.groups.len() < MAX || self.groups.contains_key(&group) =>
+                    if self.groups.len() < MAX_GROUPS || self.groups.contains_key(&group) =>
                 {
                     self.groups.insert(group, now + LIFETIME);
                 }
                 Report::Joined(_) => {}
-                Report::Left(group) => drop(self.groups.remove(&group)),
+                Report::Left(group) => {
+                    self.groups.remove(&group);
+                }
                 Report::Unsure(group) => {
                     if let Some(until) = self.groups.get_mut(&group) {
-                        *until = now + CHECKED;
+                        *until = now + ANSWER_TIMEOUT;
                         must_ask = true;
                     }
                 }
@@ -115,12 +120,15 @@ fn read(packet: &Packet<'_>) -> Vec<Report> {
         IpAddr::V6(_) if packet.protocol == 58 => mld(packet.payload),
         _ => None,
     };
-    let is_shared = |report: &Report| match report {
-        Report::Joined(group) | Report::Left(group) | Report::Unsure(group) => {
-            is_group(*group) && !is_for_all(*group)
-        }
-    };
-    reports.into_iter().flatten().filter(is_shared).collect()
+
+    reports
+        .into_iter()
+        .flatten()
+        .filter(|report| {
+            let (Report::Joined(group) | Report::Left(group) | Report::Unsure(group)) = *report;
+            is_group(group) && !is_for_all(group)
+        })
+        .collect()
 }
 
 fn igmp(message: &[u8]) -> Option<Vec<Report>> {
@@ -148,7 +156,7 @@ fn mld(message: &[u8]) -> Option<Vec<Report>> {
 fn records<const N: usize>(message: &[u8]) -> Vec<Report> {
     let mut found = Vec::new();
     let mut rest = message.get(8..).unwrap_or_default();
-    while let Some(([kind, more, high, low], body)) = rest.split_first_chunk::<4>() {
+    while let Some(([kind, aux_words, high, low], body)) = rest.split_first_chunk::<4>() {
         let sources = usize::from(u16::from_be_bytes([*high, *low]));
         let Some(group) = address::<N>(body) else {
             break;
@@ -160,7 +168,8 @@ fn records<const N: usize>(message: &[u8]) -> Vec<Report> {
             (6, _) => Some(Report::Unsure(group)),
             _ => None,
         });
-        let length = N + sources * N + usize::from(*more) * 4;
+
+        let length = N + sources * N + usize::from(*aux_words) * 4;
         rest = body.get(length..).unwrap_or_default();
     }
     found
@@ -230,7 +239,7 @@ mod tests {
         let known = BTreeSet::from([GROUP.into(), [239, 9, 9, 9].into()]);
         let mut joined = Joined::known(&Groups::Listed(known), now);
         after(&mut joined, now, &record(2, 0));
-        joined.expire(now + CHECKED);
+        joined.expire(now + ANSWER_TIMEOUT);
         assert_eq!(joined.groups(), Groups::Listed([GROUP.into()].into()));
     }
 
@@ -263,8 +272,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_messages_cause_no_panic(v4: bool, kind in 0usize..6, mut message in proptest::collection::vec(any::<u8>(), 0..100)) {
-            let kinds = if v4 { [0x12, 0x16, 0x17, 0x22, 0x22, 0] } else { [131, 132, 143, 143, 143, 0] };
+        fn arbitrary_messages_cause_no_panic(
+            v4: bool,
+            kind in 0usize..6,
+            mut message in proptest::collection::vec(any::<u8>(), 0..100),
+        ) {
+            let kinds = if v4 {
+                [0x12, 0x16, 0x17, 0x22, 0x22, 0]
+            } else {
+                [131, 132, 143, 143, 143, 0]
+            };
             if let Some(first) = message.first_mut() {
                 *first = kinds[kind];
             }

@@ -1,4 +1,4 @@
-//! Remembers who gets the packets of a flow, because that takes a search through all endpoints.
+//! Caches the receivers of each flow, because finding them takes a search through all endpoints.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv4Addr};
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use weft_kernel::UnmatchedFlow;
 use weft_model::multicast::{Destination, receivers};
-use weft_model::objects::{Endpoint, NetworkView, PolicyMode};
+use weft_model::objects::{Endpoint, PolicyMode};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 use weft_model::{EndpointId, NetworkName, NodeId};
@@ -15,12 +15,17 @@ use weft_model::{EndpointId, NetworkName, NodeId};
 use super::packet::Packet;
 
 /// Most flows that are remembered, and most groups that are counted.
-const MAX: usize = 4096;
+const MAX_ENTRIES: usize = 4096;
 /// Most fragmented packets whose port is remembered.
 const MAX_FRAGMENTED: usize = 64;
 
-/// Sender, destination, and kind of traffic, if it matters.
-type Flow = (Ipv4Addr, Destination, Option<Traffic>);
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Flow {
+    sender: Ipv4Addr,
+    to: Destination,
+    /// Set only if a network has a policy.
+    traffic: Option<Traffic>,
+}
 
 /// Receivers of a flow.
 #[derive(Debug)]
@@ -38,7 +43,7 @@ pub struct Found {
     pub route: Arc<Route>,
     /// Policy rules had to be searched for it.
     pub(super) is_costly: bool,
-    /// If it is new: flows that no policy rule allows.
+    /// Flows that no policy rule allows. Empty for a cached route.
     pub unmatched: Vec<UnmatchedFlow>,
 }
 
@@ -55,22 +60,30 @@ pub struct Routes {
 impl Routes {
     /// Returns the receivers of a packet, and counts it. `None` if its sender is unknown.
     pub fn find(&mut self, view: &View, sender: Ipv4Addr, packet: &Packet<'_>) -> Option<Found> {
-        if self.revision != view.revision || self.known.len() >= MAX {
+        if self.revision != view.revision || self.known.len() >= MAX_ENTRIES {
             self.revision = view.revision;
             self.known.clear();
         }
-        let has_policy = |network: &NetworkView| network.policy != PolicyMode::Off;
-        let has_policy = view.networks.iter().any(has_policy);
-        let traffic = has_policy.then(|| self.traffic(sender, packet)).flatten();
+
+        let has_policy = view.networks.iter().any(|n| n.policy != PolicyMode::Off);
+        let traffic = if has_policy {
+            self.traffic(sender, packet)
+        } else {
+            None
+        };
         let to = Destination::of(&view.plan, packet.from, packet.to)?;
-        let flow = (sender, to, traffic);
-        let known = self.known.get(&flow).cloned().map(|route| Found {
-            route,
-            is_costly: false,
-            unmatched: Vec::new(),
-        });
-        let found = match known {
-            Some(found) => found,
+        let flow = Flow {
+            sender,
+            to,
+            traffic,
+        };
+
+        let found = match self.known.get(&flow) {
+            Some(route) => Found {
+                route: route.clone(),
+                is_costly: false,
+                unmatched: Vec::new(),
+            },
             None => {
                 let from = view.endpoint_at(sender)?;
                 let found = self.route_to(view, from, flow);
@@ -86,6 +99,7 @@ impl Routes {
         let Some(fragment) = packet.fragment else {
             return packet.traffic();
         };
+
         let id = (sender, fragment.id);
         if fragment.is_first {
             self.fragmented.truncate(MAX_FRAGMENTED - 1);
@@ -95,8 +109,9 @@ impl Routes {
         known.find(|(known, _)| *known == id)?.1
     }
 
-    fn route_to(&mut self, view: &View, from: &Endpoint, (_, to, traffic): Flow) -> Found {
-        if self.packets.len() >= MAX {
+    fn route_to(&mut self, view: &View, from: &Endpoint, flow: Flow) -> Found {
+        let Flow { to, traffic, .. } = flow;
+        if self.packets.len() >= MAX_ENTRIES {
             self.packets.clear();
         }
         let packets = match to {
@@ -106,6 +121,7 @@ impl Routes {
             }
             Destination::Neighbour(_) => Arc::default(),
         };
+
         let mut route = Route {
             here: Vec::new(),
             hosts: Vec::new(),
@@ -119,22 +135,23 @@ impl Routes {
                 route.hosts.push(receiver.node);
             }
         }
-        let unmatched = receivers
-            .unmatched
-            .into_iter()
-            .filter_map(|to| match traffic {
-                Some(Traffic::Port(proto, port)) => Some(UnmatchedFlow {
+
+        let mut unmatched = Vec::new();
+        if let Some(Traffic::Port(proto, port)) = traffic {
+            for to in receivers.unmatched {
+                unmatched.push(UnmatchedFlow {
                     from: from.ip.into(),
                     to: to.ip.into(),
                     proto,
                     port,
-                }),
-                _ => None,
-            });
+                });
+            }
+        }
+
         Found {
             route: Arc::new(route),
             is_costly: traffic.is_some(),
-            unmatched: unmatched.collect(),
+            unmatched,
         }
     }
 

@@ -79,12 +79,12 @@ impl Policy {
                 _ => rows.push(row),
             }
         }
+
         self.core
             .command(Command::CheckPolicy(request.changes.clone()))
             .await?;
         if !request.dry_run {
-            // In a task of its own, so that a client that disconnects leaves no half of the
-            // changes.
+            // A separate task writes all changes, even if the client disconnects.
             let written = tokio::spawn(async move { self.write_policy(request.changes).await });
             written
                 .await
@@ -94,10 +94,12 @@ impl Policy {
     }
 
     async fn write_policy(&self, changes: Vec<PolicyChange>) -> Result<(), ApiError> {
-        let enforces = |change: &PolicyChange| matches!(change, PolicyChange::Mode(set) if set.mode == PolicyMode::Enforce);
-        if changes.iter().any(enforces) {
-            // The other hosts must have the new rules first. Those that don't answer are no reason
-            // to wait any longer.
+        let enforces = changes.iter().any(
+            |change| matches!(change, PolicyChange::Mode(set) if set.mode == PolicyMode::Enforce),
+        );
+        if enforces {
+            // The other hosts must have the new rules first. A host that doesn't answer does not
+            // stop the change.
             let rules = changes
                 .iter()
                 .filter(|change| matches!(change, PolicyChange::Allow(_)));
@@ -106,6 +108,7 @@ impl Policy {
                 .await?;
             let _ = self.core.command(Command::Confirm).await;
         }
+
         self.core.command(Command::ChangePolicy(changes)).await?;
         let applied = self.kernel.apply().await;
         applied.map_err(|error| ApiError::new(ErrorKind::Internal, error))
@@ -119,11 +122,14 @@ impl Policy {
             after: last.map(|last| last.rule.clone()),
         };
         let answers = self.core.ask_members(&view, &members, next).await;
+
         let recorded = self.kernel.status().recorded;
         let mut rules: BTreeMap<Rule, UnmatchedRow> = (*recorded.rows).clone();
         for row in answers.by.into_values().flatten() {
             match rules.entry(row.rule.clone()) {
-                Entry::Vacant(entry) => drop(entry.insert(row)),
+                Entry::Vacant(entry) => {
+                    entry.insert(row);
+                }
                 Entry::Occupied(mut entry) => {
                     let known = entry.get_mut();
                     known.connections += row.connections;
@@ -132,17 +138,7 @@ impl Policy {
                 }
             }
         }
-        let includes = |rule: &Rule, other: &Rule| {
-            let ports = (rule.to.ports, other.to.ports);
-            let has_ports = match ports {
-                (Some(all), Some(one)) => all.has(one.proto, one.first),
-                // A row without ports is a refused lookup, which any rule for the name allows.
-                (None, _) | (_, None) => true,
-            };
-            let names = rule.to.at.domain().zip(other.to.at.domain());
-            let has_name = names.is_some_and(|(pattern, name)| pattern.matches(name.as_str()));
-            has_ports && rule.from == other.from && (has_name || rule.to.at == other.to.at)
-        };
+
         rules.retain(|rule, _| !view.rules.iter().any(|known| includes(known, rule)));
         Ok(Suggestions {
             rules: rules.into_values().collect(),
@@ -170,6 +166,7 @@ impl Policy {
             .collect();
         let is_remote = hosts.iter().any(|host| *host != view.me);
         let (routing, silent) = routes::of_hosts(&self.core, &self.containers, &view, hosts).await;
+
         let resolved =
             match explain::outside_name(&view, question).filter(|name| !name.is_wildcard()) {
                 Some(name) => resolve(&view, &name).await,
@@ -183,22 +180,21 @@ impl Policy {
         let explained = explain::explain(&view, &facts, question);
         let mut explained =
             explained.map_err(|error| ApiError::new(ErrorKind::NotFound, error.to_string()))?;
+
         if !silent.is_empty() {
             let hosts = silent.join(", ");
             explained.notes.push(format!(
                 "the routes of clients with several networks on {hosts} are unknown"
             ));
         }
+
         let is_outside =
             matches!(question.to.at, Selector::Outside(_)) || !facts.resolved.is_empty();
-        if is_remote
-            && is_outside
-            && explained.allowed
-            && view
-                .rules
-                .iter()
-                .any(|rule| rule.to.at == Selector::Internet)
-        {
+        let has_internet_rule = view
+            .rules
+            .iter()
+            .any(|rule| rule.to.at == Selector::Internet);
+        if is_remote && is_outside && explained.allowed && has_internet_rule {
             explained.notes.push(
                 "@internet excludes the networks of a client's host, which only that host knows"
                     .to_owned(),
@@ -208,15 +204,27 @@ impl Policy {
     }
 }
 
+/// Whether `rule` already allows the traffic of a suggested rule.
+fn includes(rule: &Rule, suggested: &Rule) -> bool {
+    let has_ports = match (rule.to.ports, suggested.to.ports) {
+        (Some(all), Some(one)) => all.has(one.proto, one.first),
+        // A row without ports is a refused lookup, which any rule for the name allows.
+        (None, _) | (_, None) => true,
+    };
+    let names = rule.to.at.domain().zip(suggested.to.at.domain());
+    let has_name = names.is_some_and(|(pattern, name)| pattern.matches(name.as_str()));
+
+    has_ports && rule.from == suggested.from && (has_name || rule.to.at == suggested.to.at)
+}
+
 /// Returns the addresses that this host's name server has for a name outside of the cluster.
 pub async fn resolve(view: &View, name: &Domain) -> Vec<IpAddr> {
-    let (server, name) = (IpAddr::from(view.plan.dns4()), name.to_string());
-    let found = tokio::task::spawn_blocking(move || lookup::ask(server, &name).ok().flatten());
-    found
-        .await
-        .ok()
-        .flatten()
-        .map_or_else(Vec::new, |found| found.addresses)
+    let server = IpAddr::from(view.plan.dns4());
+    let name = name.to_string();
+    match tokio::task::spawn_blocking(move || lookup::ask(server, &name)).await {
+        Ok(Ok(Some(found))) => found.addresses,
+        _ => Vec::new(),
+    }
 }
 
 fn row(view: &View, rule: &Rule) -> RuleRow {

@@ -49,20 +49,27 @@ impl Container {
         attachments.map(|a| view.closed_network(a.attached.ip).is_some())
     }
 
-    /// Blocks. `is_restricted`: false also after the container has left weft's networks.
+    /// Closes or opens Docker's name server. Blocks. `is_restricted` is also false after the
+    /// container has left weft's networks.
     fn confine(&self, view: &View, is_restricted: bool) -> Option<PolicyWarning> {
         let netns = self.netns()?;
-        let routes = is_restricted.then(|| weft_kernel::other_routes(netns.as_fd(), &view.plan));
-        let routes = routes.transpose().ok()?;
-        let endpoint = view.endpoint_at(self.attachments[0].attached.ip);
-        let applied = match self.attachments.iter().any(has_engine_resolver) {
-            true => routes
+        let routes = if is_restricted {
+            Some(weft_kernel::other_routes(netns.as_fd(), &view.plan).ok()?)
+        } else {
+            None
+        };
+        let applied = if self.attachments.iter().any(has_engine_resolver) {
+            routes
                 .as_ref()
                 .map_or(ResolverAccess::All, access)
-                .apply(netns.as_fd()),
-            false => Ok(()),
+                .apply(netns.as_fd())
+        } else {
+            Ok(())
         };
-        let (container, network) = endpoint.map(|e| (e.called(), e.network.clone()))?;
+
+        let endpoint = view.endpoint_at(self.attachments[0].attached.ip)?;
+        let container = endpoint.called();
+        let network = endpoint.network.clone();
         match applied {
             Err(error) if self.netns().is_some() => Some(PolicyWarning::LookupsUnrestricted {
                 container,
@@ -76,7 +83,8 @@ impl Container {
 
 /// Runs for as long as the daemon lives.
 pub async fn watch(core: Core, containers: Arc<Containers>, reported: Reported) {
-    let (mut views, mut changes) = (core.watch(), containers.changes());
+    let mut views = core.watch();
+    let mut changes = containers.changes();
     // Containers that may have rules. At first these are all, because an earlier daemon may have
     // left some.
     let mut restricted = candidates(&containers);
@@ -86,7 +94,7 @@ pub async fn watch(core: Core, containers: Arc<Containers>, reported: Reported) 
         let view = views.borrow_and_update().clone();
         if let Some(view) = view {
             let mut present = candidates(&containers);
-            present.retain(|_, container| container.restrictions(&view).any(|is_so| is_so));
+            present.retain(|_, container| container.restrictions(&view).any(|is_closed| is_closed));
             if tokio::time::Instant::now() >= next || !present.keys().eq(restricted.keys()) {
                 next = tokio::time::Instant::now() + INTERVAL;
                 let before = std::mem::take(&mut restricted);
@@ -98,6 +106,7 @@ pub async fn watch(core: Core, containers: Arc<Containers>, reported: Reported) 
                 reported.set(warnings.into_iter().map(DaemonWarning::Policy).collect());
             }
         }
+
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             _ = changes.changed() => {}
@@ -117,12 +126,13 @@ fn reconcile(
     for (_, container) in released {
         container.confine(view, false);
     }
-    present
-        .values()
-        .filter_map(|container| {
-            container.confine(view, container.restrictions(view).all(|is_so| is_so))
-        })
-        .collect()
+
+    let mut warnings = Vec::new();
+    for container in present.values() {
+        let is_restricted = container.restrictions(view).all(|is_closed| is_closed);
+        warnings.extend(container.confine(view, is_restricted));
+    }
+    warnings
 }
 
 #[cfg(test)]

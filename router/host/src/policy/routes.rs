@@ -1,7 +1,7 @@
 //! Asks the kernel which interfaces containers with several networks use.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
@@ -16,9 +16,10 @@ use crate::containers::Containers;
 use crate::containers::attachments::Attachment;
 use crate::core_thread::Core;
 use crate::members::portion;
+use crate::system::probe::source_for;
 
 /// An address that only a default route covers (RFC 7526). No packet is sent to it.
-const FAR: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
+const OUTSIDE_ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 88, 99, 1);
 
 /// A container that may have several interfaces.
 pub struct Container {
@@ -32,10 +33,9 @@ pub(super) fn candidates(containers: &Containers) -> BTreeMap<u64, Container> {
     let mut found = BTreeMap::new();
     for attachment in containers.lock().all().filter(|a| a.own_name_servers) {
         if let Some(namespace) = &attachment.namespace {
-            let new = || Container {
+            let container = found.entry(namespace.number()).or_insert(Container {
                 attachments: Vec::new(),
-            };
-            let container = found.entry(namespace.number()).or_insert_with(new);
+            });
             container.attachments.push(attachment.clone());
         }
     }
@@ -61,35 +61,35 @@ impl Container {
         let mut networks = view.networks.iter();
         let foreign = networks.find(|network| !own.iter().any(|e| network.contains(e.ip)));
         let foreign = foreign.and_then(|network| network.blocks().next()?.hosts().next());
-        let source = |to: Ipv4Addr| {
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
-            match socket
-                .and_then(|socket| socket.connect((to, 9)).and_then(|()| socket.local_addr()))
-            {
-                Ok(from) => own
-                    .iter()
-                    .find(|e| IpAddr::V4(e.ip) == from.ip())
-                    .map(|e| e.id),
-                // Without a route, nothing bypasses weft.
-                Err(_) => own.first().map(|e| e.id),
-            }
-        };
+
         let read = || Routes {
             endpoints: own.iter().map(|e| e.id).collect(),
-            to_cluster: foreign.and_then(source),
-            to_services: source(view.plan.container_ports4()),
-            to_outside: source(FAR),
+            to_cluster: foreign.and_then(|to| source_endpoint(&own, to)),
+            to_services: source_endpoint(&own, view.plan.container_ports4()),
+            to_outside: source_endpoint(&own, OUTSIDE_ADDRESS),
         };
         let routes = weft_kernel::inside(self.netns()?.as_fd(), read).ok()?;
+
         (own.len() > 1 || (!own.is_empty() && routes.to_outside.is_none())).then_some(routes)
     }
 }
 
+/// Returns the endpoint through which the calling thread's namespace sends packets to `to`.
+fn source_endpoint(own: &[&Endpoint], to: Ipv4Addr) -> Option<EndpointId> {
+    let endpoint = match source_for(to.into()) {
+        Ok(source) => own.iter().find(|e| IpAddr::V4(e.ip) == source),
+        // Without a route, nothing bypasses weft.
+        Err(_) => own.first(),
+    };
+    endpoint.map(|e| e.id)
+}
+
 /// Returns the routes of this host's containers, in the order of their first endpoints.
 async fn local(containers: &Containers, view: Arc<View>, after: Option<EndpointId>) -> Vec<Routes> {
-    let mut all = Vec::from_iter(candidates(containers).into_values());
+    let mut all: Vec<Container> = candidates(containers).into_values().collect();
     all.retain(|container| Some(container.attachments[0].attached.id) > after);
     all.sort_by_key(|container| container.attachments[0].attached.id);
+
     let read = move || {
         all.iter()
             .filter_map(|container| container.routes(&view))
@@ -115,10 +115,12 @@ pub async fn of_hosts(
     view: &Arc<View>,
     hosts: BTreeSet<NodeId>,
 ) -> (Routing, Vec<String>) {
-    let own = match hosts.contains(&view.me) {
-        true => local(containers, view.clone(), None).await,
-        false => Vec::new(),
+    let own = if hosts.contains(&view.me) {
+        local(containers, view.clone(), None).await
+    } else {
+        Vec::new()
     };
+
     let (able, older): (Vec<NodeId>, Vec<NodeId>) = hosts
         .iter()
         .partition(|id| view.understands(id, Abilities::EXTENDED_POLICY));
@@ -126,6 +128,7 @@ pub async fn of_hosts(
         after: last.and_then(|last| last.endpoints.first().copied()),
     };
     let answers = core.ask_members(view, &able, next).await;
+
     // A host speaks only for its own containers.
     let reported = answers.by.into_iter().flat_map(|(node, routes)| {
         let own: BTreeSet<EndpointId> = view
@@ -138,6 +141,7 @@ pub async fn of_hosts(
             .into_iter()
             .filter(move |routes| routes.endpoints.iter().all(|id| own.contains(id)))
     });
+
     let older = older
         .iter()
         .filter_map(|id| Some(view.member(id)?.name.to_string()));
