@@ -18,7 +18,7 @@ use crate::system::whole_file;
 pub const MEASURED: &str = "esp.json";
 /// Least speed of the kernel relative to weft's, in percent. Smaller differences are noise, and not
 /// worth a second carrier.
-const WORTH_IT: u64 = 110;
+const MIN_KERNEL_PERCENT: u64 = 110;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -60,7 +60,7 @@ pub struct Speeds {
 
 impl Speeds {
     fn kernel_is_faster(self) -> bool {
-        self.kernel.saturating_mul(100) > self.own.saturating_mul(WORTH_IT)
+        self.kernel.saturating_mul(100) > self.own.saturating_mul(MIN_KERNEL_PERCENT)
     }
 }
 
@@ -99,6 +99,7 @@ pub fn ability(
     if wanted == EspUse::Always {
         return Esp::Ready;
     }
+
     let measured = speeds(state_dir, || {
         progress("measuring whether the kernel encrypts faster than weft (once)");
         race::run(cipher)
@@ -108,13 +109,20 @@ pub fn ability(
             })
             .ok()
     });
+
     match measured {
         Some(speeds) if speeds.kernel_is_faster() => {
-            info!(kernel = %shown(speeds.kernel), weft = %shown(speeds.own), "the kernel encrypts faster and is offered to peers");
+            info!(
+                kernel = %shown(speeds.kernel), weft = %shown(speeds.own),
+                "the kernel encrypts faster and is offered to peers"
+            );
             Esp::Ready
         }
         Some(speeds) => {
-            info!(kernel = %shown(speeds.kernel), weft = %shown(speeds.own), "the kernel does not encrypt faster; weft encrypts");
+            info!(
+                kernel = %shown(speeds.kernel), weft = %shown(speeds.own),
+                "the kernel does not encrypt faster; weft encrypts"
+            );
             Esp::Unasked
         }
         None => {
@@ -147,6 +155,7 @@ pub fn speeds(state_dir: &Path, measure: impl FnOnce() -> Option<Speeds>) -> Opt
     if let Some(known) = load(&path).filter(|known| known.holds_for(&kernel, &weft)) {
         return known.speeds;
     }
+
     let speeds = measure();
     let measured = Measured {
         kernel,

@@ -35,6 +35,7 @@ impl Lookups {
         if self.names.contains(name) {
             return;
         }
+
         self.names.push(name.clone());
         let name = name.clone();
         self.tasks.spawn(async move {
@@ -48,13 +49,12 @@ impl Lookups {
     pub(crate) async fn next(&mut self) -> (HostName, io::Result<Vec<SocketAddr>>) {
         loop {
             match self.tasks.join_next().await {
-                Some(Ok((name, found))) => {
+                Some(Ok((name, mut found))) => {
                     self.names.retain(|known| *known != name);
-                    let reached = |mut found: Vec<SocketAddr>| {
-                        found.retain(|addr| can_be_reached(addr.ip()));
-                        found
-                    };
-                    return (name, found.map(reached));
+                    if let Ok(addresses) = &mut found {
+                        addresses.retain(|addr| can_be_reached(addr.ip()));
+                    }
+                    return (name, found);
                 }
                 // Only a panic in the resolver causes this. The name is not looked up again.
                 Some(Err(_)) => {}
@@ -84,6 +84,7 @@ impl OwnNames {
             warnings: BTreeMap::new(),
             next: Instant::now(),
         };
+
         let all = async {
             while own.found.len() + own.warnings.len() < own.names.len() {
                 own.changed().await;
@@ -103,24 +104,23 @@ impl OwnNames {
     /// addresses.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         let mut all: Vec<SocketAddr> = Vec::new();
-        for addr in self.names.iter().filter_map(|name| self.found.get(name)) {
-            all.extend(
-                addr.iter()
-                    .filter(|addr| !all.contains(addr))
-                    .copied()
-                    .collect::<Vec<_>>(),
-            );
+        for addresses in self.names.iter().filter_map(|name| self.found.get(name)) {
+            let mut new = addresses.clone();
+            new.retain(|addr| !all.contains(addr));
+            all.extend(new);
         }
         all
     }
 
     /// Warnings for names that can't be resolved.
     pub fn causes(&self) -> Vec<DaemonWarning> {
-        let cause = |(name, why): (&HostName, &String)| DaemonWarning::NameUnresolved {
-            name: name.to_string(),
-            why: why.clone(),
-        };
-        self.warnings.iter().map(cause).collect()
+        self.warnings
+            .iter()
+            .map(|(name, why)| DaemonWarning::NameUnresolved {
+                name: name.to_string(),
+                why: why.clone(),
+            })
+            .collect()
     }
 
     /// Repeats the lookups, and returns after a change. Cancel safety: no result is lost.
@@ -130,33 +130,53 @@ impl OwnNames {
                 return std::future::pending().await;
             }
             tokio::select! {
-                () = sleep_until(self.next) => {
-                    self.names.iter().for_each(|name| self.lookups.begin(name));
-                    self.next = Instant::now() + if self.warnings.is_empty() { INTERVAL } else { UNRESOLVED_INTERVAL };
+                () = sleep_until(self.next) => self.begin_lookups(),
+                (name, found) = self.lookups.next() => {
+                    let has_changed = self.record(name, found);
+                    if has_changed {
+                        return;
+                    }
                 }
-                (name, found) = self.lookups.next() => if self.take(name, found) {
-                    return;
-                },
             }
         }
     }
 
-    fn take(&mut self, name: HostName, found: io::Result<Vec<SocketAddr>>) -> bool {
+    fn begin_lookups(&mut self) {
+        for name in &self.names {
+            self.lookups.begin(name);
+        }
+
+        let interval = if self.warnings.is_empty() {
+            INTERVAL
+        } else {
+            UNRESOLVED_INTERVAL
+        };
+        self.next = Instant::now() + interval;
+    }
+
+    /// Stores the result of a lookup. Returns whether the addresses or the warning have changed.
+    fn record(&mut self, name: HostName, found: io::Result<Vec<SocketAddr>>) -> bool {
         match found {
             Ok(found) => {
-                let was_in_trouble = self.warnings.remove(&name).is_some();
+                let had_warning = self.warnings.remove(&name).is_some();
                 let before = self.found.insert(name.clone(), found.clone());
                 let changed = before.as_ref() != Some(&found);
                 if changed && before.is_some() {
-                    info!(%name, addresses = ?found, "the addresses of this host's DNS name changed");
+                    info!(
+                        %name, addresses = ?found,
+                        "the addresses of this host's DNS name changed"
+                    );
                 }
-                changed || was_in_trouble
+                changed || had_warning
             }
             Err(error) => {
                 let why = error.to_string();
                 let before = self.warnings.insert(name.clone(), why.clone());
                 if before.is_none() {
-                    warn!(%name, %error, "can't resolve this host's DNS name, by which other hosts look for it");
+                    warn!(
+                        %name, %error,
+                        "can't resolve this host's DNS name, by which other hosts look for it"
+                    );
                 }
                 self.next = self.next.min(Instant::now() + UNRESOLVED_INTERVAL);
                 before != Some(why)

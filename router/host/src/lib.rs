@@ -2,7 +2,8 @@
 //! the kernel's state.
 //!
 //! ```text
-//! docker, external > attach, services > docker_api, publish, multicast, policy > containers, reconcile > core_thread > store > warning > config > system
+//! docker, external > attach, services > docker_api, publish, multicast, policy
+//!     > containers, reconcile > core_thread > store > warning > config > system
 //! ```
 //!
 //! Each part gets only the handles that it uses. weft-daemon creates and connects them.

@@ -28,29 +28,37 @@ const PORT: u16 = 53;
 /// Opens the name server's sockets on weft's DNS addresses, which must exist. Takes over those of
 /// an earlier daemon, in which queries may be queued.
 fn sockets(weft_netns: &WeftNetns, plan: &AddressPlan, mut inherited: Sockets) -> Result<Sockets> {
-    let mut missing = vec![IpAddr::V4(plan.dns4())];
+    let mut addresses = vec![IpAddr::V4(plan.dns4())];
     if weft_kernel::ipv6_available() {
-        missing.push(IpAddr::V6(plan.dns6()));
+        addresses.push(IpAddr::V6(plan.dns6()));
     }
+
     let mut sockets = Sockets::default();
     let namespace = weft_kernel::netns_number(weft_netns.fd()?.as_fd())?;
-    missing.retain(|ip| {
-        let at = SocketAddr::new(*ip, PORT);
-        let is_it = |local: io::Result<SocketAddr>, socket: BorrowedFd<'_>| {
+    let mut missing = Vec::new();
+    for ip in addresses {
+        let at = SocketAddr::new(ip, PORT);
+        let is_usable = |local: io::Result<SocketAddr>, socket: BorrowedFd<'_>| {
             local.is_ok_and(|local| local == at) && is_in(socket, namespace)
         };
-        let mut udp = inherited.udp.iter();
-        let mut tcp = inherited.tcp.iter();
-        let udp = udp.position(|socket| is_it(socket.local_addr(), socket.as_fd()));
-        let tcp = tcp.position(|socket| is_it(socket.local_addr(), socket.as_fd()));
-        let (Some(udp), Some(tcp)) = (udp, tcp) else {
-            return true;
-        };
-        sockets.udp.push(inherited.udp.swap_remove(udp));
-        sockets.tcp.push(inherited.tcp.swap_remove(tcp));
-        false
-    });
+        let udp = inherited
+            .udp
+            .iter()
+            .position(|socket| is_usable(socket.local_addr(), socket.as_fd()));
+        let tcp = inherited
+            .tcp
+            .iter()
+            .position(|socket| is_usable(socket.local_addr(), socket.as_fd()));
+
+        if let (Some(udp), Some(tcp)) = (udp, tcp) {
+            sockets.udp.push(inherited.udp.swap_remove(udp));
+            sockets.tcp.push(inherited.tcp.swap_remove(tcp));
+        } else {
+            missing.push(ip);
+        }
+    }
     drop(inherited);
+
     if !missing.is_empty() {
         let new = weft_netns.run(move || Sockets::bind(&missing, PORT));
         let new = new.context("can't enter weft's network namespace")??;
@@ -120,7 +128,8 @@ impl NameServerState {
 
     /// State for the servers inside of containers.
     pub fn for_containers(&self, view: ViewSource) -> Shared {
-        let (upstreams, counters) = (self.upstreams.clone(), self.counters.clone());
+        let upstreams = self.upstreams.clone();
+        let counters = self.counters.clone();
         let ipv6 = weft_kernel::ipv6_available();
         Shared::new(view, upstreams, counters, ipv6, self.opener())
     }
@@ -180,8 +189,8 @@ pub fn current_view_source(core: &Core, first: Arc<View>) -> ViewSource {
     Arc::new(move || core.view().unwrap_or_else(|| first.clone()))
 }
 
-/// Starts a name server for the core's current view. `given`: sockets of an earlier one. Also
-/// returns duplicates of its sockets.
+/// Starts a name server for the core's current view, with the `inherited` sockets of an earlier
+/// server. Also returns duplicates of its sockets.
 pub fn start(
     weft_netns: &Arc<WeftNetns>,
     core: &Core,
@@ -192,6 +201,7 @@ pub fn start(
     let sockets = sockets(weft_netns, &first.plan, inherited)?;
     let duplicates = duplicate(&sockets)?;
     service_manager::store_name_server(&duplicates);
+
     let server = serve(
         weft_netns.clone(),
         current_view_source(core, first),

@@ -30,13 +30,16 @@ pub async fn watch(server: Ipv4Addr, reported: Reported) {
     if fs::read_link("/proc/1/ns/net").ok() != fs::read_link("/proc/self/ns/net").ok() {
         return;
     }
+
     let mut configured = None;
     loop {
-        let index = Path::new(SOCKET)
-            .exists()
-            .then(|| nix::net::if_::if_nametoindex(HOST_VETH).ok())
-            .flatten();
-        let mut failure = None;
+        let index = if Path::new(SOCKET).exists() {
+            nix::net::if_::if_nametoindex(HOST_VETH).ok()
+        } else {
+            None
+        };
+        let mut warnings = Vec::new();
+
         // resolvectl would start a service that the administrator has stopped.
         if index != configured
             && index.is_some()
@@ -45,13 +48,13 @@ pub async fn watch(server: Ipv4Addr, reported: Reported) {
             match configure(server).await {
                 Ok(()) => configured = index,
                 Err(error) => {
-                    failure = Some(StackWarning::ResolvedRefused {
-                        why: format!("{error:#}"),
-                    })
+                    let why = format!("{error:#}");
+                    warnings.push(DaemonWarning::Stack(StackWarning::ResolvedRefused { why }));
                 }
             }
         }
-        reported.set(Vec::from_iter(failure.map(DaemonWarning::Stack)));
+
+        reported.set(warnings);
         tokio::time::sleep(INTERVAL).await;
     }
 }
@@ -59,7 +62,8 @@ pub async fn watch(server: Ipv4Addr, reported: Reported) {
 /// Sets the server last, so that it never gets other names: it would send them back to
 /// systemd-resolved.
 async fn configure(server: Ipv4Addr) -> Result<()> {
-    let (domain, server) = (format!("~{}", weft_dns::zone::DOMAIN), server.to_string());
+    let domain = format!("~{}", weft_dns::zone::DOMAIN);
+    let server = server.to_string();
     let settings = [
         ("default-route", "no"),
         ("dnssec", "no"),
@@ -67,6 +71,7 @@ async fn configure(server: Ipv4Addr) -> Result<()> {
         ("domain", &domain),
         ("dns", &server),
     ];
+
     for (setting, value) in settings {
         let mut command = Command::new("resolvectl");
         command

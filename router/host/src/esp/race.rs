@@ -21,7 +21,7 @@ use weft_model::{AddressPlan, ClusterId, NodeId, PeerNumber, Secret};
 
 use super::Speeds;
 
-/// Number of streams of each. The medians are compared.
+/// Number of streams through each tunnel. The medians are compared.
 const TURNS: usize = 3;
 /// Time after which a stream has reached its full speed.
 const WARM_UP: Duration = Duration::from_millis(60);
@@ -32,9 +32,9 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const BLOCK: usize = 128 << 10;
 const PORT: u16 = 6783;
 /// Headers of IPv4 and UDP, in bytes.
-const OUTER: u32 = 28;
+const UDP_OVERHEAD: u32 = 28;
 /// Outer headers, ESP with maximum padding, VXLAN and inner Ethernet, in bytes.
-const SEALED: u32 = 84;
+const ESP_OVERHEAD: u32 = 84;
 /// Numbers by which the two ends know each other.
 const NUMBERS: [PeerNumber; 2] = [PeerNumber(1), PeerNumber(2)];
 const OWN: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 32, 0, 1), Ipv4Addr::new(10, 33, 0, 1)];
@@ -47,23 +47,25 @@ const KERNEL: [Ipv4Addr; 2] = [Ipv4Addr::new(10, 64, 0, 1), Ipv4Addr::new(10, 64
 pub(super) fn run(cipher: Cipher) -> Result<Speeds> {
     let testbed = Testbed::create()?;
     let kernel = KERNEL.map(|ip| Ipv4Net::new_assert(ip, 24));
-    testbed.add_encrypted_vxlan(CABLE_MTU - SEALED, kernel)?;
+    testbed.add_encrypted_vxlan(CABLE_MTU - ESP_OVERHEAD, kernel)?;
     let _carriers = start_carriers(&testbed, cipher)?;
+
     let mut kernel = Vec::new();
     let mut own = Vec::new();
     for _ in 0..TURNS {
         kernel.push(stream(&testbed, KERNEL[1]).context("the kernel's ESP tunnel does not work")?);
         own.push(stream(&testbed, OWN[1]).context("weft's tunnel does not work")?);
     }
+
     Ok(Speeds {
         kernel: median(kernel),
         own: median(own),
     })
 }
 
-fn median(mut of: Vec<u64>) -> u64 {
-    of.sort_unstable();
-    of[of.len() / 2]
+fn median(mut speeds: Vec<u64>) -> u64 {
+    speeds.sort_unstable();
+    speeds[speeds.len() / 2]
 }
 
 /// Starts weft's tunnel between both ends.
@@ -77,20 +79,22 @@ fn start_carriers(testbed: &Testbed, cipher: Cipher) -> Result<[Carrier; 2]> {
     let ids = [NodeId([1; 32]), NodeId([2; 32])];
     let near = Transport::new(ids[1], 1, 2, &keys(1, 2));
     let far = Transport::new(ids[0], 2, 1, &keys(2, 1));
+
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([0; 16]))?;
-    let mtu = CABLE_MTU - OUTER - OVERHEAD as u32;
-    let start = |end: &End, place: usize, to: &End, transport: Transport| -> Result<Carrier> {
+    let mtu = CABLE_MTU - UDP_OVERHEAD - OVERHEAD as u32;
+    let start = |end: &End, index: usize, to: &End, transport: Transport| -> Result<Carrier> {
         let carrier = start_carrier(end.namespace(), mtu)?;
-        let other = 1 - place;
-        let own = Ipv4Net::new(OWN[place], plan.range.prefix_len())?;
-        end.configure(UDP_CARRIER, own, OWN[other], peer_mac(NUMBERS[place]))?;
+        let other = 1 - index;
+        let own = Ipv4Net::new(OWN[index], plan.range.prefix_len())?;
+        end.configure(UDP_CARRIER, own, OWN[other], peer_mac(NUMBERS[index]))?;
+
         let transport = Arc::new(transport);
         carrier.set_table(PeerTable {
-            me: ids[place],
+            me: ids[index],
             relays: false,
             plan,
             peers: vec![PeerEntry {
-                number: NUMBERS[place],
+                number: NUMBERS[index],
                 id: ids[other],
                 transport: Some(transport.clone()),
                 path: Some(SocketAddr::from((to.underlay, PORT)).into()),
@@ -103,6 +107,7 @@ fn start_carriers(testbed: &Testbed, cipher: Cipher) -> Result<[Carrier; 2]> {
         });
         Ok(carrier)
     };
+
     Ok([
         start(&testbed.near, 0, &testbed.far, near)?,
         start(&testbed.far, 1, &testbed.near, far)?,
@@ -122,17 +127,18 @@ fn start_carrier(namespace: BorrowedFd<'_>, mtu: u32) -> Result<Carrier> {
 
 /// Measures a stream from the near end to an address of the far end, in bytes per second.
 fn stream(testbed: &Testbed, to: Ipv4Addr) -> io::Result<u64> {
-    let listen = || TcpListener::bind((to, 0));
-    let listener = inside(testbed.far.namespace(), listen)??;
+    let listener = inside(testbed.far.namespace(), || TcpListener::bind((to, 0)))??;
     let to = listener.local_addr()?;
+
     std::thread::scope(|scope| {
         let near = testbed.near.namespace();
         let sender = scope.spawn(move || inside(near, || fill(to))?);
-        let taken = accept(&listener).and_then(swallow);
+        let speed = accept(&listener).and_then(measure);
         let sent = sender.join().unwrap_or_else(|panic| {
             std::panic::resume_unwind(panic);
         });
-        taken.or_else(|taken| sent.and(Err(taken)))
+        // If both ends fail, the sender's error is the cause.
+        speed.or_else(|error| sent.and(Err(error)))
     })
 }
 
@@ -163,14 +169,16 @@ fn is_end(error: &io::Error) -> bool {
 }
 
 /// Measures the speed after the warm-up.
-fn swallow(mut stream: TcpStream) -> io::Result<u64> {
+fn measure(mut stream: TcpStream) -> io::Result<u64> {
     let mut block = vec![0; BLOCK];
-    let (begun, mut bytes) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut bytes = 0;
     loop {
         let read = stream.read(&mut block)?;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let measured = begun.elapsed().saturating_sub(WARM_UP);
         if !measured.is_zero() {
             bytes += read as u64;

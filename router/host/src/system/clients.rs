@@ -43,7 +43,7 @@ impl Clients {
     }
 
     /// Admits every user who can open the socket. A request ends when its client stops sending, so
-    /// that clients which have left don't occupy places.
+    /// that clients which have left don't occupy slots.
     pub(crate) const fn for_all_users(self) -> Self {
         Self {
             is_for_all_users: true,
@@ -61,9 +61,9 @@ impl Clients {
 
     /// Accepts clients until the future is dropped. Requests that are being answered then continue.
     pub async fn serve(self, listener: &UnixListener, router: Router) {
-        let places = Arc::new(Semaphore::new(self.limit));
+        let slots = Arc::new(Semaphore::new(self.limit));
         loop {
-            let Ok(place) = places.clone().acquire_owned().await else {
+            let Ok(slot) = slots.clone().acquire_owned().await else {
                 return;
             };
             match listener.accept().await {
@@ -71,7 +71,7 @@ impl Clients {
                     let router = router.clone();
                     tokio::spawn(async move {
                         self.answer(stream, router).await;
-                        drop(place);
+                        drop(slot);
                     });
                 }
                 Err(error) => {
@@ -87,13 +87,9 @@ impl Clients {
         if !self.is_for_all_users && !self.admits(&stream) {
             return;
         }
-        let pid = ClientPid(
-            stream
-                .peer_cred()
-                .ok()
-                .and_then(|peer| peer.pid())
-                .unwrap_or(0),
-        );
+
+        let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
+        let pid = ClientPid(pid.unwrap_or(0));
         let router = TowerToHyperService::new(router);
         let service = hyper::service::service_fn(
             move |mut request: hyper::Request<hyper::body::Incoming>| {
@@ -101,6 +97,7 @@ impl Clients {
                 hyper::service::Service::call(&router, request)
             },
         );
+
         let connection = hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.header_timeout)

@@ -21,6 +21,7 @@ pub fn resolve(host_and_port: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host_and_port.parse() {
         return Ok(vec![address]);
     }
+
     let parts = host_and_port.rsplit_once(':');
     let parts = parts.and_then(|(name, port)| Some((name, port.parse::<u16>().ok()?)));
     let (name, port) = parts.ok_or_else(|| io::Error::other("it has no valid port"))?;
@@ -60,14 +61,16 @@ fn in_hosts(text: &str, name: &str) -> Vec<IpAddr> {
 fn in_dns(conf: &ResolvConf, name: &str) -> io::Result<lookup::Addresses> {
     let mut failure = None;
     for candidate in candidates(name, &conf.search) {
-        let answer = conf.servers.iter().find_map(|server| {
-            let answer = lookup::addresses(*server, conf.timeout, &candidate);
-            answer.map_err(|error| failure = Some(error)).ok()
-        });
-        if let Some(found) = answer.flatten().filter(|found| !found.addresses.is_empty()) {
-            return Ok(found);
+        for server in &conf.servers {
+            match lookup::addresses(*server, conf.timeout, &candidate) {
+                Ok(Some(found)) if !found.addresses.is_empty() => return Ok(found),
+                // The first answer decides: this candidate has no address.
+                Ok(_) => break,
+                Err(error) => failure = Some(error),
+            }
         }
     }
+
     let cause = failure.map(|error| crate::error::one_line(&error));
     Err(io::Error::other(cause.unwrap_or_else(|| {
         format!("neither {HOSTS} nor DNS has this name")
@@ -79,6 +82,7 @@ fn candidates(name: &str, search: &[String]) -> Vec<String> {
     if let Some(absolute) = name.strip_suffix('.') {
         return vec![absolute.to_owned()];
     }
+
     let completed = search
         .iter()
         .map(|domain| format!("{name}.{}", domain.trim_end_matches('.')));
@@ -98,14 +102,11 @@ pub fn resolv_conf() -> ResolvConf {
 }
 
 pub(crate) fn socket_address(address: &SockaddrStorage) -> Option<SocketAddr> {
-    let v4 = address
-        .as_sockaddr_in()
-        .map(|v4| SocketAddr::from((v4.ip(), v4.port())));
-    v4.or_else(|| {
-        address
-            .as_sockaddr_in6()
-            .map(|v6| SocketAddr::from((v6.ip(), v6.port())))
-    })
+    if let Some(v4) = address.as_sockaddr_in() {
+        return Some((v4.ip(), v4.port()).into());
+    }
+    let v6 = address.as_sockaddr_in6()?;
+    Some((v6.ip(), v6.port()).into())
 }
 
 #[cfg(test)]

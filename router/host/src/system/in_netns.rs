@@ -8,14 +8,14 @@ use tokio::sync::oneshot;
 use weft_kernel::NetnsWorker;
 
 pub(crate) async fn run_in_netns<T: Send + 'static>(
-    visitor: &NetnsWorker,
+    worker: &NetnsWorker,
     netns: &Arc<OwnedFd>,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (tell, result) = oneshot::channel();
-    visitor.run_in(netns.clone(), move |entered| {
+    let (sender, result) = oneshot::channel();
+    worker.run_in(netns.clone(), move |entered| {
         // The caller may be gone.
-        let _ = tell.send(entered.and_then(|()| work()));
+        let _ = sender.send(entered.and_then(|()| work()));
     });
     result
         .await

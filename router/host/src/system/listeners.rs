@@ -36,22 +36,27 @@ pub enum Acceptance {
     No(Vec<u16>),
 }
 
-/// Finds the socket that accepts traffic to `to`.
-pub fn acceptance(sockets: &[SocketAddr], to: SocketAddr) -> Acceptance {
-    let hears = |at: &&SocketAddr| match at.ip() {
+/// Whether a socket that is bound to one address receives traffic to the other.
+fn receives(bound: IpAddr, to: IpAddr) -> bool {
+    match bound {
         // Most sockets on [::] also accept IPv4.
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => true,
         ip if ip.is_unspecified() => to.is_ipv4(),
-        ip => ip.to_canonical() == to.ip(),
-    };
+        ip => ip.to_canonical() == to,
+    }
+}
+
+/// Finds the socket that accepts traffic to `to`.
+pub fn acceptance(sockets: &[SocketAddr], to: SocketAddr) -> Acceptance {
     let at_port = || sockets.iter().filter(|at| at.port() == to.port());
-    if at_port().any(|at| hears(&at)) {
+    if at_port().any(|at| receives(at.ip(), to.ip())) {
         return Acceptance::Yes;
     }
     if let Some(elsewhere) = at_port().next() {
         return Acceptance::Elsewhere(elsewhere.ip().to_canonical());
     }
-    let reached = sockets.iter().filter(hears);
+
+    let reached = sockets.iter().filter(|at| receives(at.ip(), to.ip()));
     let mut others: Vec<u16> = reached.map(SocketAddr::port).collect();
     others.sort_unstable();
     others.dedup();
@@ -62,13 +67,17 @@ pub fn acceptance(sockets: &[SocketAddr], to: SocketAddr) -> Acceptance {
 /// connected UDP socket has a remote address, and does not listen for others.
 fn read(proto: Proto, table: &str) -> Vec<SocketAddr> {
     let state = if proto == Proto::Tcp { "0A" } else { "07" };
-    let row = |line: &str| {
-        let mut columns = line.split_whitespace().skip(1);
-        let (here, there) = (columns.next()?, columns.next()?);
-        let is_free = there.ends_with(":0000");
-        (columns.next()? == state && is_free).then(|| address(here))?
-    };
-    table.lines().skip(1).filter_map(row).collect()
+    table
+        .lines()
+        .skip(1)
+        .filter_map(|line| {
+            let mut columns = line.split_whitespace().skip(1);
+            let local = columns.next()?;
+            let remote = columns.next()?;
+            let is_listening = columns.next()? == state && remote.ends_with(":0000");
+            if is_listening { address(local) } else { None }
+        })
+        .collect()
 }
 
 /// Parses `0900200A:1F90`: 32-bit words in this machine's byte order, each written as a number.

@@ -30,7 +30,7 @@ pub struct Found {
 
 pub struct Addresses {
     pub addresses: Vec<IpAddr>,
-    /// The shortest one of all records, including aliases.
+    /// Shortest TTL of all records, including aliases.
     pub ttl: Duration,
 }
 
@@ -57,6 +57,7 @@ pub fn ask_within(timeout: Duration, server: IpAddr, text: &str) -> anyhow::Resu
             names,
         }));
     }
+
     let name = full_name(text)?;
     Ok(addresses(server, timeout, &name)?.map(|found| Found {
         name,
@@ -75,26 +76,23 @@ pub fn addresses(
     let labels = name.split('.').map(str::as_bytes);
     let name =
         Name::from_labels(labels).with_context(|| format!("\"{name}\" is not a valid DNS name"))?;
+
     let v4 = server.query(&name, RecordType::A)?;
     if v4.metadata.response_code == ResponseCode::NXDomain {
         return Ok(None);
     }
+
     // Some resolvers never answer queries for IPv6.
     let v6 = match server.query(&name, RecordType::AAAA) {
         Ok(v6) => v6.answers,
         Err(error) if v4.answers.is_empty() => return Err(error),
         Err(_) => Vec::new(),
     };
+
     let records = v4.answers.iter().chain(&v6);
+    let ttl = records.clone().map(|record| record.ttl).min().unwrap_or(0);
     Ok(Some(Addresses {
-        ttl: Duration::from_secs(
-            records
-                .clone()
-                .map(|record| record.ttl)
-                .min()
-                .unwrap_or(0)
-                .into(),
-        ),
+        ttl: Duration::from_secs(ttl.into()),
         addresses: records.filter_map(|record| record.data.ip_addr()).collect(),
     }))
 }
@@ -102,12 +100,13 @@ pub fn addresses(
 /// Completes a name of one label with weft.internal, the containers' search domain.
 pub(crate) fn full_name(text: &str) -> anyhow::Result<String> {
     let name = text.trim_end_matches('.');
-    let fine = !name.is_empty()
+    let is_valid = !name.is_empty()
         && name.len() <= 253
         && name.split('.').all(|label| {
             (1..=63).contains(&label.len()) && label.bytes().all(|b| b.is_ascii_graphic())
         });
-    ensure!(fine, "\"{text}\" is not a valid DNS name");
+    ensure!(is_valid, "\"{text}\" is not a valid DNS name");
+
     if name.contains('.') {
         Ok(name.to_owned())
     } else {
@@ -193,12 +192,13 @@ impl Server {
 }
 
 fn parse(reply: &[u8], query: &Message) -> anyhow::Result<Message> {
-    let is_for_query = |reply: &Message| {
-        reply.metadata.id == query.metadata.id
-            && reply.metadata.message_type == MessageType::Response
-    };
-    let reply = Message::from_vec(reply).ok().filter(is_for_query);
-    reply.context("the name server's reply is malformed")
+    Message::from_vec(reply)
+        .ok()
+        .filter(|reply| {
+            reply.metadata.id == query.metadata.id
+                && reply.metadata.message_type == MessageType::Response
+        })
+        .context("the name server's reply is malformed")
 }
 
 #[cfg(test)]

@@ -6,10 +6,12 @@ use weft_model::Proto;
 
 /// Returns the process that listens on a port, as `name (pid N)`.
 pub fn owner(proto: Proto, port: u16) -> Option<String> {
-    let inodes: Vec<String> = ["", "6"]
-        .iter()
-        .flat_map(|family| listening_inodes(proto, family, port))
+    let inodes: Vec<String> = listening(proto)
+        .into_iter()
+        .filter(|socket| socket.port == port)
+        .map(|socket| socket.inode)
         .collect();
+
     processes().find_map(|pid| {
         let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
         has_socket(pid, &inodes).then(|| format!("{} (pid {pid})", name.trim_end()))
@@ -48,24 +50,22 @@ pub fn listening(proto: Proto) -> Vec<Listening> {
     families.flat_map(|family| rows(proto, family)).collect()
 }
 
-fn listening_inodes(proto: Proto, family: &str, port: u16) -> Vec<String> {
-    let rows = rows(proto, family).into_iter();
-    let here = rows.filter(|row| row.port == port);
-    here.map(|row| row.inode).collect()
-}
-
 /// Rows of `/proc/net/{tcp,udp}[6]` (proc_net_tcp.txt): local address, state and inode are columns
 /// 1, 3 and 9.
 fn rows(proto: Proto, family: &str) -> Vec<Listening> {
     let table =
         fs::read_to_string(format!("/proc/thread-self/net/{proto}{family}")).unwrap_or_default();
     let listening = if proto == Proto::Tcp { "0A" } else { "07" };
-    let row = |line: &str| {
-        let columns: Vec<&str> = line.split_whitespace().collect();
-        let (_, port) = columns.get(1)?.rsplit_once(':')?;
-        let port = u16::from_str_radix(port, 16).ok()?;
-        let inode = (*columns.get(9)?).to_owned();
-        (*columns.get(3)? == listening).then_some(Listening { port, inode })
-    };
-    table.lines().skip(1).filter_map(row).collect()
+
+    table
+        .lines()
+        .skip(1)
+        .filter_map(|line| {
+            let columns: Vec<&str> = line.split_whitespace().collect();
+            let (_, port) = columns.get(1)?.rsplit_once(':')?;
+            let port = u16::from_str_radix(port, 16).ok()?;
+            let inode = (*columns.get(9)?).to_owned();
+            (*columns.get(3)? == listening).then_some(Listening { port, inode })
+        })
+        .collect()
 }

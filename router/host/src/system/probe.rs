@@ -38,23 +38,20 @@ pub fn ask(to: IpAddr, traffic: Traffic) -> Outcome {
     let outcome = match traffic {
         Traffic::Port(Proto::Tcp, port) => {
             let to = SocketAddr::new(to, port);
-            TcpStream::connect_timeout(&to, TIMEOUT).map(|_| true)
+            TcpStream::connect_timeout(&to, TIMEOUT).map(|_| Outcome::Answered(begin.elapsed()))
         }
-        Traffic::Port(Proto::Udp, port) => send(SocketAddr::new(to, port)).map(|()| false),
-        Traffic::Echo => echo(to, 0).map(|()| true),
+        Traffic::Port(Proto::Udp, port) => send(SocketAddr::new(to, port)).map(|()| Outcome::Taken),
+        Traffic::Echo => echo(to, 0).map(|()| Outcome::Answered(begin.elapsed())),
     };
-    match outcome {
-        Ok(true) => Outcome::Answered(begin.elapsed()),
-        Ok(false) => Outcome::Taken,
-        Err(error) => match error.kind() {
-            ErrorKind::ConnectionRefused => Outcome::Refused,
-            ErrorKind::TimedOut | ErrorKind::WouldBlock => Outcome::Silent,
-            _ if error.raw_os_error() == Some(libc::EPERM) => {
-                Outcome::Unreachable("a firewall rule for outgoing packets drops it".to_owned())
-            }
-            _ => Outcome::Unreachable(error.to_string()),
-        },
-    }
+
+    outcome.unwrap_or_else(|error| match error.kind() {
+        ErrorKind::ConnectionRefused => Outcome::Refused,
+        ErrorKind::TimedOut | ErrorKind::WouldBlock => Outcome::Silent,
+        _ if error.raw_os_error() == Some(libc::EPERM) => {
+            Outcome::Unreachable("a firewall rule for outgoing packets drops it".to_owned())
+        }
+        _ => Outcome::Unreachable(error.to_string()),
+    })
 }
 
 /// Tests whether a TCP port is open, and resets the connection before its handshake is complete. So
@@ -112,13 +109,14 @@ fn echo(to: IpAddr, length: u16) -> io::Result<()> {
     };
     let mut socket = Socket::new(domain, Type::RAW, Some(protocol))?;
     socket.connect(&SocketAddr::new(to, 0).into())?;
+
     let nonce: [u8; 8] = rand::random();
     let end = Instant::now() + TIMEOUT;
     let mut buffer = vec![0; 256 + usize::from(length)];
     while Instant::now() < end {
         socket.send(&request(to.is_ipv6(), &nonce, length))?;
-        let again = (Instant::now() + ECHO_INTERVAL).min(end);
-        while let Some(left) = again.checked_duration_since(Instant::now()) {
+        let next_request = (Instant::now() + ECHO_INTERVAL).min(end);
+        while let Some(left) = next_request.checked_duration_since(Instant::now()) {
             socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
             match socket.read(&mut buffer) {
                 Ok(length) if is_reply(to.is_ipv6(), &nonce, &buffer[..length]) => return Ok(()),
@@ -139,6 +137,7 @@ fn request(is_ipv6: bool, nonce: &[u8; 8], length: u16) -> Vec<u8> {
     packet.extend([0, 1]);
     packet.extend(nonce);
     packet.resize(packet.len().max(usize::from(length & !1)), 0);
+
     if !is_ipv6 {
         let words = packet
             .chunks(2)

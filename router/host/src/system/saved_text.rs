@@ -45,6 +45,7 @@ fn decode(bytes: &[u8]) -> io::Result<String> {
             "not a text file",
         ));
     }
+
     // Byte-order mark of UTF-8, and DOS's end-of-file character.
     let text = text.trim_start_matches('\u{feff}').trim_end_matches('\x1a');
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))

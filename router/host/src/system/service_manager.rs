@@ -56,6 +56,7 @@ fn own(number: RawFd) -> Result<OwnedFd> {
 /// Stores the carrier's descriptors, replacing earlier ones.
 pub fn store_carrier(descriptors: &Descriptors) {
     forget_carrier();
+
     let Descriptors { taps, v4, v6, tcp } = descriptors;
     let single = [(UDP4, v4), (UDP6, v6)];
     let single = single
@@ -71,9 +72,14 @@ pub fn store_carrier(descriptors: &Descriptors) {
 /// Stores the name server's sockets, replacing earlier ones.
 pub(crate) fn store_name_server(sockets: &weft_dns::Sockets) {
     forget_name_server();
+
     let weft_dns::Sockets { udp, tcp } = sockets;
-    udp.iter().for_each(|socket| store(DNS_UDP, &[socket]));
-    tcp.iter().for_each(|socket| store(DNS_TCP, &[socket]));
+    for socket in udp {
+        store(DNS_UDP, &[socket]);
+    }
+    for socket in tcp {
+        store(DNS_TCP, &[socket]);
+    }
 }
 
 /// Stores the name server's sockets of the namespace with this number.
@@ -104,7 +110,7 @@ fn store(name: &str, fds: &[impl AsFd]) {
         NotifyState::Custom("FDPOLL=0"),
     ];
     let fds: Vec<BorrowedFd<'_>> = fds.iter().map(AsFd::as_fd).collect();
-    tell(sd_notify::notify_with_fds(&state, &fds));
+    log_failure(sd_notify::notify_with_fds(&state, &fds));
 }
 
 /// Removes the stored descriptors of carrier and name server, for `weft down`.
@@ -126,14 +132,14 @@ fn forget_carrier() {
 }
 
 fn remove(name: &str) {
-    tell(sd_notify::notify(&[
+    log_failure(sd_notify::notify(&[
         NotifyState::FdStoreRemove,
         NotifyState::FdName(name),
     ]));
 }
 
 pub fn ready() {
-    tell(sd_notify::notify(&[NotifyState::Ready]));
+    log_failure(sd_notify::notify(&[NotifyState::Ready]));
 }
 
 /// Has the service manager expect [`alive`] within the returned time: `WatchdogSec=`, or else
@@ -141,21 +147,21 @@ pub fn ready() {
 pub fn enable_watchdog(default: Duration) -> Duration {
     sd_notify::watchdog_enabled().unwrap_or_else(|| {
         let request = format!("WATCHDOG_USEC={}", default.as_micros());
-        tell(sd_notify::notify(&[NotifyState::Custom(&request)]));
+        log_failure(sd_notify::notify(&[NotifyState::Custom(&request)]));
         default
     })
 }
 
 pub fn alive() {
-    tell(sd_notify::notify(&[NotifyState::Watchdog]));
+    log_failure(sd_notify::notify(&[NotifyState::Watchdog]));
 }
 
 pub fn stopping() {
-    tell(sd_notify::notify(&[NotifyState::Stopping]));
+    log_failure(sd_notify::notify(&[NotifyState::Stopping]));
 }
 
 /// Logs errors, which don't affect the daemon.
-fn tell(outcome: std::io::Result<()>) {
+fn log_failure(outcome: std::io::Result<()>) {
     if let Err(error) = outcome {
         debug!(%error, "can't notify the service manager");
     }

@@ -31,6 +31,7 @@ pub fn put_in_place(new: &Path, path: &Path) -> io::Result<()> {
         }
         other => other?,
     }
+
     let directory = path.parent().filter(|parent| *parent != Path::new(""));
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
@@ -41,6 +42,7 @@ fn write_new(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let mut file = File::options()
         .write(true)
         .create_new(true)
