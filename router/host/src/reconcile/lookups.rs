@@ -2,6 +2,7 @@
 //! connect to the addresses of names in policy rules. The addresses of other names identify sites
 //! in `weft policy suggest`, and let connections continue that are older than their rule.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -17,8 +18,7 @@ use super::fair_share;
 const TTL_GRACE_SECS: u64 = 60;
 /// How long the addresses that an earlier daemon left in the packet filter can be used.
 const INHERITED_TTL_SECS: u64 = 600;
-/// Limits of the addresses of a rule's name or wildcard, and of any other name. The oldest ones are
-/// dropped first.
+/// Limits of the addresses of a rule's name or wildcard, and of any other name. See [`evict`].
 const MAX_ADDRESSES: usize = 4096;
 const MAX_OTHER_ADDRESSES: usize = 32;
 /// Limit of the names that no rule has.
@@ -40,10 +40,14 @@ pub(crate) struct Use {
     /// Open connections may continue. False for the answer of a server that a container chose.
     is_trusted: bool,
     last_seen: u64,
+    /// The container against whose share the address counts. Addresses that several clients use,
+    /// and those of an earlier daemon, have one common share.
+    #[serde(skip)]
+    owner: Option<Ipv4Addr>,
 }
 
 impl Use {
-    fn of_answer(by: Answerer, ttl: u32, now: u64) -> Self {
+    fn of_answer(by: Answerer, client: Option<Ipv4Addr>, ttl: u32, now: u64) -> Self {
         let until = if by == Answerer::Host {
             now + u64::from(ttl) + TTL_GRACE_SECS
         } else {
@@ -53,6 +57,7 @@ impl Use {
             until,
             is_trusted: by != Answerer::Container,
             last_seen: now,
+            owner: client,
         }
     }
 }
@@ -85,21 +90,41 @@ fn merge(
     for (ip, new) in new {
         let known = known.entry(*ip).or_default();
         is_opened |= known.until <= now && new.until > now;
+        let is_shared = known.until > now && known.owner != new.owner;
         *known = Use {
             until: known.until.max(new.until),
             is_trusted: known.is_trusted || new.is_trusted,
             last_seen: known.last_seen.max(new.last_seen),
+            owner: if is_shared { None } else { new.owner },
         };
     }
 
     if known.len() > limit {
-        let mut all: Vec<(Use, IpAddr)> = known.iter().map(|(ip, usage)| (*usage, *ip)).collect();
-        all.sort_unstable();
-        for (_, ip) in &all[..all.len() - limit] {
-            known.remove(ip);
-        }
+        evict(known, limit, now);
     }
     is_opened
+}
+
+/// Removes the addresses beyond `limit`: first expired addresses, and then those that expire next
+/// for the container with the most addresses.
+fn evict(known: &mut BTreeMap<IpAddr, Use>, limit: usize, now: u64) {
+    let (mut usable, mut expired): (Vec<_>, Vec<_>) = known
+        .iter()
+        .map(|(ip, usage)| (*usage, *ip))
+        .partition(|(usage, _)| usage.until > now);
+
+    let mut evicted = fair_share::shrink(
+        &mut usable,
+        limit,
+        |(usage, _)| usage.owner,
+        |(usage, _)| usage.until,
+    );
+    expired.sort_unstable_by_key(|entry| Reverse(*entry));
+    evicted.extend(expired.into_iter().skip(limit - usable.len()));
+
+    for (_, ip) in evicted {
+        known.remove(&ip);
+    }
 }
 
 impl Lookups {
@@ -124,7 +149,7 @@ impl Lookups {
 
         let addresses = addresses
             .into_iter()
-            .map(|(ip, ttl)| (ip, Use::of_answer(by, ttl, now)))
+            .map(|(ip, ttl)| (ip, Use::of_answer(by, client, ttl, now)))
             .collect();
         self.add_site(name, &addresses, client, now);
 
@@ -215,6 +240,7 @@ impl Lookups {
             until: now + INHERITED_TTL_SECS,
             is_trusted: true,
             last_seen: now,
+            owner: None,
         };
         let left = left
             .into_iter()
@@ -396,6 +422,40 @@ mod tests {
         lookups.add(of_host, 100);
         assert_eq!(lookups.names_of(WEB, ONE), [&name("z.example.com")]);
         assert!(lookups.names_of(job, ONE).is_empty());
+    }
+
+    #[test]
+    fn a_flood_below_a_wildcard_closes_no_address_of_another_container() {
+        let wildcard = "*.example.com";
+        let noisy = |ips: &[IpAddr]| Lookup::Answered {
+            name: name("noisy.example.com"),
+            addresses: ips.iter().map(|ip| (*ip, 3600)).collect(),
+            by: Answerer::Host,
+            client: Some(Ipv4Addr::new(10, 32, 0, 3)),
+            rules: [name(wildcard)].into(),
+        };
+        let flood: Vec<IpAddr> = (0..MAX_ADDRESSES as u32)
+            .map(|n| Ipv4Addr::from_bits(n).into())
+            .collect();
+        let shared = IpAddr::from([203, 0, 113, 3]);
+
+        let mut lookups = Lookups::default();
+        lookups.add(answer(API, ONE, Answerer::Host, &[wildcard]), 100);
+        lookups.add(answer(API, shared, Answerer::Host, &[wildcard]), 100);
+        lookups.add(noisy(&[shared]), 100);
+        lookups.add(noisy(&flood), 101);
+        lookups.add(answer(API, OTHER, Answerer::Host, &[wildcard]), 102);
+
+        let usable = &lookups.usable(&view(wildcard), 102)[&name(wildcard)];
+        assert_eq!(usable.len(), MAX_ADDRESSES);
+        assert!(usable.is_superset(&[ONE, OTHER, shared].into()));
+
+        // Expired addresses take no room from usable ones.
+        lookups.add(noisy(&flood), 200);
+        assert_eq!(
+            lookups.usable(&view(wildcard), 200)[&name(wildcard)].len(),
+            MAX_ADDRESSES
+        );
     }
 
     #[test]
