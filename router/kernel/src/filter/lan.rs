@@ -13,7 +13,7 @@ use weft_model::reach::{self, networks_apart};
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::policy::{UNMATCHED, ports};
+use super::policy::ports;
 use super::{address_sets, both, outside};
 
 fn own_lans(view: &View) -> impl Iterator<Item = &Endpoint> {
@@ -176,14 +176,7 @@ fn record(view: &View) -> Vec<String> {
         return Vec::new();
     }
 
-    let sets = Family::BOTH.into_iter().zip(UNMATCHED);
-    sets.map(|(Family { ip, .. }, set)| {
-        format!(
-            "meta l4proto {{ tcp, udp }} \
-             update @{set} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}"
-        )
-    })
-    .collect()
+    vec!["meta l4proto { tcp, udp } jump base_record".to_owned()]
 }
 
 /// Returns the host's rules for packets to the cluster. They see every packet that was not sent to

@@ -12,7 +12,7 @@
 //! * `base_ports_…` applies the backends' rules to connections through the published ports of
 //!   other hosts (`policy/published.rs`).
 //! * `base_unruled` records connections that no rule allows ([`UNMATCHED`]), and refuses them
-//!   where the policy is enforced.
+//!   where the policy is enforced. `base_record` limits how fast each client fills the sets.
 //!
 //! Names of chains and sets are hashes, because users choose the names of containers. They depend
 //! on the rules alone, so a container that starts only adds elements.
@@ -43,6 +43,11 @@ pub(crate) const UNMATCHED: [&str; 2] = ["base_unruled4", "base_unruled6"];
 /// Maximum number of elements of each set.
 pub const MAX_UNMATCHED: u32 = 4096;
 const UNMATCHED_TIMEOUT: &str = "1d";
+/// Rate at which one client can add elements. The daemon leaves half of each set free at least
+/// every 30 seconds, and a client adds at most 1,600 elements in that time.
+const RECORDING_RATE: &str = "20/second burst 1000 packets";
+/// After this time without new flows, a client has its whole burst again.
+const RECORDING_RATE_TIMEOUT: &str = "1m";
 
 /// A direction of connections, with the words of its rules.
 #[derive(Clone, Copy)]
@@ -127,6 +132,7 @@ impl PolicyRules {
         });
 
         policy_chain(table, view, local, &admissions);
+        record_chain(table);
         unmatched_chain(table, local);
         rules.guarded = rules![
             published::add(table, view, &admissions),
@@ -202,28 +208,44 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
     table.chain("base_refused", rules);
 }
 
+/// Adds the chain that counts a TCP or UDP packet in [`UNMATCHED`]. Only flows that are not in the
+/// set yet count against the client's rate, so a busy flow hides no other flow.
+fn record_chain(table: &mut Table) {
+    let mut rules = Vec::new();
+    for (Family { ip, version, addr }, seen) in Family::BOTH.into_iter().zip(UNMATCHED) {
+        table.dynamic_set(
+            seen,
+            SetKind::Expiring(MAX_UNMATCHED, Some(UNMATCHED_TIMEOUT)),
+            &format!("{addr} . {addr} . inet_proto . inet_service"),
+        );
+        let rates = format!("base_record_rates{version}");
+        table.dynamic_set(
+            &rates,
+            SetKind::Expiring(MAX_UNMATCHED, Some(RECORDING_RATE_TIMEOUT)),
+            addr,
+        );
+
+        let flow = format!("{ip} saddr . {ip} daddr . meta l4proto . th dport");
+        rules.extend(rules![
+            "{flow} != @{seen} \
+             update @{rates} {{ {ip} saddr limit rate over {RECORDING_RATE} }} return",
+            "update @{seen} {{ {flow} counter }}",
+        ]);
+    }
+    table.chain("base_record", rules);
+}
+
 fn unmatched_chain(table: &mut Table, local: &LocalFacts) {
     let source = match local.kube_proxy {
         true => format!("!= {}", carriers_text(true)),
         false => format!("\"{VETH_PREFIX}*\""),
     };
 
-    let mut record = Vec::new();
-    for (Family { ip, addr, .. }, seen) in Family::BOTH.into_iter().zip(UNMATCHED) {
-        let types = format!("{addr} . {addr} . inet_proto . inet_service");
-        table.dynamic_set(
-            seen,
-            SetKind::Expiring(MAX_UNMATCHED, Some(UNMATCHED_TIMEOUT)),
-            &types,
-        );
-        // Each connection is recorded by the client's host.
-        for first in ["tcp flags & (syn | ack) == syn", "meta l4proto udp"] {
-            record.push(format!(
-                "iifname {source} {first} update @{seen} {{ {ip} saddr . {ip} daddr . meta \
-                 l4proto . th dport counter }}"
-            ));
-        }
-    }
+    // Each connection is recorded by the client's host.
+    let record = rules![
+        "iifname {source} tcp flags & (syn | ack) == syn jump base_record",
+        "iifname {source} meta l4proto udp jump base_record"
+    ];
 
     // An internal network may be watched, too. Hosts have addresses of `default`, but its policy
     // does not cover them.

@@ -115,6 +115,20 @@ fn a_container_that_uses_many_ports_hides_no_suggestion_of_another() {
 
     record("81");
     send(&noisy, "{1000..5200}");
+    // Together they fill the kernel's set, so the daemon must make room.
+    for name in ["scan1", "scan2", "scan3", "scan4"] {
+        send(&host.serve(name, &[]), "{1000..1999}");
+    }
     record("82");
     assert!(suggests("quiet db:81/udp"));
+
+    // A single packet is recorded even before the daemon can make room.
+    let pid = host.daemon_pid();
+    signal(pid, Signal::SIGSTOP);
+    send(&noisy, "{6000..10200}");
+    send(&quiet, "83");
+    signal(pid, Signal::SIGCONT);
+    lab.wait("the packet behind the flood is recorded", 30, || {
+        suggests("quiet db:83/udp")
+    });
 }
