@@ -46,6 +46,7 @@
 //!
 //! * `base_raw` (prerouting, raw) jumps to `base_vxlan_in`.
 //! * `base_leak` (output, raw) keeps traffic for the cluster from leaving by an uplink.
+//! * `base_redirects` (output, raw) drops ICMP redirects to pods, on hosts with kube-proxy.
 //! * `base_vxlan_in` (from `base_raw`), `base_vxlan_sent` (from `base_leak`) and
 //!   `base_vxlan_through` (forward) accept VXLAN only from peers that agreed to it
 //!   (`filter/vxlan.rs`).

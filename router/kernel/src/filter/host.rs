@@ -76,15 +76,18 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     let near = near();
     let rules = rules![
         vxlan_sent,
-        // The host would advise pods to bypass it.
-        local
-            .kube_proxy
-            .then(|| format!("icmp type redirect oifname \"{HOST_VETH}\" drop")),
         "ip daddr {range} oifname != {near} jump base_to_cluster",
         "ip6 daddr {range6} oifname != {near} counter drop",
     ];
     let hook = "filter hook output priority raw";
     table.base_chain("base_leak", hook, Policy::Accept, rules);
+
+    if local.kube_proxy {
+        // The host would advise pods to bypass it. The rule has its own chain, because
+        // `vxlan::HOST_CHAINS` counts those of `base_leak`.
+        let rule = format!("icmp type redirect oifname \"{HOST_VETH}\" drop");
+        table.base_chain("base_redirects", hook, Policy::Accept, vec![rule]);
+    }
 
     if guard.by_rules && !local.in_user_namespace {
         host_answers(&mut table);
