@@ -206,7 +206,7 @@ fn report(source: &Source, on_event: &impl Fn(KernelEvent)) {
                 on_event(event.clone());
             }
         }
-        (Subject::Changes { event, .. }, Notifications::Overflow) => on_event(event.clone()),
+        (Subject::Changes { event, .. }, Notifications::Overflow(_)) => on_event(event.clone()),
         (Subject::EspPorts, Notifications::Messages(messages)) => {
             // There is one notification per packet. The last one is current.
             let ports: BTreeMap<_, _> = messages.iter().filter_map(xfrm::read_mapping).collect();
@@ -215,7 +215,7 @@ fn report(source: &Source, on_event: &impl Fn(KernelEvent)) {
             }
         }
         // The next packet causes another notification.
-        (Subject::EspPorts, Notifications::Overflow) => {}
+        (Subject::EspPorts, Notifications::Overflow(_)) => {}
     }
 }
 

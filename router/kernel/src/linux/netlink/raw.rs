@@ -225,7 +225,7 @@ impl RawSocket {
                     seen.extend(messages(&buffer[..length]).map(|(_, m)| m.into_message()))
                 }
                 Err(nix::errno::Errno::EAGAIN) => return Ok(Notifications::Messages(seen)),
-                Err(nix::errno::Errno::ENOBUFS) => return Ok(Notifications::Overflow),
+                Err(nix::errno::Errno::ENOBUFS) => return Ok(Notifications::Overflow(seen)),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -241,8 +241,9 @@ impl AsFd for RawSocket {
 /// Result of reading notifications.
 pub(crate) enum Notifications {
     Messages(Vec<Message>),
-    /// Notifications were lost because the receive buffer was full.
-    Overflow,
+    /// Notifications were lost because the receive buffer was full. Holds those that were read
+    /// until then; more may be pending.
+    Overflow(Vec<Message>),
 }
 
 fn code(body: &[u8]) -> io::Result<()> {

@@ -127,10 +127,12 @@ impl EndedFlows {
         let messages = match self.events.notifications()? {
             Notifications::Messages(messages) => messages,
             // The notifications before the overflow are still in the buffer.
-            Notifications::Overflow => match self.events.notifications()? {
-                Notifications::Messages(messages) => messages,
-                Notifications::Overflow => Vec::new(),
-            },
+            Notifications::Overflow(mut messages) => {
+                let (Notifications::Messages(rest) | Notifications::Overflow(rest)) =
+                    self.events.notifications()?;
+                messages.extend(rest);
+                messages
+            }
         };
 
         let ended = messages

@@ -202,8 +202,9 @@ impl ConnectionCounters {
     /// # Errors
     /// The kernel's notifications can't be read.
     pub fn ended(&self, mut take: impl FnMut(CountedConnection)) -> io::Result<bool> {
-        let Notifications::Messages(messages) = self.events.notifications()? else {
-            return Ok(false);
+        let (messages, is_complete) = match self.events.notifications()? {
+            Notifications::Messages(messages) => (messages, true),
+            Notifications::Overflow(messages) => (messages, false),
         };
 
         let now = now();
@@ -213,7 +214,7 @@ impl ConnectionCounters {
                 take(connection);
             }
         }
-        Ok(true)
+        Ok(is_complete)
     }
 }
 
