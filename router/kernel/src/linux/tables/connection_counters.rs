@@ -170,7 +170,11 @@ impl ConnectionCounters {
     /// Opens the sockets in the calling thread's namespace.
     fn open() -> io::Result<Self> {
         let events = RawSocket::subscribe(SockProtocol::NetlinkNetFilter, ENDED)?;
-        setsockopt(&events, sockopt::RcvBufForce, &BUFFER)?;
+        // In a user namespace, the size is limited to `net.core.rmem_max`.
+        if setsockopt(&events, sockopt::RcvBufForce, &BUFFER).is_err() {
+            setsockopt(&events, sockopt::RcvBuf, &BUFFER)?;
+        }
+
         Ok(Self {
             requests: RawSocket::open(SockProtocol::NetlinkNetFilter)?,
             events,
