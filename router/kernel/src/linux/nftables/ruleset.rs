@@ -237,12 +237,24 @@ fn xt_match(data: &[u8]) -> Option<Expression> {
     let info = attribute(data, 3).unwrap_or_default();
     let expression = match attribute(data, 1).map(text)?.as_str() {
         "comment" => return None,
-        "tcp" => xt_port_range(info, 11),
+        "tcp" => xt_tcp(info),
         "udp" => xt_port_range(info, 8),
         "multiport" => xt_multiport(info),
         _ => None,
     };
     Some(expression.unwrap_or(Expression::Unknown))
+}
+
+/// Parses `struct xt_tcp`. Returns `None` if it requires a TCP option, or flags that the first
+/// packet of a connection does not have.
+fn xt_tcp(info: &[u8]) -> Option<Expression> {
+    const SYN: u8 = 2;
+
+    let [option, mask, flags] = bytes_at(info, 8)?;
+    if option != 0 || SYN & mask != flags {
+        return None;
+    }
+    xt_port_range(info, 11)
 }
 
 /// Parses `struct xt_tcp` or `xt_udp`, whose flags for negation are at `inverted_at`. Returns
@@ -286,5 +298,24 @@ fn xt_target(data: &[u8]) -> Option<Expression> {
         "REJECT" | "DROP" => Some(Expression::Verdict(Verdict::Drop)),
         "NFQUEUE" => Some(Expression::Verdict(Verdict::Accept)),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tcp_flags_of_a_first_packet_match() {
+        // No condition, `--syn`, `--tcp-flags ALL NONE` and `--tcp-flags SYN,FIN SYN,FIN`.
+        for (mask, flags, matches) in [
+            (0, 0, true),
+            (0x17, 2, true),
+            (0x3f, 0, false),
+            (3, 3, false),
+        ] {
+            let info = [0, 0, 255, 255, 0, 0, 255, 255, 0, mask, flags, 0];
+            assert_eq!(xt_tcp(&info).is_some(), matches, "{mask} {flags}");
+        }
     }
 }
