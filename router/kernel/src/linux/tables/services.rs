@@ -209,7 +209,8 @@ impl ServiceTable {
     /// not send that much at once.
     ///
     /// # Errors
-    /// The kernel refuses the change. The table is unchanged.
+    /// The kernel refuses the change. Earlier transactions stay in force, and the next call
+    /// replaces the whole table.
     pub fn reconcile(&mut self, place: Where<'_>, service_map: &Arc<ServiceMap>) -> Result<()> {
         // The state is unknown until everything succeeds. After a failure, the next call replaces
         // the whole table.
