@@ -224,9 +224,14 @@ impl Cluster {
         body: &[u8],
         out: &mut Vec<Output>,
     ) {
-        let Ok(answer) = wire::decode::<Answer>(body) else {
+        let Ok(mut answer) = wire::decode::<Answer>(body) else {
             return;
         };
+        // The reason may be printed on a terminal.
+        if let Answer::No(why) = &mut answer {
+            why.retain(|c| !c.is_control());
+        }
+
         if let Some(purpose) = self.requests.on_answer(from, id, &answer) {
             self.conclude(now, purpose, Some((from, answer)), out);
         }
