@@ -47,6 +47,17 @@ pub(super) enum UseError {
     UsedUp,
 }
 
+/// The verdict for a refusal by a token's issuer, which sends its reason only as text.
+fn issuer_refusal(why: &str) -> Verdict {
+    if why == UseError::UsedUp.to_string() {
+        Verdict::UsedUp
+    } else if why == UseError::Expired.to_string() {
+        Verdict::Expired
+    } else {
+        Verdict::Refused(format!("the member that made this token says: {why:.100}"))
+    }
+}
+
 /// A node's attempt to join with one of this node's tokens.
 pub(super) struct Attempt {
     pub(super) token: [u8; 16],
@@ -148,6 +159,7 @@ impl Admissions {
     pub(super) fn on_issuer_answer(&mut self, handle: JoinHandle, answer: Option<&Answer>) {
         match answer {
             Some(Answer::Granted) => self.answer(handle, Verdict::Accepted),
+            Some(Answer::No(why)) => self.answer(handle, issuer_refusal(why)),
             Some(_) => self.answer(handle, Verdict::UsedUp),
             None => {
                 let why = "the member that made this token does not answer, and only it can count \
@@ -299,4 +311,25 @@ fn seeds(
         seeds.push((replica.id(), own));
     }
     seeds
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_issuer_in_trouble_does_not_use_up_a_token() {
+        assert!(matches!(
+            issuer_refusal("the invitation has no uses left"),
+            Verdict::UsedUp
+        ));
+        assert!(matches!(
+            issuer_refusal("the invitation has expired"),
+            Verdict::Expired
+        ));
+        assert!(matches!(
+            issuer_refusal("its disk is full or broken"),
+            Verdict::Refused(_)
+        ));
+    }
 }
