@@ -461,8 +461,27 @@ impl Cluster {
                 let then = vec![Then::Reply(id, Reply::Service(service))];
                 self.publish(now, written, then, out);
             }
-            Err(error) => fail(id, error.into(), out),
+            Err(error) => {
+                fail(id, error.into(), out);
+                self.release_unused_vip(now, &service, out);
+            }
         }
+    }
+
+    /// Frees the virtual IP of a refused service, unless a stored service has it.
+    pub(super) fn release_unused_vip(
+        &mut self,
+        now: Now,
+        refused: &Service,
+        out: &mut Vec<Output>,
+    ) {
+        let services = self.replica.catalog.services();
+        if services.iter().any(|service| service.vip == refused.vip) {
+            return;
+        }
+
+        let batch = self.space.release(now, refused.vip);
+        self.persist(now, batch, Vec::new(), out);
     }
 
     /// Creates the network from the next available block, or requests that block.

@@ -285,6 +285,7 @@ impl Cluster {
                 Some((node, Answer::Held(owner))) => {
                     let error = port_in_use(&service, &self.replica.name_of(&node), &owner);
                     fail(command, error, out);
+                    self.release_unused_vip(now, &service, out);
                 }
                 // Nodes that did not answer in time check the ports when the record arrives, and
                 // report conflicts.
