@@ -27,6 +27,8 @@ pub(in crate::node) enum MoveError {
     Network(NetworkName),
     #[error("has the name {0}")]
     Name(BoundName),
+    #[error("has policy rules")]
+    Rules,
 }
 
 /// State that a host takes along to another cluster.
@@ -109,12 +111,14 @@ pub(in crate::node) fn check_movable(
         return Err(MoveError::FormerMembers);
     }
 
+    let has_rules = !catalog.rules().is_empty();
     let services = catalog.services();
     let service = services.iter().find(|s| !is_declared(&s.spec));
     match (service, catalog.networks().first(), catalog.names().first()) {
         (Some(service), _, _) => Err(MoveError::Service(service.spec.name.clone())),
         (_, Some(network), _) => Err(MoveError::Network(network.name.clone())),
         (_, _, Some(bound)) => Err(MoveError::Name(bound.name.clone())),
+        (None, None, None) if has_rules => Err(MoveError::Rules),
         (None, None, None) => Ok(()),
     }
 }
