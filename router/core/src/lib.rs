@@ -31,5 +31,7 @@ pub mod store;
 pub mod sync;
 pub mod thresholds;
 pub mod token;
+#[cfg(test)]
+mod vectors;
 pub mod vm;
 pub mod voters;

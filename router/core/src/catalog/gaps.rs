@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn the_row_keeps_its_format() {
         let key = b"\x04log-gaps".to_vec();
-        let row = b"\0\0\0\0\0\0\0\x07\0\0\0\x01\0\0\0\x09".to_vec();
+        let row = crate::vectors::unreleased_row(&key);
         let gaps = Gaps::restore(&Stored([(key.clone(), row.clone())].into()));
         assert_eq!(gaps.0[0], 7..(1 << 32) + 9);
 

@@ -68,12 +68,14 @@ mod tests {
 
     #[test]
     fn the_rows_keep_their_format() {
-        let id = NodeId([7; 32]);
-        let key = [b"\x04removed/".as_slice(), &[7; 32]].concat();
-        for (observed, byte) in [(Observed::Running, 0), (Observed::Down, 1)] {
+        for (observed, byte) in [(Observed::Running, 7), (Observed::Down, 8)] {
+            let id = NodeId([byte; 32]);
+            let key = [b"\x04removed/".as_slice(), &id.0].concat();
+            let row = crate::vectors::unreleased_row(&key);
+
             let mut batch = Batch::new();
             Observations::default().note(id, observed, &mut batch);
-            assert_eq!(batch.0, [(key.clone(), Some(vec![byte]))]);
+            assert_eq!(batch.0, [(key, Some(row))]);
 
             let mut stored = Stored::default();
             stored.apply(&batch);
