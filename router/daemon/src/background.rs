@@ -1,8 +1,8 @@
 //! Starts the daemon as a background process, and reports its progress to `weft up`.
 //!
 //! ```text
-//! weft up ──spawns──▶ weft background      configuration and token by stdin, never in the arguments or the environment
-//!    ▲                     │
+//! weft up ──spawns──▶ weft background      configuration and token by stdin,
+//!    ▲                     │               never in the arguments or the environment
 //!    └──── stdout: one ────┘  {"progress":…}*  then {"up":…} or {"failed":…}, then end of file
 //! ```
 //! The child executes this program again instead of forking, so that no other threads need to be
@@ -116,15 +116,16 @@ impl Ready {
 
     /// Also reports the progress to other commands on this host, until there is a result.
     pub(crate) fn announce(&self, run_dir: &Path) {
-        *self.lock_notice() = Notice::put_up(run_dir);
+        *self.notice.lock() = Notice::put_up(run_dir);
     }
 
     /// Reports a step that may take a moment.
     pub(crate) fn progress(&self, text: &str) {
-        if let Some(notice) = &mut *self.lock_notice() {
+        if let Some(notice) = &mut *self.notice.lock() {
             notice.say(text);
         }
-        let mut to = self.lock();
+
+        let mut to = self.to.lock();
         match &mut *to {
             Receiver::Parent(pipe) => send(pipe, &Report::Progress(text.to_owned())),
             Receiver::Terminal(_) => eprintln!("{text}"),
@@ -134,8 +135,9 @@ impl Ready {
 
     /// Reports success.
     pub fn up(&self, summary: Summary) {
-        *self.lock_notice() = None;
-        let mut to = self.lock();
+        *self.notice.lock() = None;
+
+        let mut to = self.to.lock();
         match &mut *to {
             Receiver::Parent(pipe) => {
                 // Not earlier, so that ctrl-C on the terminal could abort the start. setsid fails
@@ -151,8 +153,9 @@ impl Ready {
 
     /// Reports a failure. Returns whether `weft up` was still waiting.
     fn failed(&self, text: &str) -> bool {
-        *self.lock_notice() = None;
-        let mut to = self.lock();
+        *self.notice.lock() = None;
+
+        let mut to = self.to.lock();
         let was_waiting = match &mut *to {
             Receiver::Parent(pipe) => {
                 send(pipe, &Report::Failed(text.to_owned()));
@@ -162,14 +165,6 @@ impl Ready {
         };
         *to = Receiver::Done;
         was_waiting
-    }
-
-    fn lock_notice(&self) -> parking_lot::MutexGuard<'_, Option<Notice>> {
-        self.notice.lock()
-    }
-
-    fn lock(&self) -> parking_lot::MutexGuard<'_, Receiver> {
-        self.to.lock()
     }
 }
 
@@ -191,11 +186,13 @@ pub fn start(config: &UpConfig, on_progress: impl FnMut(&str)) -> anyhow::Result
         .current_dir("/")
         .spawn()
         .context("can't start the daemon")?;
+
     let mut stdin = child.stdin.take().expect("stdin is a pipe");
     let body = serde_json::to_vec(config).context("can't pass the configuration to the daemon")?;
     // If the child has exited already, reading from it will show that.
     let _ = stdin.write_all(&body);
     drop(stdin);
+
     let stdout = child.stdout.take().expect("stdout is a pipe");
     let result = listen(BufReader::new(stdout), on_progress);
     match result {
@@ -242,17 +239,21 @@ pub fn become_daemon(
     let config: UpConfig =
         serde_json::from_slice(&text).context("this is an internal command; use: weft up")?;
     drop(text);
+
     let parent = std::io::stdout()
         .as_fd()
         .try_clone_to_owned()
         .context("can't keep the pipe to the parent")?;
     let ready = Ready::with(Receiver::Parent(File::from(parent)));
+
     let result = detach(&config).and_then(|()| daemon(config, ready.clone()));
     let Err(error) = result else {
         return Ok(true);
     };
+
     let text = weft_host::error::one_line(&error);
-    if !ready.failed(&text) {
+    let is_reported = ready.failed(&text);
+    if !is_reported {
         tracing::error!(error = %text, "weft stops");
         logfile::flush();
     }
@@ -268,6 +269,7 @@ fn detach(config: &UpConfig) -> anyhow::Result<()> {
         .context("can't open /dev/null")?;
     nix::unistd::dup2_stdin(&null).context("can't leave standard input")?;
     nix::unistd::dup2_stdout(&null).context("can't leave standard output")?;
+
     prepare_run_dir(&config.run_dir)?;
     logfile::init(Some(&config.run_dir), &config.log, config.options.log_json)
 }
@@ -275,16 +277,19 @@ fn detach(config: &UpConfig) -> anyhow::Result<()> {
 /// Creates the run directory, which holds the control socket and the log, accessible only for root.
 pub fn prepare_run_dir(dir: &Path) -> anyhow::Result<()> {
     use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
         .with_context(|| format!("can't create the run directory {}", dir.display()))?;
+
     let meta = std::fs::metadata(dir)
         .with_context(|| format!("can't read the run directory {}", dir.display()))?;
     if meta.uid() != nix::unistd::geteuid().as_raw() || meta.permissions().mode() & 0o022 != 0 {
         bail!(
-            "other users can write to the run directory {}; to make it root's alone: chown root {0} && chmod 700 {0}",
+            "other users can write to the run directory {}; to make it root's alone: chown root \
+             {0} && chmod 700 {0}",
             dir.display()
         );
     }

@@ -3,15 +3,16 @@
 //! to the same database.
 //!
 //! ```text
-//! successor (weft restart)                      predecessor (the daemon that runs)
-//!   POST /v1/handover, upgrade ───────────────▶   begin: new clients wait in the listener's queue;
-//!                                                 core, kernel thread and disk end in order; packets are still carried
-//!   ◀── descriptors, released ─────────────────   the state directory is unlocked
+//! successor (weft restart)        predecessor (the daemon that runs)
+//!   POST /v1/handover, upgrade ─▶   begin: new clients wait in the listener's queue;
+//!                                   core, kernel thread and disk end in order;
+//!                                   packets are still carried
+//!   ◀── descriptors, released ───   the state directory is unlocked
 //!   locks the state directory, opens the database
-//!   ─── take ──────────────────────────────────▶  packet threads, name servers and listeners' tasks end
-//!   ◀── stopped ───────────────────────────────   packets and queries now wait in the kernel's queues
+//!   ─── take ───────────────────▶   packet threads, name servers and listeners' tasks end
+//!   ◀── stopped ─────────────────   packets and queries now wait in the kernel's queues
 //!   reads the descriptors, renews its sessions
-//!   ─── up ────────────────────────────────────▶  exits without removing anything
+//!   ─── up ─────────────────────▶   exits without removing anything
 //! ```
 //!
 //! The predecessor keeps the descriptors until `up`. If the connection breaks before that, because
@@ -52,14 +53,14 @@ pub(crate) const PROTOCOL: &str = "weft-handover";
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the predecessor's release, which waits for containers that are being attached, and
 /// for the disk.
-const RELEASE: Duration = Duration::from_secs(30);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for the successor to open the database, which takes milliseconds. Meanwhile, this node
 /// does not answer gossip, and members would consider it dead after a few seconds.
-const PREPARE: Duration = Duration::from_secs(5);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval for checking whether a successor that prepares is slow or hangs.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout for the rest of the successor's start.
-const START: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 
 const TAP: &str = "tap";
 const UDP4: &str = "udp4";
@@ -125,40 +126,34 @@ impl Inheritance {
 
     fn parts(&self) -> impl Iterator<Item = NamedDescriptor<'_>> {
         let Descriptors { taps, v4, v6, tcp } = &self.carrier;
-        let single = [
-            (UDP4, v4),
-            (UDP6, v6),
-            (CONTROL, &self.control),
-            (SHIELD, &self.shield),
+        let by_name = [
+            (UDP4, v4.as_slice()),
+            (UDP6, v6.as_slice()),
+            (CONTROL, self.control.as_slice()),
+            (SHIELD, self.shield.as_slice()),
+            (TAP, taps),
+            (TCP, tcp),
+            (DNS_UDP, &self.dns_udp),
+            (DNS_TCP, &self.dns_tcp),
         ];
-        let single = single
-            .into_iter()
-            .flat_map(|(name, fd)| Some(NamedDescriptor::new(name, fd.as_ref()?)));
-        let taps = taps.iter().map(|fd| NamedDescriptor::new(TAP, fd));
-        let tcp = tcp.iter().map(|fd| NamedDescriptor::new(TCP, fd));
-        let dns_udp = self
-            .dns_udp
-            .iter()
-            .map(|fd| NamedDescriptor::new(DNS_UDP, fd));
-        let dns_tcp = self
-            .dns_tcp
-            .iter()
-            .map(|fd| NamedDescriptor::new(DNS_TCP, fd));
-        let name_of = |purpose| INSIDE.into_iter().find(|(_, known)| *known == purpose);
-        let inside = self.inside.iter();
-        let inside = inside
-            .filter_map(move |(purpose, fd)| Some(NamedDescriptor::new(name_of(*purpose)?.0, fd)));
-        let placeholders = self.placeholders.iter().map(|(port, fd)| NamedDescriptor {
-            port: Some(*port),
-            ..NamedDescriptor::new(PLACEHOLDER, fd)
-        });
-        single
-            .chain(taps)
-            .chain(tcp)
-            .chain(dns_udp)
-            .chain(dns_tcp)
-            .chain(inside)
-            .chain(placeholders)
+
+        let mut parts = Vec::new();
+        for (name, descriptors) in by_name {
+            parts.extend(descriptors.iter().map(|fd| NamedDescriptor::new(name, fd)));
+        }
+        for (purpose, fd) in &self.inside {
+            if let Some((name, _)) = INSIDE.into_iter().find(|(_, known)| known == purpose) {
+                parts.push(NamedDescriptor::new(name, fd));
+            }
+        }
+        for (port, fd) in &self.placeholders {
+            parts.push(NamedDescriptor {
+                name: PLACEHOLDER,
+                port: Some(*port),
+                fd,
+            });
+        }
+        parts.into_iter()
     }
 
     /// Adds a received descriptor. Unknown ones are closed.
@@ -220,7 +215,7 @@ impl Predecessor {
     pub(crate) async fn receive_descriptors(&mut self) -> Result<Inheritance> {
         let mut inheritance = Inheritance::default();
         loop {
-            match self.0.receive(RELEASE).await.context(LOST)? {
+            match self.0.receive(RELEASE_TIMEOUT).await.context(LOST)? {
                 (Message::Descriptor { name, place }, Some(fd)) => {
                     let port = place.map(|(proto, addr, port)| Published::one(proto, addr, port));
                     inheritance.add(&name, port, fd);
@@ -267,18 +262,19 @@ impl Successor {
             };
             self.0.send(&message, Some(part.fd.as_fd())).await?;
         }
+
         self.0.send(&Message::Released, None).await?;
         let ready = self.prepared().await;
         self.kill_if_late(ready)
     }
 
     /// Waits for the successor to open the database. Time in which it needs a processor or the disk
-    /// does not count towards `PREPARE`, because this daemon could not resume any faster.
+    /// does not count towards `PREPARE_TIMEOUT`, because this daemon could not resume any faster.
     async fn prepared(&mut self) -> io::Result<()> {
         let begun = Instant::now();
         let mut idle = Duration::ZERO;
 
-        while idle < PREPARE && begun.elapsed() < START {
+        while idle < PREPARE_TIMEOUT && begun.elapsed() < START_TIMEOUT {
             match self.0.expect(Message::Take, CHECK_INTERVAL).await {
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
                 outcome => return outcome,
@@ -294,7 +290,7 @@ impl Successor {
     /// successor's start.
     pub(crate) async fn resign(mut self) -> io::Result<()> {
         self.0.send(&Message::Stopped, None).await?;
-        let up = self.0.expect(Message::Up, START).await;
+        let up = self.0.expect(Message::Up, START_TIMEOUT).await;
         self.kill_if_late(up)
     }
 

@@ -158,6 +158,7 @@ impl Write for LogFile {
         if self.written >= MAX_BYTES {
             let _ = self.rotate();
         }
+
         let count = self.file.write(line)?;
         self.written += count as u64;
         Ok(count)

@@ -52,6 +52,7 @@ pub fn stay_down(run_dir: &Path, state_dir: &Path) -> anyhow::Result<()> {
     if !is_usual(run_dir, state_dir) || !state_dir.exists() || !is_enabled() {
         return Ok(());
     }
+
     // The mark comes first: a disabled service without it would never be enabled again.
     whole_file::replace(&mark(), b"", 0o600).context("can't keep weft from starting at boot")?;
     disable();
@@ -132,6 +133,7 @@ pub fn restart(config: Option<&UpConfig>) -> anyhow::Result<()> {
         store_flags(config)?;
         return systemd::restart();
     }
+
     // The daemon would inherit blocked signals.
     SigSet::all().thread_unblock()?;
     let next = UpConfig {
@@ -139,6 +141,7 @@ pub fn restart(config: Option<&UpConfig>) -> anyhow::Result<()> {
         ..config.clone()
     };
     background::start(&next, |step| eprintln!("{step}")).context("the running daemon continues")?;
+
     if is_usual(&config.run_dir, &config.state_dir) {
         openrc::store_flags(&config.requested)
     } else {

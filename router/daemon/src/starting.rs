@@ -24,14 +24,15 @@ impl Notice {
     /// Returns `None` on errors, which don't stop the start.
     pub(crate) fn put_up(run_dir: &Path) -> Option<Self> {
         let path = run_dir.join(FILE);
-        let options = File::options()
+        let file = File::options()
             .write(true)
             .create(true)
             .truncate(false)
             .mode(0o600)
-            .clone();
-        let file = options.open(&path).ok()?;
+            .open(&path)
+            .ok()?;
         let file = Flock::lock(file, FlockArg::LockExclusiveNonblock).ok()?;
+
         let mut notice = Self { path, file };
         notice.say("preparing");
         Some(notice)
@@ -62,6 +63,7 @@ pub fn read(run_dir: &Path) -> Option<(u32, String)> {
     let Err((file, _)) = Flock::lock(file, FlockArg::LockSharedNonblock) else {
         return None;
     };
+
     let mut text = String::new();
     file.take(MAX_STEP).read_to_string(&mut text).ok()?;
     let (pid, step) = text.trim_end().split_once(' ')?;

@@ -21,12 +21,12 @@ use weft_model::view::View;
 use weft_model::waits::{Limit, Usage};
 use weft_model::{ErrorKind, Label};
 
-use super::status::{Seen, status};
+use super::status::{PartStates, status};
 use crate::Daemon;
 use crate::handover::Successor;
 
 /// How long a request to replace the cluster's secret waits for the other members.
-const REKEYING: Duration = Duration::from_secs(5);
+const REKEY_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Daemon {
     pub(crate) async fn status(&self) -> Result<Status, ApiError> {
@@ -41,32 +41,24 @@ impl Daemon {
         others.extend(self.externals.warnings(&*self.core.current_view()?));
         others.extend(self.docker.warnings(&self.containers));
         others.extend(self.setup.original.loss());
+
         let view = self.core.current_view()?;
-        let usage = self.usage(&view).await;
-        others.extend(
-            usage
-                .iter()
-                .filter_map(Usage::warning)
-                .map(DaemonWarning::Wait),
-        );
-        let near = self.container_usage(&view).into_iter();
-        let near = near.filter(|(_, usage)| usage.warning().is_some());
-        others.extend(
-            near.map(|(container, usage)| DaemonWarning::ContainerLimitNear { container, usage }),
-        );
+        others.extend(self.limit_warnings(&view).await);
+
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
         others.extend(weft_host::publish::unheld_addresses(&view));
-        let mut lacks_kube_proxy = view.own_pods().next().is_some();
-        self.kernel
-            .change(|inputs| lacks_kube_proxy &= !inputs.kube_proxy);
-        others.extend(lacks_kube_proxy.then_some(DaemonWarning::Stack(StackWarning::KubeProxyOff)));
+        if self.lacks_kube_proxy(&view) {
+            others.push(DaemonWarning::Stack(StackWarning::KubeProxyOff));
+        }
         others.extend(relays.warnings());
+
         others.extend(self.names.warnings(&view));
         others.extend(self.multicast.warnings(&view));
         others.extend(hosts_down(&view, |host| self.event_log.down_since(host)));
         others.extend(uplinks::failed(&self.core.peers().await));
-        let seen = Seen {
+
+        let parts = PartStates {
             now: self.core.now(),
             kernel: self.kernel.status(),
             warnings: self.core.warnings(),
@@ -74,7 +66,28 @@ impl Daemon {
             drops: self.packets.counters().drops,
             questions: self.names.questions(),
         };
-        Ok(status(&view, &self.setup, seen))
+        Ok(status(&view, &self.setup, parts))
+    }
+
+    async fn limit_warnings(&self, view: &View) -> Vec<DaemonWarning> {
+        let mut warnings = Vec::new();
+        for usage in self.usage(view).await {
+            warnings.extend(usage.warning().map(DaemonWarning::Wait));
+        }
+
+        for (container, usage) in self.container_usage(view) {
+            if usage.warning().is_some() {
+                warnings.push(DaemonWarning::ContainerLimitNear { container, usage });
+            }
+        }
+        warnings
+    }
+
+    /// Whether this host has pods, but runs without `--kube-proxy`.
+    fn lacks_kube_proxy(&self, view: &View) -> bool {
+        let mut is_enabled = false;
+        self.kernel.change(|inputs| is_enabled = inputs.kube_proxy);
+        !is_enabled && view.own_pods().next().is_some()
     }
 
     /// Returns the use of the cluster's limits and of this daemon's.
@@ -82,6 +95,7 @@ impl Daemon {
         let mut all = view.usage.clone();
         all.extend(self.publisher().relays().await.usage());
         all.push(weft_host::external::usage(view));
+
         if let Ok((max, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
             let used = std::fs::read_dir("/proc/self/fd").map_or(max, |open| open.count() as u64);
             all.push(Usage {
@@ -99,14 +113,11 @@ impl Daemon {
     }
 
     pub(crate) async fn backup(self: Arc<Self>) -> Result<Vec<u8>, ApiError> {
-        let archive = move || {
-            self.setup
-                .original
-                .archive(self.disk.snapshot()?, &self.setup.requested)
-        };
-        Ok(tokio::task::spawn_blocking(archive)
-            .await
-            .map_err(anyhow::Error::from)??)
+        let archive = tokio::task::spawn_blocking(move || {
+            let rows = self.disk.snapshot()?;
+            self.setup.original.archive(rows, &self.setup.requested)
+        });
+        Ok(archive.await.map_err(anyhow::Error::from)??)
     }
 
     pub(crate) fn endpoints(&self) -> Result<Vec<EndpointRow>, ApiError> {
@@ -122,10 +133,8 @@ impl Daemon {
 
     pub(crate) fn services_called(&self, name: &Label) -> Result<Vec<ServiceRow>, ApiError> {
         let view = self.core.current_view()?;
-        let (found, down) = (
-            view.service(name.as_str()),
-            self.event_log.down_hosts(&view),
-        );
+        let found = view.service(name.as_str());
+        let down = self.event_log.down_hosts(&view);
         let rows = found.map(|service| rows::service_row(&view, &down, service));
         Ok(rows.into_iter().collect())
     }
@@ -170,6 +179,7 @@ impl Daemon {
             true => Command::CancelRemoval(node),
             false => Command::RemoveNode { node, force },
         };
+
         match self.core.command(command).await? {
             Reply::Removed { node, name } => Ok(Removed {
                 node: node.short(),
@@ -183,8 +193,9 @@ impl Daemon {
     /// one.
     pub(crate) async fn rekey(&self) -> Result<Rekeying, ApiError> {
         self.core.command(Command::ReplaceSecret).await?;
+
         let mut rekeying = self.rekeying().await?;
-        let end = Instant::now() + REKEYING;
+        let end = Instant::now() + REKEY_TIMEOUT;
         while !rekeying.waiting_for.is_empty() && Instant::now() < end {
             tokio::time::sleep(Duration::from_millis(50)).await;
             rekeying = self.rekeying().await?;
@@ -224,6 +235,7 @@ impl Daemon {
                 "the daemon ended before everything was removed",
             )
         })?;
+
         if errors.is_empty() {
             return Ok(());
         }

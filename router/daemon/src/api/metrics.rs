@@ -38,7 +38,7 @@ use crate::Daemon;
 
 /// Delay before listening is tried again. An address of the cluster exists only after the host's
 /// interface.
-const AGAIN: Duration = Duration::from_secs(5);
+const LISTEN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Limit for concurrent clients.
 const MAX_CLIENTS: usize = 8;
 /// Timeout for the head of a request.
@@ -54,19 +54,22 @@ type Counters = Family<Labels, Counter>;
 pub(crate) async fn serve(daemon: Arc<Daemon>, at: SocketAddr) {
     let listener = listen(&daemon, at).await;
     info!(%at, "metrics");
+
     let router = axum::Router::new()
         .route("/metrics", get(metrics))
         .route("/ready", get(ready))
         .with_state(daemon);
-    let places = Arc::new(Semaphore::new(MAX_CLIENTS));
+
+    let slots = Arc::new(Semaphore::new(MAX_CLIENTS));
     loop {
-        let Ok(place) = places.clone().acquire_owned().await else {
+        let Ok(slot) = slots.clone().acquire_owned().await else {
             return;
         };
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
             let connection = hyper::server::conn::http1::Builder::new()
@@ -76,7 +79,7 @@ pub(crate) async fn serve(daemon: Arc<Daemon>, at: SocketAddr) {
             if let Err(error) = connection.await {
                 debug!(%error, "a client of the metrics failed");
             }
-            drop(place);
+            drop(slot);
         });
     }
 }
@@ -93,10 +96,12 @@ async fn listen(daemon: &Daemon, at: SocketAddr) -> TcpListener {
                 why: error.to_string(),
             },
         };
-        if daemon.metrics.set(vec![refused.clone()]) {
+
+        let is_new = daemon.metrics.set(vec![refused.clone()]);
+        if is_new {
             warn!("{refused}");
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(LISTEN_RETRY_INTERVAL).await;
     }
 }
 
@@ -112,36 +117,40 @@ async fn ready(State(daemon): State<Arc<Daemon>>) -> (StatusCode, String) {
 async fn metrics(State(daemon): State<Arc<Daemon>>, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
     let is_modern = accepted.is_some_and(|types| types.contains("application/openmetrics-text"));
-    match figures(&daemon).await {
+
+    match render(&daemon).await {
         Ok(text) if is_modern => ([(CONTENT_TYPE, OPENMETRICS)], text).into_response(),
         Ok(text) => ([(CONTENT_TYPE, PROMETHEUS)], older(&text)).into_response(),
         Err(error) => (StatusCode::SERVICE_UNAVAILABLE, error.0.text).into_response(),
     }
 }
 
-async fn figures(daemon: &Daemon) -> Result<String, ApiError> {
+async fn render(daemon: &Daemon) -> Result<String, ApiError> {
     let mut registry = Registry::default();
     of_process(&mut registry);
+
     let weft = registry.sub_registry_with_prefix("weft");
     let status = daemon.status().await?;
     of_host(weft, &status);
     of_questions(weft, status.questions);
     of_peers(weft, &daemon.peers().rows().await?);
     of_services(weft, &daemon.service_rows()?);
+
     let served = daemon.placeholders.lock().await.published();
     let view = daemon.core.current_view()?;
     of_published_ports(weft, &view, &served);
     of_networks(weft, &daemon.networks()?);
-    let mut containers = Vec::from_iter(
-        daemon
-            .container_usage(&view)
-            .into_iter()
-            .map(|(_, usage)| usage),
-    );
+
+    let mut containers: Vec<Usage> = daemon
+        .container_usage(&view)
+        .into_iter()
+        .map(|(_, usage)| usage)
+        .collect();
     // Of several values for a limit, the last one is shown.
     containers.sort_by_key(|usage| usage.used * 1000 / usage.max.max(1));
     of_limits(weft, &[daemon.usage(&view).await, containers].concat());
     of_policy(weft, &daemon.kernel.status().recorded.rows);
+
     let mut text = String::new();
     encode(&mut text, &registry).map_err(|error| ApiError::from(anyhow::Error::from(error)))?;
     Ok(text)
@@ -154,6 +163,7 @@ fn older(text: &str) -> String {
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
         .collect();
+
     let mut older = String::new();
     for line in text.lines() {
         let mut words = line.splitn(4, ' ');
@@ -195,6 +205,7 @@ fn of_process(registry: &mut Registry) {
         cpu.inc_by(micros as f64 / 1e6);
     }
     registry.register("process_cpu_seconds", "CPU time used by the daemon", cpu);
+
     let memory = gauges(
         registry,
         "process_resident_memory_bytes",
@@ -207,6 +218,7 @@ fn of_process(registry: &mut Registry) {
     if let Some(kib) = resident.and_then(|kib| kib.parse::<f64>().ok()) {
         memory.get_or_create(&Labels::new()).set(kib * 1024.0);
     }
+
     let open = gauges(
         registry,
         "process_open_fds",
@@ -223,10 +235,12 @@ fn of_host(registry: &mut Registry, status: &Status) {
     build
         .get_or_create(&vec![("version", status.version.clone())])
         .set(1.0);
+
     let node = gauges(registry, "node_info", "Name of this host in the cluster");
     let cluster = ("cluster", status.cluster.clone());
     node.get_or_create(&vec![("node", status.name.to_string()), cluster])
         .set(1.0);
+
     let nodes = gauges(
         registry,
         "nodes",
@@ -240,19 +254,23 @@ fn of_host(registry: &mut Registry, status: &Status) {
             .get_or_create(&vec![("state", state.to_owned())])
             .set(count as f64);
     }
+
     let up = seconds(registry, "uptime", "Time since the start of the daemon");
     up.get_or_create(&Labels::new())
         .set(status.uptime_secs as f64);
+
     let containers = gauges(registry, "containers", "Endpoints attached on this host");
     containers
         .get_or_create(&Labels::new())
         .set(status.endpoints_local as f64);
+
     let warnings = gauges(registry, "warnings", "Warnings of weft status, by code");
     for warning in &status.warning_details {
         warnings
             .get_or_create(&vec![("code", warning.code.clone())])
             .inc();
     }
+
     let dropped = counters(
         registry,
         "dropped_packets",
@@ -274,6 +292,7 @@ fn of_questions(registry: &mut Registry, questions: DnsCounters) {
         unanswered,
         refused,
     } = questions;
+
     for (outcome, count) in [
         ("own", from_cluster),
         ("remembered", from_cache),
@@ -299,6 +318,7 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
         "peer_loss_ratio",
         "Fraction of the last probes to the peer without an answer",
     );
+
     let sent = counters(
         registry,
         "peer_sent_bytes",
@@ -319,16 +339,17 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
         "peer_received_packets",
         "Packets received from the peer inside the tunnel",
     );
+
     let relayed = gauges(
         registry,
         "peer_relayed",
         "1 if another host relays packets to the peer",
     );
+
     for peer in peers {
         let labels = vec![("peer", peer.name.to_string())];
-        let is = |so: bool| f64::from(u8::from(so));
         up.get_or_create(&labels)
-            .set(is(peer.liveness == Liveness::Alive));
+            .set(f64::from(peer.liveness == Liveness::Alive));
         if let Some(ms) = peer.rtt_ms {
             rtt.get_or_create(&labels).set(ms / 1000.0);
         }
@@ -336,7 +357,10 @@ fn of_peers(registry: &mut Registry, peers: &[PeerRow]) {
         if let Some(percent) = paths.find_map(|path| path.loss_percent) {
             loss.get_or_create(&labels).set(f64::from(percent) / 100.0);
         }
-        relayed.get_or_create(&labels).set(is(peer.relay.is_some()));
+        relayed
+            .get_or_create(&labels)
+            .set(f64::from(peer.relay.is_some()));
+
         for (counters, count) in [
             (&sent, peer.tx_bytes),
             (&received, peer.rx_bytes),
@@ -354,17 +378,24 @@ fn of_services(registry: &mut Registry, services: &[ServiceRow]) {
         "service_backends",
         "Backends of a service, by state",
     );
+
     for service in services {
-        let with = |state: &str| {
-            let service = ("service", service.spec.name.to_string());
-            vec![service, ("state", state.to_owned())]
-        };
         // Present even without backends, so that an alert can match it.
-        backends.get_or_create(&with("ready")).set(0.0);
+        backends
+            .get_or_create(&backend_labels(service, "ready"))
+            .set(0.0);
         for backend in &service.states {
-            backends.get_or_create(&with(backend.state.word())).inc();
+            let labels = backend_labels(service, backend.state.word());
+            backends.get_or_create(&labels).inc();
         }
     }
+}
+
+fn backend_labels(service: &ServiceRow, state: &str) -> Labels {
+    vec![
+        ("service", service.spec.name.to_string()),
+        ("state", state.to_owned()),
+    ]
 }
 
 fn of_published_ports(registry: &mut Registry, view: &View, served: &BTreeSet<Published>) {
@@ -373,15 +404,15 @@ fn of_published_ports(registry: &mut Registry, view: &View, served: &BTreeSet<Pu
         "published_port_up",
         "1 if this host serves the published port, otherwise 0",
     );
-    for (place, (service, _)) in reach::published(view) {
+
+    for (port, (service, _)) in reach::published(view) {
         let mut labels = vec![
             ("service", service.spec.name.to_string()),
-            ("port", place.span().to_string()),
+            ("port", port.span().to_string()),
         ];
-        labels.extend(place.addr.map(|addr| ("address", addr.to_string())));
-        let is_served = served.contains(&place);
-        up.get_or_create(&labels)
-            .set(f64::from(u8::from(is_served)));
+        labels.extend(port.addr.map(|addr| ("address", addr.to_string())));
+        let is_served = served.contains(&port);
+        up.get_or_create(&labels).set(f64::from(is_served));
     }
 }
 
@@ -392,6 +423,7 @@ fn of_networks(registry: &mut Registry, networks: &[NetworkRow]) {
         "network_used_addresses",
         "Addresses of a network that are in use",
     );
+
     for row in networks {
         let labels = vec![("network", row.network.name.to_string())];
         size.get_or_create(&labels).set(row.network.size as f64);
@@ -402,6 +434,7 @@ fn of_networks(registry: &mut Registry, networks: &[NetworkRow]) {
 fn of_limits(registry: &mut Registry, all: &[Usage]) {
     let used = gauges(registry, "limit_used", "Use of a limit");
     let max = gauges(registry, "limit_max", "Value of a limit");
+
     for usage in all {
         let name = serde_json::to_value(usage.limit).unwrap_or_default();
         let labels = vec![("limit", name.as_str().unwrap_or_default().to_owned())];

@@ -17,13 +17,11 @@ const LOOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Daemon {
     pub(crate) async fn readiness(&self) -> Readiness {
-        if tokio::time::timeout(CORE_TIMEOUT, self.core.peers())
-            .await
-            .is_err()
-            || late_loop(LOOP_TIMEOUT).is_some()
-        {
+        let answer = tokio::time::timeout(CORE_TIMEOUT, self.core.peers()).await;
+        if answer.is_err() || late_loop(LOOP_TIMEOUT).is_some() {
             return Readiness::no("not-answering", "the daemon is stuck or overloaded");
         }
+
         match self.core.view() {
             Some(view) => decide(
                 &view,
@@ -36,8 +34,15 @@ impl Daemon {
 }
 
 fn decide(view: &View, warnings: &[ClusterWarning], kernel_refuses: bool) -> Readiness {
-    let others = Vec::from_iter(view.members.iter().filter(|member| member.id != view.me));
-    let is_lost = |liveness| matches!(liveness, Liveness::Silent | Liveness::Down);
+    let others: Vec<_> = view
+        .members
+        .iter()
+        .filter(|member| member.id != view.me)
+        .collect();
+    let all_are_lost = others
+        .iter()
+        .all(|member| matches!(member.liveness, Liveness::Silent | Liveness::Down));
+
     if view.me().is_none() || warnings.iter().any(ClusterWarning::excludes_this_node) {
         Readiness::no(
             "removed",
@@ -53,7 +58,7 @@ fn decide(view: &View, warnings: &[ClusterWarning], kernel_refuses: bool) -> Rea
             "kernel-refuses",
             "the kernel refuses weft's routes or rules; see: weft status",
         )
-    } else if others.len() > 1 && others.iter().all(|member| is_lost(member.liveness)) {
+    } else if others.len() > 1 && all_are_lost {
         // Of two hosts, neither can tell which one has failed.
         Readiness::no("cut-off", "none of the other hosts answers")
     } else {

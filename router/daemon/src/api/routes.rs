@@ -56,6 +56,7 @@ struct Body<T>(T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Body<T> {
     type Rejection = ApiError;
+
     async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
         match Json::<T>::from_request(request, state).await {
             Ok(Json(value)) => Ok(Self(value)),
@@ -80,6 +81,7 @@ pub(crate) fn listen(
         let _ = nix::sys::socket::listen(&given, nix::sys::socket::Backlog::MAXCONN);
         return Ok(given.into());
     }
+
     if path.exists() {
         if std::os::unix::net::UnixStream::connect(path).is_ok() {
             bail!(
@@ -89,6 +91,7 @@ pub(crate) fn listen(
         }
         fs::remove_file(path).with_context(|| format!("can't replace {}", path.display()))?;
     }
+
     let listener = std::os::unix::net::UnixListener::bind(path)
         .with_context(|| format!("can't listen on {}", path.display()))?;
     fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
@@ -215,8 +218,10 @@ async fn leave(daemon: Shared) -> Answer {
 }
 
 /// Returns all services, or one with `?name=NAME`.
-async fn services(daemon: Shared, RawQuery(wanted): RawQuery) -> Answer {
-    let name = wanted.as_deref().and_then(|w| w.strip_prefix("name="));
+async fn services(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
+    let name = query
+        .as_deref()
+        .and_then(|query| query.strip_prefix("name="));
     json(match name {
         Some(name) => daemon.services_called(&label(name)?)?,
         None => daemon.service_rows()?,
@@ -235,6 +240,7 @@ async fn attach(daemon: Shared, Body(request): Body<AttachRequest>) -> Answer {
     let is_of_runtime = request.container_id.is_some();
     let attacher = daemon.attacher();
     let attached = attacher.attach(request).await?;
+
     if is_of_runtime {
         tokio::spawn(attacher.clone().add_engine_details(attached.id));
         tokio::spawn(attacher.settle_container(attached.id));
@@ -261,13 +267,9 @@ async fn drain(daemon: Shared, Body(request): Body<DrainRequest>) -> Answer {
     json(daemon.services().drain(request).await?)
 }
 
-async fn flows(daemon: Shared, RawQuery(wanted): RawQuery) -> Answer {
-    json(
-        daemon
-            .flows()
-            .list(wanted.as_deref() == Some("ended"))
-            .await?,
-    )
+async fn flows(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
+    let with_ended = query.as_deref() == Some("ended");
+    json(daemon.flows().list(with_ended).await?)
 }
 
 async fn top(daemon: Shared, Body(request): Body<TopRequest>) -> Answer {
@@ -307,7 +309,8 @@ async fn end_bench() -> Answer {
 }
 
 async fn tap(daemon: Shared, Body(request): Body<TapRequest>) -> Answer {
-    let (view, netns) = (daemon.core.current_view()?, daemon.setup.netns.clone());
+    let view = daemon.core.current_view()?;
+    let netns = daemon.setup.netns.clone();
     json(tap::tap(&view, &daemon.event_log, netns, &request)?)
 }
 
@@ -339,6 +342,7 @@ async fn update_service(
             "the names in path and body differ",
         ));
     }
+
     let service = daemon.services().update_service(spec).await?;
     json(daemon.service_row(&service)?)
 }
@@ -417,17 +421,16 @@ async fn add_name(daemon: Shared, Body(spec): Body<NameSpec>) -> Answer {
 async fn remove_name(
     daemon: Shared,
     UrlPath(name): UrlPath<String>,
-    RawQuery(wanted): RawQuery,
+    RawQuery(query): RawQuery,
 ) -> Answer {
-    let invalid = |text: String| ApiError::new(ErrorKind::Invalid, text);
-    let name = name
-        .parse()
-        .map_err(|error: NameError| invalid(error.to_string()))?;
-    let ip = wanted
+    let name = name.parse().map_err(|error: NameError| invalid(error))?;
+    let ip = query
         .as_deref()
-        .and_then(|wanted| wanted.strip_prefix("ip="));
-    let ip = ip.map(str::parse).transpose();
-    let ip = ip.map_err(|_| invalid("ip must be an IPv4 or IPv6 address".to_owned()))?;
+        .and_then(|query| query.strip_prefix("ip="))
+        .map(str::parse)
+        .transpose()
+        .map_err(|_| invalid("ip must be an IPv4 or IPv6 address"))?;
+
     daemon.services().remove_name(name, ip).await?;
     json(Empty {})
 }
@@ -445,31 +448,33 @@ async fn requested(daemon: Shared) -> Answer {
 }
 
 async fn handover(daemon: Shared, mut request: Request) -> Answer {
-    let asks = request
+    let has_protocol = request
         .headers()
         .get(UPGRADE)
         .is_some_and(|to| to == PROTOCOL);
     let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-    let (true, Some(upgrade)) = (asks, upgrade) else {
+    let (true, Some(upgrade)) = (has_protocol, upgrade) else {
         return Err(ApiError::new(
             ErrorKind::Invalid,
             format!("a handover requires an upgrade of the connection to {PROTOCOL}"),
         ));
     };
+
     // The next daemon has to write at its start, and would fail when this one has already stopped.
-    if let Some(refusal) = daemon
-        .disk
-        .probe()
-        .await
-        .or_else(|| daemon.setup.original.loss())
-    {
+    let disk_fault = daemon.disk.probe().await;
+    if let Some(refusal) = disk_fault.or_else(|| daemon.setup.original.loss()) {
         return Err(ApiError::new(ErrorKind::Unavailable, refusal.to_string()));
     }
+
     tokio::spawn(daemon.0.hand_over(upgrade));
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, PROTOCOL)];
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
 fn label(text: &str) -> Result<Label, ApiError> {
-    Label::parse(text).map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))
+    Label::parse(text).map_err(invalid)
+}
+
+fn invalid(reason: impl ToString) -> ApiError {
+    ApiError::new(ErrorKind::Invalid, reason.to_string())
 }

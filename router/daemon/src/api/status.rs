@@ -6,7 +6,7 @@ use weft_host::reconcile::thread::ReconcileStatus;
 use weft_host::rows;
 use weft_host::warning::{DaemonWarning, causes, to_warning};
 use weft_model::control::{DnsCounters, Starting, Status, Warning};
-use weft_model::objects::{Abilities, Member};
+use weft_model::objects::Abilities;
 use weft_model::view::View;
 use weft_model::warning::ClusterWarning;
 use weft_model::{Label, Now};
@@ -14,7 +14,7 @@ use weft_model::{Label, Now};
 use crate::Setup;
 
 /// State of the daemon's parts that is not in the view.
-pub(super) struct Seen {
+pub(super) struct PartStates {
     /// Time of the core's clock.
     pub(crate) now: Now,
     pub(super) kernel: ReconcileStatus,
@@ -25,11 +25,17 @@ pub(super) struct Seen {
     pub(super) questions: DnsCounters,
 }
 
-pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
-    let host_changes = seen.kernel.host_changes.clone();
-    let mut causes = causes(view, &setup.warnings, seen.kernel.warnings(), seen.warnings);
-    causes.extend(seen.others);
+pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
+    let host_changes = parts.kernel.host_changes.clone();
+    let mut causes = causes(
+        view,
+        &setup.warnings,
+        parts.kernel.warnings(),
+        parts.warnings,
+    );
+    causes.extend(parts.others);
     let warning_details: Vec<Warning> = causes.iter().map(to_warning).collect();
+
     Status {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         node: view.me.short(),
@@ -53,13 +59,13 @@ pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
         endpoints: view.endpoints.iter().filter(|e| e.is_workload()).count(),
         services: view.services.len(),
         cipher: setup.cipher.to_owned(),
-        drops: rows::drops(&seen.drops),
-        questions: seen.questions,
+        drops: rows::drops(&parts.drops),
+        questions: parts.questions,
         held_back_by: view
             .lacking(Abilities::OURS)
             .map(|member| member.name.clone())
             .collect(),
-        starting: starting(view, seen.now),
+        starting: starting(view, parts.now),
         host_changes,
         warnings: warning_details.iter().map(|w| w.text.clone()).collect(),
         warning_details,
@@ -69,13 +75,18 @@ pub(super) fn status(view: &View, setup: &Setup, seen: Seen) -> Status {
 /// Returns what this node still waits for after its start.
 pub(crate) fn starting(view: &View, now: Now) -> Option<Starting> {
     let left = view.starting?.since(now);
-    let is_missing = |member: &&Member| member.id != view.me && !member.liveness.is_known_alive();
-    let missing = view.members.iter().filter(is_missing);
-    let waits_for: Vec<Label> = missing.map(|member| member.name.clone()).collect();
+    let waits_for: Vec<Label> = view
+        .members
+        .iter()
+        .filter(|member| member.id != view.me && !member.liveness.is_known_alive())
+        .map(|member| member.name.clone())
+        .collect();
     let at_most_secs = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+
     let names: Vec<&str> = waits_for.iter().map(Label::as_str).collect();
     let text = if names.is_empty() {
-        "existing containers work; new ones can start in a moment, once the other nodes have confirmed this host's addresses"
+        "existing containers work; new ones can start in a moment, once the other nodes have \
+         confirmed this host's addresses"
             .to_owned()
     } else {
         format!(
@@ -83,6 +94,7 @@ pub(crate) fn starting(view: &View, now: Now) -> Option<Starting> {
             names.join(" or ")
         )
     };
+
     Some(Starting {
         waits_for,
         at_most_secs,

@@ -61,7 +61,7 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    /// Takes over a stream of which `octets` have already been read.
+    /// Takes over a stream of which `bytes` have already been read.
     pub(super) fn new(stream: UnixStream, bytes: Vec<u8>) -> Self {
         Self {
             stream,
@@ -79,9 +79,10 @@ impl Channel {
         let body = serde_json::to_vec(message)?;
         let length = u16::try_from(body.len()).map_err(io::Error::other)?;
         let bytes = [&length.to_be_bytes()[..], &body].concat();
+
         let mut sent = 0;
         while sent < bytes.len() {
-            let descriptor = with.filter(|_| sent == 0);
+            let descriptor = if sent == 0 { with } else { None };
             let rest = &bytes[sent..];
             sent += self
                 .stream
@@ -130,13 +131,15 @@ impl Channel {
     async fn next(&mut self) -> io::Result<(Message, Option<OwnedFd>)> {
         loop {
             if let Some(message) = take_message(&mut self.bytes)? {
-                let has_one = matches!(message, Message::Descriptor { .. });
-                let descriptor = has_one.then(|| self.descriptors.pop_front()).flatten();
-                if has_one && descriptor.is_none() {
-                    return Err(io::Error::other("a message arrived without its descriptor"));
+                if !matches!(message, Message::Descriptor { .. }) {
+                    return Ok((message, None));
                 }
-                return Ok((message, descriptor));
+                let Some(descriptor) = self.descriptors.pop_front() else {
+                    return Err(io::Error::other("a message arrived without its descriptor"));
+                };
+                return Ok((message, Some(descriptor)));
             }
+
             let mut buffer = [0; MAX_MESSAGE];
             let (length, descriptors) = self
                 .stream
@@ -145,6 +148,7 @@ impl Channel {
             if length == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
+
             self.bytes.extend_from_slice(&buffer[..length]);
             self.descriptors.extend(descriptors);
         }
@@ -160,6 +164,7 @@ fn take_message(bytes: &mut Vec<u8>) -> io::Result<Option<Message>> {
     if length > MAX_MESSAGE {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     let Some(body) = bytes.get(2..2 + length) else {
         return Ok(None);
     };
@@ -175,6 +180,7 @@ fn send(to: &UnixStream, bytes: &[u8], with: Option<BorrowedFd<'_>>) -> io::Resu
     if !descriptors.is_empty() {
         control.push(SendAncillaryMessage::ScmRights(descriptors));
     }
+
     let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
     Ok(sendmsg(
         to.as_fd(),
@@ -188,19 +194,20 @@ fn receive(from: &UnixStream, into: &mut [u8]) -> io::Result<(usize, Vec<OwnedFd
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-    let got = recvmsg(
+    let received = recvmsg(
         from.as_fd(),
         &mut [IoSliceMut::new(into)],
         &mut control,
         flags,
     )?;
+
     let mut descriptors = Vec::new();
     for message in control.drain() {
-        if let RecvAncillaryMessage::ScmRights(come) = message {
-            descriptors.extend(come);
+        if let RecvAncillaryMessage::ScmRights(passed) = message {
+            descriptors.extend(passed);
         }
     }
-    Ok((got.bytes, descriptors))
+    Ok((received.bytes, descriptors))
 }
 
 #[cfg(test)]
@@ -236,7 +243,10 @@ mod tests {
         .into_iter()
         .chain(INSIDE.map(|(name, _)| name))
         {
-            let has_it = |message: &Message| matches!(message, Message::Descriptor { name: n, .. } if n == name);
+            let has_it = |message: &Message| match message {
+                Message::Descriptor { name: found, .. } => found == name,
+                _ => false,
+            };
             assert!(messages.iter().any(has_it), "{name} has another name");
         }
     }

@@ -51,7 +51,8 @@ impl Handing {
             placeholders,
             netns: _,
         } = self;
-        let wanted = successor.send_descriptors(&inheritance).await;
+        let prepared = successor.send_descriptors(&inheritance).await;
+
         // Ends the tasks. The inheritance keeps the listeners open.
         drop(placeholders);
         let mut unanswered = name_server.stop().await;
@@ -59,7 +60,8 @@ impl Handing {
         unanswered.extend(names_inside.leave_sockets().await);
         let answering = tokio::spawn(unanswered.answer(LAST_ANSWERS));
         stop(carrier).await;
-        let taken = match wanted {
+
+        let taken = match prepared {
             Ok(()) => successor.resign().await,
             Err(error) => Err(error),
         };

@@ -41,8 +41,10 @@ pub(crate) struct Original {
 }
 
 fn read_small_files(directory: &Path) -> Files {
-    let read = |name| Some((name, fs::read(directory.join(name)).ok()?));
-    SMALL_FILES.into_iter().filter_map(read).collect()
+    SMALL_FILES
+        .into_iter()
+        .filter_map(|name| Some((name, fs::read(directory.join(name)).ok()?)))
+        .collect()
 }
 
 fn inode(path: &Path) -> io::Result<(u64, u64)> {
@@ -60,14 +62,18 @@ impl Original {
 
     /// Returns a warning if the next start would not find this node.
     pub(crate) fn loss(&self) -> Option<DaemonWarning> {
-        let is_lost = |name: &&str| match inode(&self.directory.join(name)) {
-            Ok(found) => *name == DATABASE && self.database.is_some_and(|open| open != found),
-            Err(error) => error.kind() == io::ErrorKind::NotFound,
-        };
-        let file = self
-            .directory
-            .join([DATABASE, IDENTITY].into_iter().find(is_lost)?);
+        let lost = [DATABASE, IDENTITY]
+            .into_iter()
+            .find(|name| self.is_lost(name))?;
+        let file = self.directory.join(lost);
         Some(DaemonWarning::StateDeleted { file })
+    }
+
+    fn is_lost(&self, name: &str) -> bool {
+        match inode(&self.directory.join(name)) {
+            Ok(found) => name == DATABASE && self.database.is_some_and(|open| open != found),
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
     }
 
     /// `requested`: the daemon's flags and environment variables.
@@ -78,6 +84,7 @@ impl Original {
             serde_json::to_vec(&portable(requested.clone()))?,
         );
         files.insert(DATABASE, database::to_bytes(rows)?);
+
         let mut archive = Builder::new(Vec::new());
         for (name, bytes) in files {
             let mut header = Header::new_ustar();
@@ -133,12 +140,14 @@ fn unpack(backup: impl Read) -> Result<(Files, NodeId)> {
             ensure!(length as u64 == entry.size(), "it is incomplete");
         }
     }
+
     let file = |name| files.get(name).with_context(|| format!("it has no {name}"));
     let id = parse_identity(file(IDENTITY)?)
         .context("its key is damaged")?
         .id();
     let member = membership::parse(file(MEMBER)?).map(|(_, node)| node);
     ensure!(member == Some(id), "its key is damaged");
+
     let rows = database::from_bytes(file(DATABASE)?).context("its database is damaged")?;
     ensure!(node::cluster_of(&rows)?.is_some(), "its database is empty");
     Ok((files, id))
@@ -150,16 +159,21 @@ pub fn restore(backup: &Path, directory: &Path) -> Result<NodeId> {
     let file = File::open(backup).with_context(|| format!("can't read {shown}"))?;
     let (files, id) = unpack(file)
         .with_context(|| format!("{shown} is no usable backup, so nothing was changed"))?;
+
     let state = StateDir::open(directory)?;
-    if let Some(present) = state.identity_id().ok().filter(|present| *present != id) {
+    if let Ok(present) = state.identity_id()
+        && present != id
+    {
         bail!(
-            "{} belongs to node {}, and the backup to node {}. Nothing was changed. If this host's present node is not needed \
+            "{} belongs to node {}, and the backup to node {}. Nothing was changed. If this \
+             host's present node is not needed \
              any more, first run: weft reset",
             directory.display(),
             present.short(),
             id.short()
         );
     }
+
     match fs::rename(state.database(), directory.join(REPLACED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
         _ => {}

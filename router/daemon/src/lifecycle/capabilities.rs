@@ -23,6 +23,7 @@ const NEEDED: CapabilitySet = CapabilitySet::NET_ADMIN
 /// it has other threads, because each thread has its own capabilities.
 pub(super) fn drop_unneeded() -> io::Result<()> {
     let current = capabilities(None)?;
+
     // In weft's container image, this script enters the host's mount namespace, which needs
     // SYS_CHROOT (setns(2)).
     let mut needed = NEEDED;
@@ -30,16 +31,19 @@ pub(super) fn drop_unneeded() -> io::Result<()> {
         CapabilitySet::SYS_CHROOT,
         std::path::Path::new("/usr/sbin/on-host").exists(),
     );
+
     // A service manager that withholds SETPCAP has limited the bounding set itself.
     if current.effective.contains(CapabilitySet::SETPCAP) {
-        let each = (0..u64::BITS).map(|number| CapabilitySet::from_bits_retain(1 << number));
-        for one in each.filter(|one| !needed.contains(*one)) {
+        for number in 0..u64::BITS {
+            let capability = CapabilitySet::from_bits_retain(1 << number);
             // An error means that the kernel does not have this capability.
-            if capability_is_in_bounding_set(one) == Ok(true) {
-                remove_capability_from_bounding_set(one)?;
+            if !needed.contains(capability) && capability_is_in_bounding_set(capability) == Ok(true)
+            {
+                remove_capability_from_bounding_set(capability)?;
             }
         }
     }
+
     let retained = CapabilitySets {
         effective: current.effective & needed,
         permitted: current.permitted & needed,

@@ -32,17 +32,22 @@ pub(super) fn origin(
             None => Origin::Founded,
         });
     };
-    if let Some(token) = token.filter(|token| **token != stored.cluster) {
+
+    if let Some(token) = token
+        && *token != stored.cluster
+    {
         return match &stored.holds {
             None => Ok(Origin::Joined),
             Some(why) => Err(other_cluster(stored.cluster, token, why)),
         };
     }
+
     if let (Some(requested), Some(range)) = (range, stored.range)
         && requested != range
     {
         bail!(
-            "the cluster's range is {range}, not {requested}, and can't be changed later: omit it from the flags and from weft.toml"
+            "the cluster's range is {range}, not {requested}, and can't be changed later: omit it \
+             from the flags and from weft.toml"
         );
     }
     Ok(Origin::Returned)
@@ -51,7 +56,8 @@ pub(super) fn origin(
 /// Error for an invitation to another cluster, if this host would lose something by joining it.
 pub fn other_cluster(own: impl Display, token: &ClusterId, why: &str) -> anyhow::Error {
     anyhow!(
-        "this host is a member of cluster {own}, which {why}, and the token is for cluster {token}. To leave the old cluster \
+        "this host is a member of cluster {own}, which {why}, and the token is for cluster \
+         {token}. To leave the old cluster \
         permanently: weft reset, then weft up --join TOKEN"
     )
 }
@@ -72,21 +78,22 @@ pub(super) fn founding_range(
 ) -> Result<FoundingRange> {
     let wanted = requested.unwrap_or(AddressPlan::DEFAULT_RANGE);
     if requested.is_some() && losers(&[wanted], in_use).is_empty() {
-        let (range, reason) = (wanted, None);
-        return Ok(FoundingRange { range, reason });
+        return Ok(FoundingRange {
+            range: wanted,
+            reason: None,
+        });
     }
+
     let users = users(&wanted, in_use);
-    let taken = || format!("{wanted} is in use on this host: {}", named(&users));
+    let taken = format!("{wanted} is in use on this host: {}", named(&users));
     let Some(range) = free_range(in_use) else {
-        bail!(
-            "{}; no other private range is free: choose other addresses with --range",
-            taken()
-        );
+        bail!("{taken}; no other private range is free: choose other addresses with --range");
     };
     if requested.is_some() {
-        bail!("{}; this range is free: --range {range}", taken());
+        bail!("{taken}; this range is free: --range {range}");
     }
-    let reason = (range != wanted).then(taken);
+
+    let reason = (range != wanted).then_some(taken);
     Ok(FoundingRange { range, reason })
 }
 

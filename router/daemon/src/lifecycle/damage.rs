@@ -1,5 +1,5 @@
 //! Tests of the start with every file of the state directory damaged in every way that a power cut
-//! or a mistake can cause. of it.
+//! or a mistake can cause.
 
 use std::fs;
 use std::path::Path;

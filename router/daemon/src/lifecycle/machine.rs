@@ -47,6 +47,7 @@ impl Machine {
         if id == read("run/machine-id") {
             id.clear();
         }
+
         let mut machine = Self {
             id,
             uuid: read("sys/class/dmi/id/product_uuid"),
@@ -65,13 +66,15 @@ impl Machine {
     /// Returns an error if the node's state directory was copied from another machine.
     pub(super) fn check(&self, state_dir: &Path, node: &NodeId) -> Result<()> {
         let stored = [
-            self.kept_binding(state_dir, node),
-            self.kept_board(state_dir, node).0,
+            self.compare_binding(state_dir, node),
+            self.compare_board(state_dir, node).0,
         ];
         if stored.contains(&Comparison::OfAnother) {
             bail!(
-                "{} was copied from another machine, but a node must not run twice. If this machine permanently replaces the \
-                 other one: weft up --rebind; to join as a new node: weft reset, then weft up --join TOKEN",
+                "{} was copied from another machine, but a node must not run twice. If this \
+                 machine permanently replaces the \
+                 other one: weft up --rebind; to join as a new node: weft reset, then weft up \
+                 --join TOKEN",
                 state_dir.display()
             );
         }
@@ -81,38 +84,41 @@ impl Machine {
     /// Binds the state directory to this machine. Returns a warning if a file was damaged.
     pub(super) fn bind(&self, state_dir: &Path, node: &NodeId) -> Option<DaemonWarning> {
         let binding = self.binding(node).to_vec();
-        let (kept_board, board) = self.kept_board(state_dir, node);
+        let (board_comparison, board) = self.compare_board(state_dir, node);
         let board = serde_json::to_vec(&board).expect("plain data always encodes");
         let files = [
-            (MACHINE, self.kept_binding(state_dir, node), binding),
-            (BOARD, kept_board, board),
+            (MACHINE, self.compare_binding(state_dir, node), binding),
+            (BOARD, board_comparison, board),
         ];
-        let mut assumed = None;
+
+        let mut warning = None;
         for (name, stored, contents) in files {
             let file = state_dir.join(name);
             // Writes nothing, so that a start works with a full disk.
             if stored == Comparison::Right {
                 continue;
             }
+
             // The next start tries again.
             if let Err(error) = whole_file::replace(&file, &contents, 0o600) {
                 warn!(%error, "can't save to which machine this state directory belongs");
             }
             if stored == Comparison::Damaged {
                 let lost = Lost::Machine;
-                assumed = Some(DaemonWarning::FileLost { file, lost });
+                warning = Some(DaemonWarning::FileLost { file, lost });
             }
         }
-        assumed
+        warning
     }
 
-    fn kept_binding(&self, state_dir: &Path, node: &NodeId) -> Comparison {
+    fn compare_binding(&self, state_dir: &Path, node: &NodeId) -> Comparison {
         let binding = self.binding(node);
         // Systems without systemd get a machine id when D-Bus is installed.
         let without_id = Self {
             id: Vec::new(),
             ..self.clone()
         };
+
         match fs::read(state_dir.join(MACHINE)) {
             Ok(stored) if stored == binding => Comparison::Right,
             Ok(stored) if stored == without_id.binding(node) => Comparison::Absent,
@@ -123,29 +129,27 @@ impl Machine {
     }
 
     /// Compares the file for machines without a UUID, and returns its new content.
-    fn kept_board(&self, state_dir: &Path, node: &NodeId) -> (Comparison, Board) {
+    fn compare_board(&self, state_dir: &Path, node: &NodeId) -> (Comparison, Board) {
         let present = self.board(node);
         let stored = match fs::read(state_dir.join(BOARD)) {
             Ok(stored) => serde_json::from_slice::<Board>(&stored).ok(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Some(Board::default()),
             Err(_) => None,
         };
+
         let Some(stored) = stored else {
             return (Comparison::Damaged, present);
         };
         if stored.is_other(&present) {
             return (Comparison::OfAnother, present);
         }
+
         let both = present.and(&stored);
-        let is_right = both == stored;
-        (
-            if is_right {
-                Comparison::Right
-            } else {
-                Comparison::Absent
-            },
-            both,
-        )
+        if both == stored {
+            (Comparison::Right, both)
+        } else {
+            (Comparison::Absent, both)
+        }
     }
 
     /// Content of the file that every version writes. Hashed with the node's id, so that it does
@@ -155,18 +159,21 @@ impl Machine {
     }
 
     fn board(&self, node: &NodeId) -> Board {
-        let hash = |text: &String| {
-            let hash = sha256(&[&node.0[..], text.as_bytes()].concat());
-            let [start, ..] = hash.as_chunks::<8>().0 else {
-                unreachable!("a hash has 32 bytes");
-            };
-            format!("{:016x}", u64::from_be_bytes(*start))
-        };
         Board {
-            serial: self.serial.as_ref().map(hash),
-            cards: self.cards.iter().map(hash).collect(),
+            serial: self.serial.as_ref().map(|serial| short_hash(node, serial)),
+            cards: self
+                .cards
+                .iter()
+                .map(|card| short_hash(node, card))
+                .collect(),
         }
     }
+}
+
+fn short_hash(node: &NodeId, property: &str) -> String {
+    let hash = sha256(&[&node.0[..], property.as_bytes()].concat());
+    let start = hash.first_chunk().expect("a hash has 32 bytes");
+    format!("{:016x}", u64::from_be_bytes(*start))
 }
 
 /// Result of comparing a file with this machine.
@@ -217,12 +224,15 @@ fn is_unique(number: &[u8]) -> bool {
         .copied()
         .filter(u8::is_ascii_alphanumeric)
         .collect();
-    let rows = [
+    let sequences = [
         &b"0123456789abcdef"[..],
         b"03000200040005000006000700080009",
     ];
-    let is_row = |row: &&[u8]| row.eq_ignore_ascii_case(&digits);
-    digits.iter().any(|digit| *digit != digits[0]) && !rows.iter().any(is_row)
+
+    let is_sequence = sequences
+        .iter()
+        .any(|sequence| sequence.eq_ignore_ascii_case(&digits));
+    digits.iter().any(|digit| *digit != digits[0]) && !is_sequence
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -235,13 +245,20 @@ fn text(bytes: &[u8]) -> String {
 /// can be moved.
 fn cards(directory: &Path) -> BTreeSet<String> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let address = |card: &Path| {
-        let read = |name: &str| fs::read(card.join(name)).map(|bytes| text(&bytes)).ok();
-        let bus = fs::read_link(card.join("device/subsystem")).ok()?;
-        let is_built_in = !bus.ends_with("usb") && read("addr_assign_type")? == PERMANENT;
-        read("address").filter(|_| is_built_in)
-    };
-    entries.filter_map(|entry| address(&entry.path())).collect()
+    entries
+        .filter_map(|entry| built_in_address(&entry.path()))
+        .collect()
+}
+
+fn built_in_address(card: &Path) -> Option<String> {
+    let bus = fs::read_link(card.join("device/subsystem")).ok()?;
+    let assign_type = fs::read(card.join("addr_assign_type")).ok()?;
+    if bus.ends_with("usb") || text(&assign_type) != PERMANENT {
+        return None;
+    }
+
+    let address = fs::read(card.join("address")).ok()?;
+    Some(text(&address))
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ pub(super) fn save(state_dir: &Path, me: &NodeId, cluster: &ClusterId) {
     if fs::read(&path).is_ok_and(|content| content == new) {
         return;
     }
+
     // The next start tries again. The file is needed only if the database is lost.
     if let Err(error) = whole_file::replace(&path, &new, 0o600) {
         warn!(%error, "can't save of which cluster this host is a member");
@@ -97,10 +98,12 @@ pub(super) fn cluster(
         Ok(found) => return Ok(found),
         Err(MetaError::Later(later)) => bail!("{file}: {later}"),
         Err(error) => bail!(
-            "can't read {file}: {error}. Nothing was changed. Start the version of weft that wrote it, or restore it from a \
+            "can't read {file}: {error}. Nothing was changed. Start the version of weft that \
+             wrote it, or restore it from a \
              backup; to give this host's membership up: weft reset"
         ),
     }
+
     let member_of = database
         .parent()
         .map_or(Saved::Nothing, |dir| saved(dir, me));
@@ -116,8 +119,10 @@ pub(super) fn cluster(
 fn lost(database: &Path, cluster: Option<ClusterId>) -> String {
     let of = cluster.map_or_else(String::new, |cluster| format!(" of cluster {cluster}"));
     format!(
-        "{} is empty, although this host is a member{of}. Nothing was changed. Restore a backup (weft restore FILE), or join again with \
-         a token of that cluster: weft up --join TOKEN; to give this host's membership up: weft reset",
+        "{} is empty, although this host is a member{of}. Nothing was changed. Restore a backup \
+         (weft restore FILE), or join again with \
+         a token of that cluster: weft up --join TOKEN; to give this host's membership up: weft \
+         reset",
         database.display()
     )
 }

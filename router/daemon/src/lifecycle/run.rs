@@ -37,6 +37,7 @@ const OOM_SCORE_ADJUST: &str = "-900";
 pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
     keep_memory_private()?;
     raise_descriptors();
+
     let missing = weft_kernel::preflight();
     if !missing.is_empty() {
         let lines: Vec<String> = missing
@@ -48,6 +49,7 @@ pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
             lines.join("; ")
         );
     }
+
     // If the directory above belongs to a user, this needs a capability that is dropped next.
     state::create_directory(&config.state_dir)?;
     allow_bpf_maps();
@@ -124,9 +126,11 @@ fn keep_memory_out_of_swap() -> io::Result<()> {
     // Without the capability IPC_LOCK, allocations would fail once they exceed the limit. So it
     // must not permit anything now.
     setrlimit(Resource::RLIMIT_MEMLOCK, 0, hard)?;
+
     // Only pages in use, because most of each thread's stack never is.
     let pages = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     let locked = mlockall(pages);
+
     setrlimit(Resource::RLIMIT_MEMLOCK, soft, hard)?;
     Ok(locked?)
 }
@@ -137,6 +141,7 @@ async fn live(config: UpConfig, ready: Ready) -> Result<()> {
     // process.
     let mut signals = Signals::listen()?;
     ready.announce(&config.run_dir);
+
     // Declared outside, because the predecessor resumes when this connection is dropped.
     let mut predecessor = None;
     let inheritance = if config.take_over {
@@ -147,7 +152,8 @@ async fn live(config: UpConfig, ready: Ready) -> Result<()> {
     } else {
         from_service_manager()
     };
-    let mut end = one_life(&config, &ready, &mut signals, inheritance, &mut predecessor).await?;
+
+    let mut end = run_once(&config, &ready, &mut signals, inheritance, &mut predecessor).await?;
     while let End::HandedOver(handing) = end {
         let weft_netns = Path::new(weft_kernel::NETNS_DIR).join(&handing.netns);
         let back = match handing.finish().await {
@@ -157,14 +163,15 @@ async fn live(config: UpConfig, ready: Ready) -> Result<()> {
                 return Ok(());
             }
         };
-        end = one_life(&config, &ready, &mut signals, back, &mut predecessor)
+        end = run_once(&config, &ready, &mut signals, back, &mut predecessor)
             .await
             .context("weft can't resume after a failed handover; start it with: weft up")?;
     }
     Ok(())
 }
 
-async fn one_life(
+/// Starts the daemon, and serves until it stops or hands over.
+async fn run_once(
     config: &UpConfig,
     ready: &Ready,
     signals: &mut Signals,
@@ -174,9 +181,15 @@ async fn one_life(
     let host = Arc::new(Host::current()?);
     // Locked until a failed start is undone, so that the next start finds a clean state.
     let state = StateDir::open(&config.state_dir)?;
-    let prepared =
-        Prepared::new(config, &state, &host).inspect_err(|_| drop(state.settle_identity()))?;
+    let prepared = match Prepared::new(config, &state, &host) {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            let _ = state.settle_identity();
+            return Err(error);
+        }
+    };
     let facts = prepared.facts.clone();
+
     let context = StartContext {
         config,
         ready,
@@ -192,8 +205,11 @@ async fn one_life(
     );
     let outcome = tokio::select! {
         outcome = starting => outcome,
-        () = signals.received() => Err(anyhow!("interrupted during the start; everything was undone")),
+        () = signals.received() => {
+            Err(anyhow!("interrupted during the start; everything was undone"))
+        }
     };
+
     match outcome {
         Ok(running) => {
             backup::end_restore(&config.state_dir);
@@ -225,6 +241,7 @@ fn undo(config: &UpConfig, host: &Host, facts: &Facts, known: Option<HostState>)
     for problem in &warnings {
         warn!(%problem, "can't undo a failed start completely");
     }
+
     // If something is left, `weft down` will need the file.
     if warnings.is_empty() {
         let _ = fs::remove_file(config.state_dir.join(HOST_STATE));

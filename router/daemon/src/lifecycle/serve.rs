@@ -1,5 +1,8 @@
 //! Runs a daemon after its start: follows changes of the cluster, the kernel and the host, until it
 //! is asked to stop.
+//!
+//! INVARIANT: the core and kernel threads end before the database is closed, and name servers stop
+//! last, so that DNS queries wait as briefly as possible for the next daemon.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -8,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use tokio::sync::{Notify, mpsc};
+use tokio::task::JoinSet;
 use tracing::{error, info, warn};
 use weft_carrier::{Carrier, GroupFrame};
 use weft_core::node::Command;
@@ -36,7 +40,7 @@ use super::state::HOST_STATE;
 use super::stop::{self, Underway};
 use crate::api::{ControlSocket, metrics};
 use crate::background::{Ready, Summary};
-use crate::handover::{Handing, Inheritance};
+use crate::handover::{Handing, Inheritance, Successor};
 use crate::{Daemon, service};
 
 /// Interval for reading the host's addresses and resolvers.
@@ -79,6 +83,35 @@ pub(super) enum End {
     HandedOver(Box<Handing>),
 }
 
+/// Why the main loop ended.
+enum Exit {
+    /// A signal arrived, or `weft down` was run.
+    Requested,
+    Failed(anyhow::Error),
+    HandOver(Successor, Box<Inheritance>),
+}
+
+/// The name server in weft's namespace.
+struct NameServer {
+    handle: weft_dns::Handle,
+    /// Duplicates of its sockets.
+    sockets: weft_dns::Sockets,
+}
+
+impl NameServer {
+    fn restart(&mut self, daemon: &Daemon) -> Result<()> {
+        // Its addresses remain in use while any of its sockets is open.
+        self.sockets = weft_dns::Sockets::default();
+        service_manager::forget_name_server();
+
+        let given = weft_dns::Sockets::default();
+        (self.handle, self.sockets) =
+            name_server::start(&daemon.weft_netns, &daemon.core, &daemon.names, given)
+                .map_err(|error| anyhow!("can't restart the name server: {error:#}"))?;
+        Ok(())
+    }
+}
+
 /// Serves until a signal, `weft down` or a handover.
 pub(super) async fn serve(
     running: Running,
@@ -92,17 +125,75 @@ pub(super) async fn serve(
         summary,
         control_listener,
         control_acceptor,
-        mut name_server,
-        mut name_sockets,
+        name_server,
+        name_sockets,
         run_config,
         own_names,
         has_vxlan,
         group_frames,
     } = running;
+    let mut name_server = NameServer {
+        handle: name_server,
+        sockets: name_sockets,
+    };
+
     let docker_socket = docker::open_socket(run_config.docker).await;
-    let mut tasks = tokio::task::JoinSet::new();
+    let mut tasks = JoinSet::new();
     let control = ControlSocket::new(run_config.run_dir.clone(), control_listener);
     tasks.spawn(control.clone().serve(control_acceptor, daemon.clone()));
+    spawn_cluster_tasks(&mut tasks, &daemon, &run_config, group_frames);
+    tasks.spawn(docker::watch(
+        daemon.docker_driver(),
+        run_config.docker,
+        docker_socket,
+    ));
+    spawn_host_tasks(&mut tasks, &daemon, &run_config, has_vxlan);
+    let watch = spawn_change_watchers(&mut tasks, &daemon, run_config, own_names, has_vxlan);
+
+    info!(node = %summary.node, cluster = %summary.cluster, "up");
+    service_manager::ready();
+    ready.up(summary);
+
+    let exit = main_loop(&daemon, signals, &mut notices, &control, &mut name_server).await;
+
+    daemon.docker_api.close().await;
+    daemon.externals.close();
+    drop(watch);
+    drop(name_server.sockets);
+    control.release();
+
+    if let Exit::HandOver(successor, inheritance) = exit {
+        info!("handing over to another daemon");
+        let (carrier, placeholders) = stop_for_successor(&daemon, tasks, underway).await;
+        return Ok(End::HandedOver(Box::new(Handing {
+            netns: daemon.setup.netns.clone(),
+            successor,
+            inheritance: *inheritance,
+            carrier,
+            name_server: name_server.handle,
+            names_inside: daemon.names_inside.clone(),
+            placeholders,
+        })));
+    }
+
+    daemon.event_log.report(&EventKind::Stopped);
+    service_manager::stopping();
+    finish(daemon, notices, tasks, underway, name_server.handle).await;
+
+    if let Exit::Failed(failure) = exit {
+        error!("{failure}");
+        return Err(failure);
+    }
+    Ok(End::Stopped)
+}
+
+/// Starts the tasks that follow the cluster's records and this host's containers.
+fn spawn_cluster_tasks(
+    tasks: &mut JoinSet<()>,
+    daemon: &Arc<Daemon>,
+    run_config: &UpConfig,
+    group_frames: mpsc::Receiver<GroupFrame>,
+) {
     tasks.spawn(watch_view(daemon.clone()));
     tasks.spawn(daemon.externals.clone().watch());
     tasks.spawn(health::watch(daemon.services()));
@@ -116,8 +207,10 @@ pub(super) async fn serve(
         daemon.containers.clone(),
     ));
     tasks.spawn(multicast::watch(daemon.multicast.clone(), group_frames));
+
     tasks.spawn(daemon.clone().confirm_disk());
     tasks.spawn(record_events(daemon.clone()));
+
     tasks.spawn(confinement::watch(
         daemon.core.clone(),
         daemon.containers.clone(),
@@ -128,21 +221,27 @@ pub(super) async fn serve(
         daemon.attacher(),
         daemon.labels.clone(),
     ));
+
     if let Some(view) = daemon.core.view() {
         tasks.spawn(weft_host::resolved::watch(
             view.plan.dns4(),
             daemon.resolved.clone(),
         ));
     }
-    tasks.spawn(docker::watch(
-        daemon.docker_driver(),
-        run_config.docker,
-        docker_socket,
-    ));
+}
+
+/// Starts the tasks for this host's options and container engines.
+fn spawn_host_tasks(
+    tasks: &mut JoinSet<()>,
+    daemon: &Arc<Daemon>,
+    run_config: &UpConfig,
+    has_vxlan: bool,
+) {
     tasks.spawn(label_host(daemon.clone(), run_config.clone()));
     if run_config.options.docker_api {
         tasks.spawn(daemon.docker_api.clone().serve(run_config.run_dir.clone()));
     }
+
     tasks.spawn(lost::find(
         daemon.core.clone(),
         daemon.host.clone(),
@@ -157,6 +256,7 @@ pub(super) async fn serve(
             daemon.weft_netns.clone(),
         ));
     }
+
     if let Some(at) = run_config.options.metrics {
         tasks.spawn(metrics::serve(daemon.clone(), at));
     }
@@ -166,6 +266,17 @@ pub(super) async fn serve(
         daemon.weft_netns.clone(),
         run_config.options.ipfix.clone(),
     ));
+}
+
+/// Starts the tasks that react to changes of the host and its kernel. Returns the subscription to
+/// the kernel's events.
+fn spawn_change_watchers(
+    tasks: &mut JoinSet<()>,
+    daemon: &Arc<Daemon>,
+    run_config: UpConfig,
+    own_names: OwnNames,
+    has_vxlan: bool,
+) -> Option<Watch> {
     let host_changed = Arc::new(Notify::new());
     tasks.spawn(watch_host(
         daemon.clone(),
@@ -173,119 +284,95 @@ pub(super) async fn serve(
         own_names,
         host_changed.clone(),
     ));
+
     let (event_sender, events) = mpsc::unbounded_channel();
     let veth_gone = Arc::new(Notify::new());
     tasks.spawn(daemon.attacher().refuse_ended(veth_gone.clone()));
-    let watch = watch_kernel(&daemon, has_vxlan, host_changed, veth_gone, event_sender);
+    let watch = watch_kernel(daemon, has_vxlan, host_changed, veth_gone, event_sender);
     tasks.spawn(handle_kernel_events(daemon.clone(), events));
-    info!(node = %summary.node, cluster = %summary.cluster, "up");
-    service_manager::ready();
-    ready.up(summary);
-    let mut failure = None;
-    let mut successor = None;
+    watch
+}
+
+async fn main_loop(
+    daemon: &Arc<Daemon>,
+    signals: &mut Signals,
+    notices: &mut mpsc::UnboundedReceiver<Notice>,
+    control: &ControlSocket,
+    name_server: &mut NameServer,
+) -> Exit {
     let progress = Deadline::of_loop("main");
     loop {
         progress.renew(PROGRESS_INTERVAL);
         tokio::select! {
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {}
-            () = signals.received() => break daemon.names_inside.private.inspected().await,
-            () = daemon.stop.requested() => {
-                let Some(asking) = daemon.stop.take_successor() else { break };
+            () = signals.received() => {
                 daemon.names_inside.private.inspected().await;
-                match duplicate_descriptors(&daemon, &control, &name_sockets).await {
-                    Ok(inheritance) => {
-                        successor = Some((asking, inheritance));
-                        break;
-                    }
+                return Exit::Requested;
+            }
+            () = daemon.stop.requested() => {
+                let Some(successor) = daemon.stop.take_successor() else {
+                    return Exit::Requested;
+                };
+                daemon.names_inside.private.inspected().await;
+                match duplicate_descriptors(daemon, control, &name_server.sockets).await {
+                    Ok(inheritance) => return Exit::HandOver(successor, Box::new(inheritance)),
                     Err(error) => warn!(%error, "can't hand over to another daemon"),
                 }
             }
-            () = name_server.failed() => {
+            () = name_server.handle.failed() => {
                 warn!("the name server failed; restarting it");
-                // Its addresses remain in use while any of its sockets is open.
-                drop(std::mem::take(&mut name_sockets));
-                service_manager::forget_name_server();
-                let given = weft_dns::Sockets::default();
-                match name_server::start(&daemon.weft_netns, &daemon.core, &daemon.names, given) {
-                    Ok((server, sockets)) => (name_server, name_sockets) = (server, sockets),
-                    Err(error) => {
-                        failure = Some(format!("can't restart the name server: {error:#}"));
-                        break;
-                    }
+                if let Err(error) = name_server.restart(daemon) {
+                    return Exit::Failed(error);
                 }
             }
-            notice = notices.recv() => match notice {
-                Some(Notice::CheckPublish(ask, ports)) => {
-                    let ports = ports
-                        .into_iter()
-                        .map(|at| Published::one(at.proto, at.addr, at.port));
-                    let owner = daemon.placeholders.lock().await.owner_of(ports);
-                    let owner = owner.map(|(_, owner)| owner);
-                    daemon.core.tell(Message::PublishChecked(ask, owner));
+            notice = notices.recv() => {
+                let Some(notice) = notice else {
+                    return Exit::Failed(anyhow!("the core thread ended"));
+                };
+                if let Err(error) = handle_notice(daemon, notice).await {
+                    return Exit::Failed(error);
                 }
-                Some(Notice::CheckInForce(ask)) => {
-                    let daemon = daemon.clone();
-                    tokio::spawn(async move {
-                        let refusal = daemon.kernel.apply().await.err();
-                        daemon.core.tell(Message::InForce(ask, refusal));
-                    });
-                }
-                Some(Notice::Drain(ask, id, begins)) => {
-                    let daemon = daemon.clone();
-                    tokio::spawn(async move {
-                        let refusal = daemon.services().drain_for_other(id, begins).await.err();
-                        daemon.core.tell(Message::InForce(ask, refusal));
-                    });
-                }
-                Some(Notice::Query(ask, from, question)) => {
-                    let daemon = daemon.clone();
-                    tokio::spawn(async move {
-                        let seen = daemon.answer_member(from, question).await;
-                        daemon.core.tell(Message::Seen(ask, seen));
-                    });
-                }
-                Some(Notice::Fatal(text)) => {
-                    failure = Some(text);
-                    break;
-                }
-                Some(Notice::Ready | Notice::JoinFailed(_) | Notice::Left) => {}
-                None => {
-                    failure = Some("the core thread ended".to_owned());
-                    break;
-                }
-            },
+            }
         }
     }
-    drop(progress);
+}
 
-    daemon.docker_api.close().await;
-    daemon.externals.close();
-    drop(watch);
-    drop(name_sockets);
-    control.release();
-    if let Some((successor, inheritance)) = successor {
-        info!("handing over to another daemon");
-        let (carrier, placeholders) = stop_for_successor(&daemon, tasks, underway).await;
-        return Ok(End::HandedOver(Box::new(Handing {
-            netns: daemon.setup.netns.clone(),
-            successor,
-            inheritance,
-            carrier,
-            name_server,
-            names_inside: daemon.names_inside.clone(),
-            placeholders,
-        })));
-    }
-    daemon.event_log.report(&EventKind::Stopped);
-    service_manager::stopping();
-    finish(daemon, notices, tasks, underway, name_server).await;
-    match failure {
-        Some(text) => {
-            error!("{text}");
-            Err(anyhow!(text))
+/// Handles a notice from the core. An error ends the daemon.
+async fn handle_notice(daemon: &Arc<Daemon>, notice: Notice) -> Result<()> {
+    match notice {
+        Notice::CheckPublish(ask, ports) => {
+            let ports = ports
+                .into_iter()
+                .map(|at| Published::one(at.proto, at.addr, at.port));
+            let owner = daemon.placeholders.lock().await.owner_of(ports);
+            let owner = owner.map(|(_, owner)| owner);
+            daemon.core.tell(Message::PublishChecked(ask, owner));
         }
-        None => Ok(End::Stopped),
+        Notice::CheckInForce(ask) => {
+            let daemon = daemon.clone();
+            tokio::spawn(async move {
+                let refusal = daemon.kernel.apply().await.err();
+                daemon.core.tell(Message::InForce(ask, refusal));
+            });
+        }
+        Notice::Drain(ask, id, begins) => {
+            let daemon = daemon.clone();
+            tokio::spawn(async move {
+                let refusal = daemon.services().drain_for_other(id, begins).await.err();
+                daemon.core.tell(Message::InForce(ask, refusal));
+            });
+        }
+        Notice::Query(ask, from, question) => {
+            let daemon = daemon.clone();
+            tokio::spawn(async move {
+                let seen = daemon.answer_member(from, question).await;
+                daemon.core.tell(Message::Seen(ask, seen));
+            });
+        }
+        Notice::Fatal(text) => return Err(anyhow!(text)),
+        Notice::Ready | Notice::JoinFailed(_) | Notice::Left => {}
     }
+    Ok(())
 }
 
 /// Duplicates all descriptors for a successor. This daemon keeps its own until the other one is
@@ -301,6 +388,7 @@ async fn duplicate_descriptors(
         .context("a daemon that is up has a carrier")?;
     let weft_dns::Sockets { udp, tcp } = name_server::duplicate(name_sockets)?;
     let placeholders = daemon.placeholders.lock().await;
+
     Ok(Inheritance {
         carrier: carrier.descriptors()?,
         control: Some(control.duplicate()?),
@@ -314,17 +402,18 @@ async fn duplicate_descriptors(
 }
 
 /// Stops everything except packet threads, listeners and name servers. Clients wait in the
-/// control_listener's queue for the successor.
+/// control socket's queue for the successor.
 async fn stop_for_successor(
     daemon: &Daemon,
-    mut tasks: tokio::task::JoinSet<()>,
+    mut tasks: JoinSet<()>,
     mut underway: Underway,
 ) -> (Option<Arc<Carrier>>, Placeholders) {
-    tasks.abort_all();
-    while tasks.join_next().await.is_some() {}
+    tasks.shutdown().await;
+
     // Callers that wait for this lock will get an error that the daemon is stopping.
     let quiet = tokio::time::timeout(QUIET_TIMEOUT, daemon.containers.pause()).await;
     let placeholders = std::mem::take(&mut *daemon.placeholders.lock().await);
+
     // The successor takes over the socket's file.
     underway.socket = None;
     underway.end().await;
@@ -337,7 +426,7 @@ async fn stop_for_successor(
 async fn finish(
     daemon: Arc<Daemon>,
     mut notices: mpsc::UnboundedReceiver<Notice>,
-    mut tasks: tokio::task::JoinSet<()>,
+    mut tasks: JoinSet<()>,
     mut underway: Underway,
     name_server: weft_dns::Handle,
 ) {
@@ -346,6 +435,7 @@ async fn finish(
         let left = async { while !matches!(notices.recv().await, Some(Notice::Left) | None) {} };
         let _ = tokio::time::timeout(stop::FAREWELL, left).await;
     }
+
     underway.remove_socket();
     let state = underway.end().await;
     daemon.event_log.flush();
@@ -353,6 +443,7 @@ async fn finish(
     *daemon.placeholders.lock().await = Placeholders::default();
     // Drops the last reference to the carrier, which ends its threads and closes the TAP device.
     drop(daemon.packets.take());
+
     // Name servers stop last: from here on, queries wait for the next daemon.
     let mut unanswered = name_server.stop().await;
     if down_reply.is_none() && service::is_above() {
@@ -361,9 +452,11 @@ async fn finish(
         daemon.names_inside.end_all().await
     }
     unanswered.answer(LAST_ANSWERS).await;
+
     if let Some(answer) = down_reply {
         let mut state = stop::known_host_state(state, &daemon.setup.state_dir);
-        let (name, host) = (daemon.setup.netns.clone(), daemon.host.clone());
+        let name = daemon.setup.netns.clone();
+        let host = daemon.host.clone();
         service_manager::forget();
         let errors = tokio::task::spawn_blocking(move || host.teardown(&name, &mut state))
             .await
@@ -371,12 +464,13 @@ async fn finish(
         if errors.is_empty() {
             let _ = fs::remove_file(daemon.setup.state_dir.join(HOST_STATE));
         }
+
         let _ = answer.send(errors.iter().map(ToString::to_string).collect());
         // Gives the API's task time to send the answer.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    tasks.abort_all();
-    while tasks.join_next().await.is_some() {}
+
+    tasks.shutdown().await;
     info!("stopped");
 }
 
@@ -392,7 +486,8 @@ impl Daemon {
 
 async fn record_events(daemon: Arc<Daemon>) {
     let warnings = || async { Some(daemon.status().await.ok()?.warning_details) };
-    let (event_log, kernel) = (daemon.event_log.clone(), daemon.kernel.clone());
+    let event_log = daemon.event_log.clone();
+    let kernel = daemon.kernel.clone();
     events::watch(event_log, kernel, daemon.packets.clone(), warnings).await;
 }
 
@@ -424,23 +519,32 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
 
 /// Applies each change of the view to placeholders and kernel.
 async fn watch_view(daemon: Arc<Daemon>) {
-    let (attacher, publisher) = (daemon.attacher(), daemon.publisher());
+    let attacher = daemon.attacher();
+    let publisher = daemon.publisher();
     let mut views = daemon.core.watch();
     let mut published: Option<Arc<View>> = None;
     let mut passes = ViewPasses::start(daemon.kernel.clone());
+
     while views.changed().await.is_ok() {
         let Some(view) = views.borrow_and_update().clone() else {
             continue;
         };
+
         attacher.update_addresses(&view).await;
         if !attacher.orphans(&view).is_empty() {
             // In a task of its own, because it waits until nothing is being attached.
             let attacher = attacher.clone();
             tokio::spawn(async move { attacher.drop_orphans().await });
         }
-        let is_same = |before: &Arc<View>| view.has_same_services(before);
-        if !published.as_ref().is_some_and(is_same) && publisher.update().await.is_ok() {
-            published = Some(view.clone());
+
+        let is_published = published
+            .as_ref()
+            .is_some_and(|before| view.has_same_services(before));
+        if !is_published {
+            let updated = publisher.update().await;
+            if updated.is_ok() {
+                published = Some(view.clone());
+            }
         }
         passes.request(view);
     }
@@ -454,43 +558,50 @@ async fn watch_host(
     mut own_names: OwnNames,
     changed: Arc<Notify>,
 ) {
-    let check = |names: &OwnNames| {
-        let host = &daemon.host;
-        (addresses(host), underlay(&config, names, host))
-    };
-    let mut known = check(&own_names);
+    let mut known_addrs = addresses(&daemon.host);
+    let mut known_underlay = underlay(&config, &own_names, &daemon.host);
     let mut known_hostname = config.hostname.clone();
     let mut ticks = tokio::time::interval(HOST_INTERVAL);
+
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             () = changed.notified() => tokio::time::sleep(SETTLING).await,
             () = own_names.changed() => drop(daemon.own_names.set(own_names.causes())),
         }
+
         let hostname = machine_name(&kernel_hostname());
-        if let Some(name) = hostname.filter(|name| *name != known_hostname) {
+        if let Some(name) = hostname
+            && name != known_hostname
+        {
             known_hostname.clone_from(&name);
             daemon.core.tell(Message::MachineName(name));
         }
-        let now = check(&own_names);
-        if now != known {
-            info!(addresses = ?now.0, "the host's addresses changed");
-            known.clone_from(&now);
+
+        let addrs = addresses(&daemon.host);
+        let underlay = underlay(&config, &own_names, &daemon.host);
+        if addrs != known_addrs || underlay != known_underlay {
+            info!(addresses = ?addrs, "the host's addresses changed");
+            known_addrs.clone_from(&addrs);
+            known_underlay.clone_from(&underlay);
             daemon
                 .kernel
-                .change(|inputs| inputs.host_addrs.clone_from(&now.0));
-            daemon.core.tell(Message::HostAddrs(now.0, now.1));
+                .change(|inputs| inputs.host_addrs.clone_from(&addrs));
+            daemon.core.tell(Message::HostAddrs(addrs, underlay));
             daemon.kernel.trigger();
         }
+
         if let Ok(view) = daemon.core.current_view() {
             let upstreams = &daemon.names.upstreams;
-            if upstreams.set(name_server::resolvers(&view.plan)) {
+            let have_changed = upstreams.set(name_server::resolvers(&view.plan));
+            if have_changed {
                 daemon
                     .kernel
                     .change(|inputs| inputs.resolvers = upstreams.addrs());
                 daemon.kernel.trigger();
             }
         }
+
         if let Err(error) = daemon.publisher().update().await {
             warn!(error = %error.0, "can't update published ports");
         }
@@ -507,24 +618,33 @@ fn watch_kernel(
     veth_gone: Arc<Notify>,
     sender: mpsc::UnboundedSender<KernelEvent>,
 ) -> Option<Watch> {
-    let (weft_netns, host) = (daemon.weft_netns.clone(), daemon.host.clone());
-    let (core, carrier) = (daemon.core.clone(), daemon.packets.carrier());
+    let weft_netns = daemon.weft_netns.clone();
+    let host = daemon.host.clone();
+    let core = daemon.core.clone();
+    let carrier = daemon.packets.carrier();
+
     let watch = weft_kernel::watch(&daemon.host, &daemon.weft_netns, move |event| {
         match event {
             KernelEvent::EspPort(peer, from) => return core.tell(Message::EspPort(peer, from)),
             KernelEvent::HostAddresses => return host_changed.notify_one(),
             KernelEvent::VethGone(_) => veth_gone.notify_one(),
-            KernelEvent::Host => carrier.iter().for_each(|carrier| carrier.update_routes()),
+            KernelEvent::Host => {
+                if let Some(carrier) = &carrier {
+                    carrier.update_routes();
+                }
+            }
             KernelEvent::HostRules if has_vxlan => vxlan::close_unguarded(&weft_netns, &host),
             _ => {}
         }
         // Fails only while the daemon stops.
         let _ = sender.send(event);
     });
+
     match watch {
         Ok(watch) => Some(watch),
         Err(error) => {
-            warn!(%error, "can't subscribe to the kernel's events; changes are detected only every few seconds");
+            warn!(%error, "can't subscribe to the kernel's events; changes are detected only \
+                every few seconds");
             None
         }
     }
@@ -539,6 +659,7 @@ async fn handle_kernel_events(
         while let Ok(more) = events.try_recv() {
             veth_gone |= matches!(more, KernelEvent::VethGone(_));
         }
+
         if veth_gone {
             daemon.attacher().drop_vanished().await;
         }

@@ -2,7 +2,7 @@
 //! phase can be skipped or run too early.
 //!
 //! ```text
-//! Prepared    the state directory is read, and it is decided whether to create, join or resume a cluster
+//! Prepared    the state directory is read; the node will create, join or resume a cluster
 //! Connected   weft's network namespace exists, and the packet threads run
 //! Joined      the node runs and is a member of its cluster
 //! Configured  the kernel has all interfaces, routes and rules, and names are served
@@ -65,6 +65,7 @@ fn fast_cipher() -> Cipher {
         && std::arch::is_aarch64_feature_detected!("pmull");
     #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
     let aes = false;
+
     if aes {
         Cipher::Aes256Gcm
     } else {

@@ -83,7 +83,7 @@ const FORGOTTEN: [&str; 14] = [
 const LOST_AND_FOUND: &str = "lost+found";
 
 /// How long an earlier daemon that is stopping may hold the lock and ports.
-pub(crate) const PREDECESSOR: Duration = Duration::from_secs(2);
+pub(crate) const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The opened and locked state directory.
 pub(crate) struct StateDir {
@@ -118,6 +118,7 @@ impl StateDir {
         } else {
             self.path.join(IDENTITY)
         };
+
         match read_identity(&path) {
             Ok(identity) => Ok(identity.id()),
             Err(error) => membership::saved_node(&self.path).ok_or(error),
@@ -137,6 +138,7 @@ impl StateDir {
         if !pending.exists() {
             return Ok(());
         }
+
         let database = self.database();
         if database.exists() {
             let (disk, stored) = Disk::open(&database, |_| {})?;
@@ -174,11 +176,12 @@ impl StateDir {
                 None => self.new_identity(random)?,
             }
         };
+
         if !rebind {
             machine.check(&self.path, &identity.id())?;
         }
-        let assumed = machine.bind(&self.path, &identity.id());
-        Ok((identity, assumed.filter(|_| !rebind)))
+        let warning = machine.bind(&self.path, &identity.id());
+        Ok((identity, if rebind { None } else { warning }))
     }
 
     fn new_identity(&self, random: &mut Random) -> Result<Identity> {
@@ -197,15 +200,7 @@ impl StateDir {
     pub(super) fn forget(&self) -> Result<()> {
         for name in FORGOTTEN {
             let path = self.path.join(name);
-            for path in [whole_file::beside(&path), path] {
-                match fs::remove_file(&path) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                        return Err(error)
-                            .with_context(|| format!("can't remove {}", path.display()));
-                    }
-                    _ => {}
-                }
-            }
+            remove_files(&[whole_file::beside(&path), path])?;
         }
         Ok(())
     }
@@ -251,13 +246,16 @@ pub fn examine(path: &Path) -> Result<bool> {
         check_key_is_not_lost(path)?;
         return Ok(false);
     }
+
     let identity = read_identity(&path.join(IDENTITY))?;
     Machine::at(Path::new("/")).check(path, &identity.id())?;
+
     let database = path.join(DATABASE);
     membership::check_database(&database, &identity.id())?;
     if !database.exists() {
         return Ok(false);
     }
+
     let read = fs::read(&database).map_err(anyhow::Error::from);
     let rows = read.and_then(|bytes| database::from_bytes(&bytes));
     rows.map(|_| true)
@@ -269,7 +267,8 @@ fn check_key_is_not_lost(path: &Path) -> Result<()> {
     let is_there = |name| fs::metadata(path.join(name)).is_ok_and(|file| file.len() > 0);
     if is_there(DATABASE) && is_there(MACHINE) && !is_there(PENDING) {
         bail!(
-            "{}, this node's key, is missing, but its database exists. Nothing was changed. Restore the key from a backup, or \
+            "{}, this node's key, is missing, but its database exists. Nothing was changed. \
+             Restore the key from a backup, or \
              join as a new node: weft reset, then weft up --join TOKEN",
             path.join(IDENTITY).display()
         );
@@ -283,9 +282,10 @@ fn lock_patiently(mut file: File, path: &Path) -> Result<Flock<File>> {
     loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => return Ok(lock),
-            Err((back, _)) if begun.elapsed() < PREDECESSOR => file = back,
+            Err((back, _)) if begun.elapsed() < PREDECESSOR_TIMEOUT => file = back,
             Err(_) => bail!(
-                "another weft daemon uses {}; see `weft status`, or start this one with its own --state-dir and --run-dir",
+                "another weft daemon uses {}; see `weft status`, or start this one with its own \
+                 --state-dir and --run-dir",
                 path.display()
             ),
         }
@@ -301,7 +301,8 @@ fn read_identity(path: &Path) -> Result<Identity> {
     match parse_identity(&bytes) {
         Some(identity) => Ok(identity),
         None => bail!(
-            "{}, this node's key, is damaged. Nothing was changed. Restore it from a backup, or join as a new node: \
+            "{}, this node's key, is damaged. Nothing was changed. Restore it from a backup, or \
+             join as a new node: \
              weft reset, then weft up --join TOKEN",
             path.display()
         ),
@@ -316,11 +317,12 @@ pub(super) fn parse_identity(bytes: &[u8]) -> Option<Identity> {
 
 /// Removes other users' access to the directory, if it is empty or contains only weft's files.
 fn make_private(path: &Path) -> Result<()> {
-    let meta = own(path)?;
+    let meta = check_owner(path)?;
     let mode = meta.mode() & 0o777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
+
     let entries = fs::read_dir(path)
         .and_then(Iterator::collect::<io::Result<Vec<_>>>)
         .with_context(|| format!("can't read {}", path.display()))?;
@@ -329,14 +331,17 @@ fn make_private(path: &Path) -> Result<()> {
         let path = path.display();
         match found {
             Found::Foreign(name) => bail!(
-                "other users can access {path} (mode {mode:o}), and it contains {name:?}, which is not weft's: give weft a directory of its \
+                "other users can access {path} (mode {mode:o}), and it contains {name:?}, which \
+                 is not weft's: give weft a directory of its \
                  own with --state-dir, or close this one: chmod 700 {path}"
             ),
             Found::Writable => bail!(
-                "other users may have changed files in {path} (mode {mode:o}); if you are sure that they have not: chmod 700 {path}"
+                "other users may have changed files in {path} (mode {mode:o}); if you are sure \
+                 that they have not: chmod 700 {path}"
             ),
         }
     }
+
     fs::set_permissions(path, fs::Permissions::from_mode(0o700))
         .with_context(|| format!("can't change the mode of {}", path.display()))?;
     info!(directory = %path.display(), "removed other users' access (mode was {mode:o})");
@@ -352,14 +357,17 @@ enum Found {
     Writable,
 }
 
+fn is_own_file(name: &OsString) -> bool {
+    FILES
+        .iter()
+        .map(Path::new)
+        .any(|file| file.as_os_str() == name || whole_file::beside(file).as_os_str() == name)
+}
+
 fn may_close(names: Vec<OsString>, mode: u32) -> Result<(), Found> {
-    let is_own = |name: &OsString| {
-        let retained = FILES.iter().map(Path::new);
-        let mut known = retained.flat_map(|file| [file.to_owned(), whole_file::beside(file)]);
-        known.any(|known| known.as_os_str() == name)
-    };
     let names = names.into_iter().filter(|name| name != LOST_AND_FOUND);
-    let (own, foreign): (Vec<_>, Vec<_>) = names.partition(is_own);
+    let (own, foreign): (Vec<_>, Vec<_>) = names.partition(is_own_file);
+
     if let Some(name) = foreign.into_iter().min() {
         return Err(Found::Foreign(name));
     }
@@ -370,7 +378,8 @@ fn may_close(names: Vec<OsString>, mode: u32) -> Result<(), Found> {
     }
 }
 
-fn own(path: &Path) -> Result<fs::Metadata> {
+/// Returns the metadata of a file, or an error if it belongs to another user.
+fn check_owner(path: &Path) -> Result<fs::Metadata> {
     let meta = fs::metadata(path).with_context(|| format!("can't read {}", path.display()))?;
     ensure!(
         meta.uid() == nix::unistd::geteuid().as_raw(),
@@ -382,7 +391,7 @@ fn own(path: &Path) -> Result<fs::Metadata> {
 }
 
 fn check_key(path: &Path) -> Result<()> {
-    let mode = own(path)?.mode() & 0o777;
+    let mode = check_owner(path)?.mode() & 0o777;
     ensure!(
         mode & 0o077 == 0,
         "other users can read {} (mode {mode:o}); to fix this: chmod 600 {0}",

@@ -51,7 +51,8 @@ impl Stop {
     /// Returns the successor, unless everything is to be removed.
     pub(super) fn take_successor(&self) -> Option<Successor> {
         let is_down = self.down.lock().is_some();
-        self.successor.lock().take().filter(|_| !is_down)
+        let successor = self.successor.lock().take();
+        if is_down { None } else { successor }
     }
 
     /// Returns the client that waits until everything is removed.
@@ -86,6 +87,7 @@ impl Underway {
         if let Some((core, _)) = &self.core {
             core.stop();
         }
+
         let wait = tokio::task::spawn_blocking(move || {
             if let Some((_, thread)) = self.core {
                 let _ = thread.join();
@@ -109,6 +111,7 @@ pub fn remove_leftovers(state_dir: &Path, run_dir: &Path) -> Result<Leftovers> {
     if !has_identity(state_dir) {
         return Ok(Leftovers::default());
     }
+
     let state = StateDir::open(state_dir)?;
     let _ = fs::remove_file(run_dir.join(weft_model::control::SOCKET));
     let id = match state.identity_id() {
@@ -121,6 +124,7 @@ pub fn remove_leftovers(state_dir: &Path, run_dir: &Path) -> Result<Leftovers> {
             });
         }
     };
+
     let name = weft_netns_name(&id);
     let found = Path::new(weft_kernel::NETNS_DIR).join(&name).exists()
         || state_dir.join(HOST_STATE).exists();
@@ -131,6 +135,7 @@ pub fn remove_leftovers(state_dir: &Path, run_dir: &Path) -> Result<Leftovers> {
         let assumed = assumed.map(|cause| cause.to_string());
         return Ok(Leftovers { found, assumed });
     }
+
     let lines: Vec<String> = errors.iter().map(ToString::to_string).collect();
     bail!("can't remove everything: {}", lines.join("; "))
 }
@@ -179,6 +184,7 @@ pub(crate) fn load_host_state(state_dir: &Path) -> (HostState, Option<DaemonWarn
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(HostState::default()),
         Err(_) => None,
     };
+
     let lost = Lost::HostState;
     match stored {
         Some(state) => (state, None),

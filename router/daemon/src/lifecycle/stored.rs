@@ -11,6 +11,7 @@ use crate::handover::Inheritance;
 pub(super) fn from_service_manager() -> Inheritance {
     let mut found = Inheritance::default();
     let carrier = &mut found.carrier;
+
     for (name, fd) in stored() {
         match (fd, name.as_str()) {
             (Ok(fd), TAP) => carrier.taps.push(fd),

@@ -71,6 +71,7 @@ pub(super) fn store_flags(flags: &Options) -> anyhow::Result<()> {
         "# The flags of the last `weft up`, for each boot.\nweft_flags={}\n",
         quoted(&flags.flags().join(" "))
     );
+
     let directory = Path::new(SETTINGS).parent().unwrap_or(Path::new("/"));
     std::fs::create_dir_all(directory)?;
     whole_file::replace(Path::new(SETTINGS), text.as_bytes(), 0o644).context("can't save the flags")

@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use weft_core::node::{Command, Reply};
 use weft_host::address_owner::node_name;
+use weft_host::config::UpConfig;
 use weft_host::containers::Containers;
 use weft_host::containers::attachments::Attachments;
 use weft_host::containers::names_inside::NamesInside;
@@ -26,16 +27,14 @@ use weft_host::reconcile::host_record::{self, HostRecord};
 use weft_host::reconcile::thread::Kernel;
 use weft_host::store::disk::Disk;
 use weft_host::system::machine_size;
-use weft_host::warning::{DaemonWarning, Reported, name_shared, to_warning};
+use weft_host::warning::{DaemonWarning, Reported, name_shared};
 use weft_inspect::events::EventLog;
-use weft_model::control::{SOCKET, Warning};
-use weft_model::objects::{
-    EPHEMERAL_LABEL, Endpoint, EndpointKind, Liveness, Member, default_network,
-};
+use weft_model::control::SOCKET;
+use weft_model::objects::{EPHEMERAL_LABEL, EndpointKind, Liveness, default_network};
 use weft_model::view::View;
 
 use super::connected::Network;
-use super::joined::Joined;
+use super::joined::{Joined, log_warnings};
 use super::prepared::Facts;
 use super::{Context, fast_cipher};
 use crate::background::{Origin, Summary};
@@ -48,7 +47,7 @@ use crate::{Daemon, Setup, api};
 
 /// How long to wait for greetings from peers before existing routes are replaced. The node greets
 /// every 200 ms.
-const GREETINGS: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Configured {
     disk: Arc<Disk>,
@@ -93,6 +92,7 @@ impl Joined {
             ready,
             host,
         } = context;
+
         let names = name_server::NameServerState::new(&view.plan);
         let views = name_server::current_view_source(&core, view.clone());
         let names_inside = Arc::new(NamesInside::new(
@@ -102,6 +102,7 @@ impl Joined {
         )?);
         let inside = std::mem::take(&mut inheritance.inside);
         names_inside.resume(inside, &attachments).await;
+
         let mut given_names = inheritance.name_server();
         let mut name_server = None;
         if !facts.fresh {
@@ -111,11 +112,13 @@ impl Joined {
             name_server = name_server::start(&network.weft_netns, &core, &names, given).ok();
             wait_until_greeted(&core).await;
         }
+
         if let Some(restoring) = restoring {
             restoring.end().await;
         }
         let view = core.view().unwrap_or(view);
         membership::save(&config.state_dir, &facts.me, &view.cluster);
+
         ready.progress("setting up routes, rules and names");
         let host_ip = host_address(&core, &view, facts.is_ephemeral).await?;
         let record = host_record(&config.state_dir, &mut facts.lost_files);
@@ -129,6 +132,7 @@ impl Joined {
         )?;
         underway.kernel = Some((kernel.clone(), kernel_thread));
         let _ = names.kernel.set(kernel.clone());
+
         // Published ports must be known before the first rules replace the old ones, or clients'
         // addresses would be lost.
         let mut placeholders = Placeholders::with(inheritance.placeholders, inheritance.relays)
@@ -149,6 +153,7 @@ impl Joined {
             .apply()
             .await
             .map_err(|error| anyhow!("can't set up the kernel: {error}"))?;
+
         let (name_server, name_sockets) = match name_server {
             Some(serving) => serving,
             None => name_server::start(&network.weft_netns, &core, &names, given_names)?,
@@ -181,13 +186,17 @@ impl Configured {
         underway: &mut Underway,
     ) -> Result<Running> {
         let config = context.config;
-        let (facts, network, view) = (self.facts, self.network, self.view);
+        let facts = self.facts;
+        let network = self.network;
+        let view = self.view;
+
         let socket = config.run_dir.join(SOCKET);
         let listener = api::listen(&socket, self.control)?;
         let control_acceptor = tokio::net::UnixListener::from_std(listener.try_clone()?)?;
         if !network.replaces {
             underway.socket = Some(socket);
         }
+
         let packets = Packets::new(network.carrier);
         let containers = Arc::new(Containers::new(self.attachments, self.docker.clone()));
         let multicast = Multicast::new(
@@ -197,6 +206,7 @@ impl Configured {
             network.weft_netns.clone(),
             containers.clone(),
         );
+
         let daemon = Arc::new(Daemon {
             externals: Arc::new(weft_host::external::Externals::new(
                 self.core.clone(),
@@ -229,23 +239,11 @@ impl Configured {
             confinement: Reported::default(),
             labels: Reported::default(),
             resolved: Reported::default(),
-            setup: Setup {
-                started: Instant::now(),
-                port: config.port,
-                tcp_port: config.options.tcp_port,
-                netns: facts.netns.clone(),
-                cipher: fast_cipher().name(),
-                warnings: network.vxlan_warning.iter().cloned().collect(),
-                state_dir: config.state_dir.clone(),
-                original: Original::read(&config.state_dir),
-                requested: config.requested.clone(),
-            },
+            setup: setup(config, &facts, network.vxlan_warning.clone()),
         });
+
         restore_containers(&daemon, config.run_dir.as_path(), &facts, &view).await;
-        for cause in &facts.lost_files {
-            let Warning { code, text, .. } = to_warning(cause);
-            warn!(code, "{text}");
-        }
+        log_warnings(&facts.lost_files);
         daemon.own_names.set(network.own_names.causes());
         let found = daemon.kernel.status().warnings.into_iter();
         let warnings = network
@@ -255,6 +253,7 @@ impl Configured {
             .chain(network.own_names.causes())
             .chain(found.map(DaemonWarning::Kernel))
             .chain(name_shared(&view));
+
         let summary = Summary {
             name: node_name(&view, &facts.me),
             node: facts.me.short(),
@@ -271,6 +270,7 @@ impl Configured {
             starting: api::starting(&view, daemon.core.now()),
             warnings: warnings.map(|cause| cause.to_string()).collect(),
         };
+
         Ok(Running {
             daemon,
             notices: self.notices,
@@ -287,11 +287,26 @@ impl Configured {
     }
 }
 
+fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>) -> Setup {
+    Setup {
+        started: Instant::now(),
+        port: config.port,
+        tcp_port: config.options.tcp_port,
+        netns: facts.netns.clone(),
+        cipher: fast_cipher().name(),
+        warnings: vxlan_warning.into_iter().collect(),
+        state_dir: config.state_dir.clone(),
+        original: Original::read(&config.state_dir),
+        requested: config.requested.clone(),
+    }
+}
+
 /// Brings attachments, names in containers and published ports up to date.
 async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, facts: &Facts, view: &View) {
     let attacher = daemon.attacher();
     attacher.detach_removed(run_dir).await;
     attacher.store(daemon.containers.lock().remove_unused_details());
+
     if facts.origin == Origin::Joined {
         // Containers that were attached in the previous cluster get new addresses.
         attacher.update_addresses(view).await;
@@ -299,6 +314,7 @@ async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, facts: &Facts,
     if facts.fresh {
         attacher.reattach_all().await;
     }
+
     attacher.drop_orphans().await;
     attacher.drop_vanished().await;
     daemon.names_inside.remove_unclaimed().await;
@@ -311,18 +327,24 @@ async fn restore_containers(daemon: &Arc<Daemon>, run_dir: &Path, facts: &Facts,
 /// Waits for the peers. Until they are heard, the kernel's existing routes know better how to reach
 /// them, and their path MTU.
 async fn wait_until_greeted(core: &Core) {
-    let greeted = |member: &Member| member.liveness != Liveness::Unheard;
     let mut views = core.watch();
-    let all = views.wait_for(|view| view.as_ref().is_some_and(|v| v.members.iter().all(greeted)));
-    let _ = tokio::time::timeout(GREETINGS, all).await;
+    let greeted = views.wait_for(|view| view.as_deref().is_some_and(has_heard_all));
+    let _ = tokio::time::timeout(GREETING_TIMEOUT, greeted).await;
+}
+
+fn has_heard_all(view: &View) -> bool {
+    view.members
+        .iter()
+        .all(|member| member.liveness != Liveness::Unheard)
 }
 
 /// Returns the host's own address in the cluster: the previous one or a new one.
 async fn host_address(core: &Core, view: &View, is_ephemeral: bool) -> Result<Ipv4Addr> {
-    let own = |e: &&Endpoint| e.node == view.me && e.is_host();
-    if let Some(endpoint) = view.endpoints.iter().find(own) {
+    let mut endpoints = view.endpoints.iter();
+    if let Some(endpoint) = endpoints.find(|e| e.node == view.me && e.is_host()) {
         return Ok(endpoint.ip);
     }
+
     let command = Command::Attach {
         kind: EndpointKind::Host,
         names: Vec::new(),

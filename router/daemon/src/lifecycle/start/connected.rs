@@ -21,7 +21,7 @@ use super::prepared::{Facts, NodeParts, Prepared};
 use super::{Context, fast_cipher};
 use crate::background::Ready;
 use crate::handover::{Inheritance, Predecessor};
-use crate::lifecycle::state::PREDECESSOR;
+use crate::lifecycle::state::PREDECESSOR_TIMEOUT;
 
 pub(crate) struct Connected {
     pub(crate) node: NodeParts,
@@ -66,27 +66,32 @@ impl Prepared {
             ready,
             host,
         } = context;
+
         // Both may take seconds, so they are done while the predecessor still carries packets.
         let esp = esp_ability(config, ready).await?;
         let own_names = OwnNames::look_up(&config.names).await;
         let (trusted_subnets, vxlan_warning) = trusted_subnets(config);
+
         ready.progress("preparing weft's network namespace");
         let (weft_netns, _) = WeftNetns::open_or_create(&self.facts.netns)?;
         let weft_netns = Arc::new(weft_netns);
+
         let replaces = predecessor.is_some();
         if let Some(predecessor) = predecessor {
             predecessor.take_over().await?;
         }
+
         let given = std::mem::take(&mut inheritance.carrier);
         let routes_are_gone = !self.facts.fresh && given.taps.is_empty();
         let (groups, group_frames) = mpsc::channel(multicast::QUEUE);
-        let receivers = (&self.node.inbox, &groups);
-        let carrier = Arc::new(start_carrier(config, &weft_netns, receivers, given)?);
+        let carrier = start_carrier(config, &weft_netns, &self.node.inbox, &groups, given)?;
+        let carrier = Arc::new(carrier);
         service_manager::store_carrier(&carrier.descriptors()?);
         if let Some(shield) = inheritance.shield.take() {
             service_manager::adopt_vxlan_filter(Some(&shield));
             host.adopt_vxlan_filter(shield);
         }
+
         Ok(Connected {
             node: self.node,
             disk: self.disk,
@@ -115,6 +120,7 @@ fn trusted_subnets(config: &UpConfig) -> (Vec<IpNet>, Option<DaemonWarning>) {
     if subnets.is_empty() {
         return (subnets, None);
     }
+
     match weft_kernel::nft::vxlan_available() {
         Ok(()) => (subnets, None),
         Err(error) => {
@@ -127,20 +133,24 @@ fn trusted_subnets(config: &UpConfig) -> (Vec<IpNet>, Option<DaemonWarning>) {
 
 /// Finds out whether this host can use ESP. This may measure the speed of encryption.
 async fn esp_ability(config: &UpConfig, ready: &Ready) -> Result<Esp> {
-    let (wanted, state_dir, ready) = (config.esp, config.state_dir.clone(), ready.clone());
-    let find = move || {
-        esp::ability(wanted, fast_cipher(), &state_dir, |what| {
-            ready.progress(what);
+    let wanted = config.esp;
+    let state_dir = config.state_dir.clone();
+    let ready = ready.clone();
+
+    let ability = tokio::task::spawn_blocking(move || {
+        esp::ability(wanted, fast_cipher(), &state_dir, |step| {
+            ready.progress(step)
         })
-    };
-    Ok(tokio::task::spawn_blocking(find).await?)
+    });
+    Ok(ability.await?)
 }
 
 /// Starts the packet threads. `given`: descriptors of an earlier daemon.
 fn start_carrier(
     config: &UpConfig,
     weft_netns: &WeftNetns,
-    (inbox, groups): (&Inbox, &mpsc::Sender<GroupFrame>),
+    inbox: &Inbox,
+    groups: &mpsc::Sender<GroupFrame>,
     given: Descriptors,
 ) -> Result<Carrier> {
     let begun = Instant::now();
@@ -157,17 +167,19 @@ fn start_carrier(
             given: std::mem::take(&mut given),
             ..CarrierConfig::new(weft_netns.fd()?, config.port)
         };
-        let (groups, to_core) = (groups.clone(), inbox.carrier());
+        let groups = groups.clone();
+        let to_core = inbox.carrier();
         let events = Box::new(move |event| match event {
             // Dropped if too many are waiting.
             CarrierEvent::Group(frame) => drop(groups.try_send(frame)),
             event => to_core(event),
         });
+
         match Carrier::start(carrier, events) {
             Ok(carrier) => return Ok(carrier),
             // A daemon that was just killed may still hold the port.
             Err(CarrierError::PortTaken { .. } | CarrierError::TcpPortTaken { .. })
-                if begun.elapsed() < PREDECESSOR =>
+                if begun.elapsed() < PREDECESSOR_TIMEOUT =>
             {
                 std::thread::sleep(Duration::from_millis(20));
             }

@@ -18,7 +18,7 @@ use weft_host::lost;
 use weft_host::reconcile::host_facts::{addresses, underlay};
 use weft_host::reconcile::thread;
 use weft_host::store::disk::Disk;
-use weft_host::warning::to_warning;
+use weft_host::warning::{DaemonWarning, to_warning};
 use weft_kernel::Host;
 use weft_model::NodeName;
 use weft_model::control::Warning;
@@ -56,13 +56,23 @@ pub(super) struct Joined {
 /// the kernel thread starts.
 pub(super) struct RestoringRoutes {
     task: JoinHandle<()>,
-    enough: oneshot::Sender<()>,
+    /// Dropped to end the task.
+    stop: oneshot::Sender<()>,
 }
 
 impl RestoringRoutes {
+    fn start(network: &Network, core: &Core) -> Self {
+        let (stop, stopped) = oneshot::channel();
+        let work = thread::restore_routes(network.weft_netns.clone(), core.clone(), stopped);
+        Self {
+            task: tokio::spawn(work),
+            stop,
+        }
+    }
+
     /// Ends the task, after which the kernel thread alone changes routes.
     pub(super) async fn end(self) {
-        drop(self.enough);
+        drop(self.stop);
         let _ = self.task.await;
     }
 }
@@ -88,13 +98,12 @@ impl Connected {
             routes_are_gone,
             ..
         } = self;
+
         let disk = Arc::new(disk);
         let attachments = Attachments::restore(&parts.stored);
         let docker = Arc::new(DockerState::restore(&parts.stored));
-        for cause in attachments.warnings() {
-            let Warning { code, text, .. } = to_warning(&cause);
-            warn!(code, "{text}");
-        }
+        log_warnings(&attachments.warnings());
+
         let node = Node::new(
             parts.identity,
             node_config,
@@ -113,14 +122,13 @@ impl Connected {
             notify,
         )?;
         underway.core = Some((core.clone(), core_thread));
-        let restoring = routes_are_gone.then(|| {
-            let (enough, until) = oneshot::channel();
-            let work = thread::restore_routes(network.weft_netns.clone(), core.clone(), until);
-            RestoringRoutes {
-                task: tokio::spawn(work),
-                enough,
-            }
-        });
+
+        let restoring = if routes_are_gone {
+            Some(RestoringRoutes::start(&network, &core))
+        } else {
+            None
+        };
+
         let token = config.join.as_ref().map(|token| token.expose());
         let invitation = token.and_then(|token| Token::parse(token).ok());
         let member_names = invitation.map_or_else(Vec::new, |token| token.body().names());
@@ -128,12 +136,15 @@ impl Connected {
             joined = wait_until_member(&core, host, &mut notices, facts.origin) => joined?,
             never = lost::find_by_names(&core, &member_names) => match never {},
         }
+
         store_identity(&config.state_dir)?;
-        if let Some(token) = token.filter(|_| facts.origin == Origin::Returned)
+        if facts.origin == Origin::Returned
+            && let Some(token) = token
             && let Err(error) = lost::find_by(&core, token).await
         {
             warn!(%error, "can't use the invitation to find other members");
         }
+
         let view = core.view().context("a member has a view")?;
         Ok(Joined {
             disk,
@@ -170,6 +181,13 @@ impl Connected {
     }
 }
 
+pub(super) fn log_warnings(warnings: &[DaemonWarning]) {
+    for warning in warnings {
+        let Warning { code, text, .. } = to_warning(warning);
+        warn!(code, "{text}");
+    }
+}
+
 fn node_name(config: &UpConfig) -> NodeName {
     config
         .options
@@ -196,6 +214,7 @@ async fn wait_until_member(
 ) -> Result<()> {
     let mut views = core.watch();
     let knows = views.wait_for(|view| view.is_some() && origin == Origin::Returned);
+
     let wait = async {
         while let Some(notice) = notices.recv().await {
             match notice {
@@ -211,6 +230,7 @@ async fn wait_until_member(
         }
         bail!("the core thread ended during the start; see the log")
     };
+
     let timeout = async {
         tokio::time::sleep(JOIN_TIMEOUT).await;
         let more = core
@@ -219,6 +239,7 @@ async fn wait_until_member(
         tokio::time::sleep(more).await;
         JOIN_TIMEOUT + more
     };
+
     tokio::select! {
         Ok(_) = knows => Ok(()),
         outcome = wait => outcome,
@@ -231,20 +252,23 @@ fn time_to_fetch(usage: &[Usage]) -> Duration {
     Duration::from_secs(roster.map_or(0, |roster| roster.used / ROSTER_BYTES_PER_SECOND))
 }
 
+fn hears_other_member(view: &View) -> bool {
+    view.members
+        .iter()
+        .any(|member| member.id != view.me && member.liveness.is_known_alive())
+}
+
 /// Says why a join did not end in time. `view` exists once this node is admitted.
 fn timeout_text(view: Option<&View>, waited: Duration) -> String {
     let seconds = waited.as_secs();
-    let is_heard = |view: &&View| {
-        view.members
-            .iter()
-            .any(|m| m.id != view.me && m.liveness.is_known_alive())
-    };
-    let Some(view) = view.filter(is_heard) else {
+    let Some(view) = view.filter(|view| hears_other_member(view)) else {
         return format!(
-            "no member answered within {seconds} s; check that at least one other member is up, and that firewalls allow UDP on \
+            "no member answered within {seconds} s; check that at least one other member is up, \
+             and that firewalls allow UDP on \
              weft's port in both directions"
         );
     };
+
     let cause = match view.waits.first() {
         Some(wait) => format!("{wait} (on a member). Then run weft up here again"),
         None => "for the cause, run on a member: weft status".to_owned(),
@@ -258,9 +282,12 @@ fn join_error(failure: &JoinFailure, host: &Host) -> anyhow::Error {
         JoinFailure::NoAnswer { tried, after } => {
             let tried: Vec<String> = tried.iter().map(ToString::to_string).collect();
             anyhow!(
-                "no answer from {} within {} s. Possible causes: a firewall blocks UDP to that port (if it can't be opened, create \
-                 the token on a member that runs with --tcp-port); the member is down or has a new address; the token is for \
-                 another cluster, incomplete or not valid by the members' clocks. To create a new token there: weft token{}",
+                "no answer from {} within {} s. Possible causes: a firewall blocks UDP to that \
+                 port (if it can't be opened, create \
+                 the token on a member that runs with --tcp-port); the member is down or has a \
+                 new address; the token is for \
+                 another cluster, incomplete or not valid by the members' clocks. To create a new \
+                 token there: weft token{}",
                 tried.join(", "),
                 after.as_secs(),
                 shared_network(host)
@@ -278,11 +305,13 @@ fn shared_network(host: &Host) -> String {
         .take(4)
         .map(|(device, ip)| format!("{device} {ip}"))
         .collect();
+
     if here.is_empty() {
         String::new()
     } else {
         format!(
-            ". If the hosts are connected only by a VPN or a bridge (here {}), first run on each of them, with its address \
+            ". If the hosts are connected only by a VPN or a bridge (here {}), first run on each \
+             of them, with its address \
              there: weft up --advertise ADDRESS",
             here.join(", ")
         )

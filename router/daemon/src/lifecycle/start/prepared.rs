@@ -66,12 +66,14 @@ impl Prepared {
     pub(crate) fn new(config: &UpConfig, state: &StateDir, host: &Host) -> Result<Self> {
         let vm = VmGeneration::present(weft_kernel::vm_resume_count());
         let mut random = Random::from_seed(os_seed()?);
+
         state.settle_identity()?;
         let key_is_new = !state.has_identity();
         let machine = Machine::at(Path::new("/"));
         let (identity, lost_file) = state.identity(&mut random, &machine, config.options.rebind)?;
         let me = identity.id();
         let wireguard_secret = identity.wireguard_secret();
+
         let inbox = Inbox::default();
         let database = state.database();
         membership::check_file(&database, config.join.is_some())?;
@@ -82,6 +84,7 @@ impl Prepared {
             Past::Unsure
         };
         let (disk, stored) = Disk::open(&database, witness.record_after(inbox.disk()))?;
+
         let saved = Contents {
             database: &database,
             me: &me,
@@ -95,6 +98,7 @@ impl Prepared {
             Start::Join { token, .. } => token.body().is_ephemeral(),
             Start::Found { .. } | Start::Resume(_) => false,
         };
+
         Ok(Self {
             node: NodeParts {
                 vm,
@@ -142,6 +146,7 @@ fn decide(config: &UpConfig, host: &Host, contents: &Contents<'_>) -> Result<Dec
         .map(|token| Token::parse(token.expose()))
         .transpose()?;
     let joins = token.as_ref().map(|token| &token.body().cluster);
+
     let membership =
         match membership::cluster(contents.database, contents.me, contents.stored, joins)? {
             Some(cluster) => Some(Membership {
@@ -152,6 +157,7 @@ fn decide(config: &UpConfig, host: &Host, contents: &Contents<'_>) -> Result<Dec
             None => None,
         };
     let origin = choice::origin(membership.as_ref(), joins, config.options.range)?;
+
     let mut range_reason = None;
     let start = match (origin, token) {
         (Origin::Returned, _) => Start::Resume(contents.past),
@@ -168,6 +174,7 @@ fn decide(config: &UpConfig, host: &Host, contents: &Contents<'_>) -> Result<Dec
             }
         }
     };
+
     Ok(Decision {
         start,
         origin,
