@@ -1,7 +1,8 @@
 //! Events of this host and its cluster, stored on disk and shown by `weft events`.
 //!
 //! ```text
-//! changes of the view, warnings every few seconds --Snapshot--> differences from the previous one --Journal--> file, waiting clients
+//! changes of the view, warnings every few seconds
+//!     --Snapshot--> differences from the previous snapshot --Journal--> file, waiting clients
 //! ```
 
 mod changes;
@@ -39,14 +40,14 @@ pub use journal::{FILE, OLDER};
 pub use kind::EventKind;
 use refused::Refused;
 
-/// Interval for checking warnings. All other changes trigger a look themselves.
+/// Interval for checking warnings. All other changes trigger a snapshot themselves.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(100);
-/// Pause after a look, as a multiple of its duration, to limit CPU usage.
-const SHARE: u32 = 10;
+/// Pause after a snapshot, as a multiple of its duration, to limit CPU usage.
+const PAUSE_FACTOR: u32 = 10;
 /// Interval for querying other hosts while a client waits for their events.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stored events, and a channel to waiting clients.
 pub struct EventLog {
@@ -74,10 +75,9 @@ impl EventLog {
     /// Returns when a host went down, in seconds since 1970, if this one saw it.
     pub fn down_since(&self, host: &str) -> Option<u64> {
         let journal = self.lock();
-        let is_peer = |event: &&Event| event.fields.get("peer").is_some_and(|peer| peer == host);
         let last = journal
             .after(None)
-            .filter(is_peer)
+            .filter(|event| event.fields.get("peer").is_some_and(|peer| peer == host))
             .filter(|event| matches!(event.event.as_str(), "node-down" | "node-up"))
             .last()?;
         (last.event == "node-down").then_some(last.time_ms / 1000)
@@ -125,6 +125,7 @@ impl EventLog {
         let end =
             tokio::time::Instant::now() + Duration::from_millis(request.wait_ms.min(MAX_WAIT_MS));
         let mut new_events = self.last.subscribe();
+
         loop {
             let view = self.core.current_view()?;
             let mut found = Events::default();
@@ -133,12 +134,14 @@ impl EventLog {
             if request.cluster {
                 self.ask_others(&view, &request.after, &mut found).await;
             }
+
             if !found.events.is_empty() || tokio::time::Instant::now() >= end {
                 found.events = order::merge(found.events);
                 return Ok(found);
             }
+
             let next_query = if request.cluster {
-                end.min(tokio::time::Instant::now() + ASK_AGAIN)
+                end.min(tokio::time::Instant::now() + QUERY_INTERVAL)
             } else {
                 end
             };
@@ -162,12 +165,15 @@ impl EventLog {
     async fn ask_others(&self, view: &View, after: &BTreeMap<String, u64>, found: &mut Events) {
         let known = Arc::new(after.clone());
         let next = move |host: NodeId, last: Option<&Event>| {
-            let before = || known.get(&host.short()).copied();
-            let after = last.map(|event| event.seq).or_else(before);
+            let after = match last {
+                Some(event) => Some(event.seq),
+                None => known.get(&host.short()).copied(),
+            };
             Question::Events {
                 after: after.unwrap_or_default(),
             }
         };
+
         let all: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
         let answers = self.core.ask_members(view, &all, next).await;
         found
@@ -180,8 +186,7 @@ impl EventLog {
 /// Shortens the texts of an event if it doesn't fit an answer.
 fn short(event: &Event) -> Event {
     let mut event = event.clone();
-    let length = |event: &Event| serde_json::to_vec(event).map_or(0, |bytes| bytes.len());
-    while length(&event) > MAX_ELEMENT {
+    while serde_json::to_vec(&event).is_ok_and(|json| json.len() > MAX_ELEMENT) {
         let texts = event.fields.values_mut().chain([&mut event.text]);
         let Some(longest) = texts.max_by_key(|text| text.len()) else {
             break;
@@ -211,10 +216,12 @@ pub async fn watch<F: Future<Output = Option<Vec<Warning>>>>(
     event_log.report(&EventKind::Started {
         version: env!("CARGO_PKG_VERSION").to_owned(),
     });
+
     let mut views = event_log.core.watch();
     let mut before: Option<Snapshot> = None;
     let mut last_view: Option<Arc<View>> = None;
     let mut refused = Refused::default();
+
     loop {
         let begun = Instant::now();
         let view = views.borrow_and_update().clone();
@@ -228,22 +235,27 @@ pub async fn watch<F: Future<Output = Option<Vec<Warning>>>>(
             let restored = status.restored.into_iter();
             let restored = restored.map(|(part, (times, _))| (part, times)).collect();
             let now = Snapshot::at(&view, &peers, warnings, restored, before.as_ref());
+
             // The state at the start is not an event, except for warnings.
             let (mut happened, warned) = match &before {
                 Some(before) => now.since(before),
                 None => now.since(&now.without_warnings()),
             };
-            if let Some(last) = last_view.replace(view.clone()) {
-                happened.extend(policy::changes(&last, &view));
+            if let Some(last) = &last_view {
+                happened.extend(policy::changes(last, &view));
             }
-            let all = happened.iter().map(to_warning).chain(warned);
-            all.for_each(|warning| event_log.record(&view, warning));
+            for warning in happened.iter().map(to_warning).chain(warned) {
+                event_log.record(&view, warning);
+            }
+            last_view = Some(view.clone());
             before = Some(now);
+
             if let Some(kind) = refused.check(&view, &status.recorded.rows) {
                 event_log.record(&view, to_warning(&kind));
             }
         }
-        let settle = SETTLE.max(begun.elapsed() * SHARE);
+
+        let settle = SETTLE.max(begun.elapsed() * PAUSE_FACTOR);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(RESYNC_INTERVAL) => {}

@@ -16,9 +16,9 @@ use super::kind::EventKind;
 
 /// How long to wait for a container's name, which engines report only after attaching it. Without a
 /// name, its id is used.
-const NAMING: Duration = Duration::from_secs(5);
+const NAME_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Snapshot.
+/// State of the cluster at one time, as far as events concern it.
 #[derive(Clone, Debug)]
 pub(super) struct Snapshot {
     members: BTreeMap<NodeId, (Label, Liveness)>,
@@ -45,6 +45,17 @@ struct Container {
     host: String,
 }
 
+impl Container {
+    fn of(view: &View, endpoint: &Endpoint) -> Self {
+        Self {
+            is_own: endpoint.node == view.me,
+            name: endpoint.called().to_string(),
+            ip: endpoint.ip.to_string(),
+            host: node_name(view, &endpoint.node).to_string(),
+        }
+    }
+}
+
 /// Path to a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct PeerPath {
@@ -66,22 +77,18 @@ impl Snapshot {
         before: Option<&Self>,
     ) -> Self {
         let members = view.members.iter().filter(|m| m.id != view.me);
-        let containers = view.endpoints.iter();
-        let containers = containers.filter(|e| e.is_workload());
-        let container = |e: &Endpoint| Container {
-            is_own: e.node == view.me,
-            name: e.called().to_string(),
-            ip: e.ip.to_string(),
-            host: node_name(view, &e.node).to_string(),
-        };
+
+        let containers = view.endpoints.iter().filter(|e| e.is_workload());
         let nameless = containers.clone().filter_map(|e| {
             let before = before.filter(|before| !before.containers.contains_key(&e.id))?;
             let first_seen = before.nameless.get(&e.id).copied();
             let first_seen = first_seen.unwrap_or_else(Instant::now);
-            (e.names.is_empty() && first_seen.elapsed() < NAMING).then_some((e.id, first_seen))
+            (e.names.is_empty() && first_seen.elapsed() < NAME_TIMEOUT)
+                .then_some((e.id, first_seen))
         });
         let nameless: BTreeMap<EndpointId, Instant> = nameless.collect();
         let containers = containers.filter(|e| !nameless.contains_key(&e.id));
+
         let is_draining = view.endpoints.iter().any(|e| view.is_draining(e));
         let includes_all = is_draining || before.is_some_and(|before| before.is_draining);
         let services = view.services.iter();
@@ -93,6 +100,7 @@ impl Snapshot {
                 ((service.spec.name.clone(), e.id), result)
             })
         });
+
         Self {
             members: members
                 .map(|m| (m.id, (m.name.clone(), m.liveness)))
@@ -101,7 +109,7 @@ impl Snapshot {
                 .iter()
                 .map(|row| (row.node.clone(), peer_path(row)))
                 .collect(),
-            containers: containers.map(|e| (e.id, container(e))).collect(),
+            containers: containers.map(|e| (e.id, Container::of(view, e))).collect(),
             nameless,
             backends: backends.collect(),
             is_draining,
@@ -127,17 +135,33 @@ impl Snapshot {
         self.compare_containers(before, &mut all);
         self.compare_services(before, &mut all);
         self.compare_backends(before, &mut all);
-        let is_restored = |(part, times): &(&Part, &u32)| before.restored.get(part) != Some(times);
-        let restored = self.restored.iter().filter(is_restored);
-        all.extend(restored.map(|(part, _)| EventKind::KernelRestored { part: *part }));
-        let is_new = |w: &&Warning| !before.warnings.iter().any(|old| is_same(old, w));
-        let is_over = |w: &&Warning| !self.warnings.iter().any(|now| is_same(now, w));
-        let over = before.warnings.iter().filter(is_over);
-        all.extend(over.map(|warning| EventKind::WarningEnded {
-            warning: warning.code.clone(),
-            text: warning.text.clone(),
-        }));
-        (all, self.warnings.iter().filter(is_new).cloned().collect())
+
+        for (part, times) in &self.restored {
+            if before.restored.get(part) != Some(times) {
+                all.push(EventKind::KernelRestored { part: *part });
+            }
+        }
+
+        for warning in before.warnings_not_in(self) {
+            all.push(EventKind::WarningEnded {
+                warning: warning.code.clone(),
+                text: warning.text.clone(),
+            });
+        }
+        (all, self.warnings_not_in(before).cloned().collect())
+    }
+
+    fn warnings_not_in(&self, other: &Self) -> impl Iterator<Item = &Warning> {
+        self.warnings
+            .iter()
+            .filter(|warning| !other.warnings.iter().any(|known| is_same(known, warning)))
+    }
+
+    fn own_containers_not_in(&self, other: &Self) -> impl Iterator<Item = Container> {
+        self.containers
+            .iter()
+            .filter(|(id, container)| container.is_own && !other.containers.contains_key(id))
+            .map(|(_, container)| container.clone())
     }
 
     fn compare_members(&self, before: &Self, all: &mut Vec<EventKind>) {
@@ -155,11 +179,14 @@ impl Snapshot {
                 _ => None,
             });
         }
-        let gone = before.members.iter();
-        let gone = gone.filter(|(id, _)| !self.members.contains_key(id));
-        all.extend(gone.map(|(_, (name, _))| EventKind::NodeRemoved {
-            peer: name.to_string(),
-        }));
+
+        for (id, (name, _)) in &before.members {
+            if !self.members.contains_key(id) {
+                all.push(EventKind::NodeRemoved {
+                    peer: name.to_string(),
+                });
+            }
+        }
     }
 
     /// Compares peers that have a path in both snapshots. Otherwise, the peer itself went up or
@@ -169,6 +196,7 @@ impl Snapshot {
             let Some(old) = before.paths.get(node) else {
                 continue;
             };
+
             let peer = new.peer.clone();
             if let (Some(from), Some(to)) = (&old.path, &new.path)
                 && from != to
@@ -185,6 +213,7 @@ impl Snapshot {
                     why,
                 });
             }
+
             let is_known = old.carrier != "-" && new.carrier != "-";
             if is_known && old.carrier != new.carrier {
                 all.push(EventKind::CarrierChanged {
@@ -198,30 +227,21 @@ impl Snapshot {
     }
 
     fn compare_containers(&self, before: &Self, all: &mut Vec<EventKind>) {
-        let only = |here: &Self, there: &Self| -> Vec<Container> {
-            let all = here.containers.iter();
-            let own = all.filter(|(_, container)| container.is_own);
-            let only = own.filter(|(id, _)| !there.containers.contains_key(id));
-            only.map(|(_, container)| container.clone()).collect()
-        };
-        all.extend(
-            only(self, before)
-                .into_iter()
-                .map(|c| EventKind::ContainerAttached {
-                    container: c.name,
-                    ip: c.ip,
-                    host: c.host,
-                }),
-        );
-        all.extend(
-            only(before, self)
-                .into_iter()
-                .map(|c| EventKind::ContainerDetached {
-                    container: c.name,
-                    ip: c.ip,
-                    host: c.host,
-                }),
-        );
+        for Container { name, ip, host, .. } in self.own_containers_not_in(before) {
+            all.push(EventKind::ContainerAttached {
+                container: name,
+                ip,
+                host,
+            });
+        }
+
+        for Container { name, ip, host, .. } in before.own_containers_not_in(self) {
+            all.push(EventKind::ContainerDetached {
+                container: name,
+                ip,
+                host,
+            });
+        }
     }
 
     fn compare_services(&self, before: &Self, all: &mut Vec<EventKind>) {
@@ -238,16 +258,19 @@ impl Snapshot {
 
     fn compare_backends(&self, before: &Self, all: &mut Vec<EventKind>) {
         for (key, new) in &self.backends {
+            let (service, endpoint) = key;
             let old = before.backends.get(key).map(|old| old.condition);
-            let Some(container) = self.containers.get(&key.1) else {
+            let Some(container) = self.containers.get(endpoint) else {
                 continue;
             };
             // A new backend that is ready is not worth an event besides that of its container.
             if old == Some(new.condition) || (old.is_none() && new.condition == Condition::Ready) {
                 continue;
             }
-            let service = key.0.to_string();
-            let (backend, host) = (container.name.clone(), container.host.clone());
+
+            let service = service.to_string();
+            let backend = container.name.clone();
+            let host = container.host.clone();
             all.extend(match new.condition {
                 Condition::Ready => Some(EventKind::BackendReady {
                     service,
@@ -273,21 +296,21 @@ impl Snapshot {
 
 /// Whether two warnings are the same, ignoring their texts, which may contain changing numbers.
 fn is_same(one: &Warning, other: &Warning) -> bool {
-    one.code == other.code && one.fields.get("node_name") == other.fields.get("node_name") && {
-        let about = [
-            "service",
-            "network",
-            "net",
-            "port",
-            "node",
-            "chain",
-            "rule",
-            "container",
-        ];
-        about
+    let subjects = [
+        "node_name",
+        "service",
+        "network",
+        "net",
+        "port",
+        "node",
+        "chain",
+        "rule",
+        "container",
+    ];
+    one.code == other.code
+        && subjects
             .iter()
-            .all(|f| one.fields.get(*f) == other.fields.get(*f))
-    }
+            .all(|field| one.fields.get(*field) == other.fields.get(*field))
 }
 
 fn peer_path(row: &PeerRow) -> PeerPath {
@@ -353,7 +376,7 @@ mod tests {
         assert_eq!(reported, ["web joined the network at 10.32.0.7 on h1"]);
         // It never gets a name.
         let mut waited = nameless.clone();
-        let long_ago = Instant::now().checked_sub(NAMING).unwrap();
+        let long_ago = Instant::now().checked_sub(NAME_TIMEOUT).unwrap();
         waited
             .nameless
             .values_mut()
@@ -453,8 +476,10 @@ mod tests {
             let mut paths = vec![path_row(path, true)];
             paths.extend(silent.map(|path| path_row(path, false)));
             let json = serde_json::json!({
-                "node": "bbbbbbbb", "name": "h2", "liveness": "alive", "carrier": "udp", "carrier_why": "",
-                "path": path, "rtt_ms": null, "handshake_age_secs": null, "tx_bytes": 0, "rx_bytes": 0, "mtu": null,
+                "node": "bbbbbbbb", "name": "h2", "liveness": "alive", "carrier": "udp",
+                "carrier_why": "",
+                "path": path, "rtt_ms": null, "handshake_age_secs": null, "tx_bytes": 0,
+                "rx_bytes": 0, "mtu": null,
                 "paths": serde_json::to_value(paths).unwrap()
             });
             serde_json::from_value::<PeerRow>(json).unwrap()

@@ -17,9 +17,9 @@ pub const FILE: &str = "events.jsonl";
 /// Name of the previous file.
 pub const OLDER: &str = "events.old.jsonl";
 /// Size limit of each file, in bytes.
-const MAX: u64 = 1 << 20;
+const MAX_FILE_BYTES: u64 = 1 << 20;
 /// Number of events in memory, about as many as the files hold.
-const AT_HAND: usize = 4096;
+const MAX_EVENTS: usize = 4096;
 
 pub(super) struct Journal {
     events: VecDeque<Event>,
@@ -42,7 +42,7 @@ impl Journal {
             let lines = bytes.split(|byte| *byte == b'\n');
             events.extend(lines.filter_map(|line| serde_json::from_slice::<Event>(line).ok()));
         }
-        while events.len() > AT_HAND {
+        while events.len() > MAX_EVENTS {
             events.pop_front();
         }
         let last = events.iter().map(|event| event.seq).max();
@@ -53,7 +53,7 @@ impl Journal {
         };
         let spool = Spool::start(
             directory.join(FILE),
-            AT_HAND,
+            MAX_EVENTS,
             move |line: Vec<u8>, dropped| {
                 if dropped > 0 {
                     warn!(dropped, "the disk was too slow to store all events");
@@ -73,8 +73,9 @@ impl Journal {
 
     /// Returns the events after this number, or all.
     pub(super) fn after(&self, seq: Option<u64>) -> impl Iterator<Item = &Event> {
-        let is_wanted = move |event: &&Event| seq.is_none_or(|seq| event.seq > seq);
-        self.events.iter().filter(is_wanted)
+        self.events
+            .iter()
+            .filter(move |event| seq.is_none_or(|seq| event.seq > seq))
     }
 
     /// Adds an event and assigns its number. If it can't be written, it is kept in memory only.
@@ -83,8 +84,9 @@ impl Journal {
         self.next += 1;
         let mut line = serde_json::to_vec(&event).expect("a plain struct with string keys");
         line.push(b'\n');
+
         self.events.push_back(event);
-        if self.events.len() > AT_HAND {
+        if self.events.len() > MAX_EVENTS {
             self.events.pop_front();
         }
         self.spool.push(line);
@@ -94,25 +96,27 @@ impl Journal {
 impl Files {
     fn append(&mut self, line: &[u8]) -> io::Result<()> {
         let (mut file, written) = match self.file.take() {
-            Some((_, written)) if written >= MAX => self.put_aside()?,
+            Some((_, written)) if written >= MAX_FILE_BYTES => self.rotate()?,
             Some(file) => file,
-            None => self.present()?,
+            None => self.open()?,
         };
+
         file.write_all(line)?;
         self.file = Some((file, written + line.len() as u64));
         Ok(())
     }
 
-    fn put_aside(&self) -> io::Result<(File, u64)> {
+    fn rotate(&self) -> io::Result<(File, u64)> {
         fs::rename(self.directory.join(FILE), self.directory.join(OLDER))?;
-        self.present()
+        self.open()
     }
 
     /// Opens the present file, and terminates a truncated line.
-    fn present(&self) -> io::Result<(File, u64)> {
+    fn open(&self) -> io::Result<(File, u64)> {
         let mut options = File::options();
         let options = options.create(true).append(true).mode(0o600);
         let mut file = options.open(self.directory.join(FILE))?;
+
         let length = file.metadata()?.len();
         if length > 0 {
             file.write_all(b"\n")?;
@@ -174,9 +178,12 @@ mod tests {
         for _ in 0..5000 {
             store(&mut journal, &long);
         }
-        assert_eq!(journal.after(None).count(), AT_HAND);
+        assert_eq!(journal.after(None).count(), MAX_EVENTS);
         let sizes = [FILE, OLDER].map(|name| fs::metadata(dir.path().join(name)).unwrap().len());
-        assert!(sizes.iter().all(|size| *size <= MAX + 2000), "{sizes:?}");
+        assert!(
+            sizes.iter().all(|size| *size <= MAX_FILE_BYTES + 2000),
+            "{sizes:?}"
+        );
         let again = Journal::open(dir.path()).unwrap();
         assert_eq!(again.after(None).last().unwrap().seq, 5000);
     }

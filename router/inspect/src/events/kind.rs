@@ -194,7 +194,8 @@ impl fmt::Display for EventKind {
                 host,
             } => write!(
                 f,
-                "{backend} on {host} is being drained: service {service} sends it no new connections"
+                "{backend} on {host} is being drained: service {service} sends it no new \
+                 connections"
             ),
             EventKind::ServiceCreated { service } => write!(f, "service {service} was created"),
             EventKind::ServiceChanged { service } => write!(f, "service {service} was changed"),
@@ -208,7 +209,8 @@ impl fmt::Display for EventKind {
                 to,
             } => write!(
                 f,
-                "policies refused {connections} connections, most from {from} to {to}; to see all: weft policy suggest NETWORK"
+                "policies refused {connections} connections, most from {from} to {to}; to see \
+                 all: weft policy suggest NETWORK"
             ),
             EventKind::KernelRestored { part } => {
                 write!(f, "another program changed {part}; weft restored it")

@@ -8,29 +8,39 @@ use weft_model::view::View;
 use super::EventKind;
 
 pub(super) fn changes(before: &View, now: &View) -> Vec<EventKind> {
-    let rules = differing(&before.rules, &now.rules, |old, new| old.cmp(new)).into_iter();
-    let rules = rules.filter_map(|(old, new)| match new {
-        Some(rule) => Some(PolicyChange::Allow(rule.clone())),
-        None => old.cloned().map(PolicyChange::Remove),
-    });
-    let modes = now.networks.iter().filter_map(|network| {
-        let old = before.network(network.name.as_str());
-        let (network, mode) = (network.name.clone(), network.policy);
-        (old.map_or(PolicyMode::Off, |old| old.policy) != mode)
-            .then_some(PolicyChange::Mode(ModeSpec { network, mode }))
-    });
-    let event = |change: PolicyChange| {
-        let record = match &change {
-            PolicyChange::Allow(rule) | PolicyChange::Remove(rule) => (rule.kind(), rule.key()),
-            PolicyChange::Mode(set) => (Kind::NETWORK_EXTRAS, label_key(&set.network)),
-        };
-        let writer = now.policy_writers.get(&record);
-        EventKind::PolicyChanged {
-            change: change.to_string(),
-            host: writer.map_or("an unknown host".to_owned(), |id| {
-                node_name(now, id).to_string()
-            }),
+    let mut events = Vec::new();
+    for (old, new) in differing(&before.rules, &now.rules, |old, new| old.cmp(new)) {
+        if let Some(rule) = new {
+            events.push(event(now, PolicyChange::Allow(rule.clone())));
+        } else if let Some(rule) = old {
+            events.push(event(now, PolicyChange::Remove(rule.clone())));
         }
+    }
+
+    for network in &now.networks {
+        let old = before.network(network.name.as_str());
+        if old.map_or(PolicyMode::Off, |old| old.policy) != network.policy {
+            let spec = ModeSpec {
+                network: network.name.clone(),
+                mode: network.policy,
+            };
+            events.push(event(now, PolicyChange::Mode(spec)));
+        }
+    }
+    events
+}
+
+fn event(now: &View, change: PolicyChange) -> EventKind {
+    let record = match &change {
+        PolicyChange::Allow(rule) | PolicyChange::Remove(rule) => (rule.kind(), rule.key()),
+        PolicyChange::Mode(set) => (Kind::NETWORK_EXTRAS, label_key(&set.network)),
     };
-    rules.chain(modes).map(event).collect()
+    let writer = now.policy_writers.get(&record);
+
+    EventKind::PolicyChanged {
+        change: change.to_string(),
+        host: writer.map_or("an unknown host".to_owned(), |id| {
+            node_name(now, id).to_string()
+        }),
+    }
 }

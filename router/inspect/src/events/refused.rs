@@ -21,18 +21,16 @@ pub(super) struct Refused {
 
 impl Refused {
     pub(super) fn check(&mut self, view: &View, rows: &UnmatchedRows) -> Option<EventKind> {
-        let is_closed = |row: &UnmatchedRow| {
-            let mut networks = row.networks.iter();
-            networks.any(|name| view.network(name.as_str()).is_some_and(|n| n.is_closed()))
-        };
-        let count = |row: &UnmatchedRow| (row.rule.clone(), row.connections);
-        let all = || rows.values().map(count).collect();
-        let reported = self.reported.get_or_insert_with(all);
+        let reported = self.reported.get_or_insert_with(|| counts(rows));
         // Connections in a network that is only watched were not refused.
-        reported.extend(rows.values().filter(|row| !is_closed(row)).map(count));
+        for row in rows.values().filter(|row| !is_enforced(view, row)) {
+            reported.insert(row.rule.clone(), row.connections);
+        }
+
         if self.last.is_some_and(|last| last.elapsed() < PAUSE) {
             return None;
         }
+
         let new = rows.values().map(|row| {
             let before = reported.get(&row.rule).copied().unwrap_or(0);
             (row.connections.saturating_sub(before), &row.rule)
@@ -44,8 +42,20 @@ impl Refused {
             from: max.from.to_string(),
             to: max.to.to_string(),
         };
-        self.reported = Some(all());
+
+        self.reported = Some(counts(rows));
         self.last = Some(Instant::now());
         Some(kind)
     }
+}
+
+fn counts(rows: &UnmatchedRows) -> BTreeMap<Rule, u64> {
+    rows.values()
+        .map(|row| (row.rule.clone(), row.connections))
+        .collect()
+}
+
+fn is_enforced(view: &View, row: &UnmatchedRow) -> bool {
+    let mut networks = row.networks.iter();
+    networks.any(|name| view.network(name.as_str()).is_some_and(|n| n.is_closed()))
 }
