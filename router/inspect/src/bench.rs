@@ -13,7 +13,7 @@ mod measure;
 mod orders;
 mod traffic;
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -36,11 +36,12 @@ use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
 use weft_model::{ErrorKind, NodeId, refers_to_node};
 
+pub use far_end::Refusal;
 use measure::{Plan, measure};
 use traffic::Key;
 
 /// Additional time at the far end, in seconds, for everything besides the measurement itself.
-const BESIDE: u32 = 10;
+const EXTRA_SECONDS: u32 = 10;
 
 /// The measurement in progress. Only one is allowed, because two would influence each other.
 static RUNNING: Mutex<Option<Running>> = Mutex::new(None);
@@ -69,6 +70,7 @@ impl Permit {
             let text = format!("a measurement with {with} is in progress; try again in a moment");
             return Err(ApiError::new(ErrorKind::Conflict, text));
         }
+
         let ended = Arc::new(AtomicBool::new(false));
         *running = Some(Running {
             peer: peer.to_owned(),
@@ -136,38 +138,33 @@ impl Bencher {
             );
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
+
         let view = self.core.current_view()?;
         let row = self.find_reachable(&view, &request.peer).await?;
         let node = view.members.iter().find(|m| m.id.short() == row.node);
-        let unknown = || ApiError::new(ErrorKind::NotFound, "the node has just left the cluster");
-        let node = node.ok_or_else(unknown)?;
-        let address = |node: &NodeId| {
-            let host_endpoint = view
-                .member(node)
-                .and_then(|member| host_endpoint(&view, member));
-            host_endpoint
-                .map(|host_endpoint| host_endpoint.ip)
-                .ok_or_else(|| {
-                    let text = format!(
-                        "{} has no address in the cluster yet",
-                        node_name(&view, node)
-                    );
-                    ApiError::new(ErrorKind::Unavailable, text)
-                })
-        };
-        let (here, there) = (address(&view.me)?, address(&node.id)?);
+        let node = node.ok_or_else(|| {
+            ApiError::new(ErrorKind::NotFound, "the node has just left the cluster")
+        })?;
+        let here = host_address(&view, &view.me)?;
+        let there = host_address(&view, &node.id)?;
+
         let key = Key::new();
         // If another carrier is in use, `udp` is measured as well.
         let carriers = if row.carrier == "udp" { 1 } else { 2 };
         let duration = Duration::from_secs((carriers * seconds).into());
         let permit = Permit::acquire(row.name.as_str(), duration)?;
+
         let far_end = Question::Bench(FarEnd {
             from: here,
             key: key.to_string(),
-            seconds: carriers * seconds + BESIDE,
+            seconds: carriers * seconds + EXTRA_SECONDS,
         });
-        let served: Result<Served, String> = self.core.ask_with_retry(node.id, &far_end).await;
-        let served = served.map_err(|why| ApiError::new(ErrorKind::Unavailable, why))?;
+        let served: Served = self
+            .core
+            .ask_with_retry(node.id, &far_end)
+            .await
+            .map_err(unavailable)?;
+
         let plan = Plan {
             node: node_name(&view, &view.me).to_string(),
             row,
@@ -179,10 +176,11 @@ impl Bencher {
             max_mbit: request.max_mbit,
             ended: permit.0.clone(),
         };
-        let (host, weft_netns) = (self.host.clone(), self.weft_netns.clone());
+        let host = self.host.clone();
+        let weft_netns = self.weft_netns.clone();
         let measured = spawn_blocking(move || measure(&host, &weft_netns, &plan)).await;
         let measured = measured.map_err(anyhow::Error::from)?;
-        measured.map_err(|why| ApiError::new(ErrorKind::Unavailable, why))
+        measured.map_err(unavailable)
     }
 
     /// Returns the row of a peer, or an error if it can't be measured.
@@ -192,9 +190,11 @@ impl Bencher {
             let text = format!("{name} is this host; choose another one from: weft peers");
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
+
         let named = view.members.iter();
         let named = named.filter(|member| refers_to_node(name, &member.name, &member.id.short()));
         self.core.connect(&named.collect::<Vec<_>>()).await;
+
         let peers = self.core.peers().await;
         let rows = rows::peers(view, &peers, &self.packets.counters()).into_iter();
         let mut named = rows.filter(|row| refers_to_node(name, &row.name, &row.node));
@@ -202,17 +202,34 @@ impl Bencher {
             let text = format!("there is no node {name}; see: weft peers");
             ApiError::new(ErrorKind::NotFound, text)
         })?;
-        let refused = |text: String| Err(ApiError::new(ErrorKind::Unavailable, text));
+
         if row.liveness == Liveness::Down || row.carrier == "-" {
             let text = format!("{name} is unreachable; for the reasons: weft path {name}");
-            return refused(text);
+            return Err(unavailable(text));
         }
-        let id = view.members.iter().find(|m| m.id.short() == row.node);
-        if !id.is_some_and(|member| view.understands(&member.id, Abilities::DIAGNOSTICS)) {
-            return refused(format!(
+        let member = view.members.iter().find(|m| m.id.short() == row.node);
+        if !member.is_some_and(|member| view.understands(&member.id, Abilities::DIAGNOSTICS)) {
+            return Err(unavailable(format!(
                 "an older weft runs on {name}, which does not support this; upgrade it first"
-            ));
+            )));
         }
         Ok(row)
     }
+}
+
+fn host_address(view: &View, node: &NodeId) -> Result<Ipv4Addr, ApiError> {
+    let Some(host) = view
+        .member(node)
+        .and_then(|member| host_endpoint(view, member))
+    else {
+        let name = node_name(view, node);
+        return Err(unavailable(format!(
+            "{name} has no address in the cluster yet"
+        )));
+    };
+    Ok(host.ip)
+}
+
+fn unavailable(reason: impl ToString) -> ApiError {
+    ApiError::new(ErrorKind::Unavailable, reason.to_string())
 }

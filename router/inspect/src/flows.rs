@@ -30,7 +30,7 @@ use ended::Ended;
 
 /// How far back ended connections are returned. `weft ui` asks more often, and recognizes
 /// connections by addresses and ports.
-const LATELY: Duration = Duration::from_secs(10);
+const ENDED_WINDOW: Duration = Duration::from_secs(10);
 
 /// Handles that are needed to read the connections of this host and its containers.
 #[derive(Clone)]
@@ -47,57 +47,50 @@ impl Flows {
     pub async fn list(&self, ended: bool) -> Result<Vec<FlowRow>, ApiError> {
         let view = self.core.current_view()?;
         let begun = Instant::now();
-        let lately = begun.checked_sub(LATELY).unwrap_or(begun);
-        let over = ended.then(|| self.ended_since(lately));
-        let (tcp, udp) = (self.connections().await?, self.datagrams().await?);
+        let since = begun.checked_sub(ENDED_WINDOW).unwrap_or(begun);
+        let ended = if ended {
+            self.ended_since(since)
+        } else {
+            Vec::new()
+        };
+
+        let tcp = self.connections().await?;
+        let udp = self.datagrams().await?;
         let all = Addresses::of(&view);
-        Ok(with_ended(
-            &all,
-            rows(&all, &tcp, &udp),
-            &over.unwrap_or_default(),
-        ))
+        Ok(with_ended(&all, rows(&all, &tcp, &udp), &ended))
     }
 
     /// UDP flows.
     pub async fn datagrams(&self) -> Result<Vec<Tracked>, ApiError> {
         let weft_netns = self.weft_netns.clone();
-        let check = move || weft_netns.datagrams().unwrap_or_default();
-        Ok(spawn_blocking(check).await.map_err(anyhow::Error::from)?)
+        let reading = spawn_blocking(move || weft_netns.datagrams().unwrap_or_default());
+        Ok(reading.await.map_err(anyhow::Error::from)?)
     }
 
     /// TCP connections, by both ends on this host.
     pub async fn connections(&self) -> Result<Vec<TcpFlow>, ApiError> {
-        let (containers, host) = (self.container_namespaces(), self.host.clone());
-        let (view, netns) = (self.core.current_view()?, self.weft_netns.clone());
-        let check = move || {
+        let containers = self.container_namespaces();
+        let host = self.host.clone();
+        let view = self.core.current_view()?;
+        let netns = self.weft_netns.clone();
+
+        let reading = spawn_blocking(move || {
             let inside = containers
                 .values()
                 .filter_map(|n| tcp_flows(n.as_fd()).ok());
             let mut tcp: Vec<TcpFlow> = inside.flatten().collect();
-            tcp.extend(
-                host.run(tcp_flows_here)
-                    .ok()
-                    .and_then(Result::ok)
-                    .into_iter()
-                    .flatten(),
-            );
+            if let Ok(Ok(of_host)) = host.run(tcp_flows_here) {
+                tcp.extend(of_host);
+            }
+
             let mut external = external_ends(&view, &netns);
             if !external.is_empty() {
-                let clients: HashSet<_> = tcp
-                    .iter()
-                    .map(|flow| {
-                        if flow.is_answering {
-                            flow.there
-                        } else {
-                            flow.here
-                        }
-                    })
-                    .collect();
+                let clients: HashSet<_> = tcp.iter().map(client_end).collect();
                 external.retain(|flow| !clients.contains(&flow.there));
             }
             [tcp, external].concat()
-        };
-        Ok(spawn_blocking(check).await.map_err(anyhow::Error::from)?)
+        });
+        Ok(reading.await.map_err(anyhow::Error::from)?)
     }
 
     /// Returns the network namespaces of this host's containers by their inode numbers.
@@ -106,12 +99,21 @@ impl Flows {
             let attachments = self.containers.lock();
             attachments.all().map(|a| a.target.clone()).collect()
         };
+
         // Fails if the container has just ended.
         let opened = targets.iter().filter_map(|target| {
             let netns = weft_kernel::open_netns(target).ok()?;
             Some((weft_kernel::netns_number(netns.as_fd()).ok()?, netns))
         });
         opened.collect()
+    }
+}
+
+fn client_end(flow: &TcpFlow) -> SocketAddr {
+    if flow.is_answering {
+        flow.there
+    } else {
+        flow.here
     }
 }
 
@@ -134,11 +136,13 @@ pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
     let mut rows: BTreeMap<SocketAddr, FlowRow> = BTreeMap::new();
     let (answering, beginning): (Vec<&TcpFlow>, Vec<&TcpFlow>) =
         tcp.iter().partition(|flow| flow.is_answering);
+
     for flow in beginning {
         if is_cluster(all.view, flow.here.ip()) {
             rows.insert(flow.here, row(all, flow));
         }
     }
+
     for flow in answering {
         if !is_cluster(all.view, flow.here.ip()) {
             continue;
@@ -150,6 +154,7 @@ pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
             None => drop(rows.insert(flow.there, seen)),
         }
     }
+
     rows.into_values()
         .chain(udp.iter().map(|flow| datagrams(all, flow)))
         .collect()
@@ -166,6 +171,7 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
     } else {
         (flow.sent, flow.received)
     };
+
     FlowRow {
         proto: Proto::Tcp,
         from: client(all, from.ip()),
@@ -214,21 +220,21 @@ fn client(all: &Addresses, ip: IpAddr) -> Party {
 /// Returns the TCP connections of this host's external endpoints, from connection tracking. They
 /// have no round-trip time.
 fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
+    if view.own_externals().next().is_none() {
+        return Vec::new();
+    }
+    let Ok(counters) = netns.accounts() else {
+        return Vec::new();
+    };
+
     let mut ends = Vec::new();
-    let Some(Ok(counters)) = view.own_externals().next().map(|_| netns.accounts()) else {
-        return ends;
-    };
-    let is_own = |end: SocketAddr| {
-        view.client_at(end.ip())
-            .is_some_and(|e| e.node == view.me && e.is_external())
-    };
     // After an error, these rows are missing until the next call.
     let _ = counters.all(|one| {
         let is_served = view.overlay_ip(one.translated_to.ip()).is_some();
         if one.proto == Proto::Tcp.number()
             && !one.is_over
             && is_served
-            && (is_own(one.from) || is_own(one.translated_to))
+            && (is_own_external(view, one.from) || is_own_external(view, one.translated_to))
         {
             ends.push(TcpFlow {
                 here: one.translated_to,
@@ -244,6 +250,11 @@ fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
     ends
 }
 
+fn is_own_external(view: &View, end: SocketAddr) -> bool {
+    view.client_at(end.ip())
+        .is_some_and(|e| e.node == view.me && e.is_external())
+}
+
 pub(crate) fn party(all: &Addresses, ip: IpAddr) -> Party {
     let view = all.view;
     if let Some(endpoint) = all.endpoint(ip) {
@@ -253,6 +264,7 @@ pub(crate) fn party(all: &Addresses, ip: IpAddr) -> Party {
             node: Some(node_name(view, &endpoint.node)),
         };
     }
+
     let dns = [view.plan.dns4().into(), IpAddr::from(view.plan.dns6())];
     let name = match all.service(ip) {
         Some(service) => service.spec.name.to_string(),

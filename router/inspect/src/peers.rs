@@ -38,8 +38,11 @@ impl Peers {
         let view = self.core.current_view()?;
         let known = self.core.peers().await;
         let mut rows = rows::peers(&view, &known, &self.packets.counters());
-        let (led_to, fast) = (self.weft_netns.fast_peers(), self.weft_netns.fast_traffic());
-        rows::add_fast_path(&mut rows, &view, &led_to, &fast);
+
+        let fast_peers = self.weft_netns.fast_peers();
+        let fast_traffic = self.weft_netns.fast_traffic();
+        rows::add_fast_path(&mut rows, &view, &fast_peers, &fast_traffic);
+
         if let Some(vxlan) = &view.vxlan {
             let weft_netns = self.weft_netns.clone();
             let read = tokio::task::spawn_blocking(move || nft::vxlan_traffic(&weft_netns));
@@ -67,6 +70,7 @@ impl Peers {
         let left_out = members.len().saturating_sub(MAX_HOSTS);
         members.truncate(MAX_HOSTS);
         members.sort_by(|a, b| a.name.cmp(&b.name));
+
         let ids: Vec<NodeId> = members.iter().map(|member| member.id).collect();
         let answers = self.reached(&view, &ids).await;
         Ok(Mesh {
@@ -112,14 +116,21 @@ fn reached(view: &View, row: &PeerRow) -> Reached {
     let relay = row.relay.as_ref();
     let relay = relay.and_then(|name| view.members.iter().find(|member| member.name == *name));
     let is_up = row.carrier != "-" && row.liveness != Liveness::Down;
-    Reached {
+
+    let mut reached = Reached {
         to: row.node.clone(),
-        by: is_up.then(|| row.carrier.clone()),
+        by: None,
         relay: relay.map(|member| member.id.short()),
         tcp: row.tcp,
-        rtt: row.rtt_ms.filter(|_| is_up).map(|ms| (ms * 1000.0) as u64),
-        loss: in_use.filter(|_| is_up).and_then(|path| path.loss_percent),
+        rtt: None,
+        loss: None,
+    };
+    if is_up {
+        reached.by = Some(row.carrier.clone());
+        reached.rtt = row.rtt_ms.map(|ms| (ms * 1000.0) as u64);
+        reached.loss = in_use.and_then(|path| path.loss_percent);
     }
+    reached
 }
 
 /// Connections between the selected hosts.
@@ -133,6 +144,7 @@ fn connections(
         .map(|id| (id.short(), node_name(view, id).to_string()))
         .collect();
     let name_of = |short: String| names.get(&short).cloned().unwrap_or_else(|| plain(short));
+
     let mut connections = Vec::new();
     for from in members {
         for reached in answers.get(from).into_iter().flatten() {

@@ -21,13 +21,18 @@ pub fn failed(peers: &[PeerView]) -> Option<DaemonWarning> {
 /// answered before and don't now.
 fn replaced_by(paths: &[PathInfo]) -> Option<IpAddr> {
     let spare = paths.iter().find(|known| known.in_use)?.path.source()?;
-    let of_main = |known: &&PathInfo| {
-        matches!(known.path, Path::Direct(_)) && known.path.source().is_none() && known.answered
-    };
-    let mut main = paths.iter().filter(of_main).peekable();
+
+    let mut main = paths
+        .iter()
+        .filter(|known| is_proven_main_path(known))
+        .peekable();
     main.peek()?;
     main.all(|known| known.state == PathState::Silent)
         .then_some(spare)
+}
+
+fn is_proven_main_path(known: &PathInfo) -> bool {
+    matches!(known.path, Path::Direct(_)) && known.path.source().is_none() && known.answered
 }
 
 #[cfg(test)]

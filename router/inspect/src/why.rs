@@ -1,11 +1,11 @@
 //! `weft why`: tests whether a sender reaches a receiver, and names the first fault on the path.
 //!
 //! ```text
-//! question --parties--> sender, receiver --trace---> this node's view, and queries
-//!                                                     | to this host, and over encrypted sessions to others
-//!                                                     v
-//!                                                    check: kernel, listeners, names, test packets --verdict--> one sentence
+//! question --parties--> sender, receiver --trace--> this node's view, and queries
+//!     --check--> kernel, listeners, names, test packets --verdict--> one sentence
 //! ```
+//!
+//! Each end of the path is checked by its own host, which is queried over the encrypted session.
 
 mod addresses;
 mod check;
@@ -53,6 +53,7 @@ use weft_model::{ErrorKind, Proto};
 
 use crate::events::EventLog;
 use addresses::PeerAddresses;
+pub use check::CheckError;
 use check::Origin;
 use fault::{Fault, is_port_full};
 use parties::{Receiver, Sender};
@@ -61,7 +62,7 @@ use trace::{CLUSTER, Query, Trace};
 use verdict::Question;
 
 /// Longer than any DNS name.
-const LONGEST: usize = 300;
+const MAX_NAME: usize = 300;
 
 /// Handles that a trace uses, on the host where `weft why` runs and on others.
 #[derive(Clone)]
@@ -81,14 +82,16 @@ pub struct Tracer {
 impl Tracer {
     /// Answers `weft why`.
     pub async fn why(&self, request: WhyRequest) -> Result<Why, ApiError> {
-        if request.from.len().max(request.to.len()) > LONGEST {
+        if request.from.len().max(request.to.len()) > MAX_NAME {
             let text = "this name is too long";
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
+
         let view = self.core.current_view()?;
         if let Some(why) = group::explain(&view, &request) {
             return Ok(why);
         }
+
         let proto = request.proto.unwrap_or(Proto::Tcp);
         let port = request.port.or_else(|| first_port(&view, &request.to));
         let traffic = port.map_or(Traffic::Echo, |port| Traffic::Port(proto, port));
@@ -96,6 +99,7 @@ impl Tracer {
             from: request.from.clone(),
             to: trace::with_port(&request.to, traffic),
         };
+
         let mut steps = self.cluster_steps(&view);
         let trace = match self.traced(&view, &request, traffic).await {
             Ok(trace) => trace,
@@ -111,17 +115,22 @@ impl Tracer {
             }
         };
         steps.extend(trace.steps);
-        let is_down = |step: &Step| step.fault.as_deref() == Some("host-down");
-        if let Some(at) = steps.iter().position(is_down) {
+
+        let host_down = steps
+            .iter()
+            .position(|step| step.fault.as_deref() == Some("host-down"));
+        if let Some(at) = host_down {
             let step = steps.remove(at);
             steps.push(down::explain(self, &view, step).await);
         }
+
         let others = trace.queries.iter().map(|query| query.node);
         let others = others.filter(|node| *node != view.me);
         let others: BTreeSet<String> = others
             .map(|node| node_name(&view, &node).to_string())
             .collect();
         let before = self.addresses(&view).await;
+
         let mut rtt = None;
         let mut queries: JoinSet<Observations> = trace
             .queries
@@ -138,7 +147,15 @@ impl Tracer {
                 }
             }
         }
-        steps.retain_mut(|step| !is_port_full(step) || is_meant(step, traffic));
+
+        // A full port matters only if it is the requested one, and is a fault in that case.
+        steps.retain(|step| !is_port_full(step) || concerns_port(step, traffic));
+        for step in &mut steps {
+            if is_port_full(step) {
+                step.ok = false;
+            }
+        }
+
         let now = self.addresses(&view).await;
         // A changed address explains packets that were lost during the test.
         steps.splice(0..0, before.changes(&now, &others));
@@ -154,25 +171,16 @@ impl Tracer {
         rows::peers(view, &known, &self.packets.counters())
     }
 
-    /// Alarms because of which this node's view of the cluster may be wrong.
+    /// Warnings because of which this node's view of the cluster may be wrong.
     fn cluster_steps(&self, view: &View) -> Vec<Step> {
         let warnings = self.core.warnings();
         let warnings = warnings
             .iter()
             .filter(|warning| warning.excludes_this_node());
-        let step = |warning: &ClusterWarning| match warning {
-            ClusterWarning::ClockWrong { node, .. } | ClusterWarning::ClocksDiffer { node, .. } => {
-                Stage::Clock.failed(node.to_string(), to_warning(warning))
-            }
-            ClusterWarning::Overloaded | ClusterWarning::PeerDeaf { .. } => {
-                Stage::Quality.failed(node_name(view, &view.me).as_str(), to_warning(warning))
-            }
-            _ => Stage::Cluster.failed(node_name(view, &view.me).as_str(), to_warning(warning)),
-        };
         warnings
             .chain(&view.clocks)
             .chain(&view.strains)
-            .map(step)
+            .map(|warning| warning_step(view, warning))
             .collect()
     }
 
@@ -194,11 +202,13 @@ impl Tracer {
             (facts.routing, _) = routes::of_hosts(&self.core, &self.containers, view, hosts).await;
             facts.local = self.kernel.outside(view);
         }
+
         let receiver = match parties::receiver(view, &facts, &sender, &request.to, Some(traffic)) {
             Ok(receiver) => receiver,
             Err(down @ Fault::HostDown { .. }) => return Err(down),
             Err(unknown) => outside(view, &request.to).await.ok_or(unknown)?,
         };
+
         let lan = match sender {
             Sender::Outside(ip) => view.overlay_ip(receiver.address).and(view.lan_at(ip)),
             Sender::Endpoint(_) => None,
@@ -208,28 +218,40 @@ impl Tracer {
     }
 
     /// Examines one end of a path for another member.
-    pub async fn check_for_member(&self, check: PathCheck) -> Result<Observations, String> {
+    pub async fn check_for_member(&self, check: PathCheck) -> Result<Observations, CheckError> {
         check::run(self, check, Origin::Member).await
     }
 }
 
-/// Keeps a full port only if it is the requested one, which makes it a fault.
-fn is_meant(step: &mut Step, traffic: Traffic) -> bool {
+fn warning_step(view: &View, warning: &ClusterWarning) -> Step {
+    match warning {
+        ClusterWarning::ClockWrong { node, .. } | ClusterWarning::ClocksDiffer { node, .. } => {
+            Stage::Clock.failed(node.to_string(), to_warning(warning))
+        }
+        ClusterWarning::Overloaded | ClusterWarning::PeerDeaf { .. } => {
+            Stage::Quality.failed(node_name(view, &view.me).as_str(), to_warning(warning))
+        }
+        _ => Stage::Cluster.failed(node_name(view, &view.me).as_str(), to_warning(warning)),
+    }
+}
+
+fn concerns_port(step: &Step, traffic: Traffic) -> bool {
     let Traffic::Port(proto, port) = traffic else {
         return false;
     };
-    step.ok = !step
-        .text
-        .contains(&called(Published::one(proto, None, port)));
-    !step.ok
+
+    step.text
+        .contains(&called(Published::one(proto, None, port)))
 }
 
 /// Has a host examine its end of the path. A host that can't is reported as a step.
 async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
     let Query { node, check } = query;
     let host = node_name(&view, &node).to_string();
+
     let seen = if node == view.me {
-        check::run(&tracer, check, Origin::Own).await
+        let seen = check::run(&tracer, check, Origin::Own).await;
+        seen.map_err(|error| error.to_string())
     } else if view.understands(&node, Abilities::DIAGNOSTICS) {
         let question = Asked::CheckPath(check);
         tracer.core.ask_with_retry(node, &question).await.map(plain)
@@ -249,6 +271,7 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
             rtt_micros: None,
         };
     };
+
     seen.unwrap_or_else(|why| Observations {
         steps: vec![silent(host, why)],
         rtt_micros: None,
@@ -281,7 +304,11 @@ fn first_port(view: &View, name: &str) -> Option<u16> {
 
 /// Resolves a name outside the cluster, such as `debian.org`.
 async fn outside(view: &View, name: &str) -> Option<Receiver> {
-    let domain = Domain::of_query(name).filter(|_| !parties::is_qualified(name))?;
+    if parties::is_qualified(name) {
+        return None;
+    }
+
+    let domain = Domain::of_query(name)?;
     let address = *resolve(view, &domain).await.first()?;
     Some(Receiver {
         outside_name: Some(domain),

@@ -12,7 +12,7 @@ use crate::Daemon;
 static SLOTS: Semaphore = Semaphore::const_new(8);
 
 impl Daemon {
-    /// Answers a query from another member.
+    /// Answers a query from another member. An error is the text that is sent to that member.
     pub(crate) async fn answer_member(
         &self,
         from: NodeId,
@@ -20,16 +20,19 @@ impl Daemon {
     ) -> Result<Vec<u8>, String> {
         let question = serde_json::from_slice(&question)
             .map_err(|_| "an older weft runs here, which does not know the query".to_owned())?;
+
         match question {
             Question::CheckPath(check) => {
                 let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
-                self.tracer().await.check_for_member(check).await.map(fit)
+                let seen = self.tracer().await.check_for_member(check).await;
+                seen.map(fit).map_err(|error| error.to_string())
             }
             Question::Events { after } => Ok(self.event_log.events_for_member(after)),
             Question::Paths { after } => Ok(self.peers().paths_for_member(after).await),
             Question::Traffic { after } => {
                 let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
-                self.flows().traffic_for_member(after).await
+                let traffic = self.flows().traffic_for_member(after).await;
+                traffic.map_err(|error| error.0.text)
             }
             Question::Open { endpoint } => {
                 let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
@@ -41,7 +44,10 @@ impl Daemon {
                 let view = self.core.current_view().map_err(|error| error.0.text)?;
                 Ok(routes::for_member(&self.containers, view, after).await)
             }
-            Question::Bench(far_end) => self.bencher().serve(far_end).await,
+            Question::Bench(far_end) => {
+                let served = self.bencher().serve(far_end).await;
+                served.map_err(|refusal| refusal.to_string())
+            }
             Question::Details { endpoint, offset } => {
                 let view = self.core.current_view().map_err(|error| error.0.text)?;
                 encode(&weft_host::docker_api::details_for_member(

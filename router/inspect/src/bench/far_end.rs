@@ -25,7 +25,7 @@ use super::orders::{Line, Order, Report};
 use super::traffic::{
     DATAGRAM, Key, Kind, Lifetime, POLL, flood, read_datagram, receive_stream, send_stream,
 };
-use super::{BESIDE, Bencher};
+use super::{Bencher, EXTRA_SECONDS};
 
 /// Timeout for the first connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,11 +41,34 @@ fn current() -> MutexGuard<'static, Option<(Key, u16)>> {
     CURRENT.lock()
 }
 
+/// Why this host does not take part in a measurement. The texts are shown on the other host.
+#[derive(Debug, thiserror::Error)]
+pub enum Refusal {
+    #[error("invalid key")]
+    InvalidKey,
+    #[error("it is busy with another measurement; try again in a moment")]
+    Busy,
+    #[error("weft is still starting there")]
+    Starting,
+    #[error("it does not know this host's address yet")]
+    UnknownPeer,
+    #[error("it has no address in the cluster yet")]
+    NoAddress,
+    #[error("it can't listen: {0}")]
+    Listen(io::Error),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
+    /// The port could not be opened for other hosts.
+    #[error(transparent)]
+    OpenPort(io::Error),
+}
+
 impl Bencher {
     /// Opens a port for a measurement, and returns it.
-    pub async fn serve(&self, request: FarEnd) -> Result<Vec<u8>, String> {
+    pub async fn serve(&self, request: FarEnd) -> Result<Vec<u8>, Refusal> {
         let _deciding = DECIDING.lock().await;
-        let key = Key::read(&request.key).ok_or("invalid key")?;
+        let key = Key::read(&request.key).ok_or(Refusal::InvalidKey)?;
+
         // Waits briefly for a measurement that is ending, within the client's timeout.
         for _ in 0..6 {
             if current().is_none_or(|(present, _)| present == key) {
@@ -53,39 +76,38 @@ impl Bencher {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+
         let present = *current();
         let port = match present {
             Some((present, port)) if present == key => port,
-            Some(_) => {
-                return Err("it is busy with another measurement; try again in a moment".into());
-            }
+            Some(_) => return Err(Refusal::Busy),
             None => self.open(key, &request).await?,
         };
         Ok(serde_json::to_vec(&bench::Served { port }).expect("a number"))
     }
 
-    async fn open(&self, key: Key, request: &FarEnd) -> Result<u16, String> {
-        let view = self.core.view().ok_or("weft is still starting there")?;
+    async fn open(&self, key: Key, request: &FarEnd) -> Result<u16, Refusal> {
+        let view = self.core.view().ok_or(Refusal::Starting)?;
         let peer = endpoint_at(&view, request.from.into());
         let peer = peer.filter(|e| e.is_host() && e.node != view.me);
         let peer = peer.and_then(|e| view.member(&e.node));
-        let peer = peer.ok_or("it does not know this host's address yet")?;
+        let peer = peer.ok_or(Refusal::UnknownPeer)?;
         let own = view.me().and_then(|me| host_endpoint(&view, me));
-        let own = own.ok_or("it has no address in the cluster yet")?.ip;
+        let own = own.ok_or(Refusal::NoAddress)?.ip;
+
         let host = self.host.clone();
-        let opening = spawn_blocking(move || host.run(|| listen(own)));
-        let (listener, socket) = match opening.await {
-            Ok(Ok(Ok(sockets))) => sockets,
-            Ok(Ok(Err(error))) => return Err(format!("it can't listen: {error}")),
-            Ok(Err(error)) => return Err(format!("it can't listen: {error}")),
-            Err(error) => return Err(error.to_string()),
-        };
-        let port = listener.local_addr().map_err(|e| e.to_string())?.port();
+        let opening = spawn_blocking(move || host.run(|| listen(own)).map_err(io::Error::other)?);
+        let (listener, socket) = opening.await?.map_err(Refusal::Listen)?;
+        let port = listener.local_addr().map_err(Refusal::OpenPort)?.port();
+
         *current() = Some((key, port));
         let open_port = MeasurementPort::open(self.kernel.clone(), port);
-        self.kernel.apply().await?;
+        let applied = self.kernel.apply().await;
+        applied.map_err(|error| Refusal::OpenPort(io::Error::other(error)))?;
         info!(port, "{} measures the connection to this host", peer.name);
-        let duration = Duration::from_secs(request.seconds.min(2 * MAX_SECONDS + BESIDE).into());
+
+        let duration =
+            Duration::from_secs(request.seconds.min(2 * MAX_SECONDS + EXTRA_SECONDS).into());
         let far_end = PassiveEnd {
             host: self.host.clone(),
             listener,
@@ -99,6 +121,7 @@ impl Bencher {
                 ended: Arc::default(),
             },
         };
+
         // The thread need not be joined when the daemon ends.
         std::thread::spawn(move || {
             if let Err(error) = far_end.serve() {
@@ -139,10 +162,16 @@ fn for_hosts(proto: Proto, port: u16) -> OpenPort {
 
 impl MeasurementPort {
     fn open(kernel: Kernel, port: u16) -> Self {
-        let mut opened = vec![Proto::Tcp, Proto::Udp];
+        let mut opened = Vec::new();
         kernel.change(|inputs| {
-            opened.retain(|proto| inputs.host_ports.insert(for_hosts(*proto, port)));
+            for proto in [Proto::Tcp, Proto::Udp] {
+                let is_new = inputs.host_ports.insert(for_hosts(proto, port));
+                if is_new {
+                    opened.push(proto);
+                }
+            }
         });
+
         Self {
             kernel,
             port,
@@ -191,11 +220,14 @@ impl PassiveEnd {
         self.socket.set_read_timeout(Some(POLL))?;
         let mut line = Line::new(self.accept(ACCEPT_TIMEOUT)?)?;
         let reader = line.reader()?;
-        let (received, mut udp_route) = (Received::default(), None);
+        let received = Received::default();
+        let mut udp_route = None;
         let (orders, ordered) = sync_channel(1);
+
         std::thread::scope(|scope| {
             scope.spawn(|| self.answer_packets(&received));
             scope.spawn(|| self.read_orders(reader, &orders));
+
             let done = loop {
                 match ordered.recv_timeout(POLL) {
                     Ok(order) => {
@@ -211,6 +243,7 @@ impl PassiveEnd {
                     break Err(over);
                 }
             };
+
             self.lifetime.ended.store(true, Ordering::Relaxed);
             // Ends the reading thread as well.
             drop(ordered);
@@ -228,10 +261,11 @@ impl PassiveEnd {
                 Err(error) if is_timeout(&error) => continue,
                 Err(error) => return Err(error),
             };
-            let mut key = [0; 16];
             if from.ip() != IpAddr::from(self.from) {
                 continue;
             }
+
+            let mut key = [0; 16];
             stream.set_read_timeout(Some(KEY_TIMEOUT))?;
             if stream.read_exact(&mut key).is_ok() && Key(key) == self.key {
                 return Ok(stream);
@@ -260,6 +294,7 @@ impl PassiveEnd {
             if from.ip() != IpAddr::from(self.from) {
                 continue;
             }
+
             match read_datagram(self.key, &buffer[..length]) {
                 Some((Kind::Echo, _)) => {
                     received.echoed.fetch_add(1, Ordering::Relaxed);
@@ -281,6 +316,7 @@ impl PassiveEnd {
     ) -> io::Result<Report> {
         let load = Load::now();
         let mut report = Report::default();
+
         match order {
             Order::Take { warm_ms } => {
                 let stream = self.accept(ACCEPT_TIMEOUT)?;
@@ -295,9 +331,8 @@ impl PassiveEnd {
             Order::Flood { ms, max } => {
                 let to = *received.last.lock();
                 let to = to.ok_or(ErrorKind::NotConnected)?;
-                let send = |datagram: &[u8]| self.socket.send_to(datagram, to);
                 flood(
-                    send,
+                    |datagram| self.socket.send_to(datagram, to),
                     self.key,
                     Duration::from_millis(ms),
                     max,
@@ -309,11 +344,16 @@ impl PassiveEnd {
                 report.counted = received.counted.swap(0, Ordering::Relaxed);
             }
             Order::ByUdp => {
-                let (weft_netns, peer) = (self.weft_netns.clone(), &self.peer);
-                let route = UdpRoute::add(weft_netns, self.from, peer.number, peer.mtu);
+                let route = UdpRoute::add(
+                    self.weft_netns.clone(),
+                    self.from,
+                    self.peer.number,
+                    self.peer.mtu,
+                );
                 *udp_route = Some(route.map_err(io::Error::other)?);
             }
         }
+
         report.busy = load.since();
         Ok(report)
     }
@@ -325,6 +365,7 @@ pub(super) fn retransmits(host: &Host, stream: &TcpStream) -> u32 {
     let (Ok(here), Ok(there)) = (stream.local_addr(), stream.peer_addr()) else {
         return 0;
     };
+
     let mut flows = flows.into_iter().flatten();
     let found = flows.find(|flow| flow.here == here && flow.there == there);
     found.map_or(0, |flow| flow.retransmits)

@@ -43,10 +43,9 @@ impl Load {
             let before = self.threads.get(id).copied().unwrap_or_default();
             nanos.saturating_sub(before)
         });
-        let (busy, all) = (
-            now.ticks.0.saturating_sub(self.ticks.0),
-            now.ticks.1.saturating_sub(self.ticks.1),
-        );
+        let busy = now.ticks.0.saturating_sub(self.ticks.0);
+        let all = now.ticks.1.saturating_sub(self.ticks.1);
+
         Busy {
             all: percent(busy, all),
             thread: percent(ran.max().unwrap_or_default(), passed),
@@ -68,6 +67,7 @@ fn ticks(stat: &str) -> (u64, u64) {
         .take(8)
         .filter_map(|number| number.parse().ok())
         .collect();
+
     let all: u64 = numbers.iter().sum();
     let idle: u64 = numbers.iter().skip(3).take(2).sum();
     (all - idle, all)
@@ -76,12 +76,13 @@ fn ticks(stat: &str) -> (u64, u64) {
 /// Reads the first number of `schedstat` (sched-stats.rst), the CPU time, of each thread.
 fn threads() -> BTreeMap<String, u64> {
     let all = fs::read_dir("/proc/self/task").into_iter().flatten();
-    let thread = |entry: fs::DirEntry| {
-        let text = fs::read_to_string(entry.path().join("schedstat")).ok()?;
-        let nanos = text.split_whitespace().next()?.parse().ok()?;
-        Some((entry.file_name().to_string_lossy().into_owned(), nanos))
-    };
-    all.flatten().filter_map(thread).collect()
+    all.flatten().filter_map(thread_time).collect()
+}
+
+fn thread_time(entry: fs::DirEntry) -> Option<(String, u64)> {
+    let text = fs::read_to_string(entry.path().join("schedstat")).ok()?;
+    let nanos = text.split_whitespace().next()?.parse().ok()?;
+    Some((entry.file_name().to_string_lossy().into_owned(), nanos))
 }
 
 #[cfg(test)]

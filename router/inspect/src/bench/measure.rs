@@ -11,7 +11,7 @@ use weft_model::PeerNumber;
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::bench::{Bench, Direction, Latency, Limit, Measured};
 
-use super::BESIDE;
+use super::EXTRA_SECONDS;
 use super::far_end::retransmits;
 use super::load::{Busy, Load};
 use super::orders::{Line, Order, Report};
@@ -22,9 +22,9 @@ use super::traffic::{
 
 /// Interval of echo requests without other traffic: often enough to detect a loss of 0.1 %, but no
 /// load.
-const IDLE: Duration = Duration::from_millis(2);
+const IDLE_PING_INTERVAL: Duration = Duration::from_millis(2);
 /// Interval of echo requests during a stream.
-const BESIDE_STREAM: Duration = Duration::from_millis(10);
+const LOADED_PING_INTERVAL: Duration = Duration::from_millis(10);
 /// How long the last UDP packets may take to arrive.
 const LAST_ARRIVALS: Duration = Duration::from_millis(150);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,26 +57,31 @@ pub(super) struct Plan {
     pub(crate) ended: Arc<AtomicBool>,
 }
 
-/// Performs the measurement. Returns an error message for the user.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MeasureError {
+    #[error("the measurement was aborted")]
+    Aborted,
+    #[error("the measurement with {peer} failed: {error}")]
+    Failed { peer: String, error: io::Error },
+}
+
+/// Performs the measurement.
 pub(super) fn measure(
     host: &Host,
     weft_netns: &Arc<WeftNetns>,
     plan: &Plan,
-) -> Result<Bench, String> {
+) -> Result<Bench, MeasureError> {
     let peer = plan.row.name.to_string();
     let measured = Ends::new(host, plan).and_then(|mut ends| ends.by_all_carriers(weft_netns));
-    let measured = measured.map_err(|error| {
-        if plan.ended.load(Ordering::Relaxed) {
-            "the measurement was aborted".to_owned()
-        } else {
-            format!("the measurement with {peer} failed: {error}")
-        }
-    })?;
-    Ok(Bench {
-        node: plan.node.clone(),
-        peer,
-        carriers: measured,
-    })
+    match measured {
+        Ok(carriers) => Ok(Bench {
+            node: plan.node.clone(),
+            peer,
+            carriers,
+        }),
+        Err(_) if plan.ended.load(Ordering::Relaxed) => Err(MeasureError::Aborted),
+        Err(error) => Err(MeasureError::Failed { peer, error }),
+    }
 }
 
 struct Ends<'a> {
@@ -101,16 +106,18 @@ struct Stream {
 impl<'a> Ends<'a> {
     fn new(host: &'a Host, plan: &'a Plan) -> io::Result<Self> {
         let line = Line::new(connect(host, plan)?)?;
-        let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
-        let socket = host.run(bind).map_err(io::Error::other)??;
+        let socket = host
+            .run(|| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))
+            .map_err(io::Error::other)??;
         socket.connect(plan.to)?;
+
         Ok(Self {
             host,
             plan,
             line,
             socket,
             lifetime: Lifetime {
-                end: Instant::now() + plan.duration * 2 + Duration::from_secs(BESIDE.into()),
+                end: Instant::now() + plan.duration * 2 + Duration::from_secs(EXTRA_SECONDS.into()),
                 ended: plan.ended.clone(),
             },
             max: plan.max_mbit.map(|mbit| u64::from(mbit) * 1_000_000 / 8),
@@ -130,8 +137,10 @@ impl<'a> Ends<'a> {
     /// Measures the carrier in use, and then `udp` if that is another one. Only the traffic between
     /// the two hosts themselves is switched to it, not that of containers.
     fn by_all_carriers(&mut self, weft_netns: &Arc<WeftNetns>) -> io::Result<Vec<Measured>> {
-        let (plan, row) = (self.plan, &self.plan.row);
+        let plan = self.plan;
+        let row = &plan.row;
         let mut measured = vec![self.measure(&row.carrier, row.mtu)?];
+
         if row.carrier != UDP {
             let to = *plan.to.ip();
             let udp_route = UdpRoute::add(weft_netns.clone(), to, plan.number, plan.udp_mtu);
@@ -145,13 +154,15 @@ impl<'a> Ends<'a> {
     fn measure(&mut self, carrier: &str, mtu: Option<u16>) -> io::Result<Measured> {
         let peer = &self.plan.row.name;
         let set_step = |step: &str| super::set_step(format!("{carrier}: {step} {peer}"));
-        let (mut sent, mut received) = (Direction::default(), Direction::default());
+        let mut sent = Direction::default();
+        let mut received = Direction::default();
+
         set_step("measuring round trips to");
         self.order(Order::Count)?;
         let idle = ping(
             &self.socket,
             self.plan.key,
-            IDLE,
+            IDLE_PING_INTERVAL,
             self.part(20),
             &self.lifetime,
         )?;
@@ -173,6 +184,7 @@ impl<'a> Ends<'a> {
         sent.packets_per_second = self.flood_peer(self.part(15))?;
         set_step("receiving small packets from");
         received.packets_per_second = self.receive_flood(self.part(15))?;
+
         let limits = self.limits(mtu, [&to, &from], [&sent, &received]);
         Ok(Measured {
             carrier: carrier.to_owned(),
@@ -189,11 +201,15 @@ impl<'a> Ends<'a> {
         let warm_ms = duration.as_millis() as u64 / 5;
         self.line.send(&Order::Take { warm_ms })?;
         let stream = connect(self.host, self.plan)?;
+
         let load = Load::now();
-        let work = || send_stream(&stream, duration, self.max, &self.lifetime);
-        let ((), loaded) = self.with_pings(duration, work)?;
-        let (busy, retransmits) = (load.since(), retransmits(self.host, &stream));
+        let ((), loaded) = self.with_pings(duration, || {
+            send_stream(&stream, duration, self.max, &self.lifetime)
+        })?;
+        let busy = load.since();
+        let retransmits = retransmits(self.host, &stream);
         drop(stream);
+
         let report: Report = self.line.receive(&self.lifetime)?;
         Ok(Stream {
             bytes_per_second: report.bytes_per_second,
@@ -204,13 +220,16 @@ impl<'a> Ends<'a> {
     }
 
     fn receive_stream(&mut self, duration: Duration) -> io::Result<Stream> {
-        let (ms, max) = (duration.as_millis() as u64, self.max);
-        self.line.send(&Order::Pour { ms, max })?;
+        let ms = duration.as_millis() as u64;
+        self.line.send(&Order::Pour { ms, max: self.max })?;
         let stream = connect(self.host, self.plan)?;
+
         let load = Load::now();
-        let work = || receive_stream(&stream, duration / 5, &self.lifetime);
-        let (bytes_per_second, loaded) = self.with_pings(duration, work)?;
+        let (bytes_per_second, loaded) = self.with_pings(duration, || {
+            receive_stream(&stream, duration / 5, &self.lifetime)
+        })?;
         let busy = load.since();
+
         let report: Report = self.line.receive(&self.lifetime)?;
         Ok(Stream {
             bytes_per_second,
@@ -229,7 +248,13 @@ impl<'a> Ends<'a> {
         std::thread::scope(|scope| {
             let working = scope.spawn(work);
             let key = self.plan.key;
-            let echoes = ping(&self.socket, key, BESIDE_STREAM, duration, &self.lifetime);
+            let echoes = ping(
+                &self.socket,
+                key,
+                LOADED_PING_INTERVAL,
+                duration,
+                &self.lifetime,
+            );
             let done = working
                 .join()
                 .map_err(|_| io::Error::other("a thread panicked"))?;
@@ -240,8 +265,14 @@ impl<'a> Ends<'a> {
     /// Returns the number of UDP packets per second that arrive at the far end.
     fn flood_peer(&mut self, duration: Duration) -> io::Result<f64> {
         self.order(Order::Count)?;
-        let send = |datagram: &[u8]| self.socket.send(datagram);
-        flood(send, self.plan.key, duration, self.max, &self.lifetime)?;
+        flood(
+            |datagram| self.socket.send(datagram),
+            self.plan.key,
+            duration,
+            self.max,
+            &self.lifetime,
+        )?;
+
         std::thread::sleep(LAST_ARRIVALS);
         let counted = self.order(Order::Count)?.counted;
         Ok(rounded(counted as f64 / duration.as_secs_f64(), 0))
@@ -249,23 +280,15 @@ impl<'a> Ends<'a> {
 
     /// Returns the number of UDP packets per second that arrive here.
     fn receive_flood(&mut self, duration: Duration) -> io::Result<f64> {
-        let (ms, max) = (duration.as_millis() as u64, self.max);
-        let (socket, key) = (self.socket.try_clone()?, self.plan.key);
+        let ms = duration.as_millis() as u64;
+        let key = self.plan.key;
+        let socket = self.socket.try_clone()?;
         socket.set_read_timeout(Some(POLL))?;
         let is_over = AtomicBool::new(false);
-        let count = || {
-            let (mut counted, mut buffer) = (0_u64, [0; DATAGRAM]);
-            while !is_over.load(Ordering::Relaxed) {
-                if let Ok(length) = socket.recv(&mut buffer) {
-                    let received = read_datagram(key, &buffer[..length]);
-                    counted += u64::from(matches!(received, Some((Kind::Count, _))));
-                }
-            }
-            counted
-        };
+
         std::thread::scope(|scope| {
-            let counting = scope.spawn(count);
-            let flooded = self.order(Order::Flood { ms, max });
+            let counting = scope.spawn(|| count_packets(&socket, key, &is_over));
+            let flooded = self.order(Order::Flood { ms, max: self.max });
             std::thread::sleep(LAST_ARRIVALS);
             is_over.store(true, Ordering::Relaxed);
             let counted = counting.join().unwrap_or_default();
@@ -281,28 +304,28 @@ impl<'a> Ends<'a> {
         directions: [&Direction; 2],
     ) -> Vec<Limit> {
         let mut limits = Vec::new();
-        let mut limit = |code: &str, text: String| {
-            let code = code.to_owned();
-            limits.push(Limit { code, text });
-        };
         if let Some(mbit) = self.plan.max_mbit {
-            limit("asked", format!("--most {mbit} (Mbit/s)"));
+            limits.push(limit("asked", format!("--most {mbit} (Mbit/s)")));
         }
-        for (nth, host) in [self.plan.node.as_str(), self.plan.row.name.as_str()]
-            .into_iter()
-            .enumerate()
-        {
-            let of = |which: fn(&Busy) -> u8| streams.iter().map(|s| which(&s.busy[nth])).max();
-            let (all, thread) = (of(|busy| busy.all), of(|busy| busy.thread));
-            if let Some(all) = all.filter(|all| *all >= BUSY) {
-                limit("processor", format!("the CPU load of {host} ({all} %)"));
-            } else if thread >= Some(BUSY) {
+
+        let hosts = [self.plan.node.as_str(), self.plan.row.name.as_str()];
+        for (nth, host) in hosts.into_iter().enumerate() {
+            let [first, second] = streams.map(|stream| stream.busy[nth]);
+            let all = first.all.max(second.all);
+            let thread = first.thread.max(second.thread);
+            if all >= BUSY {
+                limits.push(limit(
+                    "processor",
+                    format!("the CPU load of {host} ({all} %)"),
+                ));
+            } else if thread >= BUSY {
                 let text = format!(
                     "one busy processor of {host}, as a single stream can't use a second one"
                 );
-                limit("processor", text);
+                limits.push(limit("processor", text));
             }
         }
+
         let worst = directions
             .iter()
             .map(|direction| direction.loss_percent)
@@ -310,24 +333,44 @@ impl<'a> Ends<'a> {
         if worst >= MUCH_LOSS_PERCENT {
             let text =
                 format!("packet loss of {worst:.1} %, to which TCP reacts by sending slower");
-            limit("loss", text);
+            limits.push(limit("loss", text));
         }
+
         if let Some(mtu) = mtu.filter(|mtu| *mtu < NARROW) {
             let text = format!("the path MTU of only {mtu} bytes");
-            limit("mtu", text);
+            limits.push(limit("mtu", text));
         }
         limits
     }
 }
 
+fn limit(code: &str, text: String) -> Limit {
+    Limit {
+        code: code.to_owned(),
+        text,
+    }
+}
+
+fn count_packets(socket: &UdpSocket, key: Key, is_over: &AtomicBool) -> u64 {
+    let mut counted = 0;
+    let mut buffer = [0; DATAGRAM];
+    while !is_over.load(Ordering::Relaxed) {
+        if let Ok(length) = socket.recv(&mut buffer) {
+            let received = read_datagram(key, &buffer[..length]);
+            counted += u64::from(matches!(received, Some((Kind::Count, _))));
+        }
+    }
+    counted
+}
+
 /// Connects to the far end, and identifies by the key.
 fn connect(host: &Host, plan: &Plan) -> io::Result<TcpStream> {
-    let connect = || TcpStream::connect_timeout(&plan.to.into(), CONNECT_TIMEOUT);
     let mut stream = host
-        .run(connect)
+        .run(|| TcpStream::connect_timeout(&plan.to.into(), CONNECT_TIMEOUT))
         .map_err(io::Error::other)?
         .map_err(|error| {
-            let (kind, to) = (error.kind(), plan.to);
+            let kind = error.kind();
+            let to = plan.to;
             let text = match kind {
                 ErrorKind::TimedOut | ErrorKind::WouldBlock => {
                     format!("no answer from {to}; its own firewall may block traffic from weft0")
@@ -336,6 +379,7 @@ fn connect(host: &Host, plan: &Plan) -> io::Result<TcpStream> {
             };
             io::Error::new(kind, text)
         })?;
+
     stream.write_all(&plan.key.0)?;
     Ok(stream)
 }
@@ -348,14 +392,15 @@ fn loss(sent: u64, received: u64) -> f64 {
 }
 
 fn latency(echoes: &Echoes) -> Latency {
-    let at = |percent: usize| {
-        let rtt = echoes.rtts.get(echoes.rtts.len() * percent / 100);
-        rtt.map(|rtt| rounded(rtt.as_secs_f64() * 1000.0, 3))
-    };
     Latency {
-        median_ms: at(50),
-        slow_ms: at(99),
+        median_ms: percentile_ms(echoes, 50),
+        slow_ms: percentile_ms(echoes, 99),
     }
+}
+
+fn percentile_ms(echoes: &Echoes, percent: usize) -> Option<f64> {
+    let rtt = echoes.rtts.get(echoes.rtts.len() * percent / 100)?;
+    Some(rounded(rtt.as_secs_f64() * 1000.0, 3))
 }
 
 fn rounded(number: f64, digits: i32) -> f64 {

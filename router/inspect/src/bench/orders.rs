@@ -12,7 +12,7 @@ use super::load::Busy;
 use super::traffic::{Lifetime, POLL};
 
 /// Limit for the length of a line, in bytes.
-const LONGEST: usize = 4096;
+const MAX_LINE: usize = 4096;
 
 /// Order for the far end.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -87,9 +87,10 @@ impl Line {
                 let line: Vec<u8> = self.rest.drain(..=end).collect();
                 return Ok(serde_json::from_slice(&line)?);
             }
-            if self.rest.len() > LONGEST {
+            if self.rest.len() > MAX_LINE {
                 return Err(ErrorKind::InvalidData.into());
             }
+
             lifetime.check()?;
             match self.stream.read(&mut buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),

@@ -56,8 +56,11 @@ impl Key {
     }
 
     pub(super) fn read(text: &str) -> Option<Self> {
-        let is_key = text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
-        let key = u128::from_str_radix(text, 16).ok().filter(|_| is_key)?;
+        if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
+            return None;
+        }
+
+        let key = u128::from_str_radix(text, 16).ok()?;
         Some(Self(key.to_be_bytes()))
     }
 }
@@ -109,25 +112,29 @@ pub(super) fn send_stream(
     stream.set_write_timeout(Some(POLL))?;
     let size = max.map_or(CHUNK, |max| CHUNK.min((max / 20).max(1) as usize));
     let chunk = vec![0x5a; size];
-    let (begin, mut sent) = (Instant::now(), 0);
+
+    let begin = Instant::now();
+    let mut sent = 0;
     while begin.elapsed() < duration {
         lifetime.check()?;
         if let Some(wait) = max.and_then(|max| pause_before_next(begin, sent, max)) {
             std::thread::sleep(wait.min(POLL));
             continue;
         }
+
         match stream.write(&chunk) {
             Ok(count) => sent += count as u64,
             Err(error) if is_timeout(&error) => {}
             Err(error) => return Err(error),
         }
     }
+
     SockRef::from(stream).set_linger(Some(Duration::ZERO))
 }
 
-/// How long to wait before sending more, at a limit of `a_second` bytes per second.
-fn pause_before_next(begin: Instant, sent: u64, a_second: u64) -> Option<Duration> {
-    let due = Duration::from_secs_f64(sent as f64 / a_second as f64);
+/// How long to wait before sending more, at a limit of `per_second` bytes or packets.
+fn pause_before_next(begin: Instant, sent: u64, per_second: u64) -> Option<Duration> {
+    let due = Duration::from_secs_f64(sent as f64 / per_second as f64);
     due.checked_sub(begin.elapsed())
         .filter(|wait| !wait.is_zero())
 }
@@ -142,8 +149,11 @@ pub(super) fn receive_stream(
     stream.set_read_timeout(Some(POLL))?;
     let mut buffer = vec![0; CHUNK];
     let begin = Instant::now();
-    let (mut bytes, mut last) = (0, begin);
+    let mut bytes = 0;
+    let mut last = begin;
+    // Bytes and time at the end of the warm-up.
     let mut since: Option<(u64, Instant)> = None;
+
     loop {
         match stream.read(&mut buffer) {
             Ok(0) => break,
@@ -160,6 +170,7 @@ pub(super) fn receive_stream(
         }
         lifetime.check()?;
     }
+
     // If little has arrived on a slow path, all of it is counted.
     let (before, from) = since.filter(|(_, at)| *at < last).unwrap_or((0, begin));
     let passed = last.saturating_duration_since(from).as_secs_f64();
@@ -182,15 +193,18 @@ pub(super) fn flood(
     let max = max.map_or(MAX_DATAGRAMS, |bytes| {
         (bytes / DATAGRAM as u64).clamp(1, MAX_DATAGRAMS)
     });
-    let (begin, mut sent) = (Instant::now(), 0);
+
+    let begin = Instant::now();
+    let mut sent = 0;
     while begin.elapsed() < duration {
         lifetime.check()?;
-        if let Some(wait) =
-            pause_before_next(begin, sent, max).filter(|wait| *wait > Duration::from_millis(1))
+        if let Some(wait) = pause_before_next(begin, sent, max)
+            && wait > Duration::from_millis(1)
         {
             std::thread::sleep(wait.min(POLL));
             continue;
         }
+
         // In batches, so that reading the clock has no influence.
         for _ in 0..32 {
             match send(&datagram) {
@@ -218,7 +232,7 @@ pub(super) struct Echoes {
 pub(super) fn ping(
     socket: &UdpSocket,
     key: Key,
-    every: Duration,
+    interval: Duration,
     duration: Duration,
     lifetime: &Lifetime,
 ) -> io::Result<Echoes> {
@@ -226,6 +240,7 @@ pub(super) fn ping(
     let begin = Instant::now();
     let nanos = || begin.elapsed().as_nanos() as u64;
     let done = AtomicBool::new(false);
+
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
             let mut sent = 0;
@@ -233,12 +248,13 @@ pub(super) fn ping(
                 // A packet that can't be sent is lost.
                 let _ = socket.send(&datagram(key, Kind::Echo, nanos()));
                 sent += 1;
-                let next = every * sent as u32;
+                let next = interval * sent as u32;
                 std::thread::sleep(next.saturating_sub(begin.elapsed()));
             }
             done.store(true, Ordering::Relaxed);
             sent
         });
+
         let mut echoes = Echoes::default();
         let mut buffer = [0; DATAGRAM];
         loop {
@@ -254,6 +270,7 @@ pub(super) fn ping(
                 Err(_) => {}
             }
         }
+
         echoes.sent = asking.join().unwrap_or_default();
         echoes.rtts.sort();
         lifetime.check()?;

@@ -11,14 +11,14 @@ use weft_kernel::{EndedFlows, Host, TcpFlow};
 
 use super::{Flows, is_cluster};
 
-/// Between two readings. A socket keeps the namespace of a container that has ended for this long.
+/// Time between two readings. A socket keeps the namespace of an ended container for this long.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How long an ended connection is kept. `weft ui` asks every few seconds.
-const KEPT: Duration = Duration::from_secs(10);
+const RETENTION: Duration = Duration::from_secs(10);
 /// The sockets are closed when nobody has asked for this long.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Most connections that are kept. Of more, the oldest are dropped.
-const MAX: usize = 100_000;
+/// Limit for stored connections. Beyond it, the oldest are dropped.
+const MAX_FLOWS: usize = 100_000;
 
 #[derive(Default)]
 pub struct Ended(Mutex<State>);
@@ -45,9 +45,11 @@ impl Flows {
     /// them.
     pub(crate) fn ended_since(&self, since: Instant) -> Vec<TcpFlow> {
         let mut state = self.ended.lock();
-        if state.requested.replace(Instant::now()).is_none() {
+        if state.requested.is_none() {
             tokio::spawn(collect(self.clone()));
         }
+        state.requested = Some(Instant::now());
+
         let flows = state.flows.iter().filter(|(at, _)| *at > since);
         flows.map(|(_, flow)| *flow).collect()
     }
@@ -56,13 +58,16 @@ impl Flows {
 async fn collect(source: Flows) {
     let mut sockets = Sockets::new();
     loop {
-        let (containers, host) = (source.container_namespaces(), source.host.clone());
+        let containers = source.container_namespaces();
+        let host = source.host.clone();
         let reading = spawn_blocking(move || read(sockets, &containers, &host));
         let Ok((next, flows)) = reading.await else {
             break;
         };
         sockets = next;
-        let (now, Some(view)) = (Instant::now(), source.core.view()) else {
+
+        let now = Instant::now();
+        let Some(view) = source.core.view() else {
             break;
         };
         {
@@ -70,10 +75,12 @@ async fn collect(source: Flows) {
             let flows = flows.into_iter();
             let flows = flows.filter(|flow| is_cluster(&view, flow.here.ip()));
             state.flows.extend(flows.map(|flow| (now, flow)));
-            let surplus = state.flows.len().saturating_sub(MAX);
+
+            let surplus = state.flows.len().saturating_sub(MAX_FLOWS);
             state.flows.drain(..surplus);
-            let old = state.flows.partition_point(|(at, _)| now - *at > KEPT);
+            let old = state.flows.partition_point(|(at, _)| now - *at > RETENTION);
             state.flows.drain(..old);
+
             if state
                 .requested
                 .is_none_or(|requested| now - requested > TIMEOUT)
@@ -83,6 +90,7 @@ async fn collect(source: Flows) {
         }
         tokio::time::sleep(INTERVAL).await;
     }
+
     *source.ended.lock() = State::default();
 }
 
@@ -93,6 +101,7 @@ fn read(
     host: &Host,
 ) -> (Sockets, Vec<TcpFlow>) {
     sockets.retain(|number, _| number.is_none_or(|number| containers.contains_key(&number)));
+
     if !sockets.contains_key(&None)
         && let Ok(Ok(socket)) = host.run(EndedFlows::here)
     {
@@ -105,6 +114,7 @@ fn read(
             sockets.insert(Some(*number), socket);
         }
     }
+
     let flows = sockets
         .values_mut()
         .flat_map(|s| s.take().unwrap_or_default());

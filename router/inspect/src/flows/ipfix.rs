@@ -25,13 +25,14 @@ use weft_model::view::View;
 
 use self::message::{Record, Writer};
 use self::meter::Meter;
+use super::is_cluster;
 
 /// Interval for reading ended connections, which the kernel buffers.
-const LISTEN: Duration = Duration::from_secs(1);
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of these intervals after which all connections are read.
 const READ_TICKS: u32 = 10;
 /// Interval for resolving the collector's name, and for sending the templates.
-const INTRODUCE: Duration = Duration::from_secs(60);
+const TEMPLATE_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of messages that are sent without a pause, so that the collector's buffer doesn't
 /// overflow.
 const BURST: usize = 64;
@@ -45,8 +46,11 @@ pub async fn serve(
     weft_netns: Arc<WeftNetns>,
     collector: Option<String>,
 ) {
-    let (netns, view) = (weft_netns.clone(), core.view());
-    let plan = view.filter(|_| collector.is_some()).map(|view| view.plan);
+    let netns = weft_netns.clone();
+    let plan = match collector {
+        Some(_) => core.view().map(|view| view.plan),
+        None => None,
+    };
     let set = spawn_blocking(move || match plan {
         Some(plan) => netns.count_connections(&plan),
         None => netns.count_no_connections(),
@@ -54,6 +58,7 @@ pub async fn serve(
     if let Ok(Err(error)) = set.await {
         warn!(%error, "can't switch the kernel's traffic counters");
     }
+
     let Some(collector) = collector else { return };
     // The next pass disables or enables the fast path, whose packets are not counted.
     kernel.trigger();
@@ -68,8 +73,8 @@ struct Exporter {
     counters: Arc<Mutex<ExportCounters>>,
     writer: Writer,
     /// Socket to the collector, once its address is known.
-    line: Option<UdpSocket>,
-    introduced: Option<Instant>,
+    socket: Option<UdpSocket>,
+    templates_sent: Option<Instant>,
     problem: Option<String>,
 }
 
@@ -88,45 +93,50 @@ impl Exporter {
                 name: node_name(&view, &view.me).to_string(),
                 sequence: 0,
             },
-            line: None,
-            introduced: None,
+            socket: None,
+            templates_sent: None,
             problem: None,
         })
     }
 
     async fn run(mut self, core: &Core) {
-        let mut ticks = interval(LISTEN);
+        let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         for tick in 0_u32.. {
             ticks.tick().await;
             let Some(view) = core.view() else {
                 continue;
             };
+
             let is_due = tick % READ_TICKS == 0;
             let records = match self.read(&view, is_due).await {
                 Ok(records) => records,
                 Err(error) => {
-                    self.tell(Some(format!("can't read flows from the kernel: {error:#}")));
+                    self.report(Some(format!("can't read flows from the kernel: {error:#}")));
                     continue;
                 }
             };
             if records.is_empty() && !is_due {
                 continue;
             }
+
             let sent = self.send(&records).await;
-            self.tell(sent.err().map(|error| format!("{error:#}")));
+            self.report(sent.err().map(|error| format!("{error:#}")));
         }
     }
 
     /// Returns the records that are due.
     async fn read(&self, view: &Arc<View>, is_due: bool) -> Result<Vec<Record>> {
-        let (counters, view) = (self.counters.clone(), view.clone());
+        let counters = self.counters.clone();
+        let view = view.clone();
         let read = move || -> Result<Vec<Record>> {
             let mut counters = counters.lock();
             let mut records = counters.read(&view, is_due)?;
             names::give(&view, &mut records);
             Ok(records)
         };
+
         if is_due {
             spawn_blocking(read).await?
         } else {
@@ -135,16 +145,21 @@ impl Exporter {
     }
 
     async fn send(&mut self, records: &[Record]) -> Result<()> {
-        let is_due = |since: Instant| since.elapsed() >= INTRODUCE;
-        if self.introduced.is_none_or(is_due) {
-            let found = self.find().await;
-            if self.line.is_none() {
-                found?;
+        if self
+            .templates_sent
+            .is_none_or(|at| at.elapsed() >= TEMPLATE_INTERVAL)
+        {
+            // After a failure, the previous address stays in use.
+            let connected = self.connect().await;
+            if self.socket.is_none() {
+                connected?;
             }
-            self.introduced = Some(Instant::now());
+
+            self.templates_sent = Some(Instant::now());
             let templates = self.writer.templates(now());
             self.put(&templates).await?;
         }
+
         for burst in self.writer.flows(now(), records).chunks(BURST) {
             for message in burst {
                 self.put(message).await?;
@@ -157,44 +172,46 @@ impl Exporter {
     }
 
     async fn put(&mut self, message: &[u8]) -> Result<()> {
-        let line = self
-            .line
+        let socket = self
+            .socket
             .as_ref()
             .context("the collector's address is unknown")?;
-        let sent = line.send(message).await;
+        let sent = socket.send(message).await;
         if sent.is_err() {
             // Another collector at this address would need the templates first.
-            self.introduced = None;
+            self.templates_sent = None;
         }
         sent.with_context(|| format!("can't send to {}", self.collector))?;
         Ok(())
     }
 
     /// Resolves the collector's name, whose address may have changed.
-    async fn find(&mut self) -> Result<()> {
+    async fn connect(&mut self) -> Result<()> {
         let found = weft_host::system::host_addresses::resolve_async(self.collector.clone()).await;
         let found = found
             .with_context(|| format!("can't resolve {}", self.collector))?
             .into_iter()
             .next();
         let there = found.with_context(|| format!("{} has no address", self.collector))?;
-        let is_there = |line: &UdpSocket| line.peer_addr().is_ok_and(|peer| peer == there);
-        if self.line.as_ref().is_some_and(is_there) {
+        if let Some(socket) = &self.socket
+            && socket.peer_addr().is_ok_and(|peer| peer == there)
+        {
             return Ok(());
         }
+
         let any: IpAddr = match there {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let line = UdpSocket::bind((any, 0)).await?;
-        line.connect(there).await?;
+        let socket = UdpSocket::bind((any, 0)).await?;
+        socket.connect(there).await?;
         info!(collector = %there, "exporting flows");
-        self.line = Some(line);
+        self.socket = Some(socket);
         Ok(())
     }
 
     /// Logs a problem when it begins or changes.
-    fn tell(&mut self, problem: Option<String>) {
+    fn report(&mut self, problem: Option<String>) {
         if let Some(text) = &problem
             && self.problem != problem
         {
@@ -213,27 +230,22 @@ struct ExportCounters {
 impl ExportCounters {
     fn read(&mut self, view: &View, is_due: bool) -> Result<Vec<Record>> {
         let Self { accounts, meter } = self;
-        let is_cluster = |ip: IpAddr| match ip {
-            IpAddr::V4(ip) => view.plan.range.contains(&ip),
-            IpAddr::V6(ip) => view.plan.range6().contains(&ip),
-        };
-        let is_ours = |counted: &CountedConnection| {
-            is_cluster(counted.from.ip()) || is_cluster(counted.to.ip())
-        };
         let mut records = Vec::new();
+
         // Read first, so that ended connections are not counted again below.
         let is_whole = accounts.ended(|counted| {
-            if is_ours(&counted) {
+            if concerns_cluster(view, &counted) {
                 records.extend(meter.forget(&counted));
             }
         })?;
         if !is_whole {
             warn!("too many connections ended at once; some are missing in the exported flows");
         }
+
         if is_due {
             let now = now();
             accounts.all(|counted| {
-                if is_ours(&counted) {
+                if concerns_cluster(view, &counted) {
                     records.extend(meter.update(now, &counted));
                 }
             })?;
@@ -241,6 +253,10 @@ impl ExportCounters {
         }
         Ok(records)
     }
+}
+
+fn concerns_cluster(view: &View, counted: &CountedConnection) -> bool {
+    is_cluster(view, counted.from.ip()) || is_cluster(view, counted.to.ip())
 }
 
 fn now() -> Duration {

@@ -39,6 +39,18 @@ pub enum Sort {
     Refused,
 }
 
+impl Sort {
+    fn key(self, line: &Line) -> f64 {
+        match self {
+            Sort::Bytes => (line.sent_bytes + line.received_bytes) as f64,
+            Sort::Count => line.connections as f64,
+            Sort::Rtt => line.rtt_ms.unwrap_or_default(),
+            Sort::Resent => f64::from(line.retransmits),
+            Sort::Refused => line.refused.unwrap_or_default() as f64,
+        }
+    }
+}
+
 /// Selection, grouping and order of flows.
 #[derive(Clone, Debug, Args)]
 pub struct Choice {
@@ -51,6 +63,19 @@ pub struct Choice {
     /// Only flows of the container, service, host or address of this name
     #[arg(value_name = "NAME")]
     pub of: Option<String>,
+}
+
+impl Choice {
+    fn includes(&self, row: &FlowRow) -> bool {
+        let Some(of) = &self.of else { return true };
+
+        let names = [&row.from, &row.to].into_iter().flat_map(|party| {
+            let node = party.node.as_ref().map(ToString::to_string);
+            [Some(party.name.clone()), Some(party.ip.to_string()), node]
+        });
+        let service = row.service.as_ref().map(ToString::to_string);
+        names.chain([service]).flatten().any(|name| name == *of)
+    }
 }
 
 /// Body of `POST /v1/top`. The daemon answers with the traffic of each interval.
@@ -83,12 +108,24 @@ pub struct Line {
     /// Longest round-trip time.
     pub rtt_ms: Option<f64>,
     pub retransmits: u32,
-    /// Connections opened since the previous look.
+    /// Connections opened since the previous reading.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<usize>,
-    /// Connections that a policy refused since the previous look.
+    /// Connections that a policy refused since the previous reading.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refused: Option<u64>,
+}
+
+impl Line {
+    fn empty(from: &str, to: &str, has_rates: bool) -> Self {
+        Self {
+            from: from.to_owned(),
+            to: to.to_owned(),
+            new: has_rates.then_some(0),
+            refused: has_rates.then_some(0),
+            ..Self::default()
+        }
+    }
 }
 
 /// Counters of all connections at one time.
@@ -108,11 +145,13 @@ impl Counters {
 }
 
 fn bytes(row: &FlowRow) -> (u64, u64) {
-    let (sent, received) = (row.sent_bytes, row.received_bytes);
-    (sent.unwrap_or_default(), received.unwrap_or_default())
+    (
+        row.sent_bytes.unwrap_or_default(),
+        row.received_bytes.unwrap_or_default(),
+    )
 }
 
-/// Groups flows. With an earlier look, the lines hold rates per second since then. `refused`:
+/// Groups flows. With an earlier reading, the lines hold rates per second since then. `refused`:
 /// connections that a policy refused since then, with their numbers.
 pub fn lines(
     rows: &[FlowRow],
@@ -121,45 +160,36 @@ pub fn lines(
     before: Option<&Counters>,
 ) -> Vec<Line> {
     let before = before.map(|counters| (counters, counters.at.elapsed()));
-    let is_wanted = |row: &&FlowRow| {
-        let Some(of) = &choice.of else { return true };
-        let names = [&row.from, &row.to].into_iter().flat_map(|party| {
-            let node = party.node.as_ref().map(ToString::to_string);
-            [Some(party.name.clone()), Some(party.ip.to_string()), node]
-        });
-        let service = row.service.as_ref().map(ToString::to_string);
-        names.chain([service]).flatten().any(|name| name == *of)
-    };
     let mut all: BTreeMap<(String, String), Line> = BTreeMap::new();
-    let line_of = |(from, to): (String, String)| Line {
-        from,
-        to,
-        new: before.map(|_| 0),
-        refused: before.map(|_| 0),
-        ..Line::default()
-    };
-    for (row, count) in refused.iter().filter(|(row, _)| is_wanted(&row)) {
+
+    for (row, count) in refused.iter().filter(|(row, _)| choice.includes(row)) {
         let Some(ends) = ends(row, choice.by) else {
             continue;
         };
-        let line = all.entry(ends.clone()).or_insert_with(|| line_of(ends));
+        let line = all
+            .entry(ends)
+            .or_insert_with_key(|(from, to)| Line::empty(from, to, before.is_some()));
         line.refused = line.refused.map(|refused| refused + count);
     }
-    for row in rows.iter().filter(is_wanted) {
+
+    for row in rows.iter().filter(|row| choice.includes(row)) {
         let Some(ends) = ends(row, choice.by) else {
             continue;
         };
-        let line = all.entry(ends.clone()).or_insert_with(|| line_of(ends));
+        let line = all
+            .entry(ends)
+            .or_insert_with_key(|(from, to)| Line::empty(from, to, before.is_some()));
+
         let (mut sent, mut received) = bytes(row);
         if let Some((counters, passed)) = before {
             let known = counters.counted.get(&row.key());
             line.new = line.new.map(|new| new + usize::from(known.is_none()));
             let (old_sent, old_received) = known.copied().unwrap_or_default();
-            let a_second = |now: u64, old: u64| {
-                (now.saturating_sub(old) as f64 / passed.as_secs_f64().max(0.001)) as u64
-            };
-            (sent, received) = (a_second(sent, old_sent), a_second(received, old_received));
+            let seconds = passed.as_secs_f64().max(0.001);
+            sent = (sent.saturating_sub(old_sent) as f64 / seconds) as u64;
+            received = (received.saturating_sub(old_received) as f64 / seconds) as u64;
         }
+
         line.connections += usize::from(!row.ended);
         line.sent_bytes += sent;
         line.received_bytes += received;
@@ -169,17 +199,9 @@ pub fn lines(
             (one, other) => one.or(other),
         };
     }
+
     let mut lines: Vec<Line> = all.into_values().collect();
-    lines.sort_by(|a, b| {
-        let measure = |line: &Line| match choice.sort {
-            Sort::Bytes => (line.sent_bytes + line.received_bytes) as f64,
-            Sort::Count => line.connections as f64,
-            Sort::Rtt => line.rtt_ms.unwrap_or_default(),
-            Sort::Resent => f64::from(line.retransmits),
-            Sort::Refused => line.refused.unwrap_or_default() as f64,
-        };
-        measure(b).total_cmp(&measure(a))
-    });
+    lines.sort_by(|a, b| choice.sort.key(b).total_cmp(&choice.sort.key(a)));
     lines
 }
 
@@ -197,14 +219,15 @@ fn ends(row: &FlowRow, by: By) -> Option<(String, String)> {
             (from, format!("{} {port}", row.to.name))
         }
         By::Service => ("all".to_owned(), row.service.as_ref()?.to_string()),
-        By::Node => {
-            let host = |node: &Option<weft_model::Label>| {
-                node.as_ref()
-                    .map_or_else(|| "outside".to_owned(), ToString::to_string)
-            };
-            (host(&row.from.node), host(&row.to.node))
-        }
+        By::Node => (host_name(&row.from), host_name(&row.to)),
     })
+}
+
+fn host_name(party: &weft_model::flows::Party) -> String {
+    party
+        .node
+        .as_ref()
+        .map_or_else(|| "outside".to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Suggests containers to move closer to their peers, for `weft flows --placement`.
 //!
 //! ```text
-//! traffic of open connections and round-trip times from all hosts --advise--> the best move, then the next best ...
+//! traffic of open connections and round-trip times from all hosts
+//!     --advise--> the best move, then the next best ...
 //! ```
 
 use std::collections::BTreeMap;
@@ -11,12 +12,12 @@ use weft_host::address_owner::{called, node_name};
 use weft_host::error::ApiError;
 use weft_host::members::portion;
 use weft_kernel::TcpFlow;
-use weft_model::NodeId;
 use weft_model::diagnostics::Question;
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::{Hint, PairTraffic, Placement, PlacementRequest};
 use weft_model::objects::Endpoint;
 use weft_model::view::View;
+use weft_model::{ErrorKind, NodeId};
 
 use super::{Flows, is_cluster};
 use crate::peers::Peers;
@@ -49,6 +50,7 @@ impl Flows {
         );
         let mut reported: Vec<PairTraffic> = pairs.by.into_values().flatten().collect();
         reported.extend(self.pairs(&view).await?);
+
         let min_gain = request.min_gain_ms.unwrap_or(DEFAULT_GAIN_MS);
         let model = Model::new(&view, &reported, &reached.by);
         let mut silent = reached.silent;
@@ -66,12 +68,19 @@ impl Flows {
     pub async fn traffic_for_member(
         &self,
         after: Option<(Ipv4Addr, Option<Ipv4Addr>)>,
-    ) -> Result<Vec<u8>, String> {
-        let view = self.core.view().ok_or("the daemon is still starting")?;
-        let own = self.pairs(&view).await.map_err(|error| error.0.text)?;
-        let is_next =
-            |pair: &PairTraffic| after.is_none_or(|after| (pair.here, pair.there) > after);
-        Ok(portion(own.into_iter().filter(is_next)))
+    ) -> Result<Vec<u8>, ApiError> {
+        let Some(view) = self.core.view() else {
+            return Err(ApiError::new(
+                ErrorKind::Unavailable,
+                "the daemon is still starting",
+            ));
+        };
+
+        let mut own = self.pairs(&view).await?;
+        if let Some(after) = after {
+            own.retain(|pair| (pair.here, pair.there) > after);
+        }
+        Ok(portion(own))
     }
 
     async fn pairs(&self, view: &View) -> Result<Vec<PairTraffic>, ApiError> {
@@ -93,8 +102,10 @@ fn pairs(view: &View, tcp: &[TcpFlow]) -> Vec<PairTraffic> {
             *sums.entry((here, there)).or_default() += flow.sent + flow.received;
         }
     }
-    let pair = |((here, there), bytes)| PairTraffic { here, there, bytes };
-    sums.into_iter().map(pair).collect()
+
+    sums.into_iter()
+        .map(|((here, there), bytes)| PairTraffic { here, there, bytes })
+        .collect()
 }
 
 fn inside(view: &View, ip: IpAddr) -> Option<Ipv4Addr> {
@@ -132,10 +143,13 @@ impl<'a> Model<'a> {
         reached: &BTreeMap<NodeId, Vec<Reached>>,
     ) -> Self {
         let endpoints: BTreeMap<_, _> = view.endpoints.iter().map(|e| (e.ip, e)).collect();
+
         let mut pairs: BTreeMap<Ipv4Addr, BTreeMap<Option<Ipv4Addr>, u64>> = BTreeMap::new();
-        let is_known = |ip: &Ipv4Addr| endpoints.contains_key(ip);
-        for pair in reported.iter().filter(|pair| is_known(&pair.here)) {
-            let there = pair.there.filter(is_known);
+        for pair in reported
+            .iter()
+            .filter(|pair| endpoints.contains_key(&pair.here))
+        {
+            let there = pair.there.filter(|ip| endpoints.contains_key(ip));
             let mut add = |container, with| {
                 let all: &mut u64 = pairs.entry(container).or_default().entry(with).or_default();
                 *all = all.saturating_add(pair.bytes);
@@ -145,6 +159,7 @@ impl<'a> Model<'a> {
                 add(there, Some(pair.here));
             }
         }
+
         Self {
             view,
             hosts: endpoints.iter().map(|(ip, e)| (*ip, e.node)).collect(),
@@ -176,6 +191,7 @@ impl<'a> Model<'a> {
             let Some(best) = worth.max_by(|a, b| a.gain.total_cmp(&b.gain)) else {
                 break;
             };
+
             hints.extend(self.hint(&best));
             moved.push(best.container);
             self.hosts.insert(best.container, best.to);
@@ -190,6 +206,7 @@ impl<'a> Model<'a> {
         if bytes < MIN_BYTES || !self.may_move(&container) {
             return None;
         }
+
         let now_ms = self.mean_rtt(container, self.hosts[&container])?;
         let hosts = self.peers(container).map(|(ip, _)| self.hosts[&ip]);
         let moves = hosts.filter_map(|to| {
@@ -215,7 +232,8 @@ impl<'a> Model<'a> {
     /// Average round-trip time to all peers from a host, weighted by traffic. `None` if one is
     /// unknown.
     fn mean_rtt(&self, container: Ipv4Addr, from: NodeId) -> Option<f64> {
-        let (mut sum, mut bytes) = (0.0, 0.0);
+        let mut sum = 0.0;
+        let mut bytes = 0.0;
         for (with, count) in self.peers(container) {
             sum += self.rtt(from, self.hosts[&with])? * count as f64;
             bytes += count as f64;
@@ -224,12 +242,12 @@ impl<'a> Model<'a> {
     }
 
     fn rtt(&self, from: NodeId, to: NodeId) -> Option<f64> {
-        let measured = |from, to| self.rtts.get(&(from, to)).copied();
         if from == to {
-            Some(0.0)
-        } else {
-            measured(from, to).or_else(|| measured(to, from))
+            return Some(0.0);
         }
+
+        let forward = self.rtts.get(&(from, to));
+        forward.or_else(|| self.rtts.get(&(to, from))).copied()
     }
 
     fn hint(&self, best: &Move) -> Option<Hint> {
@@ -238,15 +256,16 @@ impl<'a> Model<'a> {
         let there = there.filter(|(ip, _)| self.hosts[ip] == best.to);
         let (with, max) = there.max_by_key(|(_, bytes)| *bytes)?;
         let all = total(self.pairs[&best.container].values().copied());
-        let name = |id: &NodeId| node_name(self.view, id).to_string();
+        let to_node = node_name(self.view, &best.to).to_string();
+
         Some(Hint {
             container: self.called(best.container),
-            node: name(&here),
+            node: node_name(self.view, &here).to_string(),
             with: self.called(with),
-            with_node: name(&best.to),
+            with_node: to_node.clone(),
             share_percent: (max as f64 * 100.0 / all.max(1) as f64) as u8,
             rtt_ms: rounded(self.rtt(here, best.to)?),
-            to_node: name(&best.to),
+            to_node,
             mean_rtt_ms: rounded(best.now_ms),
             mean_rtt_there_ms: rounded(best.there_ms),
             bytes: all,

@@ -1,5 +1,7 @@
 //! Connections that a policy refuses, for `weft top`.
 
+use std::net::IpAddr;
+
 use tokio::task::spawn_blocking;
 use weft_host::address_owner::Addresses;
 use weft_host::reconcile::unmatched::UnmatchedCounters;
@@ -19,6 +21,7 @@ impl Flows {
         if !view.has_policy() {
             return counters.update(Vec::new());
         }
+
         let weft_netns = self.weft_netns.clone();
         match spawn_blocking(move || weft_netns.unmatched()).await {
             Ok(Ok(found)) => counters.update(found),
@@ -27,23 +30,23 @@ impl Flows {
     }
 }
 
-/// Returns the connections that were refused, with their numbers. Those in networks that are only
-/// watched were not.
+/// Returns the connections that were refused, with their numbers. A network that is only watched
+/// refuses none.
 pub(super) fn refused_flows(
     all: &Addresses,
     unmatched: &[(UnmatchedFlow, u64)],
 ) -> Vec<(FlowRow, u64)> {
-    let is_closed = |ip| {
-        let endpoint = all.endpoint(ip);
-        let network = endpoint.and_then(|endpoint| all.view.network(endpoint.network.as_str()));
-        network.is_some_and(|network| network.is_closed())
-    };
-    let refused = unmatched
+    unmatched
         .iter()
-        .filter(|(unmatched, _)| is_closed(unmatched.from) || is_closed(unmatched.to));
-    refused
+        .filter(|(unmatched, _)| is_enforced(all, unmatched.from) || is_enforced(all, unmatched.to))
         .map(|(unmatched, count)| (flow(all, unmatched), *count))
         .collect()
+}
+
+fn is_enforced(all: &Addresses, ip: IpAddr) -> bool {
+    let endpoint = all.endpoint(ip);
+    let network = endpoint.and_then(|endpoint| all.view.network(endpoint.network.as_str()));
+    network.is_some_and(|network| network.is_closed())
 }
 
 fn flow(all: &Addresses, unmatched: &UnmatchedFlow) -> FlowRow {

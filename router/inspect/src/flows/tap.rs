@@ -4,7 +4,7 @@ use weft_host::address_owner::node_name;
 use weft_host::error::ApiError;
 use weft_kernel::veth_name;
 use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
-use weft_model::objects::{Endpoint, Member};
+use weft_model::objects::Endpoint;
 use weft_model::tap::{Tap, TapRequest};
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, refers_to_node};
@@ -38,12 +38,16 @@ struct Found {
 
 fn found(view: &View, given: &str) -> Result<Found, ApiError> {
     let name = Label::near(given).ok();
-    let is_it = |e: &&Endpoint| {
-        let is_named = name.as_ref().is_some_and(|name| e.names.contains(name));
-        e.is_workload() && (is_named || e.ip.to_string() == given || e.id.to_string() == given)
-    };
-    let containers = || view.endpoints.iter().filter(is_it);
-    if let Some(own) = containers().find(|e| e.node == view.me) {
+    let containers: Vec<&Endpoint> = view
+        .endpoints
+        .iter()
+        .filter(|e| {
+            let is_named = name.as_ref().is_some_and(|name| e.names.contains(name));
+            e.is_workload() && (is_named || e.ip.to_string() == given || e.id.to_string() == given)
+        })
+        .collect();
+
+    if let Some(own) = containers.iter().find(|e| e.node == view.me) {
         if !own.has_own_interface() {
             let text = format!(
                 "the {} {given} has no interface of its own; to see its packets: tcpdump -i weft0",
@@ -57,32 +61,34 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
             device: Some(veth_name(&own.id)),
         });
     }
-    let refused = |kind, text: String| Err(ApiError::new(kind, text));
-    if let Some(other) = containers().next() {
+
+    if let Some(other) = containers.first() {
         let host = node_name(view, &other.node);
         let text = format!("{given} is on {host}: run weft tap there, or weft tap {host} here");
-        return refused(ErrorKind::Conflict, text);
+        return Err(ApiError::new(ErrorKind::Conflict, text));
     }
-    let is_host = |m: &&Member| refers_to_node(given, &m.name, &m.id.short());
-    match view.members.iter().find(is_host) {
+
+    let mut members = view.members.iter();
+    match members.find(|m| refers_to_node(given, &m.name, &m.id.short())) {
         Some(host) if host.id != view.me => Ok(Found {
             of: format!("host {}", host.name),
             macs: vec![peer_mac(host.number), vxlan_mac(&host.id)],
             device: None,
         }),
-        Some(_) => refused(
+        Some(_) => Err(ApiError::new(
             ErrorKind::Invalid,
             format!("{given} is this host: give a container or another host instead"),
-        ),
-        None => refused(
+        )),
+        None => Err(ApiError::new(
             ErrorKind::NotFound,
             format!("there is no container or host named {given}; see: weft ps, weft peers"),
-        ),
+        )),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_model::objects::Member;
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
     use super::*;

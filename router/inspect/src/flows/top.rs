@@ -13,13 +13,12 @@ use super::lines::{Choice, Counters, TopRequest, lines};
 use super::refused::refused_flows;
 use super::{Flows, rows, with_ended};
 
-/// Limits for the interval.
-const MIN: Duration = Duration::from_millis(100);
-const MAX: Duration = Duration::from_secs(3600);
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Pause after each measurement, as a multiple of its duration, to limit CPU usage to 2 %.
-const SHARE: u32 = 50;
+const PAUSE_FACTOR: u32 = 50;
 /// Longest pause, so that the client doesn't run into its timeout.
-const LONGEST_REST: Duration = Duration::from_secs(30);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Interval for reading UDP flows.
 const UDP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -36,7 +35,8 @@ impl Flows {
     /// have to send ten thousand connections. With very many connections, the interval is extended
     /// to limit CPU usage to 2 %.
     pub async fn top(self, request: TopRequest) -> Result<Lines, ApiError> {
-        let every = Duration::from_millis(request.every_ms).clamp(MIN, MAX);
+        let interval = Duration::from_millis(request.every_ms).clamp(MIN_INTERVAL, MAX_INTERVAL);
+
         let begun = Instant::now();
         let mut udp = self.datagrams().await?;
         let mut udp_seen = begun;
@@ -45,11 +45,13 @@ impl Flows {
         let mut before = Counters::at(&rows(&Addresses::of(&view), &tcp, &udp));
         let mut unmatched = UnmatchedCounters::default();
         self.unmatched_since(&view, &mut unmatched).await;
+
         let mut last_read = Instant::now();
         // Starts collecting ended connections.
         self.ended_since(last_read);
         let mut took = begun.elapsed();
-        let (mut reader, body) = Channel::new(1);
+
+        let (mut sender, body) = Channel::new(1);
         tokio::spawn(async move {
             let choice = Choice {
                 by: request.by,
@@ -57,7 +59,7 @@ impl Flows {
                 of: request.of,
             };
             loop {
-                let next = Instant::now() + every.max((took * SHARE).min(LONGEST_REST));
+                let next = Instant::now() + interval.max((took * PAUSE_FACTOR).min(MAX_PAUSE));
                 let mut ended = Vec::new();
                 while let Some(left) = next.checked_duration_since(Instant::now()) {
                     tokio::time::sleep(left.min(ENDED_INTERVAL)).await;
@@ -66,6 +68,7 @@ impl Flows {
                     ended.extend(self.ended_since(last_read).into_iter().take(room));
                     last_read = now;
                 }
+
                 let begun = Instant::now();
                 // UDP flows are not counted, only listed, but reading them takes as long as
                 // everything else.
@@ -73,10 +76,13 @@ impl Flows {
                     udp = self.datagrams().await.unwrap_or_default();
                     udp_seen = begun;
                 }
-                let (Ok(tcp), Ok(view)) = (self.connections().await, self.core.current_view())
-                else {
+                let Ok(tcp) = self.connections().await else {
                     return;
                 };
+                let Ok(view) = self.core.current_view() else {
+                    return;
+                };
+
                 let unmatched = self.unmatched_since(&view, &mut unmatched).await;
                 let all = Addresses::of(&view);
                 let refused = refused_flows(&all, &unmatched);
@@ -84,11 +90,12 @@ impl Flows {
                 let summed = lines(&rows, &refused, &choice, Some(&before));
                 before = Counters::at(&rows);
                 took = begun.elapsed();
+
                 let Ok(mut line) = serde_json::to_vec(&summed) else {
                     return;
                 };
                 line.push(b'\n');
-                if reader.send_data(line.into()).await.is_err() {
+                if sender.send_data(line.into()).await.is_err() {
                     return;
                 }
             }

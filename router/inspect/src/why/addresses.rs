@@ -15,23 +15,31 @@ pub(super) struct PeerAddresses(BTreeMap<String, SocketAddr>);
 
 impl PeerAddresses {
     pub(super) fn of(peers: &[PeerRow]) -> Self {
-        let place = |row: &PeerRow| {
+        let addresses = peers.iter().filter_map(|row| {
             let in_use = row.paths.iter().find(|path| path.in_use)?;
             Some((row.name.to_string(), in_use.path?))
-        };
-        Self(peers.iter().filter_map(place).collect())
+        });
+        Self(addresses.collect())
     }
 
     /// Returns a step for each of the `hosts` whose address has changed. Packets to them were lost,
     /// which explains other faults.
     pub(super) fn changes(&self, now: &Self, hosts: &BTreeSet<String>) -> Vec<Step> {
-        let step = |host: &String| {
-            let (from, to) = (*self.0.get(host)?, *now.0.get(host)?);
-            let host = host.clone();
-            let place = host.clone();
-            (from != to).then(|| Fault::NatRemapped { host, from, to }.at(Stage::Path, place))
-        };
-        hosts.iter().filter_map(step).collect()
+        let mut steps = Vec::new();
+        for host in hosts {
+            if let Some(&from) = self.0.get(host)
+                && let Some(&to) = now.0.get(host)
+                && from != to
+            {
+                let fault = Fault::NatRemapped {
+                    host: host.clone(),
+                    from,
+                    to,
+                };
+                steps.push(fault.at(Stage::Path, host));
+            }
+        }
+        steps
     }
 }
 
@@ -58,7 +66,8 @@ mod tests {
         assert_eq!(steps[0].fault.as_deref(), Some("nat-remapped"));
         assert_eq!(
             steps[0].text,
-            "h2 is now reached at 192.0.2.11:49912 instead of 192.0.2.11:19664: a NAT router in front of it changed its mapping"
+            "h2 is now reached at 192.0.2.11:49912 instead of 192.0.2.11:19664: a NAT router in \
+             front of it changed its mapping"
         );
         assert!(before.changes(&before, &queried).is_empty());
     }

@@ -7,18 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{JoinHandle, spawn_blocking};
+use weft_core::node::CommandError;
 use weft_host::address_owner::{endpoint_at, node_name};
 use weft_host::core_thread::Clock;
 use weft_host::system::listeners::{self, Acceptance};
 use weft_host::system::lookup;
 use weft_host::system::port_owner::owner;
+use weft_host::system::probe::{self, Outcome};
 use weft_host::warning::to_warning;
 use weft_kernel::{Defect, KernelWarning};
 use weft_model::diagnostics::{Observations, PathCheck, PathRole, Step};
 use weft_model::objects::Endpoint;
 use weft_model::reach::{Open, Traffic, reach, reach_with};
 use weft_model::view::View;
-use weft_model::{Proto, ServiceName};
+use weft_model::{NodeName, Proto, ServiceName};
 
 use super::fault::{Fault, is_table_full};
 use super::namespace::Namespace;
@@ -27,7 +29,6 @@ use super::stage::Stage;
 use super::trace::{port_text, with_port};
 use super::tunnel::{self, Tunnel};
 use super::{Tracer, external};
-use weft_host::system::probe::{self, Outcome};
 
 /// Timeout for weft's name server, which answers within milliseconds.
 const DNS_TIMEOUT: Duration = Duration::from_millis(400);
@@ -35,6 +36,20 @@ const DNS_TIMEOUT: Duration = Duration::from_millis(400);
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Age up to which a restored kernel setting is mentioned.
 const RECENT: Duration = Duration::from_secs(120);
+
+/// Why this host can't examine its end of a path.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error(transparent)]
+    NoView(CommandError),
+    #[error("this container no longer exists")]
+    EndpointGone,
+    #[error(
+        "connections out of the cluster can only be tested on the host itself: run weft why on \
+         {host}"
+    )]
+    LeavesCluster { host: NodeName },
+}
 
 /// Origin of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,11 +75,18 @@ pub(super) async fn run(
     tracer: &Tracer,
     check: PathCheck,
     origin: Origin,
-) -> Result<Observations, String> {
-    let view = tracer.core.current_view().map_err(|error| error.0.text)?;
-    let own = |e: &&Endpoint| e.id == check.endpoint && e.node == view.me;
-    let endpoint = view.endpoints.iter().find(own).cloned();
-    let endpoint = endpoint.ok_or("this container no longer exists")?;
+) -> Result<Observations, CheckError> {
+    let view = tracer
+        .core
+        .current_view()
+        .map_err(|error| CheckError::NoView(error.0))?;
+    let endpoint = view
+        .endpoints
+        .iter()
+        .find(|e| e.id == check.endpoint && e.node == view.me)
+        .cloned()
+        .ok_or(CheckError::EndpointGone)?;
+
     let place = place(&view, &endpoint);
     let namespace = match Namespace::of(tracer, &endpoint) {
         Ok(namespace) => namespace,
@@ -82,13 +104,15 @@ pub(super) async fn run(
         namespace,
         place,
     };
+
     let device = external::device(&tracer.externals, &end.view, &end.endpoint);
     if device.as_ref().is_some_and(|step| !step.ok) {
         return Ok(Observations {
-            steps: Vec::from_iter(device),
+            steps: device.into_iter().collect(),
             rtt_micros: None,
         });
     }
+
     let mut seen = match check.part {
         PathRole::Answers { traffic, .. } if end.endpoint.is_external() => {
             let target =
@@ -117,33 +141,52 @@ pub(super) async fn run(
             }
         }
     };
+
     seen.steps.extend(device);
     Ok(seen)
 }
 
+fn is_answered(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Answered(_) | Outcome::Taken)
+}
+
+/// Returns the limit of connection tracking if this thread's namespace uses at least 98 % of it.
+fn reached_conntrack_limit() -> Option<u64> {
+    let count = conntrack_value("count")?;
+    let max = conntrack_value("max")?;
+    (max > 0 && count * 50 >= max * 49).then_some(max)
+}
+
+fn conntrack_value(name: &str) -> Option<u64> {
+    let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
+    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
 impl End {
+    fn start_probe(&self, to: IpAddr, traffic: Traffic) -> JoinHandle<Outcome> {
+        self.blocking(move |end| {
+            let outcome = end.namespace.run(|| probe::ask(to, traffic));
+            outcome.unwrap_or_else(|error| Outcome::Unreachable(error.to_string()))
+        })
+    }
+
     async fn examine_sender(
         self,
         name: Option<String>,
         to: IpAddr,
         traffic: Traffic,
         origin: Origin,
-    ) -> Result<Observations, String> {
+    ) -> Result<Observations, CheckError> {
         let outside = self.tracer.kernel.outside(&self.view);
         let open = reach_with(&self.view, &outside, self.endpoint.ip.into(), to, traffic);
         let leaves_cluster = matches!(open, Ok(Open::Outside));
         if origin == Origin::Member && (leaves_cluster || open.is_err()) {
-            let me = node_name(&self.view, &self.view.me);
-            return Err(format!(
-                "connections out of the cluster can only be tested on the host itself: run weft why on {me}"
-            ));
+            let host = node_name(&self.view, &self.view.me);
+            return Err(CheckError::LeavesCluster { host });
         }
-        let probe_receiver = move |end: &Self| {
-            let outcome = end.namespace.run(|| probe::ask(to, traffic));
-            outcome.unwrap_or_else(|error| Outcome::Unreachable(error.to_string()))
-        };
+
         let restored = self.restored();
-        let probing = self.blocking(probe_receiver);
+        let probing = self.start_probe(to, traffic);
         // Only the cluster's names are checked.
         let name = name.filter(|name| !name.contains('.') || is_qualified(name));
         let resolving = self.blocking(move |end| Some(end.check_resolver(&name?, to)));
@@ -157,22 +200,27 @@ impl End {
             self.check_kernel(leaves_cluster || self.endpoint.is_lan()),
             tunnels
         );
+
         let mut outcome = outcome.unwrap_or(Outcome::Silent);
-        let is_answered =
-            |outcome: &Outcome| matches!(outcome, Outcome::Answered(_) | Outcome::Taken);
         // weft may have restored a missing route or rule since the first attempt.
         if !is_answered(&outcome) && self.restored() != restored {
-            outcome = self.blocking(probe_receiver).await.unwrap_or(outcome);
+            outcome = self.start_probe(to, traffic).await.unwrap_or(outcome);
         }
+
         // A full connection table silences the name server as well.
         let is_full = kernel.iter().any(is_table_full);
         let resolver = resolver.ok().flatten().filter(|step| step.ok || !is_full);
         let mut steps: Vec<Step> = resolver.into_iter().collect();
         steps.extend(routes);
         steps.extend(kernel);
+
         // In parallel, because a lost packet takes until its timeout.
-        let tried = tunnels.iter().filter(|_| is_answered(&outcome));
-        let mtu_checks: Vec<_> = tried.filter_map(|tunnel| self.check_mtu(tunnel)).collect();
+        let mut mtu_checks = Vec::new();
+        if is_answered(&outcome) {
+            for tunnel in &tunnels {
+                mtu_checks.extend(self.check_mtu(tunnel));
+            }
+        }
         for tunnel in tunnels {
             steps.push(tunnel.step);
             steps.extend(tunnel.loss);
@@ -180,6 +228,7 @@ impl End {
         for mtu_check in mtu_checks {
             steps.extend(mtu_check.await);
         }
+
         steps.push(self.probe_step(to, traffic, &outcome));
         if self.endpoint.is_lan() && is_answered(&outcome) {
             steps.push(
@@ -189,6 +238,7 @@ impl End {
                 .at(Stage::WayOut, &self.place),
             );
         }
+
         let rtt_micros = match outcome {
             Outcome::Answered(after) => u64::try_from(after.as_micros()).ok(),
             _ => None,
@@ -208,6 +258,7 @@ impl End {
             open.is_ok_and(|open| open != Open::Outside)
         });
         let client = back.unwrap_or_else(|| self.endpoint.ip.into());
+
         let routes = self.blocking(move |end| end.check_routes(Stage::WayBack, client));
         let listener = self.blocking(move |end| end.check_listener(traffic, through));
         let return_probe = self.blocking(move |end| {
@@ -219,6 +270,7 @@ impl End {
         });
         let (routes, listener, back, kernel) =
             tokio::join!(routes, listener, return_probe, self.check_kernel(false));
+
         let mut steps: Vec<Step> = kernel;
         steps.extend(routes);
         steps.extend(listener.ok().flatten());
@@ -248,6 +300,7 @@ impl End {
                 true => end.tracer.host.run(probe).ok(),
                 false => end.namespace.run(probe).ok(),
             };
+
             if arrive == Some(false) {
                 return Fault::LongPacketsLost { host, bytes }.at(Stage::Length, &end.place);
             }
@@ -270,10 +323,10 @@ impl End {
         let Namespace::Container { netns, enter, .. } = &self.namespace else {
             return stage.fine(&self.place, "the host reaches the cluster through weft0");
         };
-        use std::os::fd::AsFd as _;
+
         let by = self.tracer.containers.lock().routed_by(netns);
-        let (plan, networks) = (&self.view.plan, &self.view.networks);
-        let defects = weft_kernel::container_defects(netns.as_fd(), plan, networks, by);
+        let defects =
+            weft_kernel::container_defects(netns.as_fd(), &self.view.plan, &self.view.networks, by);
         let defects: Vec<Defect> = match defects {
             Ok(defects) => defects.into_iter().filter(|l| l.concerns(to)).collect(),
             Err(error) => {
@@ -281,6 +334,7 @@ impl End {
                 return Fault::Unknown { why }.at(Stage::Interface, &self.place);
             }
         };
+
         match Fault::way_lost(&defects, enter) {
             Some(fault) => fault.at(stage, &self.place),
             None => stage.fine(&self.place, "interface is up, routes are complete"),
@@ -297,12 +351,14 @@ impl End {
             }
             return Fault::PrivateName { name, network }.at(Stage::Resolver, &self.place);
         }
+
         let own = IpAddr::from(self.view.plan.dns4());
         let servers = self.namespace.name_servers();
         let server = servers.and_then(|all| all.first().copied()).unwrap_or(own);
         let outcome = self
             .namespace
             .run(|| lookup::ask_within(DNS_TIMEOUT, server, name));
+
         let why = match outcome {
             Ok(Ok(Some(found))) if found.addresses.contains(&to) => {
                 let text = format!("{server} resolves {name} to {to}");
@@ -330,6 +386,7 @@ impl End {
             Ok(Err(error)) => weft_host::error::one_line(&error),
             Err(error) => error.to_string(),
         };
+
         let name = name.to_owned();
         let fault = if server == own {
             Fault::NamesSilent { name, why }
@@ -359,6 +416,7 @@ impl End {
         let Namespace::Container { netns, .. } = &self.namespace else {
             return None;
         };
+
         let netns = weft_kernel::netns_number(netns.as_fd()).ok()?;
         let (network, ids) = self.tracer.names_inside.private.found(netns, name)?;
         let receiver = endpoint_at(&self.view, to);
@@ -376,17 +434,19 @@ impl End {
         let Traffic::Port(proto, port) = traffic else {
             return None;
         };
+
         let to = SocketAddr::new(self.endpoint.ip.into(), port);
-        let find_listener = || {
+        let found = self.namespace.run(|| {
             let acceptance = listeners::acceptance(&listeners::listening(proto), to);
             let program = match acceptance {
                 Acceptance::No(_) => None,
                 Acceptance::Yes | Acceptance::Elsewhere(_) => owner(proto, port),
             };
             (acceptance, program)
-        };
-        let (acceptance, program) = self.namespace.run(find_listener).ok()?;
+        });
+        let (acceptance, program) = found.ok()?;
         let program = program.unwrap_or_else(|| "a program".to_owned());
+
         let fault = match acceptance {
             Acceptance::Yes => match self.dropped_inside(proto, port) {
                 Some(fault) => fault,
@@ -432,10 +492,10 @@ impl End {
     }
 
     fn dropped_inside(&self, proto: Proto, port: u16) -> Option<Fault> {
-        use std::os::fd::AsFd as _;
         let Namespace::Container { netns, enter, .. } = &self.namespace else {
             return None;
         };
+
         let closed = weft_kernel::blocked_ports_in(netns.as_fd(), &[(proto, port)].into()).ok()?;
         closed.into_iter().find_map(|warning| match warning {
             KernelWarning::PortDropped { allow, .. } => Some(Fault::ContainerFirewall {
@@ -453,29 +513,28 @@ impl End {
         let me = node_name(&self.view, &self.view.me);
         let applied = tokio::time::timeout(KERNEL_TIMEOUT, self.tracer.kernel.apply()).await;
         let status = self.tracer.kernel.status();
-        let of_passing = |warning: &KernelWarning| {
-            matches!(
-                warning,
-                KernelWarning::ForwardsDropped { .. }
-                    | KernelWarning::FirewalldActive
-                    | KernelWarning::LegacyIptables { .. }
-            )
-        };
+
         let warnings = status.warnings.into_iter().chain(status.over_limit);
-        let of_container = |warning: &KernelWarning| matches!(warning, KernelWarning::TooManyConnections { ip, .. } if *ip == self.endpoint.ip);
-        let warnings =
-            warnings.filter(|warning| (passes && of_passing(warning)) || of_container(warning));
+        let warnings = warnings.filter(|warning| match warning {
+            KernelWarning::ForwardsDropped { .. }
+            | KernelWarning::FirewalldActive
+            | KernelWarning::LegacyIptables { .. } => passes,
+            KernelWarning::TooManyConnections { ip, .. } => *ip == self.endpoint.ip,
+            _ => false,
+        });
         let refused = status.refused.map(KernelWarning::KernelRefuses);
         let mut wrong: Vec<Step> = refused
             .into_iter()
             .chain(warnings)
             .map(|warning| Stage::Kernel.failed(me.as_str(), to_warning(&warning)))
             .collect();
+
         let full = self.blocking(|end| end.full_table()).await;
         wrong.extend(full.ok().flatten());
         if !wrong.is_empty() {
             return wrong;
         }
+
         let mut text = match applied {
             Ok(_) => "weft's links, routes and rules are complete".to_owned(),
             Err(_) => "weft's links, routes and rules were complete when last checked".to_owned(),
@@ -495,37 +554,24 @@ impl End {
     /// faults yet, because only the caller knows which port was requested.
     fn full_ports(&self) -> Vec<Step> {
         let me = node_name(&self.view, &self.view.me);
-        let step = |cause| Step {
-            ok: true,
-            ..Stage::Kernel.failed(me.as_str(), to_warning(&cause))
-        };
         self.tracer
             .relays
             .warnings()
             .into_iter()
-            .map(step)
+            .map(|cause| Step {
+                ok: true,
+                ..Stage::Kernel.failed(me.as_str(), to_warning(&cause))
+            })
             .collect()
     }
 
     /// Checks whether connection tracking is full. Each namespace has its own count; the limit is
     /// shared.
     fn full_table(&self) -> Option<Step> {
-        let read = |name: &str| {
-            let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
-            std::fs::read_to_string(path)
-                .ok()?
-                .trim()
-                .parse::<u64>()
-                .ok()
-        };
-        let counts = || Some((read("count")?, read("max")?));
-        let (weft_netns, host) = (
-            self.tracer.weft_netns.run(counts),
-            self.tracer.host.run(counts),
-        );
-        let both = [weft_netns.ok().flatten(), host.ok().flatten()];
-        let is_full = |(count, max): &(u64, u64)| *max > 0 && count * 50 >= max * 49;
-        let (_, max) = both.into_iter().flatten().find(is_full)?;
+        let of_weft = self.tracer.weft_netns.run(reached_conntrack_limit);
+        let of_host = self.tracer.host.run(reached_conntrack_limit);
+        let max = of_weft.ok().flatten().or(of_host.ok().flatten())?;
+
         let me = node_name(&self.view, &self.view.me);
         Some(Fault::ConnectionTableFull { max }.at(Stage::Kernel, me.as_str()))
     }

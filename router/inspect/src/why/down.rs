@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use tokio::task::spawn_blocking;
 use weft_host::rows::describe_path;
+use weft_host::system::probe::{self, Outcome};
 use weft_model::Proto;
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::Step;
@@ -13,7 +14,6 @@ use weft_model::view::View;
 use super::Tracer;
 use super::fault::Fault;
 use super::stage::Stage;
-use weft_host::system::probe::{self, Outcome};
 
 /// Number of the host's addresses that are tried.
 const MAX_ADDRESSES: usize = 3;
@@ -26,9 +26,11 @@ pub(super) async fn explain(tracer: &Tracer, view: &View, step: Step) -> Step {
     let Some(row) = peers.iter().find(|row| row.name.as_str() == host) else {
         return Step { since, ..step };
     };
-    let addresses: Vec<SocketAddr> = called(row).take(MAX_ADDRESSES).collect();
+
+    let addresses: Vec<SocketAddr> = udp_addresses(row).take(MAX_ADDRESSES).collect();
     let here = tracer.host.clone();
     let probing = spawn_blocking(move || here.run(|| probe_addresses(&addresses)));
+
     let tried = row.paths.iter().map(describe_path).collect();
     let fault = match probing.await.ok().and_then(Result::ok).flatten() {
         Some((at, Outcome::Refused)) => Fault::WeftNotRunning { host, at: at.ip() },
@@ -38,7 +40,7 @@ pub(super) async fn explain(tracer: &Tracer, view: &View, step: Step) -> Step {
     fault.since(Stage::Path, step.place, since)
 }
 
-fn called(row: &PeerRow) -> impl Iterator<Item = SocketAddr> + '_ {
+fn udp_addresses(row: &PeerRow) -> impl Iterator<Item = SocketAddr> + '_ {
     let direct = row.paths.iter().filter(|path| !path.tcp);
     direct.filter_map(|path| path.path)
 }
@@ -55,6 +57,7 @@ fn probe_addresses(addresses: &[SocketAddr]) -> Option<(SocketAddr, Outcome)> {
         let answered: Vec<bool> = answers
             .map(|outcome| matches!(outcome, Some(Outcome::Answered(_))))
             .collect();
+
         let mut alive = addresses.iter().zip(answered).filter(|(_, alive)| *alive);
         let (at, _) = alive.next()?;
         Some((

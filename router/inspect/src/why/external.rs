@@ -15,9 +15,11 @@ use super::trace::with_port;
 
 /// Checks the session of a WireGuard device. Returns `None` for other endpoints.
 pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) -> Option<Step> {
-    let state = endpoint
-        .is_device()
-        .then(|| externals.device(&endpoint.id))?;
+    if !endpoint.is_device() {
+        return None;
+    }
+
+    let state = externals.device(&endpoint.id);
     let why = match state.map(|state| state.path.zip(state.handshake_age)) {
         Ok(Some((path, age))) => {
             let text = format!(
@@ -44,10 +46,12 @@ pub(super) fn target(view: &View, endpoint: &Endpoint, traffic: Traffic) -> Opti
         Role::Outside(server) => &server.state,
         Role::Host | Role::Container | Role::Lan(_) | Role::Device(_) => return None,
     };
+
     let fault = |why| Fault::TargetUnreachable { why }.at(Stage::Listener, place(view, endpoint));
     let Some(ip) = state.addresses.first() else {
         return state.failure.clone().map(fault);
     };
+
     let to = with_port(&ip.to_string(), traffic);
     Some(match probe::ask(*ip, traffic) {
         Outcome::Answered(_) | Outcome::Taken => {

@@ -243,7 +243,7 @@ pub(crate) enum Fault {
     },
 }
 
-/// New connections of all senders may be dropped there.
+/// Whether connection tracking is full, so that new connections of all senders may be dropped.
 pub(super) fn is_table_full(step: &Step) -> bool {
     step.fault.as_deref() == Some("connection-table-full")
 }
@@ -357,12 +357,14 @@ impl Remedy for Fault {
             Fault::NoMember { .. } => Some("weft multicast ls".to_owned()),
             Fault::WeftNotRunning { host, .. } => Some(format!("weft up, on {host}")),
             Fault::UdpBlocked { host, at } => Some(format!(
-                "run on {host}: weft status. If that answers, allow UDP port {} between this host and {host} in both directions, or \
+                "run on {host}: weft status. If that answers, allow UDP port {} between this host \
+                 and {host} in both directions, or \
                  run there: weft up --tcp-port 443",
                 at.port()
             )),
             Fault::NatRemapped { host, .. } => Some(format!(
-                "nothing, it works again; if this happens often, forward UDP port 6783 to {host} on that router"
+                "nothing, it works again; if this happens often, forward UDP port 6783 to {host} \
+                 on that router"
             )),
             Fault::ConnectionTableFull { max } => Some(format!(
                 "sysctl -w net.netfilter.nf_conntrack_max={}",
@@ -372,7 +374,8 @@ impl Remedy for Fault {
                 "raise the MTU of the network between them: weft needs at least {NARROWEST} bytes"
             )),
             Fault::LongPacketsLost { .. } => Some(format!(
-                "wait a few seconds: weft is measuring the path MTU, which may be as low as {NARROWEST} bytes"
+                "wait a few seconds: weft is measuring the path MTU, which may be as low as \
+                 {NARROWEST} bytes"
             )),
             Fault::InternalNetwork { repair, .. } | Fault::Policy { repair, .. } => repair.clone(),
             Fault::NotPublished
@@ -399,6 +402,10 @@ fn is_outside(name: &str) -> bool {
 }
 
 impl fmt::Display for Fault {
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a table with one text for each fault"
+    )]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::NameUnknown {
@@ -428,7 +435,8 @@ impl fmt::Display for Fault {
             ),
             Fault::NatRemapped { host, from, to } => write!(
                 f,
-                "{host} is now reached at {to} instead of {from}: a NAT router in front of it changed its mapping"
+                "{host} is now reached at {to} instead of {from}: a NAT router in front of it \
+                 changed its mapping"
             ),
             Fault::HostRemoved { host } => {
                 write!(f, "its host {host} was removed from the cluster")
@@ -483,11 +491,13 @@ impl fmt::Display for Fault {
             },
             Fault::NotPublished => write!(
                 f,
-                "only published ports are reachable from outside the cluster (weft service create --publish)"
+                "only published ports are reachable from outside the cluster (weft service create \
+                 --publish)"
             ),
             Fault::InternalNetwork { network, .. } => write!(
                 f,
-                "network {network} is internal: its containers reach only each other, the name server, their host's allowed ports, and \
+                "network {network} is internal: its containers reach only each other, the name \
+                 server, their host's allowed ports, and \
                  what rules allow"
             ),
             Fault::Policy { network, .. } => write!(
@@ -523,7 +533,8 @@ impl fmt::Display for Fault {
             Fault::NeverRouted { address } => {
                 write!(
                     f,
-                    "packets to {address} are not routed: it is a loopback, multicast, broadcast or link-local address"
+                    "packets to {address} are not routed: it is a loopback, multicast, broadcast \
+                     or link-local address"
                 )
             }
             Fault::NotAttached { why, .. } => write!(f, "not attached to the network: {why}"),
@@ -533,7 +544,8 @@ impl fmt::Display for Fault {
             ),
             Fault::PrivateName { name, network } => write!(
                 f,
-                "{name} is a container of its Docker network {network}, which comes before the cluster's"
+                "{name} is a container of its Docker network {network}, which comes before the \
+                 cluster's"
             ),
             Fault::NamesSilent { name, why } => {
                 write!(f, "weft's name server can't resolve {name}: {why}")
@@ -560,7 +572,8 @@ impl fmt::Display for Fault {
                 ..
             } => write!(
                 f,
-                "{program} listens only on {bound}:{port}, which is not reachable from outside the container"
+                "{program} listens only on {bound}:{port}, which is not reachable from outside \
+                 the container"
             ),
             Fault::ContainerFirewall { port, proto, .. } => write!(
                 f,
@@ -573,14 +586,16 @@ impl fmt::Display for Fault {
             ),
             Fault::ConnectionTableFull { max } => write!(
                 f,
-                "the kernel's connection tracking table is full ({max}), so new connections are dropped"
+                "the kernel's connection tracking table is full ({max}), so new connections are \
+                 dropped"
             ),
             Fault::WeftNotRunning { host, at } => {
                 write!(f, "{host} answers at {at}, but weft does not run there")
             }
             Fault::UdpBlocked { host, at } => write!(
                 f,
-                "{host} answers at {}, but weft at {at} does not: either its daemon is stuck, or UDP is blocked in one of the directions",
+                "{host} answers at {}, but weft at {at} does not: either its daemon is stuck, or \
+                 UDP is blocked in one of the directions",
                 at.ip()
             ),
             Fault::NotTried { host } => {

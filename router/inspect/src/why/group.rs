@@ -28,6 +28,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
         from: request.from.clone(),
         to: trace::with_port(&request.to, traffic),
     };
+
     let sender = match parties::sender(view, &request.from) {
         Ok(Sender::Endpoint(from)) if from.is_workload() => from,
         Ok(_) => return None,
@@ -39,6 +40,7 @@ pub(super) fn explain(view: &View, request: &WhyRequest) -> Option<Why> {
     if !is_group(group) {
         return None;
     }
+
     Some(match reached(view, sender, group, traffic) {
         Ok(members) => {
             let Question { from, to } = &question;
@@ -65,23 +67,28 @@ fn reached(view: &View, from: &Endpoint, group: IpAddr, traffic: Traffic) -> Res
     if !has_multicast {
         return Err(Fault::MulticastOff { network });
     }
-    let named = |to: &&Endpoint| format!("{} on {}", to.called(), node_name(view, &to.node));
+
     let to = Destination::Group(group);
     let reached = receivers(view, from, to, Some(traffic)).reached;
     if !reached.is_empty() {
-        return Ok(reached.iter().map(named).collect::<Vec<_>>().join(", "));
+        let names: Vec<String> = reached
+            .iter()
+            .map(|to| format!("{} on {}", to.called(), node_name(view, &to.node)))
+            .collect();
+        return Ok(names.join(", "));
     }
+
     let mut members = containers(view, &from.network)
         .filter(|to| to.id != from.id && to.groups().has(group))
         .peekable();
     let Some(first) = members.peek().copied() else {
         return Err(Fault::NoMember { group, network });
     };
-    let is_older = |to: &Endpoint| !view.understands(&to.node, Abilities::MULTICAST);
-    if members.all(is_older) {
+    if members.all(|to| !view.understands(&to.node, Abilities::MULTICAST)) {
         let host = node_name(view, &first.node).to_string();
         return Err(Fault::MulticastUnknown { host });
     }
+
     let to = trace::with_port(first.called().as_str(), traffic);
     let repair = Some(format!("weft policy allow {} {to}", from.called()));
     Err(Fault::Policy { network, repair })

@@ -42,6 +42,7 @@ impl Namespace {
                 return Ok(Self::Host(tracer.host.clone()));
             }
         }
+
         let which = Which::Id(endpoint.id);
         let attachment = tracer.containers.lock().find(&which).pop();
         let gone = |why| Fault::NotAttached {
@@ -51,6 +52,7 @@ impl Namespace {
         let target = attachment
             .ok_or_else(|| gone("it is not attached here".to_owned()))?
             .target;
+
         let netns = weft_kernel::open_netns(&target).map_err(|error| match &error {
             KernelError::Target {
                 why: Refusal::Failed(_),
@@ -60,6 +62,7 @@ impl Namespace {
             },
             _ => gone(error.to_string()),
         })?;
+
         let pid = match &target {
             Target::Pid(pid) => Some(*pid),
             Target::Netns(_) => process_in(&netns),
@@ -89,8 +92,9 @@ impl Namespace {
         let Self::Container { pid: Some(pid), .. } = self else {
             return None;
         };
+
         let text = read_inside(*pid, Path::new("etc/resolv.conf")).ok()?;
-        // Of an address on a link only the address counts here.
+        // The zone of a link-local address does not matter here.
         let servers = ResolvConf::parse(&text, |_| Some(0)).servers;
         Some(servers.iter().map(SocketAddr::ip).collect())
     }
@@ -101,7 +105,8 @@ impl Namespace {
             return None;
         };
         Some(format!(
-            "printf 'search weft.internal\\nnameserver {server}\\n' > /proc/{pid}/root/etc/resolv.conf"
+            "printf 'search weft.internal\\nnameserver {server}\\n' > \
+             /proc/{pid}/root/etc/resolv.conf"
         ))
     }
 }
@@ -111,10 +116,10 @@ fn process_in(netns: &OwnedFd) -> Option<u32> {
     let wanted = weft_kernel::netns_number(netns.as_fd()).ok()?;
     let entries = fs::read_dir("/proc").ok()?.flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let is_there = |pid: &u32| {
+    pids.filter(|pid| {
         fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|found| found.ino() == wanted)
-    };
-    pids.filter(is_there).min()
+    })
+    .min()
 }
 
 /// Reads a small regular file as a process sees it. Symbolic links can't lead out of the process's
@@ -126,6 +131,7 @@ fn read_inside(pid: u32, path: &Path) -> io::Result<String> {
         directory,
         Mode::empty(),
     )?;
+
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK | OFlag::O_NOCTTY)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
@@ -133,6 +139,7 @@ fn read_inside(pid: u32, path: &Path) -> io::Result<String> {
     if !file.metadata()?.is_file() {
         return Err(io::ErrorKind::InvalidInput.into());
     }
+
     let mut text = String::new();
     file.take(MAX_FILE).read_to_string(&mut text)?;
     Ok(text)

@@ -50,8 +50,8 @@ impl Receiver {
 /// Finds the sender by a name, an id or an address.
 pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Fault> {
     if let Ok(ip) = input.parse::<IpAddr>() {
-        let host = || host_at(view, ip).and_then(|member| host_endpoint(view, member));
-        return match endpoint_at(view, ip).or_else(host) {
+        let found = endpoint_at(view, ip).or_else(|| host_endpoint(view, host_at(view, ip)?));
+        return match found {
             Some(endpoint) => Ok(Sender::Endpoint(endpoint)),
             None if IpNet::from(view.plan.range).contains(&ip) || host_at(view, ip).is_some() => {
                 Err(unknown(view, input))
@@ -59,14 +59,16 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
             None => Ok(Sender::Outside(ip)),
         };
     }
+
     let name = short(input);
     let found = called(view, name).next();
     let found = found.or_else(|| by_id(view, input));
     let found = found.or_else(|| host_endpoint(view, host_called(view, name)?));
     // The name of a service stands for any of its backends.
-    let backend = || Some(*view.selected(service_called(view, name)?).first()?);
-    let found = found.or_else(backend).map(Sender::Endpoint);
-    found.ok_or_else(|| unknown(view, input))
+    let found = found.or_else(|| view.selected(service_called(view, name)?).first().copied());
+    found
+        .map(Sender::Endpoint)
+        .ok_or_else(|| unknown(view, input))
 }
 
 /// Finds the receiver, first by the name that the `sender` would resolve. Of several addresses, it
@@ -81,20 +83,8 @@ pub(super) fn receiver(
     if let Ok(address) = input.parse::<IpAddr>() {
         return Ok(Receiver::at(address, address_in_words(view, address)));
     }
-    let is_open = |to: &Endpoint| {
-        let Sender::Endpoint(from) = sender else {
-            return false;
-        };
-        let (to, traffic) = (to.ip.into(), traffic.unwrap_or(Traffic::Echo));
-        let decided = Attempt {
-            from,
-            to,
-            name: None,
-            traffic,
-        }
-        .decide(view, facts);
-        decided.is_some_and(|(_, decision)| decision.is_ok())
-    };
+
+    let is_open = |to: &Endpoint| may_reach(view, facts, sender, to, traffic);
     let name = short(input);
     if let Some(service) = service_called(view, name) {
         let name = Some(service.spec.name.to_string());
@@ -108,43 +98,70 @@ pub(super) fn receiver(
         {
             return Ok(to_endpoint(view, backend, name));
         }
+
         let description = format!("service {} at {}", service.spec.name, service.vip);
         return Ok(Receiver {
             name,
             ..Receiver::at(service.vip.into(), description)
         });
     }
+
     let own = match sender {
         Sender::Endpoint(from) if from.is_workload() => Some(facts.routing.endpoints(view, from)),
         Sender::Endpoint(_) | Sender::Outside(_) => None,
     };
-    let sees = |to: &&Endpoint| {
-        own.as_ref()
-            .is_none_or(|own| own.iter().any(|e| e.network == to.network))
-    };
     let seen = called(view, name)
-        .filter(sees)
+        .filter(|to| {
+            own.as_ref()
+                .is_none_or(|own| own.iter().any(|e| e.network == to.network))
+        })
         .min_by_key(|to| !is_open(to));
     // A rule makes the name of a container in another network visible.
     if let Some(endpoint) = seen.or_else(|| called(view, name).find(|to| is_open(to))) {
         let queried = if is_qualified(input) { input } else { name };
         return Ok(to_endpoint(view, endpoint, Some(queried.to_owned())));
     }
-    let bound = |name: BoundName| view.names.iter().find(|known| known.name == name);
-    if let Some(bound) = name.parse().ok().and_then(bound) {
+
+    if let Ok(wanted) = name.parse::<BoundName>()
+        && let Some(bound) = view.names.iter().find(|known| known.name == wanted)
+    {
         return Ok(Receiver {
             name: Some(name.to_owned()),
             is_bound: true,
             ..Receiver::at(bound.ip, format!("{} (weft dns ls)", bound.ip))
         });
     }
+
     // The sender can't resolve these by name, but the user may mean them.
     let endpoint = called(view, name).next().or_else(|| by_id(view, input));
     if let Some(endpoint) = endpoint {
         return Ok(to_endpoint(view, endpoint, None));
     }
+
     let host = host_called(view, name).ok_or_else(|| unknown(view, input))?;
     to_host(view, host, traffic).ok_or_else(|| unknown(view, input))
+}
+
+fn may_reach(
+    view: &View,
+    facts: &Facts,
+    sender: &Sender<'_>,
+    to: &Endpoint,
+    traffic: Option<Traffic>,
+) -> bool {
+    let Sender::Endpoint(from) = sender else {
+        return false;
+    };
+
+    let attempt = Attempt {
+        from,
+        to: to.ip.into(),
+        name: None,
+        traffic: traffic.unwrap_or(Traffic::Echo),
+    };
+    attempt
+        .decide(view, facts)
+        .is_some_and(|(_, decision)| decision.is_ok())
 }
 
 fn to_endpoint(view: &View, endpoint: &Endpoint, name: Option<String>) -> Receiver {
@@ -157,21 +174,23 @@ fn to_endpoint(view: &View, endpoint: &Endpoint, name: Option<String>) -> Receiv
 /// Published ports are reached at the host's own address, all others at its address in the cluster.
 fn to_host(view: &View, host: &Member, traffic: Option<Traffic>) -> Option<Receiver> {
     let published = reach::published(view);
-    let first = host.host_addrs.first();
-    let is_published = |proto, port| {
-        first.is_some_and(|ip| reach::published_at(&published, *ip, proto, port).is_some())
+    let address = if let Some(Traffic::Port(proto, port)) = traffic
+        && let Some(&first) = host.host_addrs.first()
+        && reach::published_at(&published, first, proto, port).is_some()
+    {
+        first
+    } else {
+        host_endpoint(view, host)?.ip.into()
     };
-    let address = match traffic {
-        Some(Traffic::Port(proto, port)) if is_published(proto, port) => *first?,
-        _ => host_endpoint(view, host)?.ip.into(),
-    };
+
     let description = format!("host {} at {address}", host.name);
     Some(Receiver::at(address, description))
 }
 
 /// Describes an endpoint and its location.
 pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
-    let (ip, host) = (endpoint.ip, node_name(view, &endpoint.node));
+    let ip = endpoint.ip;
+    let host = node_name(view, &endpoint.node);
     match endpoint.role() {
         Role::Host => format!("host {host} at {ip}"),
         Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {
@@ -226,7 +245,8 @@ fn short(input: &str) -> &str {
 }
 
 fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> {
-    let (full, name) = (Domain::of_query(name), Label::near(name).ok());
+    let full = Domain::of_query(name);
+    let name = Label::near(name).ok();
     let containers = view.endpoints.iter();
     containers.filter(move |e| {
         name.as_ref().is_some_and(|name| e.names.contains(name))
@@ -248,8 +268,17 @@ fn host_called<'a>(view: &'a View, name: &str) -> Option<&'a Member> {
     members.find(|m| refers_to_node(name, &m.name, &m.id.short()))
 }
 
+/// Whether the input means this endpoint of a host that is down or removed.
+fn refers_to_away(input: &str, away: &Away) -> bool {
+    let Away { endpoint, host, .. } = away;
+    let is_named = Label::near(short(input)).is_ok_and(|name| {
+        let is_host = endpoint.is_host() && Label::near(host).is_ok_and(|host| host == name);
+        is_host || endpoint.names.contains(&name)
+    });
+    is_named || endpoint.ip.to_string() == input || endpoint.has_name(input)
+}
+
 fn unknown(view: &View, input: &str) -> Fault {
-    let name = Label::near(short(input)).ok();
     // A host that is down has no endpoint, and a removed host is no member.
     let address = input.parse().ok();
     let host = address.map_or_else(|| host_called(view, short(input)), |ip| host_at(view, ip));
@@ -259,23 +288,10 @@ fn unknown(view: &View, input: &str) -> Fault {
             tried: Vec::new(),
         };
     }
-    let is_it = |away: &&Away| {
-        let Away { endpoint, host, .. } = away;
-        let is_host = || {
-            let host = Label::near(host).ok();
-            endpoint.is_host() && host == name
-        };
-        name.as_ref()
-            .is_some_and(|name| endpoint.names.contains(name) || is_host())
-            || endpoint.ip.to_string() == input
-            || endpoint.has_name(input)
-    };
-    if let Some(Away {
-        host, is_removed, ..
-    }) = view.away.iter().find(is_it)
-    {
-        let host = host.clone();
-        return if *is_removed {
+
+    if let Some(away) = view.away.iter().find(|away| refers_to_away(input, away)) {
+        let host = away.host.clone();
+        return if away.is_removed {
             Fault::HostRemoved { host }
         } else {
             Fault::HostDown {
@@ -284,6 +300,7 @@ fn unknown(view: &View, input: &str) -> Fault {
             }
         };
     }
+
     match input.parse() {
         Ok(address) => Fault::AddressUnused { address },
         Err(_) => Fault::NameUnknown {
@@ -301,9 +318,9 @@ fn nearest(view: &View, name: &str) -> Option<String> {
     let bound = view.names.iter().map(|bound| bound.name.as_str());
     let hosts = view.members.iter().map(|m| m.name.as_str());
     let all = services.chain(containers).chain(bound).chain(hosts);
+
     let name = name.to_ascii_lowercase();
-    let differs = |known: &str| strsim::damerau_levenshtein(known, &name);
-    let near = all.map(|known| (differs(known), known));
+    let near = all.map(|known| (strsim::damerau_levenshtein(known, &name), known));
     let near = near.filter(|(by, known)| *by <= known.len().max(3) / 3);
     near.min().map(|(_, known)| known.to_string())
 }

@@ -67,23 +67,32 @@ pub(super) fn trace(
         },
     };
     let sender = &sender;
+
     let begins = match sender {
         Sender::Endpoint(endpoint) => parties::in_words(view, endpoint),
         Sender::Outside(ip) => format!("{ip} (outside, tested from another host)"),
     };
     let parties = format!("from {begins}, to {}", receiver.description);
     trace.steps.push(Stage::Name.fine(CLUSTER, parties));
+
     let (open, reason) = match (decision, sender) {
         (None, Sender::Endpoint(from)) => (Open::Outside, bypass(from)),
         (None, Sender::Outside(_)) => return trace,
         (Some(Ok(open)), _) => (open.clone(), open_in_words(view, &open)),
         (Some(Err(closed)), _) => {
-            let fault = Asked(view, sender, receiver, traffic).closed(closed);
+            let asked = Asked {
+                view,
+                sender,
+                receiver,
+                traffic,
+            };
+            let fault = asked.closed(closed);
             trace.steps.push(fault);
             return trace;
         }
     };
     trace.steps.push(Stage::Reach.fine(CLUSTER, reason));
+
     let destination = Destination::by(view, &open, traffic);
     trace.steps.extend(destination.service_step(view));
     trace.queries = queries(view, sender, receiver, traffic, &destination);
@@ -120,6 +129,7 @@ fn queries(
         Sender::Outside(_) if is_restricted => entrance,
         Sender::Outside(_) => stand_in(view, destination.by),
     };
+
     let part = PathRole::Begins {
         name: receiver.name.clone(),
         to: receiver.address,
@@ -127,12 +137,12 @@ fn queries(
     };
     let mut queries: Vec<Query> = begins.map(|e| Query::new(e, part)).into_iter().collect();
     queries.extend(entrance.map(|host_endpoint| Query::new(host_endpoint, PathRole::Passes)));
-    queries.extend(destination.to.iter().take(MAX_BACKENDS).map(|endpoint| {
-        let back = begins.map(|from| IpAddr::from(from.ip));
-        let back = back.filter(|ip| {
-            let is_other = begins.is_some_and(|from| from.id != endpoint.id);
-            is_other && reach(view, endpoint.ip.into(), *ip, Traffic::Echo).is_ok()
-        });
+
+    for endpoint in destination.to.iter().take(MAX_BACKENDS) {
+        let back = begins
+            .filter(|from| from.id != endpoint.id)
+            .map(|from| IpAddr::from(from.ip))
+            .filter(|ip| reach(view, endpoint.ip.into(), *ip, Traffic::Echo).is_ok());
         let part = PathRole::Answers {
             back,
             traffic: destination.traffic,
@@ -140,8 +150,8 @@ fn queries(
                 .service
                 .map(|(service, port)| (service.spec.name.clone(), port)),
         };
-        Query::new(endpoint, part)
-    }));
+        queries.push(Query::new(endpoint, part));
+    }
     queries
 }
 
@@ -150,6 +160,7 @@ fn stand_in(view: &View, but: Option<NodeId>) -> Option<&Endpoint> {
     let others = view.members.iter().filter(|m| Some(m.id) != but);
     let mut alive: Vec<&Member> = others.filter(|m| m.liveness == Liveness::Alive).collect();
     alive.sort_by_key(|member| member.id != view.me);
+
     let me = view.me();
     let mut host_endpoints = alive.into_iter().chain(me);
     host_endpoints.find_map(|member| host_endpoint(view, member))
@@ -176,6 +187,7 @@ impl<'a> Destination<'a> {
             service: None,
             by: None,
         };
+
         let endpoint = |id| view.endpoints.iter().find(move |e| e.id == id);
         match open {
             Open::SameNetwork { endpoint: id, .. }
@@ -222,18 +234,21 @@ impl<'a> Destination<'a> {
         let Traffic::Port(proto, number) = self.traffic else {
             return;
         };
+
         let nth = |port: &ServicePort| {
-            let mut firsts = firsts(port).into_iter();
-            let contains =
-                |first: &u16| Span::new(port.proto, *first, port.count).has(proto, number);
-            firsts.find(contains).map(|first| number - first)
+            firsts(port)
+                .into_iter()
+                .find(|first| Span::new(port.proto, *first, port.count).has(proto, number))
+                .map(|first| number - first)
         };
+
         let mut services = view.balanced().filter(|s| s.spec.name == *name);
         let found = services.find_map(|service| {
             let mut ports = service.spec.ports.iter();
             let (port, nth) = ports.find_map(|port| Some((port, nth(port)?)))?;
             Some((service, port.port + nth, port.target + nth))
         });
+
         if let Some((service, port, target)) = found {
             self.service = Some((service, port));
             self.traffic = Traffic::Port(proto, target);
@@ -246,6 +261,7 @@ impl<'a> Destination<'a> {
         if view.lacks_ready(service) {
             return none_ready(view, service, &self.to);
         }
+
         let all: Vec<String> = self.to.iter().map(|e| parties::place(view, e)).collect();
         let mut text = format!("{} forwards to {}", service.vip, all.join(", "));
         if self.to.iter().all(|e| view.is_draining(e)) {
@@ -271,23 +287,39 @@ fn open_in_words(view: &View, open: &Open) -> String {
 }
 
 /// The question, from which remedies are derived.
-struct Asked<'a>(&'a View, &'a Sender<'a>, &'a Receiver, Traffic);
+struct Asked<'a> {
+    view: &'a View,
+    sender: &'a Sender<'a>,
+    receiver: &'a Receiver,
+    traffic: Traffic,
+}
 
 impl Asked<'_> {
     /// Command that allows this traffic, if a container sends it.
     fn rule(&self) -> Option<String> {
-        let Self(view, sender, receiver, traffic) = self;
-        let Sender::Endpoint(from) = sender else {
+        let Sender::Endpoint(from) = self.sender else {
             return None;
         };
-        attempt(from, receiver, *traffic).repair(view, from)
+        attempt(from, self.receiver, self.traffic).repair(self.view, from)
+    }
+
+    fn host(&self, node: &NodeId) -> String {
+        node_name(self.view, node).to_string()
+    }
+
+    fn service(&self, name: &ServiceName) -> Option<&Service> {
+        self.view.balanced().find(|s| s.spec.name == *name)
     }
 
     fn closed(&self, closed: Closed) -> Step {
-        let Self(view, sender, receiver, traffic) = self;
-        let host = |node: &NodeId| node_name(view, node).to_string();
-        let service = |name: &ServiceName| view.balanced().find(|s| s.spec.name == *name);
+        let Self {
+            view,
+            receiver,
+            traffic,
+            ..
+        } = self;
         let at = |fault: Fault| fault.at(Stage::Reach, CLUSTER);
+
         match closed {
             Closed::OtherNetwork { from, to, endpoint } => {
                 let reached = view.endpoints.iter().find(|e| e.id == endpoint);
@@ -303,21 +335,20 @@ impl Asked<'_> {
             }
             Closed::Nobody { address } => at(Fault::AddressUnused { address }),
             Closed::NodeDown { node } => {
-                let (place, tried) = (host(&node), Vec::new());
-                Fault::HostDown {
-                    host: host(&node),
-                    tried,
-                }
-                .at(Stage::Path, place)
+                let fault = Fault::HostDown {
+                    host: self.host(&node),
+                    tried: Vec::new(),
+                };
+                fault.at(Stage::Path, self.host(&node))
             }
-            Closed::NoBackend { service: name } => match service(&name) {
+            Closed::NoBackend { service: name } => match self.service(&name) {
                 Some(service) => nobody_behind(view, service),
                 None => at(Fault::AddressUnused {
                     address: receiver.address,
                 }),
             },
             Closed::NoSuchPort { service: name } => {
-                let spec = service(&name).map(|service| &service.spec);
+                let spec = self.service(&name).map(|service| &service.spec);
                 at(no_such_port(name, spec, *traffic))
             }
             Closed::PortTaken {
@@ -325,42 +356,16 @@ impl Asked<'_> {
                 node,
                 owner,
             } => {
-                let place = host(&node);
+                let place = self.host(&node);
                 let owner = owner.chars().filter(|c| !c.is_control()).collect();
                 Fault::PortHeld {
                     service,
-                    host: host(&node),
+                    host: self.host(&node),
                     owner,
                 }
                 .at(Stage::Reach, place)
             }
-            Closed::Host { node } => {
-                let port = port_text(*traffic).and_then(|port| match sender {
-                    Sender::Endpoint(from) => Some(match from.role() {
-                        Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => port,
-                        Role::Host => format!("{port}@hosts"),
-                    }),
-                    _ => None,
-                });
-                // The flag replaces the whole list, so the remedy has to repeat the ports that are
-                // open.
-                let host_endpoints = view.endpoints.iter();
-                let mut host_endpoints = host_endpoints.filter(|e| e.is_host() && e.node == node);
-                let open = host_endpoints
-                    .next()
-                    .map(|host| write_host_ports(&host.host_settings().open_ports));
-                let open = open.filter(|open| !open.is_empty());
-                let allow = |port: &String| match &open {
-                    Some(open) => format!("{open},{port}"),
-                    None => port.clone(),
-                };
-                Fault::HostClosed {
-                    host: host(&node),
-                    allow: port.as_ref().map(allow),
-                    port,
-                }
-                .at(Stage::Reach, host(&node))
-            }
+            Closed::Host { node } => self.host_closed(node).at(Stage::Reach, self.host(&node)),
             Closed::External { why } => at(Fault::ExternalLimit { why }),
             Closed::DnsAlone => at(Fault::DnsAlone),
             Closed::FromOutside => at(Fault::NotPublished),
@@ -371,34 +376,68 @@ impl Asked<'_> {
                 let repair = self.rule();
                 at(Fault::InternalNetwork { network, repair })
             }
-            Closed::SourceNotListed { service: name } => {
-                let listed = service(&name).and_then(|service| service.spec.publish_from.as_ref());
-                let listed: Vec<String> = listed
-                    .into_iter()
-                    .flatten()
-                    .map(ToString::to_string)
-                    .collect();
-                let repair = match sender {
-                    Sender::Outside(ip) => {
-                        format!(
-                            "weft service update {name} --publish-from {},{ip}",
-                            listed.join(",")
-                        )
-                    }
-                    Sender::Endpoint(_) => format!(
-                        "connect to the service's name, {name}, instead of its published port"
-                    ),
-                };
-                at(Fault::SourceNotListed {
-                    service: name,
-                    listed,
-                    repair,
-                })
-            }
+            Closed::SourceNotListed { service } => at(self.source_not_listed(service)),
             Closed::Policy { network } => {
                 let repair = self.rule();
                 at(Fault::Policy { network, repair })
             }
+        }
+    }
+
+    fn host_closed(&self, node: NodeId) -> Fault {
+        let port = port_text(self.traffic).and_then(|port| match self.sender {
+            Sender::Endpoint(from) => Some(match from.role() {
+                Role::Container | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => port,
+                Role::Host => format!("{port}@hosts"),
+            }),
+            Sender::Outside(_) => None,
+        });
+
+        // The flag replaces the whole list, so the remedy has to repeat the ports that are open.
+        let open = self
+            .view
+            .endpoints
+            .iter()
+            .find(|e| e.is_host() && e.node == node)
+            .map(|host| write_host_ports(&host.host_settings().open_ports))
+            .filter(|open| !open.is_empty());
+        let allow = port.as_ref().map(|port| match open {
+            Some(open) => format!("{open},{port}"),
+            None => port.clone(),
+        });
+
+        Fault::HostClosed {
+            host: self.host(&node),
+            allow,
+            port,
+        }
+    }
+
+    fn source_not_listed(&self, name: ServiceName) -> Fault {
+        let listed = self
+            .service(&name)
+            .and_then(|service| service.spec.publish_from.as_ref());
+        let listed: Vec<String> = listed
+            .into_iter()
+            .flatten()
+            .map(ToString::to_string)
+            .collect();
+
+        let repair = match self.sender {
+            Sender::Outside(ip) => {
+                format!(
+                    "weft service update {name} --publish-from {},{ip}",
+                    listed.join(",")
+                )
+            }
+            Sender::Endpoint(_) => {
+                format!("connect to the service's name, {name}, instead of its published port")
+            }
+        };
+        Fault::SourceNotListed {
+            service: name,
+            listed,
+            repair,
         }
     }
 }
@@ -465,19 +504,25 @@ fn none_ready(view: &View, service: &Service, backends: &[&Endpoint]) -> Option<
     Some(fault.since(Stage::Service, place, state.since))
 }
 
+/// Formats a service's port as `--port` takes it.
+fn port_flag(port: &ServicePort) -> String {
+    let inside = Span::new(port.proto, port.target, port.count);
+    let target = if port.target == port.port {
+        String::new()
+    } else {
+        format!(":{}", inside.numbers())
+    };
+    let udp = if port.proto == Proto::Udp { "/udp" } else { "" };
+    format!("{}{target}{udp}", port.span().numbers())
+}
+
 /// `--port` replaces the whole list, so the remedy has to repeat all ports.
 fn no_such_port(service: ServiceName, spec: Option<&ServiceSpec>, traffic: Traffic) -> Fault {
-    let text = |port: &ServicePort| {
-        let inside = Span::new(port.proto, port.target, port.count);
-        let target = if port.target == port.port {
-            String::new()
-        } else {
-            format!(":{}", inside.numbers())
-        };
-        let udp = if port.proto == Proto::Udp { "/udp" } else { "" };
-        format!("{}{target}{udp}", port.span().numbers())
-    };
-    let ports: Vec<String> = spec.into_iter().flat_map(|s| &s.ports).map(text).collect();
+    let ports: Vec<String> = spec
+        .into_iter()
+        .flat_map(|s| &s.ports)
+        .map(port_flag)
+        .collect();
     let all = ports.iter().cloned().chain(port_text(traffic));
     let flags: Vec<String> = all.map(|port| format!("--port {port}")).collect();
     Fault::NoSuchPort {

@@ -42,6 +42,7 @@ pub(super) async fn tunnels(
     if hosts.is_empty() {
         return Vec::new();
     }
+
     let members: Vec<_> = hosts.iter().filter_map(|host| view.member(host)).collect();
     let started = Instant::now();
     tracer.core.connect(&members).await;
@@ -52,7 +53,7 @@ pub(super) async fn tunnels(
 
     let peers = tracer.peers(view).await;
     let me = node_name(view, &from);
-    let tunnel = |host: &NodeId| {
+    let tunnels = hosts.iter().filter_map(|host| {
         let member = view.member(host)?;
         let row = peers.iter().find(|row| row.node == host.short())?;
         let host_endpoint = host_endpoint(view, member);
@@ -69,8 +70,8 @@ pub(super) async fn tunnels(
                 .map(|host_endpoint| host_endpoint.ip.into())
                 .zip(row.mtu),
         })
-    };
-    hosts.iter().filter_map(tunnel).collect()
+    });
+    tunnels.collect()
 }
 
 fn hosts(view: &View, open: &Open) -> BTreeSet<NodeId> {
@@ -80,6 +81,7 @@ fn hosts(view: &View, open: &Open) -> BTreeSet<NodeId> {
             .find(move |e| e.id == id)
             .map(|e| e.node)
     };
+
     match open {
         Open::SameNetwork { endpoint, .. }
         | Open::Rule { endpoint, .. }
@@ -99,6 +101,7 @@ fn step(row: &PeerRow, me: &str) -> Step {
         let tried = row.paths.iter().map(describe_path).collect();
         return Fault::NoSession { host, tried }.at(Stage::Path, me);
     }
+
     let mut text = format!("{host} is reached by {}", row.carrier);
     if let Some(in_use) = row.paths.iter().find(|path| path.in_use) {
         text += &format!(" ({})", describe_path(in_use));

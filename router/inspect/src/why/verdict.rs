@@ -22,17 +22,13 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
     steps.sort_by_key(|step| Stage::of_step(&step.step));
     let probe = steps.iter().find(|step| step.step == Stage::Probe.name());
     let gets_through = probe.is_some_and(|step| step.ok);
-    // A successful test connection doesn't prove that the next one gets in.
-    let takes_no_more = |step: &Step| is_table_full(step) || is_port_full(step);
-    // A UDP packet passes the test unless it is rejected, so also if its host has just failed.
-    let may_lose_it = |step: &Step| rtt_micros.is_none() && is_host_silent(step);
-    let outweighs = |step: &Step| {
-        takes_no_more(step) || may_lose_it(step) || Stage::outweighs_probe(&step.step)
-    };
-    let only_slows = |step: &Step| step.step == Stage::Quality.name();
-    let counts = |step: &&Step| !step.ok && !only_slows(step) && (!gets_through || outweighs(step));
-    let fault = steps.iter().find(counts).cloned();
+    let fault = steps
+        .iter()
+        .filter(|step| !step.ok && !only_slows(step))
+        .find(|step| !gets_through || outweighs_probe(step, rtt_micros))
+        .cloned();
     let works = fault.is_none() && gets_through;
+
     let Question { from, to } = question;
     let took = rtt_micros.map(Duration::from_micros);
     let text = match (&fault, took) {
@@ -46,6 +42,7 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
         (None, None) if works => format!("{from} reaches {to}"),
         (None, None) => format!("not tested whether {from} reaches {to}"),
     };
+
     // The connection works, but something else may be wrong.
     let besides = steps.iter().find(|step| {
         let may_add = works || only_slows(step) || step.step == Stage::Clock.name();
@@ -53,6 +50,7 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
     });
     let besides = besides.map(|step| format!("; besides, {}: {}", step.place, step.text));
     let text = text + &besides.unwrap_or_default();
+
     let fault = fault.unwrap_or_else(|| Stage::Probe.fine("", ""));
     Why {
         works,
@@ -64,6 +62,19 @@ pub(super) fn verdict(question: &Question, mut steps: Vec<Step>, rtt_micros: Opt
         text,
         steps,
     }
+}
+
+fn only_slows(step: &Step) -> bool {
+    step.step == Stage::Quality.name()
+}
+
+/// Whether a failed step counts although the test packet gets through.
+fn outweighs_probe(step: &Step, rtt_micros: Option<u64>) -> bool {
+    // A successful test connection doesn't prove that the next one gets in.
+    let is_full = is_table_full(step) || is_port_full(step);
+    // A UDP packet passes the test unless it is rejected, so also if its host has just failed.
+    let may_be_lost = rtt_micros.is_none() && is_host_silent(step);
+    is_full || may_be_lost || Stage::outweighs_probe(&step.step)
 }
 
 #[cfg(test)]

@@ -68,6 +68,7 @@ fn fields(is_ipv6: bool) -> [Field; 19] {
     } else {
         (4, 8, 12, 226)
     };
+
     [
         Field::of(152, 8),                 // flowStartMilliseconds
         Field::of(153, 8),                 // flowEndMilliseconds
@@ -127,24 +128,28 @@ impl Record {
     fn write(&self, seen_by: &str, out: &mut Vec<u8>) {
         /// RFC 5103: the source of the record is the initiator.
         const INITIATOR: u8 = 1;
+
         for time in [self.began, self.last] {
             out.extend((time.as_millis() as u64).to_be_bytes());
         }
-        let places = [self.from, self.to, self.translated_to];
-        for place in places {
-            match place.ip() {
+
+        let addresses = [self.from, self.to, self.translated_to];
+        for address in addresses {
+            match address.ip() {
                 IpAddr::V4(ip) => out.extend(ip.octets()),
                 IpAddr::V6(ip) => out.extend(ip.octets()),
             }
         }
-        for place in places {
-            out.extend(place.port().to_be_bytes());
+        for address in addresses {
+            out.extend(address.port().to_be_bytes());
         }
+
         out.extend([self.proto, INITIATOR, self.reason as u8]);
         for Volume { packets, bytes } in [self.sent, self.received] {
             out.extend(bytes.to_be_bytes());
             out.extend(packets.to_be_bytes());
         }
+
         for name in self.names.iter().map(String::as_str).chain([seen_by]) {
             text(name, out);
         }
@@ -181,7 +186,9 @@ impl Writer {
                 let fields = fields(is_ipv6);
                 out.extend(id.to_be_bytes());
                 out.extend((fields.len() as u16).to_be_bytes());
-                fields.iter().for_each(|field| field.write(out));
+                for field in fields {
+                    field.write(out);
+                }
             }
         });
         message.end()
@@ -192,6 +199,7 @@ impl Writer {
         let mut messages = Vec::new();
         let mut message = Message::new(self, now);
         let mut written = Vec::new();
+
         for record in records {
             written.clear();
             record.write(&self.name, &mut written);
@@ -202,6 +210,7 @@ impl Writer {
             message.add(record.template(), &written);
             self.sequence = self.sequence.wrapping_add(1);
         }
+
         if !records.is_empty() {
             messages.push(message.end());
         }

@@ -67,6 +67,7 @@ impl Meter {
         if !self.reported.contains_key(&key) && self.reported.len() >= MAX {
             return None;
         }
+
         let pass = self.pass;
         let reported = self.reported.entry(key).or_insert(Reported {
             sent: Volume::default(),
@@ -76,6 +77,7 @@ impl Meter {
             pass,
         });
         reported.pass = pass;
+
         let reason = if counted.is_over {
             Reason::Ended
         } else if now.saturating_sub(reported.at) >= ACTIVE {
@@ -84,6 +86,7 @@ impl Meter {
             return None;
         };
         let record = record_since(reported, counted, reason)?;
+
         *reported = Reported {
             sent: counted.sent,
             received: counted.received,
@@ -112,6 +115,7 @@ impl Meter {
             at: counted.began,
             pass: 0,
         });
+
         /// Only TCP has an explicit end of connections.
         const TCP: u8 = 6;
         let reason = if counted.proto == TCP {
@@ -123,21 +127,26 @@ impl Meter {
     }
 }
 
+fn difference(now: Volume, then: Volume) -> Volume {
+    Volume {
+        packets: now.packets.saturating_sub(then.packets),
+        bytes: now.bytes.saturating_sub(then.bytes),
+    }
+}
+
 /// Returns the traffic since the last record, or `None` without any.
 fn record_since(
     reported: &Reported,
     counted: &CountedConnection,
     reason: Reason,
 ) -> Option<Record> {
-    let difference = |now: Volume, then: Volume| Volume {
-        packets: now.packets.saturating_sub(then.packets),
-        bytes: now.bytes.saturating_sub(then.bytes),
-    };
-    let (sent, received) = (
-        difference(counted.sent, reported.sent),
-        difference(counted.received, reported.received),
-    );
-    (sent.packets + received.packets > 0).then(|| Record {
+    let sent = difference(counted.sent, reported.sent);
+    let received = difference(counted.received, reported.received);
+    if sent.packets + received.packets == 0 {
+        return None;
+    }
+
+    Some(Record {
         proto: counted.proto,
         from: counted.from,
         to: counted.to,

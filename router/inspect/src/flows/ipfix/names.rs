@@ -11,18 +11,20 @@ pub(super) fn give(view: &View, records: &mut [Record]) {
     if records.is_empty() {
         return;
     }
+
     let all = Addresses::of(view);
-    let party = |place: SocketAddr| {
-        let endpoint = all.endpoint(place.ip());
-        endpoint.map(|e| called(view, e)).unwrap_or_default()
-    };
     for record in records {
         let service = all.service(record.to.ip());
         let service = service.map(|s| s.spec.name.to_string());
         record.names = [
-            party(record.from),
-            party(record.translated_to),
+            name_at(&all, record.from),
+            name_at(&all, record.translated_to),
             service.unwrap_or_default(),
         ];
     }
+}
+
+fn name_at(all: &Addresses, address: SocketAddr) -> String {
+    let endpoint = all.endpoint(address.ip());
+    endpoint.map(|e| called(all.view, e)).unwrap_or_default()
 }
