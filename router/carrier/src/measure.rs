@@ -36,6 +36,7 @@ const fn at(host: u8) -> UnderlayAddr {
     let ip = IpAddr::V4(Ipv4Addr::new(192, 0, 2, host));
     UnderlayAddr::Udp(SocketAddr::new(ip, 6783))
 }
+
 /// Peer number that each host has for the other.
 const NUMBER: PeerNumber = PeerNumber(9);
 const MAX_RUN: usize = 64;
@@ -69,14 +70,60 @@ impl Wire for Memory {
     }
 }
 
+/// One host, with the half of its carrier that is in use.
+struct Side<Half> {
+    shared: Shared,
+    table: Table,
+    half: Half,
+}
+
+impl<Half> Side<Half> {
+    fn new(half: Half, transport: Arc<Transport>, path: UnderlayAddr, mtu: u16) -> Self {
+        let table = PeerTable {
+            me: NodeId([9; 32]),
+            relays: false,
+            plan: AddressPlan {
+                range: AddressPlan::DEFAULT_RANGE,
+                ula: [0xfd; 6],
+            },
+            peers: vec![PeerEntry {
+                number: NUMBER,
+                id: transport.peer(),
+                transport: Some(transport.clone()),
+                path: Some(path.into()),
+                prefixes: vec![AddressPlan::DEFAULT_RANGE],
+                mtu: Some(mtu),
+            }],
+            receivers: vec![transport],
+            joiners: Vec::new(),
+            guard: None,
+        };
+
+        Self {
+            shared: Shared::new(Box::new(drop), Dscp::default(), Offloads::default()),
+            table: Table::new(table, &mut States::new()),
+            half,
+        }
+    }
+
+    fn drops(&self) -> u64 {
+        self.shared
+            .drops
+            .read()
+            .iter()
+            .map(|(_, count)| count)
+            .sum()
+    }
+}
+
 /// One direction between two hosts.
 pub struct Path {
-    near: (Shared, Table, Outbound),
-    far: (Shared, Table, Inbound),
+    near: Side<Outbound>,
+    far: Side<Inbound>,
     wire: Memory,
     ours: Arc<Transport>,
     /// Whether the path is so narrow that packets may be fragmented.
-    cuts: bool,
+    may_fragment: bool,
 }
 
 /// Totals of one call of [`Path::pass`].
@@ -97,40 +144,15 @@ impl Path {
             send: Secret::new([send; 32]),
             receive: Secret::new([receive; 32]),
         };
-        let ours = Transport::new(NodeId([2; 32]), 1, 2, &keys(1, 2));
-        let theirs = Transport::new(NodeId([1; 32]), 2, 1, &keys(2, 1));
-        let (ours, theirs) = (Arc::new(ours), Arc::new(theirs));
-        let side = |transport: Arc<Transport>, path: UnderlayAddr| {
-            let table = PeerTable {
-                me: NodeId([9; 32]),
-                relays: false,
-                plan: AddressPlan {
-                    range: AddressPlan::DEFAULT_RANGE,
-                    ula: [0xfd; 6],
-                },
-                peers: vec![PeerEntry {
-                    number: NUMBER,
-                    id: transport.peer(),
-                    transport: Some(transport.clone()),
-                    path: Some(path.into()),
-                    prefixes: vec![AddressPlan::DEFAULT_RANGE],
-                    mtu: Some(mtu),
-                }],
-                receivers: vec![transport],
-                joiners: Vec::new(),
-                guard: None,
-            };
-            let shared = Shared::new(Box::new(drop), Dscp::default(), Offloads::default());
-            (shared, Table::new(table, &mut States::new()))
-        };
-        let (near, near_table) = side(ours.clone(), FAR);
-        let (far, far_table) = side(theirs, NEAR);
+        let ours = Arc::new(Transport::new(NodeId([2; 32]), 1, 2, &keys(1, 2)));
+        let theirs = Arc::new(Transport::new(NodeId([1; 32]), 2, 1, &keys(2, 1)));
+
         Self {
-            near: (near, near_table, Outbound::new()),
-            far: (far, far_table, Inbound::new(TapOffloads::ALL)),
+            near: Side::new(Outbound::new(), ours.clone(), FAR, mtu),
+            far: Side::new(Inbound::new(TapOffloads::ALL), theirs, NEAR, mtu),
             wire: Memory::default(),
             ours,
-            cuts: usize::from(mtu) < MAX_WHOLE,
+            may_fragment: usize::from(mtu) < MAX_WHOLE,
         }
     }
 
@@ -141,14 +163,20 @@ impl Path {
         if self.ours.seal(kind, body, &mut bytes).is_err() {
             return frames;
         }
+
         let span = Span {
             start: 0,
             len: bytes.len(),
         };
-        let (shared, table, inbound) = &mut self.far;
+        let Side {
+            shared,
+            table,
+            half: inbound,
+        } = &mut self.far;
         let from = Outer::new(NEAR, NOT_ECT);
         inbound.set_room(bytes.len());
         bytes.resize(bytes.len() + MAX_WHOLE, 0);
+
         inbound.handle_datagram(table, shared, &Memory::default(), &mut bytes, span, from);
         inbound.flush(table, &bytes, |frame| {
             frames.push(whole(frame.pieces));
@@ -184,18 +212,29 @@ impl Path {
     ) {
         self.wire.bytes.borrow_mut().clear();
         self.wire.spans.borrow_mut().clear();
-        let (shared, table, outbound) = &mut self.near;
+
+        let Side {
+            shared,
+            table,
+            half: outbound,
+        } = &mut self.near;
         for frame in frames {
             outbound.handle_frame(table, shared, &self.wire, frame);
         }
         outbound.flush(table, shared, &self.wire);
-        let (shared, table, inbound) = &mut self.far;
+
+        let Side {
+            shared,
+            table,
+            half: inbound,
+        } = &mut self.far;
         let mut bytes = self.wire.bytes.borrow_mut();
-        if self.cuts {
+        if self.may_fragment {
             let received = bytes.len();
             inbound.set_room(received);
             bytes.resize(received + self.wire.spans.borrow().len() * MAX_WHOLE, 0);
         }
+
         for span in self.wire.spans.borrow().iter() {
             let from = Outer::new(NEAR, NOT_ECT);
             inbound.handle_datagram(table, shared, &Memory::default(), &mut bytes, *span, from);
@@ -208,8 +247,7 @@ impl Path {
 
     /// Returns the number of drops at both ends.
     pub fn drops(&self) -> u64 {
-        let of = |shared: &Shared| shared.drops.read().iter().map(|(_, n)| n).sum::<u64>();
-        of(&self.near.0) + of(&self.far.0)
+        self.near.drops() + self.far.drops()
     }
 }
 
@@ -235,6 +273,7 @@ pub fn tcp_frame(payload: usize, size: u16, sequence: u32) -> Vec<u8> {
     frame.extend_from_slice(&layout::peer_mac(NUMBER));
     frame.extend_from_slice(&layout::UDP_CARRIER_MAC);
     frame.extend_from_slice(&[8, 0]);
+
     let start = frame.len();
     frame.extend_from_slice(&[0x45, 0]);
     frame.extend_from_slice(&((40 + payload) as u16).to_be_bytes());
@@ -242,6 +281,7 @@ pub fn tcp_frame(payload: usize, size: u16, sequence: u32) -> Vec<u8> {
     frame.extend_from_slice(&[0x1f, 0x90, 0xc0, 0x01]);
     frame.extend_from_slice(&sequence.to_be_bytes());
     frame.extend_from_slice(&[0, 0, 0, 9, 0x50, 0x10, 1, 0, 0, 0, 0, 0]);
+
     fill_v4_checksum(&mut frame[start..start + 20]);
     let sum = pseudo_header(addresses(&frame[start..]), TCP, 20 + payload).partial();
     frame[start + 36..start + 38].copy_from_slice(&sum);

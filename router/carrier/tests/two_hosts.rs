@@ -231,7 +231,8 @@ fn answer_until(pair: &Pair, done: impl Fn() -> bool) {
 fn runs_are_switched_off_while_they_are_lost_and_on_again_later() {
     let mut pair = Pair::new(Under::V4);
     // Simulates a broken network card, which accepts a run and sends nothing.
-    let swallow = "add table netdev broken { chain in { type filter hook ingress device \"cable\" priority 0; \
+    let swallow = "add table netdev broken { chain in { type filter hook ingress device \"cable\" \
+        priority 0; \
                    meta length > 2000 drop; }; }";
     let nft = |pair: &Pair, rules: &str| {
         let output = pair.b.host.run(|| Command::new("nft").arg(rules).output());

@@ -1,5 +1,5 @@
-//! Rate limits for handshakes. Those without the cluster's secret are recognised by their MAC in
-//! the reading thread. Each of the others costs the core a Diffie-Hellman computation.
+//! Rate limits for handshakes. The reading thread recognises handshakes without the cluster's
+//! secret by their MAC. Every other handshake costs the core a Diffie-Hellman computation.
 
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
@@ -10,12 +10,14 @@ use weft_model::{Now, Quota, TokenBucket};
 /// Number of buckets for sources. A keyed hash assigns them, so an attacker can't pick the bucket
 /// of a victim.
 const CELLS: usize = 4096;
+
 /// Limits for datagrams of handshakes with the cluster's secret. Each side of a handshake sends
 /// two.
 pub(crate) const HANDSHAKES: Limits = Limits {
     per_source: Quota::per_second(40, 80),
     in_all: Quota::per_second(10_000, 2000),
 };
+
 /// Limits for join-inits, which anybody can send. A flood with forged addresses may cost a joining
 /// node some attempts, but it repeats them every second. At this rate, they take a few percent of
 /// one processor.

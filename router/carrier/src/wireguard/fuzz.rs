@@ -65,12 +65,12 @@ pub fn datagram(bytes: &[u8]) -> bool {
     sessions.seal(0, bytes, &mut out);
 
     let changed = |datagram: &[u8]| {
-        Vec::from_iter(
-            datagram
-                .iter()
-                .zip(bytes.iter().chain([0].iter().cycle()))
-                .map(|(a, b)| a ^ b),
-        )
+        let mask = bytes.iter().chain([0].iter().cycle());
+        datagram
+            .iter()
+            .zip(mask)
+            .map(|(a, b)| a ^ b)
+            .collect::<Vec<u8>>()
     };
     let forged = [&data[..16], bytes].concat();
     for datagram in [
@@ -103,14 +103,22 @@ mod tests {
         #[test]
         fn strangers_get_nothing(
             kind in 1..5u8,
-            length in prop::sample::select(vec![0, 3, 31, 32, 64, 92, 148, 2016, 2017, 2048, 2049, 65_535]),
+            length in prop::sample::select(
+                vec![0, 3, 31, 32, 64, 92, 148, 2016, 2017, 2048, 2049, 65_535]
+            ),
             rest: [u8; 32],
         ) {
-            datagram(&Vec::from_iter([kind, 0, 0, 0, 1, 0, 0, 0].into_iter().chain(rest.into_iter().cycle()).take(length)));
+            let head = [kind, 0, 0, 0, 1, 0, 0, 0].into_iter();
+            let bytes: Vec<u8> = head.chain(rest.into_iter().cycle()).take(length).collect();
+            datagram(&bytes);
         }
 
         #[test]
-        fn a_device_sends_only_from_its_address(mut packet in prop::collection::vec(any::<u8>(), 20..100), length in 0..100u8, last in 8..10u8) {
+        fn a_device_sends_only_from_its_address(
+            mut packet in prop::collection::vec(any::<u8>(), 20..100),
+            length in 0..100u8,
+            last in 8..10u8,
+        ) {
             packet[..4].copy_from_slice(&[0x45, 0, 0, length]);
             packet[9] = inner::TCP;
             packet[12..16].copy_from_slice(&[10, 32, 0, last]);
