@@ -138,8 +138,13 @@ impl Underlay {
         self.port
     }
 
+    /// Returns the sockets of the main port and of the additional source ports.
     fn ports(&self) -> impl Iterator<Item = &UdpPort> {
-        std::iter::once(&self.v4).chain(&self.v6)
+        (0..=self.further_source_ports()).flat_map(move |source| {
+            Family::ALL
+                .into_iter()
+                .filter_map(move |family| self.socket(family, source))
+        })
     }
 
     /// Applies the offload settings, and switches off offloads that the kernel does not support.
@@ -372,6 +377,20 @@ pub(crate) mod tests {
         (buffer, meta[0].stride, meta[0].ecn.map_or(0, |e| e as u8))
     }
 
+    #[test]
+    fn gro_is_switched_on_all_source_ports() {
+        let mut underlay = any().unwrap();
+        underlay.open_source_ports(3, LOOPBACK).unwrap();
+
+        for (disabled, expected) in [(vec![Offload::Gro], 0), (Vec::new(), 1)] {
+            underlay.set_gro(&Offloads::new(&disabled));
+            for source in 0..3 {
+                let socket = underlay.socket(Family::V4, source).unwrap();
+                let gro = sys::option(socket.as_fd(), libc::SOL_UDP, libc::UDP_GRO).unwrap();
+                assert_eq!(gro, expected, "source port {source}");
+            }
+        }
+    }
     #[test]
     fn a_port_in_use_is_reported() {
         let first = any().unwrap();
