@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use pair::{PORT, Pair, TIMEOUT, Under};
 use socket2::{Domain, Protocol, Socket, Type};
 use weft_carrier::{Carrier, CarrierConfig, CarrierError, CarrierEvent, Dropped};
-use weft_model::underlay::{Offload, OffloadState};
+use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::wire::{ECHO_REPLY, ECHO_REQUEST, FrameKind};
 
 /// Sends `text` from A's overlay to B's and waits for it there.
@@ -255,6 +255,36 @@ fn runs_are_switched_off_while_they_are_lost_and_on_again_later() {
     begin();
     answer_until(&pair, || gso(&pair) == OffloadState::On);
     exchange(&pair, to, &payload(1_000_000));
+}
+
+#[test]
+fn fragments_that_arrive_over_tcp_are_reassembled() {
+    let mut pair = Pair::new(Under::V4);
+    pair.b.tcp_port = Some(PORT);
+    pair.b.start();
+    pair.route();
+    pair.connect();
+
+    // In a cluster, a relay forwards such fragments from a narrow path.
+    let path = UnderlayAddr::Tcp(pair.b.addr(Under::V4));
+    let mut table = pair.table(&pair.a, &pair.b);
+    table.peers[0].path = Some(path.into());
+    table.peers[0].mtu = Some(1000);
+    pair.a.set_table(table);
+
+    // Only a datagram of the core establishes the connection.
+    let mut greeting = Vec::new();
+    let transport = pair.a.transport.as_ref().unwrap();
+    transport
+        .seal(FrameKind::Control, b"hello", &mut greeting)
+        .unwrap();
+    let carrier = pair.a.carrier();
+    pair.a.host.run(|| carrier.send(path, &greeting)).unwrap();
+    pair.b
+        .event(|event| matches!(event, CarrierEvent::Frame { body, .. } if body == b"hello"));
+
+    let (from, to) = sockets(&pair);
+    pass(&from, &to, &payload(1200));
 }
 
 #[test]

@@ -38,6 +38,10 @@ const WAKER: Token = Token(FIRST_TOKEN);
 const READ_SIZE: usize = 256 << 10;
 /// Maximum length of an incomplete datagram.
 const MAX_INCOMPLETE: usize = STREAM_HEAD + MAX_STREAMED;
+/// Bytes of one batch: an incomplete datagram and one read.
+const BATCH_BYTES: usize = MAX_INCOMPLETE + READ_SIZE;
+/// Space after the batch for reassembled packets. Each has at least one fragment in the batch.
+const REASSEMBLY_BYTES: usize = 2 * BATCH_BYTES;
 /// Time between two searches for expired connections.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of connections accepted at a time.
@@ -142,7 +146,7 @@ impl<'a> Reader<'a> {
             listeners,
             accept_at: Instant::now(),
             inbound: Inbound::new(shared.offloads.for_tap()),
-            bytes: vec![0; MAX_INCOMPLETE + READ_SIZE].into_boxed_slice(),
+            bytes: vec![0; BATCH_BYTES + REASSEMBLY_BYTES].into_boxed_slice(),
             incomplete: BTreeMap::new(),
             ready: VecDeque::new(),
         })
@@ -273,6 +277,7 @@ impl<'a> Reader<'a> {
     fn handle(&mut self, connection: &Connection, end: usize) -> Result<usize, InvalidLength> {
         let table = self.shared.table();
         self.inbound.set_offloads(self.shared.offloads.for_tap());
+        self.inbound.set_room(BATCH_BYTES);
 
         let mut at = 0;
         let result = loop {

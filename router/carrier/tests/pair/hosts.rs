@@ -113,6 +113,8 @@ pub struct Side {
     pub no_offload: Vec<Offload>,
     /// Number of TAP queues from the next start on.
     pub queues: u8,
+    /// Port for TCP connections from the next start on.
+    pub tcp_port: Option<u16>,
     /// This host's end of the current session.
     pub transport: Option<Arc<Transport>>,
 }
@@ -146,6 +148,7 @@ impl Side {
             number: PeerNumber(number),
             no_offload: Vec::new(),
             queues: 1,
+            tcp_port: None,
             transport: None,
         };
         side.start();
@@ -166,6 +169,7 @@ impl Side {
             let config = CarrierConfig {
                 no_offload: self.no_offload.clone(),
                 queues: self.queues,
+                tcp_port: self.tcp_port,
                 given: std::mem::take(&mut given),
                 ..CarrierConfig::new(self.netns.fd(), PORT)
             };
@@ -305,7 +309,7 @@ impl Pair {
         self.a.set_table(a_table);
     }
 
-    fn table(&self, of: &Side, other: &Side) -> PeerTable {
+    pub fn table(&self, of: &Side, other: &Side) -> PeerTable {
         let transport = of.transport.clone();
         let prefix = format!("{}/16", other.overlay).parse::<ipnet::Ipv4Net>();
         PeerTable {
