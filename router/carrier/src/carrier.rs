@@ -26,7 +26,7 @@ use crate::socket::underlay::Underlay;
 use crate::system::descriptors::Descriptors;
 use crate::system::waker::Waker;
 use crate::thread::reception::Reception;
-use crate::thread::stream_reader::stream_loop;
+use crate::thread::stream_reader::{self, stream_loop};
 use crate::thread::tap::Tap;
 use crate::thread::threads::{
     Helpers, Receiver, receive_further, receive_loop, send_further, send_loop,
@@ -159,12 +159,21 @@ impl Carrier {
         })
     }
 
-    fn spawn_threads(&mut self, poll: mio::Poll) -> Result<(), CarrierError> {
+    fn spawn_stream_reader(&mut self, poll: mio::Poll) -> Result<(), CarrierError> {
+        let waker = Waker::new().map_err(CarrierError::Threads)?;
+        let listeners = stream_reader::register(&poll, &self.underlay.streams, &waker)
+            .map_err(CarrierError::Threads)?;
+
         let tap = self.tap.clone();
         let underlay = self.underlay.clone();
-        self.spawn("weft-tcp", move |shared, waker| {
-            stream_loop(shared, &tap, &underlay, poll, waker);
+        self.spawn_with_waker("weft-tcp", waker, move |shared, waker| {
+            stream_loop(shared, &tap, &underlay, poll, listeners, waker);
         })?;
+        Ok(())
+    }
+
+    fn spawn_threads(&mut self, poll: mio::Poll) -> Result<(), CarrierError> {
+        self.spawn_stream_reader(poll)?;
 
         for source in 1..=self.underlay.further_source_ports() {
             for family in Family::ALL {
@@ -297,7 +306,17 @@ impl Carrier {
         name: &str,
         work: impl FnOnce(&Shared, &Waker) + Send + 'static,
     ) -> Result<Arc<Waker>, CarrierError> {
-        let waker = Arc::new(Waker::new().map_err(CarrierError::Threads)?);
+        let waker = Waker::new().map_err(CarrierError::Threads)?;
+        self.spawn_with_waker(name, waker, work)
+    }
+
+    fn spawn_with_waker(
+        &mut self,
+        name: &str,
+        waker: Waker,
+        work: impl FnOnce(&Shared, &Waker) + Send + 'static,
+    ) -> Result<Arc<Waker>, CarrierError> {
+        let waker = Arc::new(waker);
         let shared = self.shared.clone();
         let own_waker = waker.clone();
         let thread = std::thread::Builder::new()

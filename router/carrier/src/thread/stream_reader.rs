@@ -77,23 +77,44 @@ struct Reader<'a> {
     ready: VecDeque<usize>,
 }
 
+/// Registers the waker and the listeners with `poll`. Returns the listeners for [`stream_loop`].
+pub(crate) fn register(
+    poll: &Poll,
+    streams: &Streams,
+    waker: &Waker,
+) -> io::Result<Vec<TcpListener>> {
+    let registry = poll.registry();
+    let waker = waker.as_fd().as_raw_fd();
+    registry.register(&mut SourceFd(&waker), WAKER, Interest::READABLE)?;
+
+    let mut listeners = Vec::new();
+    for (n, listener) in streams.listeners()?.into_iter().enumerate() {
+        let mut listener = TcpListener::from_std(listener.into());
+        registry.register(&mut listener, Token(n), Interest::READABLE)?;
+        listeners.push(listener);
+    }
+    Ok(listeners)
+}
+
 /// Moves datagrams from TCP connections to the TAP. Runs until the carrier stops.
 pub(crate) fn stream_loop(
     shared: &Shared,
     tap: &Tap,
     underlay: &Underlay,
     mut poll: Poll,
+    listeners: Vec<TcpListener>,
     waker: &Waker,
 ) {
     let mut events = Events::with_capacity(256);
-    let Ok(mut reader) = Reader::new(shared, tap, underlay, &poll, waker) else {
-        return;
-    };
+    let mut reader = Reader::new(shared, tap, underlay, listeners);
 
     let mut sweep_at = Instant::now() + SWEEP_INTERVAL;
     while !shared.stop.load(Ordering::Relaxed) {
         match poll.poll(&mut events, reader.timeout(sweep_at)) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => return,
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => {
+                tracing::error!(%error, "can't read TCP connections any more; run: weft restart");
+                return;
+            }
             _ => {}
         }
         for event in &events {
@@ -121,26 +142,13 @@ impl<'a> Reader<'a> {
         shared: &'a Shared,
         tap: &'a Tap,
         underlay: &'a Underlay,
-        poll: &Poll,
-        waker: &Waker,
-    ) -> io::Result<Self> {
-        let streams = &underlay.streams;
-        let registry = poll.registry();
-        let waker = waker.as_fd().as_raw_fd();
-        registry.register(&mut SourceFd(&waker), WAKER, Interest::READABLE)?;
-
-        let mut listeners = Vec::new();
-        for (n, listener) in streams.listeners()?.into_iter().enumerate() {
-            let mut listener = TcpListener::from_std(listener.into());
-            registry.register(&mut listener, Token(n), Interest::READABLE)?;
-            listeners.push(listener);
-        }
-
-        Ok(Self {
+        listeners: Vec<TcpListener>,
+    ) -> Self {
+        Self {
             shared,
             tap,
             underlay,
-            streams,
+            streams: &underlay.streams,
             // Connections that waited for the previous daemon are not reported again.
             pending_listeners: (0..listeners.len()).collect(),
             listeners,
@@ -149,7 +157,7 @@ impl<'a> Reader<'a> {
             bytes: vec![0; BATCH_BYTES + REASSEMBLY_BYTES].into_boxed_slice(),
             incomplete: BTreeMap::new(),
             ready: VecDeque::new(),
-        })
+        }
     }
 
     fn timeout(&self, sweep_at: Instant) -> Option<Duration> {
