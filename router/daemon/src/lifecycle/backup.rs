@@ -166,8 +166,7 @@ pub fn restore(backup: &Path, directory: &Path) -> Result<NodeId> {
     {
         bail!(
             "{} belongs to node {}, and the backup to node {}. Nothing was changed. If this \
-             host's present node is not needed \
-             any more, first run: weft reset",
+             host's present node is not needed any more, first run: weft reset",
             directory.display(),
             present.short(),
             id.short()

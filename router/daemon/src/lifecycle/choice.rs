@@ -57,8 +57,7 @@ pub(super) fn origin(
 pub fn other_cluster(own: impl Display, token: &ClusterId, why: &str) -> anyhow::Error {
     anyhow!(
         "this host is a member of cluster {own}, which {why}, and the token is for cluster \
-         {token}. To leave the old cluster \
-        permanently: weft reset, then weft up --join TOKEN"
+         {token}. To leave the old cluster permanently: weft reset, then weft up --join TOKEN"
     )
 }
 

@@ -72,9 +72,8 @@ impl Machine {
         if stored.contains(&Comparison::OfAnother) {
             bail!(
                 "{} was copied from another machine, but a node must not run twice. If this \
-                 machine permanently replaces the \
-                 other one: weft up --rebind; to join as a new node: weft reset, then weft up \
-                 --join TOKEN",
+                 machine permanently replaces the other one: weft up --rebind; to join as a new \
+                 node: weft reset, then weft up --join TOKEN",
                 state_dir.display()
             );
         }

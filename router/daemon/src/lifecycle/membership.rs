@@ -99,8 +99,7 @@ pub(super) fn cluster(
         Err(MetaError::Later(later)) => bail!("{file}: {later}"),
         Err(error) => bail!(
             "can't read {file}: {error}. Nothing was changed. Start the version of weft that \
-             wrote it, or restore it from a \
-             backup; to give this host's membership up: weft reset"
+             wrote it, or restore it from a backup; to give this host's membership up: weft reset"
         ),
     }
 
@@ -120,9 +119,8 @@ fn lost(database: &Path, cluster: Option<ClusterId>) -> String {
     let of = cluster.map_or_else(String::new, |cluster| format!(" of cluster {cluster}"));
     format!(
         "{} is empty, although this host is a member{of}. Nothing was changed. Restore a backup \
-         (weft restore FILE), or join again with \
-         a token of that cluster: weft up --join TOKEN; to give this host's membership up: weft \
-         reset",
+         (weft restore FILE), or join again with a token of that cluster: weft up --join TOKEN; \
+         to give this host's membership up: weft reset",
         database.display()
     )
 }

@@ -268,8 +268,8 @@ fn check_key_is_not_lost(path: &Path) -> Result<()> {
     if is_there(DATABASE) && is_there(MACHINE) && !is_there(PENDING) {
         bail!(
             "{}, this node's key, is missing, but its database exists. Nothing was changed. \
-             Restore the key from a backup, or \
-             join as a new node: weft reset, then weft up --join TOKEN",
+             Restore the key from a backup, or join as a new node: weft reset, then weft up \
+             --join TOKEN",
             path.join(IDENTITY).display()
         );
     }
@@ -302,8 +302,7 @@ fn read_identity(path: &Path) -> Result<Identity> {
         Some(identity) => Ok(identity),
         None => bail!(
             "{}, this node's key, is damaged. Nothing was changed. Restore it from a backup, or \
-             join as a new node: \
-             weft reset, then weft up --join TOKEN",
+             join as a new node: weft reset, then weft up --join TOKEN",
             path.display()
         ),
     }
@@ -332,8 +331,8 @@ fn make_private(path: &Path) -> Result<()> {
         match found {
             Found::Foreign(name) => bail!(
                 "other users can access {path} (mode {mode:o}), and it contains {name:?}, which \
-                 is not weft's: give weft a directory of its \
-                 own with --state-dir, or close this one: chmod 700 {path}"
+                 is not weft's: give weft a directory of its own with --state-dir, or close this \
+                 one: chmod 700 {path}"
             ),
             Found::Writable => bail!(
                 "other users may have changed files in {path} (mode {mode:o}); if you are sure \

@@ -358,8 +358,7 @@ impl Remedy for Fault {
             Fault::WeftNotRunning { host, .. } => Some(format!("weft up, on {host}")),
             Fault::UdpBlocked { host, at } => Some(format!(
                 "run on {host}: weft status. If that answers, allow UDP port {} between this host \
-                 and {host} in both directions, or \
-                 run there: weft up --tcp-port 443",
+                 and {host} in both directions, or run there: weft up --tcp-port 443",
                 at.port()
             )),
             Fault::NatRemapped { host, .. } => Some(format!(
@@ -497,8 +496,7 @@ impl fmt::Display for Fault {
             Fault::InternalNetwork { network, .. } => write!(
                 f,
                 "network {network} is internal: its containers reach only each other, the name \
-                 server, their host's allowed ports, and \
-                 what rules allow"
+                 server, their host's allowed ports, and what rules allow"
             ),
             Fault::Policy { network, .. } => write!(
                 f,

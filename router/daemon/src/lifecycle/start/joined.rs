@@ -264,8 +264,7 @@ fn timeout_text(view: Option<&View>, waited: Duration) -> String {
     let Some(view) = view.filter(|view| hears_other_member(view)) else {
         return format!(
             "no member answered within {seconds} s; check that at least one other member is up, \
-             and that firewalls allow UDP on \
-             weft's port in both directions"
+             and that firewalls allow UDP on weft's port in both directions"
         );
     };
 
@@ -283,11 +282,10 @@ fn join_error(failure: &JoinFailure, host: &Host) -> anyhow::Error {
             let tried: Vec<String> = tried.iter().map(ToString::to_string).collect();
             anyhow!(
                 "no answer from {} within {} s. Possible causes: a firewall blocks UDP to that \
-                 port (if it can't be opened, create \
-                 the token on a member that runs with --tcp-port); the member is down or has a \
-                 new address; the token is for \
-                 another cluster, incomplete or not valid by the members' clocks. To create a new \
-                 token there: weft token{}",
+                 port (if it can't be opened, create the token on a member that runs with \
+                 --tcp-port); the member is down or has a new address; the token is for another \
+                 cluster, incomplete or not valid by the members' clocks. To create a new token \
+                 there: weft token{}",
                 tried.join(", "),
                 after.as_secs(),
                 shared_network(host)
@@ -311,8 +309,7 @@ fn shared_network(host: &Host) -> String {
     } else {
         format!(
             ". If the hosts are connected only by a VPN or a bridge (here {}), first run on each \
-             of them, with its address \
-             there: weft up --advertise ADDRESS",
+             of them, with its address there: weft up --advertise ADDRESS",
             here.join(", ")
         )
     }
