@@ -29,7 +29,7 @@ pub use invitation::{Token, resolve as invitation};
 pub(crate) use merged::kept_flag;
 pub use merged::quoted;
 pub use options::Options;
-use typed::Advertised;
+use typed::{Advertised, ValueError};
 
 pub const DEFAULT_FILE: &str = "/etc/weft/weft.toml";
 pub const DEFAULT_STATE_DIR: &str = "/var/lib/weft";
@@ -117,7 +117,7 @@ impl UpConfig {
 }
 
 /// Half of the processors: the others are for the programs that send and receive the packets.
-fn usual_queues() -> u8 {
+fn default_queues() -> u8 {
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
     u8::try_from(processors / 2)
         .unwrap_or(MAX_QUEUES)
@@ -139,6 +139,7 @@ impl Options {
             ..self
         }
         .over(&file.options);
+
         let port = *options.port.get_or_insert(DEFAULT_PORT);
         if port == 0 {
             bail!("the port must be from 1 to 65535");
@@ -146,19 +147,23 @@ impl Options {
         if options.tcp_port == Some(0) {
             bail!("the TCP port must be from 1 to 65535");
         }
+
         let source_ports = *options.source_ports.get_or_insert(1);
         if !(1..=MAX_SOURCE_PORTS).contains(&source_ports) {
             bail!(
-                "the number of source ports must be from 1 to {MAX_SOURCE_PORTS}, not {source_ports}"
+                "the number of source ports must be from 1 to {MAX_SOURCE_PORTS}, not \
+                 {source_ports}"
             );
         }
-        let queues = *options.queues.get_or_insert_with(usual_queues);
+        let queues = *options.queues.get_or_insert_with(default_queues);
         if !(1..=MAX_QUEUES).contains(&queues) {
             bail!("the number of queues must be from 1 to {MAX_QUEUES}, not {queues}");
         }
-        let (mut advertise, mut names) = (Vec::new(), Vec::new());
+
+        let mut advertise = Vec::new();
+        let mut names = Vec::new();
         for text in &mut options.advertise {
-            match typed::advertise(text, port).map_err(anyhow::Error::msg)? {
+            match typed::advertise(text, port)? {
                 Advertised::Address(addr) => {
                     *text = addr.to_string();
                     advertise.push(addr);
@@ -172,6 +177,7 @@ impl Options {
         if names.len() > MAX_NAMES {
             bail!("advertise: a host can have at most {MAX_NAMES} names");
         }
+
         if let Some(range) = options.range {
             check_range(range)?;
         }
@@ -180,6 +186,7 @@ impl Options {
         }
         let allow_host = host_ports(&options.allow_host)?;
         options.allow_host = vec![write_host_ports(&allow_host)];
+
         let state_dir = directory(options.state_dir.take(), DEFAULT_STATE_DIR)?;
         let run_dir = directory(options.run_dir.take(), DEFAULT_RUN_DIR)?;
         // Absolute paths, because the next daemon may be started in another directory.
@@ -187,6 +194,7 @@ impl Options {
             options.state_dir = Some(state_dir.clone());
             options.run_dir = Some(run_dir.clone());
         }
+
         let log = options.log.get_or_insert_with(|| DEFAULT_LOG.to_owned());
         Ok(UpConfig {
             join: join.as_deref().map(invitation).transpose()?,
@@ -246,12 +254,9 @@ fn check_range(range: Ipv4Net) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn check_subnet(subnet: &IpNet) -> anyhow::Result<()> {
+fn check_subnet(subnet: &IpNet) -> Result<(), ValueError> {
     if subnet.addr() != subnet.network() {
-        bail!(
-            "trusted subnet {subnet} has host bits set; did you mean {}?",
-            subnet.trunc()
-        );
+        return Err(ValueError::HostBits(*subnet));
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use nix::ifaddrs::getifaddrs;
 use serde::{Deserialize, Serialize};
 use weft_model::objects::{Span, parse_ports};
 
+use super::typed::ValueError;
 use crate::system::host_addresses::socket_address;
 
 /// Without a list, everything is allowed.
@@ -27,20 +28,15 @@ pub enum At {
 }
 
 /// Parses `443`, `53/udp` or `8000-8010`.
-pub(crate) fn port(text: &str) -> Result<Span, String> {
+pub(crate) fn port(text: &str) -> Result<Span, ValueError> {
     if text.contains(':') {
-        Err(format!(
-            "\"{text}\" is not a port or range of ports, such as 443"
-        ))
-    } else {
-        parse_ports(text)
-            .map(|ports| ports.span())
-            .map_err(|error| error.to_string())
+        return Err(ValueError::NotPorts(text.to_owned()));
     }
+    Ok(parse_ports(text)?.span())
 }
 
 /// Parses `192.0.2.1`, `10.0.0.0/8` or `eth1`.
-pub(crate) fn address(text: &str) -> Result<At, String> {
+pub(crate) fn address(text: &str) -> Result<At, ValueError> {
     if let Ok(ip) = text.parse::<IpAddr>() {
         return Ok(At::Net(ip.into()));
     }
@@ -48,15 +44,14 @@ pub(crate) fn address(text: &str) -> Result<At, String> {
         let net = text.parse::<IpNet>();
         return net
             .map(|net| At::Net(net.trunc()))
-            .map_err(|_| format!("\"{text}\" is not a network: write it as 10.9.0.0/24"));
+            .map_err(|_| ValueError::NotANetwork(text.to_owned()));
     }
+
     // Rule of the kernel for interface names.
     if (1..=15).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_graphic()) {
         Ok(At::Device(text.to_owned()))
     } else {
-        Err(format!(
-            "\"{text}\" is not an address, a network or an interface such as eth1"
-        ))
+        Err(ValueError::NotAnInterface(text.to_owned()))
     }
 }
 
@@ -87,6 +82,7 @@ impl Allowed {
 
     fn matched(&self) -> Option<BTreeSet<IpAddr>> {
         let allowed = self.addresses.as_ref()?;
+
         // If the interfaces can't be read, nothing is published.
         let all = getifaddrs().into_iter().flatten().filter_map(|interface| {
             let ip = socket_address(interface.address.as_ref()?)?.ip();
@@ -95,13 +91,14 @@ impl Allowed {
             let is_on_a_link = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
             (!is_on_a_link).then_some((interface.interface_name, ip))
         });
-        let is_allowed = |(device, ip): &(String, IpAddr)| {
+
+        let matching = all.filter(|(device, ip)| {
             allowed.iter().any(|at| match at {
                 At::Net(net) => net.contains(ip),
                 At::Device(name) => name == device,
             })
-        };
-        Some(all.filter(is_allowed).map(|(_, ip)| ip).collect())
+        });
+        Some(matching.map(|(_, ip)| ip).collect())
     }
 }
 

@@ -5,16 +5,13 @@ use std::io::ErrorKind;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
 use toml::de::{DeTable, DeValue};
 use weft_carrier::{MAX_QUEUES, MAX_SOURCE_PORTS};
-use weft_model::objects::parse_host_port;
 
 use super::allowed::{self, Allowed};
-use super::{
-    DEFAULT_FILE, DEFAULT_PORT, DockerUse, Options, check_range, check_subnet, mended, typed,
-};
+use super::{DEFAULT_FILE, DockerUse, Options, check_range, mended, typed};
 use crate::system::saved_text::{self, UNREADABLE};
 
 /// Content of the configuration file.
@@ -26,7 +23,7 @@ pub struct FileConfig {
     pub container_connections: Option<u32>,
 }
 
-type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<(), String>;
+type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<()>;
 
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
@@ -44,14 +41,14 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
     }),
     ("advertise", |to, v| {
         // Stored as text, because the default port may be set by a flag.
-        to.options.advertise =
-            v.each(|text| typed::advertise(text, DEFAULT_PORT).map(|_| text.to_owned()))?;
+        to.options.advertise = v.each(typed::to_advertise)?;
         Ok(())
     }),
     ("range", |to, v| {
         let range = typed::range(&v.text()?)?;
-        check_range(range).map_err(|error| error.to_string())?;
-        put(&mut to.options.range, Ok(range))
+        check_range(range)?;
+        to.options.range = Some(range);
+        Ok(())
     }),
     ("relay", |to, v| {
         to.options.no_relay = !v.switch()?;
@@ -62,18 +59,11 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
         Ok(())
     }),
     ("trusted-subnets", |to, v| {
-        to.options.trusted_subnets = v.each(|text| {
-            let net = typed::net(text)?;
-            check_subnet(&net).map_err(|error| error.to_string())?;
-            Ok(net)
-        })?;
+        to.options.trusted_subnets = v.each(typed::trusted)?;
         Ok(())
     }),
     ("allow-host", |to, v| {
-        to.options.allow_host = v.each(|text| {
-            parse_host_port(text).map_err(|error| error.to_string())?;
-            Ok(text.to_owned())
-        })?;
+        to.options.allow_host = v.each(typed::host_port)?;
         Ok(())
     }),
     ("metrics", |to, v| {
@@ -111,7 +101,7 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
         let read = DockerUse::from_str(&text, true);
         put(
             &mut to.options.docker,
-            read.map_err(|_| format!("\"{text}\" must be auto, on or off")),
+            read.map_err(|_| anyhow!("\"{text}\" must be auto, on or off")),
         )
     }),
     ("no-offload", |to, v| {
@@ -145,8 +135,8 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
 /// Optional table for some of the keys.
 const PUBLISH: &str = "publish";
 
-fn put<T>(place: &mut Option<T>, value: Result<T, String>) -> Result<(), String> {
-    *place = Some(value?);
+fn put<T>(option: &mut Option<T>, value: Result<T, impl Into<anyhow::Error>>) -> Result<()> {
+    *option = Some(value.map_err(Into::into)?);
     Ok(())
 }
 
@@ -172,15 +162,17 @@ impl FileConfig {
             Ok(table) => table,
             Err(error) => {
                 let at = error.span().map_or(0, |span| span.start);
-                let (number, line) = (line(&mended, at), mended.lines().nth(line(&mended, at) - 1));
+                let number = line_number(&mended, at);
+                let line = mended.lines().nth(number - 1);
                 let key = line.and_then(|line| line.split_once('='));
                 let key = key.map_or(String::new(), |(key, _)| format!("{}: ", key.trim()));
                 return Err(anyhow!("line {number}: {key}{}", error.message()));
             }
         };
+
         let mut config = Self::default();
         let result = config.read_table(table.get_ref(), &mut BTreeSet::new());
-        result.map_err(|(at, error)| anyhow!("line {}: {error}", line(&mended, at)))?;
+        result.map_err(|(at, error)| anyhow!("line {}: {error}", line_number(&mended, at)))?;
         Ok(config)
     }
 
@@ -189,8 +181,8 @@ impl FileConfig {
         let text = saved_text::read(path.unwrap_or(Path::new(DEFAULT_FILE)));
         let mut directories = Self::default();
         for line in text.unwrap_or_default().lines() {
-            let read = Self::parse(line).unwrap_or_default();
-            let (from, to) = (read.options, &mut directories.options);
+            let from = Self::parse(line).unwrap_or_default().options;
+            let to = &mut directories.options;
             to.state_dir = from.state_dir.or(to.state_dir.take());
             to.run_dir = from.run_dir.or(to.run_dir.take());
         }
@@ -206,8 +198,10 @@ impl FileConfig {
         let mut entries: Vec<_> = table.iter().collect();
         // Reports the first error in the file.
         entries.sort_by_key(|(key, _)| key.span().start);
+
         for (key, value) in entries {
-            let (at, name) = (key.span().start, key.get_ref());
+            let at = key.span().start;
+            let name = key.get_ref();
             match value.get_ref() {
                 DeValue::Table(inner) if name.eq_ignore_ascii_case(PUBLISH) => {
                     self.read_table(inner, seen)?;
@@ -225,7 +219,7 @@ impl FileConfig {
     }
 
     /// Reads one value, and returns the key's canonical name.
-    fn set(&mut self, name: &str, value: &DeValue<'_>) -> Result<&'static str, String> {
+    fn set(&mut self, name: &str, value: &DeValue<'_>) -> Result<&'static str> {
         let lower = name.to_lowercase().replace('_', "-");
         let (name, negated) = match lower.as_str() {
             // Names of the flags are accepted as well.
@@ -234,8 +228,9 @@ impl FileConfig {
             "trusted-subnet" => ("trusted-subnets", false),
             name => (name, false),
         };
+
         let known = KEYS.iter().find(|(key, _)| *key == name);
-        let (key, setter) = known.ok_or_else(|| unknown(name))?;
+        let (key, setter) = known.with_context(|| unknown(name))?;
         setter(self, &Value { value, negated }).map(|()| *key)
     }
 }
@@ -249,7 +244,7 @@ fn unknown(name: &str) -> String {
     format!("unknown key; valid keys: {}", names.join(", "))
 }
 
-fn line(text: &str, at: usize) -> usize {
+fn line_number(text: &str, at: usize) -> usize {
     text[..at].matches('\n').count() + 1
 }
 
@@ -262,26 +257,30 @@ pub(super) struct Value<'a> {
 }
 
 impl Value<'_> {
-    fn text(&self) -> Result<String, String> {
+    fn text(&self) -> Result<String> {
         match self.value {
             DeValue::Array(items) if items.len() == 1 => plain(items[0].get_ref()),
-            DeValue::Array(_) => Err("must be a single value".to_owned()),
+            DeValue::Array(_) => bail!("must be a single value"),
             value => plain(value),
         }
     }
 
-    fn each<T>(&self, read: impl Fn(&str) -> Result<T, String>) -> Result<Vec<T>, String> {
+    fn each<T, E: Into<anyhow::Error>>(
+        &self,
+        read: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<Vec<T>> {
         let texts = match self.value {
             DeValue::Array(items) => items.iter().map(|item| plain(item.get_ref())).collect(),
             value => plain(value).map(|text| vec![text]),
         };
         let texts: Vec<String> = texts?;
+
         let items = texts.iter().flat_map(|text| text.split(','));
         let items = items.map(typed::bare).filter(|item| !item.is_empty());
-        items.map(read).collect()
+        items.map(|item| read(item).map_err(Into::into)).collect()
     }
 
-    fn number<T>(&self, range: RangeInclusive<T>) -> Result<T, String>
+    fn number<T>(&self, range: RangeInclusive<T>) -> Result<T>
     where
         T: TryFrom<i64> + PartialOrd + std::fmt::Display,
     {
@@ -289,35 +288,36 @@ impl Value<'_> {
             DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok(),
             _ => self.text()?.parse().ok(),
         };
+
         let number = read.and_then(|number| T::try_from(number).ok());
         number
             .filter(|number| range.contains(number))
-            .ok_or_else(|| format!("must be a number from {} to {}", range.start(), range.end()))
+            .ok_or_else(|| anyhow!("must be a number from {} to {}", range.start(), range.end()))
     }
 
-    fn switch(&self) -> Result<bool, String> {
+    fn switch(&self) -> Result<bool> {
         let switch = match self.text()?.to_lowercase().as_str() {
             "true" | "yes" | "on" | "1" => true,
             "false" | "no" | "off" | "0" => false,
-            _ => return Err("must be true or false".to_owned()),
+            _ => bail!("must be true or false"),
         };
         Ok(switch != self.negated)
     }
 }
 
-fn plain(value: &DeValue<'_>) -> Result<String, String> {
+fn plain(value: &DeValue<'_>) -> Result<String> {
     let text = match value {
         DeValue::String(text) => typed::bare(text).to_owned(),
         DeValue::Integer(number) => number.as_str().to_owned(),
         DeValue::Float(number) => number.as_str().to_owned(),
         DeValue::Boolean(switch) => switch.to_string(),
-        other => return Err(format!("must be a quoted string, not {}", other.type_str())),
+        other => bail!("must be a quoted string, not {}", other.type_str()),
     };
+
     if text.contains(UNREADABLE) {
-        Err("contains unreadable characters: save the file as UTF-8".to_owned())
-    } else {
-        Ok(text)
+        bail!("contains unreadable characters: save the file as UTF-8");
     }
+    Ok(text)
 }
 
 #[cfg(test)]

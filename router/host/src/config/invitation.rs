@@ -40,6 +40,7 @@ pub fn resolve(source: &str) -> anyhow::Result<Token> {
     if text.trim().is_empty() {
         bail!("the invitation is empty; to create one, run on a member: weft token");
     }
+
     match token::Token::parse(&text) {
         // An invitation is never a valid file name, so the `@` may be missing.
         Err(TokenError::NotAToken) if Path::new(source).is_file() => resolve(&format!("@{source}")),
@@ -50,8 +51,15 @@ pub fn resolve(source: &str) -> anyhow::Result<Token> {
 /// Reads from a terminal, which has no end of file, until the invitation is complete.
 fn pasted() -> anyhow::Result<String> {
     eprintln!("Paste the invitation, then press Enter:");
-    let (mut text, mut lines) = (String::new(), std::io::stdin().lock());
-    while token::Token::parse(&text).is_err() && lines.read_line(&mut text)? > 0 {}
+
+    let mut text = String::new();
+    let mut input = std::io::stdin().lock();
+    while token::Token::parse(&text).is_err() {
+        let length = input.read_line(&mut text)?;
+        if length == 0 {
+            break;
+        }
+    }
     Ok(text)
 }
 

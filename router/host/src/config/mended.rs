@@ -15,6 +15,7 @@ pub(super) fn mended(text: &str) -> String {
     let text: String = letters
         .filter(|c| !matches!(c, '\u{200b}' | '\u{feff}'))
         .collect();
+
     let lines: Vec<String> = text.split('\n').map(line).collect();
     lines.join("\n")
 }
@@ -33,6 +34,7 @@ fn quoted(line: &str) -> Option<String> {
     if key.is_empty() || key.contains(' ') || value.is_empty() {
         return None;
     }
+
     let items = value
         .strip_prefix('[')
         .and_then(|list| list.strip_suffix(']'));
@@ -44,6 +46,7 @@ fn quoted(line: &str) -> Option<String> {
         let items: Vec<String> = items.map(|item| format!("\"{item}\"")).collect();
         return Some(format!("{key} = [{}]", items.join(", ")));
     }
+
     match DeValue::parse(value) {
         Ok(_) if rest.starts_with('=') => None,
         Ok(_) => Some(format!("{key} = {value}")),

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
+use super::typed::ValueError;
 use super::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, Options};
 
 /// Fields that are kept in the state directory, or apply to a single start.
@@ -17,6 +18,7 @@ impl Options {
         let mut all = before.given();
         all.retain(|field, _| !self.unset.contains(&name(field)));
         all.extend(self.given());
+
         let all = serde_json::from_value(Value::Object(all));
         Self {
             join: self.join,
@@ -27,13 +29,13 @@ impl Options {
     /// Formats the flags for a shell, without those that the next start doesn't need.
     pub fn flags(&self) -> Vec<String> {
         let mut requested = self.clone();
-        let usual = |path: &std::path::PathBuf, usual| path == Path::new(usual);
         requested
             .state_dir
-            .take_if(|path| usual(path, DEFAULT_STATE_DIR));
+            .take_if(|path| path == Path::new(DEFAULT_STATE_DIR));
         requested
             .run_dir
-            .take_if(|path| usual(path, DEFAULT_RUN_DIR));
+            .take_if(|path| path == Path::new(DEFAULT_RUN_DIR));
+
         let given = requested.given().into_iter();
         given
             .filter(|(field, _)| !NOT_REPEATED.contains(&field.as_str()))
@@ -64,7 +66,7 @@ fn name(field: &str) -> String {
 }
 
 /// Parses the argument of `--unset`: the name of a flag that `weft up` keeps between starts.
-pub(crate) fn kept_flag(text: &str) -> Result<String, String> {
+pub(crate) fn kept_flag(text: &str) -> Result<String, ValueError> {
     let flag = text.trim_start_matches('-').to_lowercase();
     let Ok(Value::Object(fields)) = serde_json::to_value(Options::default()) else {
         unreachable!("a struct of plain data")
@@ -73,13 +75,11 @@ pub(crate) fn kept_flag(text: &str) -> Result<String, String> {
     let fields = fields.keys().map(String::as_str);
     let known = fields.filter(|field| !NOT_REPEATED.contains(field) && !fixed.contains(field));
     let known: Vec<String> = known.map(name).collect();
+
     if known.contains(&flag) {
         Ok(flag)
     } else {
-        Err(format!(
-            "not a flag that can be reset; valid flags: {}",
-            known.join(", ")
-        ))
+        Err(ValueError::NotResettable { known })
     }
 }
 
@@ -154,7 +154,7 @@ mod tests {
             ..requested()
         };
         assert_eq!(given.over(&requested()), wanted);
-        let error = kept_flag("relay").unwrap_err();
+        let error = kept_flag("relay").unwrap_err().to_string();
         assert!(
             error.contains("no-relay") && !error.contains("rebind"),
             "{error}"

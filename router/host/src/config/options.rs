@@ -32,16 +32,40 @@ pub struct Options {
     #[serde(skip)]
     pub join: Option<String>,
     /// This node's name [default: the host's name]
-    #[arg(long, value_name = "NAME", env = "WEFT_NAME", hide_env_values = true, value_parser = typed::node_name)]
+    #[arg(
+        long,
+        value_name = "NAME",
+        env = "WEFT_NAME",
+        hide_env_values = true,
+        value_parser = typed::node_name
+    )]
     pub name: Option<NodeName>,
     /// UDP port for traffic between nodes [default: 6783]
-    #[arg(long, value_name = "PORT", env = "WEFT_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(
+        long,
+        value_name = "PORT",
+        env = "WEFT_PORT",
+        hide_env_values = true,
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
     pub port: Option<u16>,
     /// Also accept nodes over TCP on this port, for hosts whose network blocks outgoing UDP
-    #[arg(long, value_name = "PORT", env = "WEFT_TCP_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(
+        long,
+        value_name = "PORT",
+        env = "WEFT_TCP_PORT",
+        hide_env_values = true,
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
     pub tcp_port: Option<u16>,
     /// UDP port for WireGuard devices. It is open only while this host has one [default: 6786]
-    #[arg(long, value_name = "PORT", env = "WEFT_WIREGUARD_PORT", hide_env_values = true, value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(
+        long,
+        value_name = "PORT",
+        env = "WEFT_WIREGUARD_PORT",
+        hide_env_values = true,
+        value_parser = clap::value_parser!(u16).range(1..)
+    )]
     pub wireguard_port: Option<u16>,
     /// Address or DNS name at which other nodes reach this host: ADDR, ADDR:PORT, NAME or NAME:PORT
     /// (may be repeated). Names are looked up again when the connection is lost
@@ -55,7 +79,13 @@ pub struct Options {
     )]
     pub advertise: Vec<String>,
     /// Address range of a new cluster [default: 10.32.0.0/12, or another free range]
-    #[arg(long, value_name = "CIDR", env = "WEFT_RANGE", hide_env_values = true, value_parser = typed::range)]
+    #[arg(
+        long,
+        value_name = "CIDR",
+        env = "WEFT_RANGE",
+        hide_env_values = true,
+        value_parser = typed::range
+    )]
     pub range: Option<Ipv4Net>,
     /// Don't relay packets between nodes that can't reach each other directly
     #[arg(long)]
@@ -87,15 +117,32 @@ pub struct Options {
     )]
     pub allow_host: Vec<String>,
     /// Serve Prometheus metrics at http://ADDR:PORT/metrics, without authentication
-    #[arg(long, value_name = "ADDR:PORT", env = "WEFT_METRICS", hide_env_values = true, value_parser = typed::listener)]
+    #[arg(
+        long,
+        value_name = "ADDR:PORT",
+        env = "WEFT_METRICS",
+        hide_env_values = true,
+        value_parser = typed::listener
+    )]
     pub metrics: Option<SocketAddr>,
     /// Export flows to this IPFIX collector over UDP [default port: 4739]. This disables the fast
     /// path between containers
-    #[arg(long, value_name = "HOST[:PORT]", env = "WEFT_IPFIX", hide_env_values = true, value_parser = typed::collector)]
+    #[arg(
+        long,
+        value_name = "HOST[:PORT]",
+        env = "WEFT_IPFIX",
+        hide_env_values = true,
+        value_parser = typed::collector
+    )]
     pub ipfix: Option<String>,
     /// Apply the host's own firewall (INPUT rules) to published ports. Their traffic then passes
     /// through the daemon, which is slower
-    #[arg(long, env = "WEFT_RESPECT_FIREWALL", hide_env_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(
+        long,
+        env = "WEFT_RESPECT_FIREWALL",
+        hide_env_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
     pub respect_firewall: bool,
     /// Encrypt in the kernel (ESP, AES-GCM) between hosts that support it: `never`, `auto` (if that
     /// is faster) or `always` [default: auto]
@@ -120,11 +167,21 @@ pub struct Options {
     pub docker: Option<DockerUse>,
     /// List the containers of all hosts in Docker's API, read-only, at
     /// /run/weft/cluster/docker.sock: for Traefik and Prometheus
-    #[arg(long, env = "WEFT_DOCKER_API", hide_env_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(
+        long,
+        env = "WEFT_DOCKER_API",
+        hide_env_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
     pub docker_api: bool,
     /// Forward the traffic of Kubernetes services, which kube-proxy translates on this host. This
     /// disables the fast path
-    #[arg(long, env = "WEFT_KUBE_PROXY", hide_env_values = true, value_parser = BoolishValueParser::new())]
+    #[arg(
+        long,
+        env = "WEFT_KUBE_PROXY",
+        hide_env_values = true,
+        value_parser = BoolishValueParser::new()
+    )]
     pub kube_proxy: bool,
     /// DSCP field of the tunnel packets: `clear`, or `copy` from the inner packets [default: clear]
     #[arg(
@@ -180,7 +237,13 @@ pub struct Options {
     #[arg(long)]
     pub foreground: bool,
     /// Log filter, such as `info` or `weft=debug,info`
-    #[arg(long, value_name = "FILTER", env = "WEFT_LOG", hide_env_values = true, value_parser = typed::log)]
+    #[arg(
+        long,
+        value_name = "FILTER",
+        env = "WEFT_LOG",
+        hide_env_values = true,
+        value_parser = typed::log
+    )]
     pub log: Option<String>,
     /// Log lines as JSON
     #[arg(long)]
