@@ -13,7 +13,7 @@ pub struct Addresses<'a> {
     pub view: &'a View,
     endpoints: BTreeMap<IpAddr, &'a Endpoint>,
     services: BTreeMap<IpAddr, &'a Service>,
-    /// This host's come first.
+    /// The LANs of this host come first.
     lans: Vec<(IpNet, &'a Endpoint)>,
 }
 
@@ -24,6 +24,7 @@ impl<'a> Addresses<'a> {
         let endpoints = endpoints.flat_map(|e| both(e.ip).map(|ip| (ip, e)));
         let services = view.balanced();
         let services = services.flat_map(|s| both(s.vip).map(|ip| (ip, s)));
+
         Self {
             view,
             endpoints: endpoints.collect(),
@@ -66,8 +67,9 @@ pub fn called(view: &View, endpoint: &Endpoint) -> String {
 
 /// Returns the container or host with this address.
 pub fn endpoint_at(view: &View, ip: IpAddr) -> Option<&Endpoint> {
-    let has = |e: &&Endpoint| ip == e.ip || ip == view.plan.v6(e.ip);
-    view.endpoints.iter().find(has)
+    view.endpoints
+        .iter()
+        .find(|e| ip == e.ip || ip == view.plan.v6(e.ip))
 }
 
 /// Returns the service with this virtual address.

@@ -1,5 +1,10 @@
 //! Attaches and detaches namespaces: the core assigns address and names, the kernel gets interface
 //! and rules, and the attachment is stored on disk before the caller gets an answer.
+//!
+//! * The rules that police an address are in force before an interface has the address.
+//! * One caller at a time attaches or detaches a namespace. Docker's driver takes no such lock.
+//! * An endpoint exists before its attachment, and is released after it. A crash in between leaves
+//!   an orphan for [`Attacher::drop_orphans`].
 
 pub mod engines;
 pub mod labels;
@@ -16,10 +21,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::task::JoinError;
 use tracing::{info, warn};
 use weft_core::node::{Command, CommandError, Reply};
 use weft_core::store::Batch;
-use weft_kernel::{Host, VethSpec, WeftNetns};
+use weft_kernel::{Host, KernelError, VethSpec, WeftNetns};
 use weft_model::control::PODMAN_ID_PREFIX;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, AttachRequest, Attached, Detached, EXTERNAL_LABELS, Endpoint, EndpointKind,
@@ -40,7 +46,7 @@ use crate::store::disk::Disk;
 use crate::system::connections;
 
 /// How long to wait for the previous attachment of a container that is attached again.
-const FAREWELL: Duration = Duration::from_secs(5);
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest interface name on Linux: IFNAMSIZ without the final zero.
 const MAX_IFNAME: usize = 15;
 /// Most bytes of the labels that weft interprets, which must be in a record of 1,000 bytes.
@@ -62,13 +68,17 @@ pub struct Attacher {
 impl Attacher {
     pub async fn attach(&self, mut request: AttachRequest) -> Result<Attached, ApiError> {
         check_request(&request)?;
-        // Before taking a turn, so that containers can be detached while this waits.
+
+        // Before the namespace is locked, so that containers can be detached during the wait.
         self.core.may_write().await;
-        self.wait_for_farewell(&request).await;
-        let netns = weft_kernel::open_netns(&request.target)
-            .map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?;
-        let turn = self.containers.lock_netns(&netns).await;
-        let _turn = turn.map_err(|error| internal(error.to_string()))?;
+        self.wait_for_previous(&request).await;
+        let netns = weft_kernel::open_netns(&request.target).map_err(ApiError::invalid)?;
+        let _lock = self
+            .containers
+            .lock_netns(&netns)
+            .await
+            .map_err(ApiError::internal)?;
+
         let view = self.core.current_view()?;
         let details = labels::take_details(&view, &mut request, Namespace::of(&netns).as_ref())?;
         let endpoint = self.allocate(&request).await?;
@@ -77,25 +87,28 @@ impl Attacher {
                 .lock()
                 .set_details(endpoint.id, Arc::new(details)),
         );
+
         let attached = match self.connect(&request, &endpoint, netns).await {
             Ok(attached) if request.labels.contains_key(PUBLISH_LABEL) => {
                 self.publisher.serve().await.map(|()| attached)
             }
             other => other,
         };
+
         match &attached {
             Ok(_) => info!(endpoint = %endpoint.id, ip = %endpoint.ip, "attached"),
-            Err(_) => self.take_back(endpoint.id).await,
+            Err(_) => self.roll_back(endpoint.id).await,
         }
         attached
     }
 
     /// Undoes an attachment that failed, however far it got.
-    async fn take_back(&self, id: EndpointId) {
+    async fn roll_back(&self, id: EndpointId) {
         if self.find(&Which::Id(id)).is_empty() {
             self.store(self.containers.lock().remove(&id));
             return self.release(id).await;
         }
+
         if let Err(error) = self.disconnect(&[id]).await {
             warn!(endpoint = %id, error = %error.0, "can't detach");
         }
@@ -103,23 +116,26 @@ impl Attacher {
 
     /// Waits for the end of a previous attachment: when a container restarts, a runtime may attach
     /// it while another of its processes still detaches the old one.
-    async fn wait_for_farewell(&self, request: &AttachRequest) {
+    async fn wait_for_previous(&self, request: &AttachRequest) {
         // Containers that were attached with `weft attach` remain attached while they are stopped.
-        let runtimes = request.container_id.as_ref();
-        let Some(container) = runtimes.filter(|_| request.engine.is_none()) else {
+        if request.engine.is_some() {
+            return;
+        }
+        let Some(container) = &request.container_id else {
             return;
         };
+
         let which = Which::Container(container.clone(), request.ifname.clone());
         let mut changes = self.containers.changes();
         let gone =
             async { while !self.find(&which).is_empty() && changes.changed().await.is_ok() {} };
         // After the timeout, the request gets another address or is refused.
-        let _ = tokio::time::timeout(FAREWELL, gone).await;
+        let _ = tokio::time::timeout(DETACH_TIMEOUT, gone).await;
     }
 
     pub async fn detach(&self, which: Which) -> Result<Detached, ApiError> {
         self.let_finish(&which).await;
-        let _turn = self.containers.lock_netns_of(&which).await;
+        let _lock = self.containers.lock_netns_of(&which).await;
         let ids = self.containers.lock().which(&which);
         self.disconnect(&ids).await?;
         Ok(Detached { ids })
@@ -131,16 +147,18 @@ impl Attacher {
         if matches!(which, Which::AllContainersBut(..)) {
             return;
         }
-        let found = self.find(which).into_iter();
-        let spaces = found.filter_map(|a| weft_kernel::open_netns(&a.target).ok());
-        let spaces: Vec<OwnedFd> = spaces.collect();
-        let wait = move || {
-            for netns in spaces {
+
+        let namespaces: Vec<OwnedFd> = self
+            .find(which)
+            .into_iter()
+            .filter_map(|a| weft_kernel::open_netns(&a.target).ok())
+            .collect();
+        let _ = tokio::task::spawn_blocking(move || {
+            for netns in namespaces {
                 connections::let_finish(netns.as_fd());
             }
-        };
-        // Errors are ignored.
-        drop(tokio::task::spawn_blocking(wait).await);
+        })
+        .await;
     }
 
     pub async fn check(&self, which: Which) -> Result<Attached, ApiError> {
@@ -150,12 +168,14 @@ impl Attacher {
                 "no such attachment on this host; see: weft ps",
             ));
         };
+
         let netns = weft_kernel::open_netns(&attachment.target).map_err(|error| {
             ApiError::new(
                 ErrorKind::Conflict,
                 format!("its network namespace is gone: {error}"),
             )
         })?;
+
         let view = self.core.current_view()?;
         if !view
             .endpoints
@@ -167,12 +187,13 @@ impl Attacher {
                 "the cluster no longer has its endpoint",
             ));
         }
+
         let attached = attachment.attached.clone();
         blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns.check(&veth_spec(&attached, &view, &netns))
         })
         .await
-        .map_err(|error| ApiError::new(ErrorKind::Conflict, error))?;
+        .map_err(ApiError::conflict)?;
         Ok(attachment.attached)
     }
 
@@ -182,6 +203,7 @@ impl Attacher {
         if self.vanished().await.is_empty() {
             return;
         }
+
         let _one_at_a_time = self.containers.pause().await;
         let mut gone = Vec::new();
         for id in self.vanished().await {
@@ -193,6 +215,7 @@ impl Attacher {
                 tokio::spawn(async move { attacher.remove_names(id).await });
             }
         }
+
         for id in &gone {
             info!(endpoint = %id, "network namespace is gone; detached");
         }
@@ -203,12 +226,13 @@ impl Attacher {
 
     /// Attachments without an interface that are not being detached.
     async fn vanished(&self) -> Vec<EndpointId> {
-        // Docker's attachments take no turn, so those that are created while the interfaces are
+        // Docker's attachments take no lock, so those that are created while the interfaces are
         // listed must be left out.
         let known: BTreeSet<EndpointId> = self.containers.lock().ids().collect();
         let Ok(veths) = blocking(self.weft_netns.clone(), WeftNetns::veths).await else {
             return Vec::new();
         };
+
         let veths = veths.into_iter().map(|veth| veth.name).collect();
         let mut gone = mismatches::vanished(&self.containers.lock(), &veths);
         self.kernel
@@ -225,9 +249,11 @@ impl Attacher {
         if moved.is_empty() {
             return;
         }
+
         let _one_at_a_time = self.containers.pause().await;
         for (attachment, endpoint) in moved {
-            let (id, old) = (attachment.attached.id, attachment.attached.ip);
+            let id = attachment.attached.id;
+            let old = attachment.attached.ip;
             match self.move_to(&attachment, &endpoint).await {
                 Ok(()) => warn!(endpoint = %id, %old, ip = %endpoint.ip, "address changed"),
                 Err(error) => {
@@ -241,15 +267,18 @@ impl Attacher {
     }
 
     async fn move_to(&self, attachment: &Attachment, endpoint: &Endpoint) -> Result<(), ApiError> {
-        let netns = weft_kernel::open_netns(&attachment.target)
-            .map_err(|error| ApiError::new(ErrorKind::Conflict, error.to_string()))?;
-        let (id, gone) = (endpoint.id, self.addresses_of(endpoint.id));
+        let netns = weft_kernel::open_netns(&attachment.target).map_err(ApiError::conflict)?;
+
+        let id = endpoint.id;
+        let gone = self.addresses_of(id);
+
         blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns.detach(&id)?;
             weft_netns.forget_connections(&gone)
         })
         .await
-        .map_err(internal)?;
+        .map_err(ApiError::internal)?;
+
         let request = AttachRequest {
             target: attachment.target.clone(),
             names: endpoint.names.clone(),
@@ -268,11 +297,12 @@ impl Attacher {
     /// while creating them, or if its disk was restored from a backup and other nodes returned
     /// newer records.
     pub async fn drop_orphans(&self) {
-        // Every attachment starts like this, so many may exist while containers are starting.
+        // Every attachment starts as an orphan, so many exist while containers are starting.
         let _one_at_a_time = self.containers.pause_when_idle().await;
         let Ok(view) = self.core.current_view() else {
             return;
         };
+
         for orphan in self.orphans(&view) {
             info!(endpoint = %orphan, "released an endpoint without attachment");
             self.release(orphan).await;
@@ -292,8 +322,12 @@ impl Attacher {
         } else {
             None
         };
-        let asks_podman = |id: &String| id.starts_with(PODMAN_ID_PREFIX);
-        if request.container_id.as_ref().is_some_and(asks_podman) {
+
+        if request
+            .container_id
+            .as_ref()
+            .is_some_and(|id| id.starts_with(PODMAN_ID_PREFIX))
+        {
             // Podman itself holds the ports of this container.
             self.publisher
                 .wanted_ports(Some(&request.names), &request.labels)?;
@@ -306,6 +340,7 @@ impl Attacher {
                 .check_container_ports(Some(&request.names), &request.labels)
                 .await?;
         }
+
         let network = match &request.network {
             Some(network) => network.clone(),
             None => default_network(),
@@ -341,16 +376,19 @@ impl Attacher {
             .is_some_and(|known| known.internal);
         if labels.contains_key(PUBLISH_LABEL) && is_internal {
             let text = format!(
-                "network \"{network}\" is internal, so its containers can't publish ports; publish none, or choose another network"
+                "network \"{network}\" is internal, so its containers can't publish ports; \
+                 publish none, or choose another network"
             );
             return Err(ApiError::new(ErrorKind::Invalid, text));
         }
+
         let mut names: Vec<Label> = Vec::new();
         for name in requested {
             if !names.contains(name) {
                 names.push(name.clone());
             }
         }
+
         let command = Command::Attach {
             kind: EndpointKind::Container,
             names,
@@ -371,9 +409,11 @@ impl Attacher {
         netns: OwnedFd,
     ) -> Result<Attached, ApiError> {
         // The rules that police an address must exist before the interface that has it.
-        self.kernel.apply().await.map_err(internal)?;
+        self.kernel.apply().await.map_err(ApiError::internal)?;
+
         let attached = self.describe(&request.ifname, endpoint)?;
-        let (wanted, view) = (attached.clone(), self.core.current_view()?);
+        let wanted = attached.clone();
+        let view = self.core.current_view()?;
         let namespace = Namespace::of(&netns);
         let inside = netns.try_clone();
         blocking(self.weft_netns.clone(), move |weft_netns| {
@@ -382,7 +422,8 @@ impl Attacher {
                 .map(drop)
         })
         .await
-        .map_err(internal)?;
+        .map_err(ApiError::internal)?;
+
         let attachment = Attachment {
             attached: attached.clone(),
             target: request.target.clone(),
@@ -395,7 +436,8 @@ impl Attacher {
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
         self.containers.changed();
-        self.kernel.apply().await.map_err(internal)?;
+        self.kernel.apply().await.map_err(ApiError::internal)?;
+
         if let Ok(inside) = inside {
             if request.own_name_servers {
                 self.names_inside.begin_or_warn(&endpoint.id, &inside).await;
@@ -411,6 +453,7 @@ impl Attacher {
         if ids.is_empty() {
             return Ok(());
         }
+
         let others_in_netns: Vec<OwnedFd> = ids
             .iter()
             .filter_map(|id| self.others_in_netns(id))
@@ -419,9 +462,11 @@ impl Attacher {
         for id in ids {
             self.names_inside.end(id).await;
         }
+
         let gone: Vec<IpAddr> = ids.iter().flat_map(|id| self.addresses_of(*id)).collect();
         let veths = ids.to_vec();
         let removed = blocking(self.weft_netns.clone(), move |weft_netns| {
+            // Tries all interfaces before it returns the first error.
             let detached: Vec<_> = veths.iter().map(|id| weft_netns.detach(id)).collect();
             detached.into_iter().collect::<Result<(), _>>()
         })
@@ -430,11 +475,13 @@ impl Attacher {
         for netns in others_in_netns {
             self.apply_container_routes(netns).await;
         }
+
         for id in ids {
             let batch = self.containers.lock().remove(id);
             self.store(batch);
         }
         self.containers.changed();
+
         // All requests are sent before the first answer, so that they share a write to the disk.
         let released: Vec<_> = ids
             .iter()
@@ -446,19 +493,21 @@ impl Attacher {
                 () = self.released_in_memory(*id) => {}
             }
         }
+
         let applied = self.kernel.apply().await;
         self.kernel
             .change(|inputs| inputs.leaving.retain(|id| !ids.contains(id)));
-        removed.and(applied).map_err(internal)
+        removed.map_err(ApiError::internal)?;
+        applied.map_err(ApiError::internal)
     }
 
     /// Deletes the connection tracking entries of removed containers' addresses. This reads all
     /// entries, so concurrent callers share the next pass.
-    async fn forget_connections(&self, gone: Vec<IpAddr>) -> Result<(), String> {
-        let wanted = || self.containers.gone.lock();
-        wanted().extend(gone);
-        let _alone = self.containers.forgetting.lock().await;
-        let all = std::mem::take(&mut *wanted());
+    async fn forget_connections(&self, gone: Vec<IpAddr>) -> Result<(), OperationError> {
+        self.containers.gone.lock().extend(gone);
+
+        let _one_at_a_time = self.containers.forgetting.lock().await;
+        let all = std::mem::take(&mut *self.containers.gone.lock());
         if all.is_empty() {
             return Ok(());
         }
@@ -534,74 +583,80 @@ pub(crate) fn veth_spec<'a>(
     }
 }
 
-/// Runs blocking kernel operations on a thread for them.
-pub(crate) async fn blocking<T: Send + 'static, E: std::fmt::Display>(
-    weft_netns: Arc<WeftNetns>,
-    work: impl FnOnce(&WeftNetns) -> Result<T, E> + Send + 'static,
-) -> Result<T, String> {
-    match tokio::task::spawn_blocking(move || work(&weft_netns).map_err(|error| error.to_string()))
-        .await
-    {
-        Ok(outcome) => outcome,
-        Err(error) => Err(format!("the operation was interrupted: {error}")),
-    }
+/// Failure of a kernel operation that ran on another thread.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OperationError {
+    #[error(transparent)]
+    Kernel(#[from] KernelError),
+    #[error("the operation was interrupted: {0}")]
+    Interrupted(JoinError),
 }
 
-fn internal(error: String) -> ApiError {
-    ApiError::new(ErrorKind::Internal, error)
+/// Runs kernel operations on a thread that may block.
+pub(crate) async fn blocking<T: Send + 'static>(
+    weft_netns: Arc<WeftNetns>,
+    work: impl FnOnce(&WeftNetns) -> Result<T, KernelError> + Send + 'static,
+) -> Result<T, OperationError> {
+    match tokio::task::spawn_blocking(move || work(&weft_netns)).await {
+        Ok(outcome) => Ok(outcome?),
+        Err(error) => Err(OperationError::Interrupted(error)),
+    }
 }
 
 fn check_request(request: &AttachRequest) -> Result<(), ApiError> {
-    let bad = |text: &str| {
-        Err(ApiError(CommandError {
-            kind: ErrorKind::Invalid,
-            text: text.to_owned(),
-        }))
-    };
-    let ifname = &request.ifname;
-    let unfit = |b: u8| {
-        b == b'/' || b == b':' || b == b'%' || b.is_ascii_whitespace() || !b.is_ascii_graphic()
-    };
-    if ifname.is_empty()
-        || ifname.len() > MAX_IFNAME
-        || ifname == "."
-        || ifname == ".."
-        || ifname.bytes().any(unfit)
-    {
-        return bad("an interface name must have 1 to 15 printable characters without / : %");
-    }
-    if ifname == "lo" || ifname == "all" || ifname == "default" {
-        return bad(
-            "this interface name has a special meaning in the kernel; use a name such as eth0",
-        );
-    }
+    check_ifname(&request.ifname)?;
+
+    let labels = &request.labels;
     if let Some(key) = EXTERNAL_LABELS
         .iter()
-        .find(|key| request.labels.contains_key(**key))
+        .find(|key| labels.contains_key(**key))
     {
-        return bad(&format!(
+        return Err(ApiError::invalid(format!(
             "a container can't have the label {key}; see: weft attach --help"
+        )));
+    }
+    if let Some(clients) = labels.get(ALLOW_FROM_LABEL)
+        && let Err(error) = read_allow_from(clients)
+    {
+        return Err(ApiError::invalid(format!(
+            "label {ALLOW_FROM_LABEL}: {error}"
+        )));
+    }
+    Limits::of(labels).map_err(ApiError::invalid)?;
+
+    if request.names.len() > MAX_NAMES {
+        return Err(ApiError::invalid("an endpoint can have at most 16 names"));
+    }
+
+    let own_bytes: usize = labels
+        .iter()
+        .filter(|(key, _)| is_interpreted(key))
+        .map(|(key, value)| key.len() + value.len())
+        .sum();
+    if own_bytes > MAX_OWN_LABELS {
+        return Err(ApiError::invalid(format!(
+            "published ports, allowed clients and other labels of weft can have at most \
+             {MAX_OWN_LABELS} bytes together; use services and rules for the rest"
+        )));
+    }
+    Ok(())
+}
+
+fn check_ifname(ifname: &str) -> Result<(), ApiError> {
+    let is_valid = (1..=MAX_IFNAME).contains(&ifname.len())
+        && !matches!(ifname, "." | "..")
+        && ifname
+            .bytes()
+            .all(|b| b.is_ascii_graphic() && !b"/:%".contains(&b));
+    if !is_valid {
+        return Err(ApiError::invalid(
+            "an interface name must have 1 to 15 printable characters without / : %",
         ));
     }
-    let admits = request.labels.get(ALLOW_FROM_LABEL);
-    if let Some(Err(error)) = admits.map(|clients| read_allow_from(clients)) {
-        return bad(&format!("label {ALLOW_FROM_LABEL}: {error}"));
-    }
-    if let Err(error) = Limits::of(&request.labels) {
-        return bad(&error.to_string());
-    }
-    if request.names.len() > MAX_NAMES {
-        return bad("an endpoint can have at most 16 names");
-    }
-    let own = request.labels.iter().filter(|(key, _)| is_interpreted(key));
-    if own
-        .map(|(key, value)| key.len() + value.len())
-        .sum::<usize>()
-        > MAX_OWN_LABELS
-    {
-        return bad(&format!(
-            "published ports, allowed clients and other labels of weft can have at most {MAX_OWN_LABELS} bytes together; use services \
-             and rules for the rest"
+
+    if matches!(ifname, "lo" | "all" | "default") {
+        return Err(ApiError::invalid(
+            "this interface name has a special meaning in the kernel; use a name such as eth0",
         ));
     }
     Ok(())

@@ -44,7 +44,7 @@ pub struct Containers {
     pub(crate) ports: tokio::sync::Mutex<()>,
     /// Addresses whose connection tracking entries have to be removed.
     pub(crate) gone: Mutex<Vec<IpAddr>>,
-    /// Locked while they are being removed.
+    /// Locked while the entries of `gone` are being removed.
     pub(crate) forgetting: tokio::sync::Mutex<()>,
     /// Notified when a container is attached or detached.
     changes: watch::Sender<()>,

@@ -65,8 +65,9 @@ impl Config {
     pub(crate) fn details(&self, id: &str, name: &str) -> Details {
         // Engines list each port of a range. Proxies use the lowest one.
         const MAX_EXPOSED: usize = 256;
-        let mut exposed = Vec::from_iter(self.exposed_ports.iter().flat_map(BTreeMap::keys));
+        let mut exposed: Vec<_> = self.exposed_ports.iter().flat_map(BTreeMap::keys).collect();
         exposed.sort_by_key(|port| port.len());
+
         Details {
             id: id.to_owned(),
             name: name.trim_start_matches('/').to_owned(),
@@ -116,6 +117,7 @@ pub fn inspected(output: &Output) -> anyhow::Result<Inspected> {
         state,
         config,
     } = all.pop().context("no such container")?;
+
     Ok(Inspected {
         details: config.details(&id, &name),
         id,
@@ -153,6 +155,7 @@ pub fn events(engine: Engine) -> Command {
     let since = now
         .unwrap_or_default()
         .saturating_sub(Duration::from_secs(1));
+
     let (removed, format) = match engine {
         Engine::Docker => ("event=destroy", "{{.Action}} {{.Actor.ID}}"),
         Engine::Podman => ("event=remove", "{{.Status}} {{.ID}}"),
@@ -166,8 +169,8 @@ pub fn events(engine: Engine) -> Command {
 
 /// Parses a line of [`events`]. Returns `None` for other events.
 pub(crate) fn event(line: &str) -> Option<Event> {
-    let (what, id) = line.trim().split_once(' ')?;
-    match what {
+    let (action, id) = line.trim().split_once(' ')?;
+    match action {
         "start" => Some(Event::Started(id.to_owned())),
         "destroy" | "remove" => Some(Event::Removed(id.to_owned())),
         _ => None,

@@ -1,5 +1,7 @@
 //! Errors of requests.
 
+use std::fmt::Display;
+
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -16,6 +18,18 @@ impl ApiError {
             kind,
             text: error.into(),
         })
+    }
+
+    pub(crate) fn invalid(cause: impl Display) -> Self {
+        Self::new(ErrorKind::Invalid, cause.to_string())
+    }
+
+    pub(crate) fn conflict(cause: impl Display) -> Self {
+        Self::new(ErrorKind::Conflict, cause.to_string())
+    }
+
+    pub(crate) fn internal(cause: impl Display) -> Self {
+        Self::new(ErrorKind::Internal, cause.to_string())
     }
 }
 
@@ -40,6 +54,7 @@ impl IntoResponse for ApiError {
             ErrorKind::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
         };
+
         (
             status,
             Json(ErrorBody {

@@ -6,7 +6,7 @@ mod request;
 mod target;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +68,7 @@ impl Externals {
             .names
             .first()
             .and_then(|name| Some(format!("{}:{port}", name.as_str().rsplit_once(':')?.0)));
+
         Self {
             core,
             kernel,
@@ -95,25 +96,28 @@ impl Externals {
         self.core.may_write().await;
         let _guard = self.attaching.lock().await;
         let view = self.core.current_view()?;
-        let invalid = |text| ApiError::new(ErrorKind::Invalid, text);
-        let mut wanted = match request::decide(&view, &request).map_err(invalid)? {
+        let mut wanted = match request::decide(&view, &request).map_err(ApiError::invalid)? {
             Decision::Attach(wanted) => wanted,
             Decision::Unchanged(known) => return Ok(self.describe(&view, &known)),
         };
+
         if let Some(target) = wanted.outside_target() {
             let usable = target::look_up(&view, target)
                 .await
                 .and_then(|found| target::usable(&view, &found.addresses));
-            let usable = usable.map_err(|why| invalid(format!("can't attach {target}: {why}")))?;
+            let usable =
+                usable.map_err(|why| ApiError::invalid(format!("can't attach {target}: {why}")))?;
             let mut state = TargetState::default();
             state.addresses = target::select(&usable, &state);
             wanted.set_target_state(&state);
         }
+
         let endpoint = attacher.allocate_external(wanted, request.ip).await?;
         if let Err(error) = self.activate(attacher, &endpoint).await {
             attacher.release(endpoint.id).await;
             return Err(error);
         }
+
         info!(endpoint = %endpoint.id, ip = %endpoint.ip, "attached {}", endpoint.noun());
         Ok(self.describe(&view, &endpoint))
     }
@@ -126,13 +130,14 @@ impl Externals {
         if endpoint.is_outside() {
             target::report(&self.core, endpoint, endpoint.target_state()).await?;
         }
-        if let Some(why) = self
-            .reconcile_devices()
-            .await
-            .filter(|_| endpoint.is_device())
+
+        let failure = self.reconcile_devices().await;
+        if endpoint.is_device()
+            && let Some(why) = failure
         {
             return Err(ApiError::new(ErrorKind::Conflict, why));
         }
+
         if endpoint.requests_ports() {
             attacher.publisher.serve().await?;
         }
@@ -140,10 +145,7 @@ impl Externals {
     }
 
     async fn apply(&self) -> Result<(), ApiError> {
-        self.kernel
-            .apply()
-            .await
-            .map_err(|why| ApiError::new(ErrorKind::Internal, why))
+        self.kernel.apply().await.map_err(ApiError::internal)
     }
 
     /// Returns `None` if no external endpoint of this host is meant.
@@ -152,16 +154,19 @@ impl Externals {
         let Some(endpoint) = view.own_externals().find(|e| *which == Which::Id(e.id)) else {
             return Ok(None);
         };
+
         self.core.may_write().await;
         self.core.command(Command::Release(endpoint.id)).await?;
         self.reconcile_devices().await;
         self.apply().await?;
+
         let gone = [endpoint.ip.into(), view.plan.v6(endpoint.ip).into()];
         let forgotten = crate::attach::blocking(self.weft_netns.clone(), move |netns| {
             netns.forget_connections(&gone)
         })
         .await;
-        forgotten.map_err(|why| ApiError::new(ErrorKind::Internal, why))?;
+        forgotten.map_err(ApiError::internal)?;
+
         info!(endpoint = %endpoint.id, "detached {}", endpoint.noun());
         Ok(Some(Detached {
             ids: vec![endpoint.id],
@@ -178,22 +183,29 @@ impl Externals {
                 Ok(own) if subnet.contains(&own) => addresses.push(own),
                 Ok(own) => {
                     addresses.push(own);
-                    warnings.push(format!("this host has no address in {subnet}; the routers in between must drop forged sources"));
+                    warnings.push(format!(
+                        "this host has no address in {subnet}; the routers in between must drop \
+                         forged sources"
+                    ));
                 }
                 Err(_) => warnings.push(format!(
                     "this host has no route to {subnet}, so its machines get no replies"
                 )),
             }
         }
-        let is_blocked = |warning: &KernelWarning| matches!(warning, KernelWarning::PortDropped { port, .. } if *port == self.port);
-        warnings.extend(
-            self.kernel
-                .status()
-                .warnings
-                .iter()
-                .filter(|one| endpoint.is_device() && is_blocked(one))
-                .map(ToString::to_string),
-        );
+
+        let mut gateway = None;
+        if endpoint.is_device() {
+            gateway = self.address(view);
+            for warning in &self.kernel.status().warnings {
+                if let KernelWarning::PortDropped { port, .. } = warning
+                    && *port == self.port
+                {
+                    warnings.push(warning.to_string());
+                }
+            }
+        }
+
         ExternalAttached {
             id: endpoint.id,
             names: endpoint.names.clone(),
@@ -207,22 +219,23 @@ impl Externals {
                 .collect(),
             addresses,
             gateway_key: endpoint.is_device().then_some(self.key),
-            gateway: self.address(view).filter(|_| endpoint.is_device()),
+            gateway,
             warnings,
         }
     }
 
     /// Returns the address that a device is most likely to reach from anywhere.
     pub fn address(&self, view: &View) -> Option<String> {
+        if let Some(advertised) = &self.advertised {
+            return Some(advertised.clone());
+        }
+
         let private = Outside::default().not_public();
-        let rank = |ip: &&IpAddr| (private.iter().any(|net| net.contains(*ip)), ip.is_ipv6());
-        let own = || {
-            Some(
-                SocketAddr::new(*view.me()?.host_addrs.iter().min_by_key(rank)?, self.port)
-                    .to_string(),
-            )
-        };
-        self.advertised.clone().or_else(own)
+        let best = view.me()?.host_addrs.iter().min_by_key(|ip| {
+            let is_private = private.iter().any(|net| net.contains(*ip));
+            (is_private, ip.is_ipv6())
+        })?;
+        Some(SocketAddr::new(*best, self.port).to_string())
     }
 
     /// Fails if the gateway can't serve the device.
@@ -239,7 +252,7 @@ impl Externals {
     /// Returns the failure, if there is one.
     async fn reconcile_devices(self: &Arc<Self>) -> Option<String> {
         let this = self.clone();
-        let reconcile = move || {
+        spawn_blocking(move || {
             let mut devices = this.devices.lock();
             let has_new = devices.reconcile(&*this.core.view()?, &this.weft_netns);
             this.kernel
@@ -248,10 +261,9 @@ impl Externals {
                 this.kernel.trigger();
             }
             devices.failure.clone()
-        };
-        spawn_blocking(reconcile)
-            .await
-            .unwrap_or_else(|error| Some(error.to_string()))
+        })
+        .await
+        .unwrap_or_else(|error| Some(error.to_string()))
     }
 
     /// Closes the WireGuard port permanently.
@@ -261,69 +273,96 @@ impl Externals {
 
     /// Runs for as long as the daemon lives.
     pub async fn watch(self: Arc<Self>) {
-        let (mut views, mut tasks, mut watched) =
-            (self.core.watch(), JoinSet::new(), BTreeSet::new());
+        let mut views = self.core.watch();
+        let mut targets = TargetTasks::default();
         let mut had_devices = false;
+
         while let Some(view) = self.core.view() {
-            for endpoint in view.own_externals() {
-                if let Some(target) = endpoint
-                    .outside_target()
-                    .filter(|_| watched.insert(endpoint.id))
-                    .cloned()
-                {
-                    let (id, this) = (endpoint.id, self.clone());
-                    tasks.spawn(async move {
-                        this.watch_target(id, target).await;
-                        id
-                    });
-                }
-            }
+            targets.start_missing(&self, &view);
+
+            // One more pass after the last device is gone closes the port.
             let has_devices = view.own_externals().any(Endpoint::is_device);
-            if std::mem::replace(&mut had_devices, has_devices) || has_devices {
+            if has_devices || had_devices {
                 self.reconcile_devices().await;
             }
+            had_devices = has_devices;
+
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
-                Some(Ok(id)) = tasks.join_next() => drop(watched.remove(&id)),
+                Some(Ok(id)) = targets.tasks.join_next() => drop(targets.watched.remove(&id)),
                 () = tokio::time::sleep(DEVICE_INTERVAL), if has_devices => {}
             }
         }
     }
 
     pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
-        let (port, unresolved) = (self.devices.lock().failure.clone(), self.unresolved.lock());
-        let warnings = view.own_externals().flat_map(|endpoint| {
-            let stale = || {
-                unresolved.get(&endpoint.id).map(|why| {
-                    format!("it keeps its last address, because the lookup fails: {why}")
-                })
-            };
+        let gateway_failure = self.devices.lock().failure.clone();
+        let unresolved = self.unresolved.lock();
+
+        let mut warnings = Vec::new();
+        for endpoint in view.own_externals() {
+            let mut causes = Vec::new();
+            if let Some(why) = &endpoint.target_state().failure {
+                causes.push(why.clone());
+            } else if let Some(why) = unresolved.get(&endpoint.id) {
+                causes.push(format!(
+                    "it keeps its last address, because the lookup fails: {why}"
+                ));
+            }
+            if endpoint.is_device() {
+                causes.extend(gateway_failure.clone());
+            }
+            if let Some(hosts) = request::older_hosts(view, endpoint) {
+                causes.push(format!(
+                    "it needs weft 0.4.0 on all hosts; upgrade: {hosts}"
+                ));
+            }
+
             let proxied = view
                 .services
                 .iter()
                 .find(|service| service.has_proxy_protocol() && service.selects(endpoint));
-            let causes = [
-                endpoint.target_state().failure.clone().or_else(stale),
-                port.clone().filter(|_| endpoint.is_device()),
-                request::older_hosts(view, endpoint)
-                    .map(|hosts| format!("it needs weft 0.4.0 on all hosts; upgrade: {hosts}")),
-                proxied.map(|service| {
-                    format!(
-                        "only containers get the PROXY protocol header of service {}",
-                        service.spec.name
-                    )
-                }),
-            ];
-            causes
-                .into_iter()
-                .flatten()
-                .map(|why| StackWarning::ExternalImpaired {
+            if let Some(service) = proxied {
+                causes.push(format!(
+                    "only containers get the PROXY protocol header of service {}",
+                    service.spec.name
+                ));
+            }
+
+            for why in causes {
+                warnings.push(DaemonWarning::Stack(StackWarning::ExternalImpaired {
                     kind: endpoint.noun(),
                     name: endpoint.called(),
                     why,
-                })
-        });
-        warnings.map(DaemonWarning::Stack).collect()
+                }));
+            }
+        }
+        warnings
+    }
+}
+
+/// One task for each outside target of this host. A task returns the id of its target.
+#[derive(Default)]
+struct TargetTasks {
+    tasks: JoinSet<EndpointId>,
+    watched: BTreeSet<EndpointId>,
+}
+
+impl TargetTasks {
+    fn start_missing(&mut self, externals: &Arc<Externals>, view: &View) {
+        for endpoint in view.own_externals() {
+            let id = endpoint.id;
+            if let Some(target) = endpoint.outside_target()
+                && !self.watched.contains(&id)
+            {
+                self.watched.insert(id);
+                let watching = externals.clone().watch_target(id, target.clone());
+                self.tasks.spawn(async move {
+                    watching.await;
+                    id
+                });
+            }
+        }
     }
 }
 

@@ -29,18 +29,23 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
                 return;
             }
         }
+
         let begun = Instant::now();
         match listen(&attacher, engine, &mut changes).await {
-            // Without attached containers, waits for the next one, and then listens from its first
-            // moment.
+            // No container is attached. Without a pause, no event of the next one is missed.
             Ok(()) => {
                 pause = RECONNECT.first;
                 continue;
             }
             Err(error) => {
-                debug!(engine = engine.program(), error = %format!("{error:#}"), "can't follow its events");
+                debug!(
+                    engine = engine.program(),
+                    error = %format!("{error:#}"),
+                    "can't follow its events"
+                );
             }
         }
+
         pause = if begun.elapsed() > RECONNECT.max {
             RECONNECT.first
         } else {
@@ -59,12 +64,15 @@ async fn listen(
     if engine == Engine::Docker && presence::is_stopped().await {
         bail!("it is stopped, and a query would start it");
     }
-    let mut teller = Command::from(engine::events(engine));
-    teller.stdout(std::process::Stdio::piped());
-    teller.stderr(std::process::Stdio::null());
-    let mut teller = teller.kill_on_drop(true).spawn()?;
-    let stdout = teller.stdout.take().context("its output is missing")?;
+
+    let mut child = Command::from(engine::events(engine))
+        .stdout(std::process::Stdio::piped())
+        .stderr(std::process::Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?;
+    let stdout = child.stdout.take().context("its output is missing")?;
     let mut lines = BufReader::new(stdout).lines();
+
     // Catches up on changes before the first event.
     inspect_all(attacher, engine).await?;
     loop {
@@ -104,6 +112,7 @@ async fn inspect_container(attacher: &Attacher, engine: Engine, id: &str) {
     if attacher.containers.lock().started_by(engine, id).is_empty() {
         return;
     }
+
     let answer = output(engine::inspect(engine, id)).await;
     match answer.and_then(|output| engine::inspected(&output)) {
         Ok(container) => {
@@ -112,7 +121,12 @@ async fn inspect_container(attacher: &Attacher, engine: Engine, id: &str) {
             }
         }
         Err(error) => {
-            warn!(engine = engine.program(), container = id, error = %format!("{error:#}"), "can't inspect the container");
+            warn!(
+                engine = engine.program(),
+                container = id,
+                error = %format!("{error:#}"),
+                "can't inspect the container"
+            );
         }
     }
 }

@@ -36,6 +36,7 @@ fn basic_details(endpoint: &Endpoint, namespace: Option<&Namespace>) -> Details 
     let identity = namespace.map_or_else(|| now.to_string(), |namespace| format!("{namespace:?}"));
     let mut own = endpoint.clone();
     own.keep_reports(None);
+
     Details {
         revision: now,
         id: engine::derived_id(&endpoint.node, &identity),
@@ -63,6 +64,7 @@ pub(super) fn take_details(
         );
         return Err(ApiError::new(ErrorKind::Invalid, text));
     }
+
     let mut endpoint = Endpoint {
         names: request.names.clone(),
         network: request.network.clone().unwrap_or_else(default_network),
@@ -73,6 +75,7 @@ pub(super) fn take_details(
     if endpoint.is_pod() {
         bind_ports_to_node(view, &mut endpoint);
     }
+
     let details = basic_details(&endpoint, namespace);
     details.apply_to(&mut endpoint, &Selected::of(view).keys(&details.labels));
     request.labels = endpoint.labels.to_map();
@@ -90,13 +93,15 @@ fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
         addresses.retain(IpAddr::is_ipv4);
     }
     addresses.push(Ipv4Addr::LOCALHOST.into());
+
     let bound = pod.published_ports().iter().flat_map(|&ports| {
         addresses.iter().map(move |ip| ContainerPorts {
             addr: ports.addr.or(Some(*ip)),
             ..ports
         })
     });
-    let bound = Vec::from_iter(BTreeSet::from_iter(bound));
+    let bound: BTreeSet<ContainerPorts> = bound.collect();
+    let bound: Vec<ContainerPorts> = bound.into_iter().collect();
     if !bound.is_empty() {
         pod.set_published_ports(&bound);
     }
@@ -123,6 +128,7 @@ impl Attacher {
                 return stored;
             }
         }
+
         details.revision = Clock::wall().0.max(details.revision + 1);
         let details = Arc::new(details);
         if attachments.get(&id).is_some() {
@@ -139,6 +145,7 @@ impl Attacher {
         let Some((engine, container)) = self.containers.lock().get(&id).and_then(find) else {
             return;
         };
+
         let output = engines::output(engine::inspect(engine, &container)).await;
         let requested = self.containers.lock().details(&id);
         match (
@@ -152,7 +159,12 @@ impl Attacher {
                 self.update_details(id, details);
             }
             (Err(error), Some(_)) => {
-                warn!(endpoint = %id, %error, "can't read the container's labels from {}", engine.program())
+                warn!(
+                    endpoint = %id,
+                    %error,
+                    "can't read the container's labels from {}",
+                    engine.program()
+                )
             }
             (_, None) => {}
         }
@@ -161,11 +173,15 @@ impl Attacher {
     /// Returns a running container's details, and whether Docker's driver attached it. One that an
     /// older weft has attached gets them from its record.
     fn details_of(&self, endpoint: &Endpoint) -> Option<(Arc<Details>, bool)> {
+        if endpoint.is_blank() {
+            return None;
+        }
+
         let attachments = self.containers.lock();
-        let attachment = attachments
-            .get(&endpoint.id)
-            .filter(|_| !endpoint.is_blank())?;
-        let (stored, is_of_docker) = (attachments.details(&endpoint.id), attachment.is_of_docker());
+        let attachment = attachments.get(&endpoint.id)?;
+        let stored = attachments.details(&endpoint.id);
+        let is_of_docker = attachment.is_of_docker();
+
         match (endpoint.details_revision(), stored) {
             (None, _) if is_of_docker => None,
             (None, None) => {
@@ -183,20 +199,25 @@ impl Attacher {
         view: &View,
         applied: &mut BTreeMap<EndpointId, Applied>,
     ) -> Vec<DaemonWarning> {
-        let (mut before, mut warnings) = (std::mem::take(applied), BTreeSet::new());
+        let mut before = std::mem::take(applied);
+        let mut warnings = BTreeSet::new();
         let selected = Selected::of(view);
+
         for endpoint in view.own_endpoints().filter(|e| e.is_workload()) {
             let Some((details, is_of_docker)) = self.details_of(endpoint) else {
                 continue;
             };
-            let (id, keys) = (endpoint.id, selected.keys(&details.labels));
-            let is_same = |old: &Applied| {
-                (old.revision, &old.keys, &old.labels)
-                    == (details.revision, &keys, &endpoint.labels)
-            };
+            let id = endpoint.id;
+            let keys = selected.keys(&details.labels);
+
             let mut relabelled = None;
-            if let Some(same) = before.remove(&id).filter(is_same) {
-                applied.insert(id, same);
+            let previous = before.remove(&id);
+            if let Some(previous) = previous
+                && previous.revision == details.revision
+                && previous.keys == keys
+                && previous.labels == endpoint.labels
+            {
+                applied.insert(id, previous);
             } else {
                 let command = Command::Relabel {
                     id,
@@ -206,7 +227,11 @@ impl Attacher {
                 match self.core.command(command).await {
                     Ok(Reply::Attached(now)) if !now.is_blank() => relabelled = Some(now),
                     other => {
-                        debug!(endpoint = %id, error = ?other.err(), "can't update the container's labels");
+                        debug!(
+                            endpoint = %id,
+                            error = ?other.err(),
+                            "can't update the container's labels"
+                        );
                         continue;
                     }
                 }
@@ -219,6 +244,7 @@ impl Attacher {
                     },
                 );
             }
+
             let endpoint = relabelled.as_ref().unwrap_or(endpoint);
             let ignored = Labelled {
                 view,
@@ -233,14 +259,16 @@ impl Attacher {
                     .map(|(label, why)| (endpoint.called(), plain(label), plain(why))),
             );
         }
-        let warning = |(container, label, why)| {
-            DaemonWarning::Stack(StackWarning::LabelIgnored {
+
+        warnings
+            .into_iter()
+            .map(|(container, label, why)| StackWarning::LabelIgnored {
                 container,
                 label,
                 why,
             })
-        };
-        warnings.into_iter().map(warning).collect()
+            .map(DaemonWarning::Stack)
+            .collect()
     }
 }
 
@@ -253,21 +281,22 @@ struct Applied {
 
 /// Runs for as long as the daemon lives.
 pub async fn watch(attacher: Attacher, reported: Reported) {
-    let (mut views, mut changes) = (attacher.core.watch(), attacher.containers.changes());
+    let mut views = attacher.core.watch();
+    let mut changes = attacher.containers.changes();
     let mut applied = BTreeMap::new();
+
     loop {
         changes.borrow_and_update();
         let view = views.borrow_and_update().clone();
         if let Some(view) = view {
-            let (warnings, known) = (
-                attacher.reconcile_labels(&view, &mut applied).await,
-                reported.present(),
-            );
+            let warnings = attacher.reconcile_labels(&view, &mut applied).await;
+            let known = reported.present();
             for warning in warnings.iter().filter(|warning| !known.contains(warning)) {
                 warn!("{warning}");
             }
             reported.set(warnings);
         }
+
         tokio::time::sleep(PASS_INTERVAL).await;
         tokio::select! {
             changed = views.changed() => if changed.is_err() { return },

@@ -24,18 +24,22 @@ pub(super) fn orphans(view: &View, attachments: &Attachments) -> Vec<EndpointId>
 
 /// Attachments whose interfaces are missing.
 pub(super) fn vanished(attachments: &Attachments, veths: &BTreeSet<String>) -> Vec<EndpointId> {
-    let has_veth = |id: &EndpointId| veths.contains(&weft_kernel::veth_name(id));
-    attachments.ids().filter(|id| !has_veth(id)).collect()
+    attachments
+        .ids()
+        .filter(|id| !veths.contains(&weft_kernel::veth_name(id)))
+        .collect()
 }
 
 /// Attachments whose endpoints have a new address.
 pub(super) fn moved(view: &View, attachments: &Attachments) -> Vec<(Attachment, Endpoint)> {
-    let with_endpoint = |attachment: &Attachment| {
-        let id = attachment.attached.id;
-        let endpoint = view.endpoints.iter().find(|endpoint| endpoint.id == id)?;
-        (endpoint.ip != attachment.attached.ip).then(|| (attachment.clone(), endpoint.clone()))
-    };
-    attachments.all().filter_map(with_endpoint).collect()
+    attachments
+        .all()
+        .filter_map(|attachment| {
+            let id = attachment.attached.id;
+            let endpoint = view.endpoints.iter().find(|endpoint| endpoint.id == id)?;
+            (endpoint.ip != attachment.attached.ip).then(|| (attachment.clone(), endpoint.clone()))
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -16,32 +16,38 @@ impl Attacher {
     /// weft.
     pub async fn reattach_all(&self) {
         let _one_at_a_time = self.containers.pause().await;
-        let (Ok(view), Ok(veths)) = (
-            self.core.current_view(),
-            blocking(self.weft_netns.clone(), WeftNetns::veths).await,
-        ) else {
+        let Ok(view) = self.core.current_view() else {
             return;
         };
+        let Ok(veths) = blocking(self.weft_netns.clone(), WeftNetns::veths).await else {
+            return;
+        };
+
         let veths = veths.into_iter().map(|veth| veth.name).collect();
         let gone = mismatches::vanished(&self.containers.lock(), &veths);
         for id in gone {
             let Some((attachment, netns)) = self.living(&view, id) else {
                 continue;
             };
-            let (attached, view) = (attachment.attached, view.clone());
-            let back = blocking(self.weft_netns.clone(), move |weft_netns| {
+
+            let attached = attachment.attached;
+            let view = view.clone();
+            let attaching = blocking(self.weft_netns.clone(), move |weft_netns| {
                 weft_netns
                     .attach(&veth_spec(&attached, &view, &netns))
                     .map(drop)
             });
-            match back.await {
+            match attaching.await {
                 Ok(()) => info!(endpoint = %id, "attached again"),
-                Err(error) => warn!(endpoint = %id, error, "can't attach it again"),
+                Err(error) => {
+                    warn!(endpoint = %id, error = error.to_string(), "can't attach it again")
+                }
             }
         }
+
         if let Err(error) = self.kernel.apply().await {
             warn!(
-                error,
+                error = error.to_string(),
                 "containers that were attached again may not be reachable yet"
             );
         }

@@ -10,7 +10,7 @@ use weft_model::objects::DetachRequest;
 use super::Attacher;
 
 impl Attacher {
-    /// Detaches them. Must be called before anything is attached.
+    /// Detaches the containers that plugins have noted. Must be called before anything is attached.
     pub async fn detach_removed(&self, run_dir: &Path) {
         let notes = fs::read_dir(run_dir.join(DEFERRED_DETACH_DIR))
             .into_iter()
@@ -20,16 +20,23 @@ impl Attacher {
             // Even if detaching fails, because the same container may be attached again later.
             let _ = fs::remove_file(&note);
             let Ok(DetachRequest { which }) = serde_json::from_slice(&text) else {
-                warn!(note = %note.display(), "can't read which containers were removed while weft was not running");
+                warn!(
+                    note = %note.display(),
+                    "can't read which containers were removed while weft was not running"
+                );
                 continue;
             };
+
             match self.detach(which).await {
                 Ok(detached) if detached.ids.is_empty() => {}
                 Ok(detached) => {
                     info!(endpoints = ?detached.ids, "removed while weft was not running; detached")
                 }
                 Err(error) => {
-                    warn!(error = %error.0, "can't detach a container that was removed while weft was not running")
+                    warn!(
+                        error = %error.0,
+                        "can't detach a container that was removed while weft was not running"
+                    )
                 }
             }
         }

@@ -28,16 +28,21 @@ impl Attacher {
 
     /// Returns `None` once the container is detached.
     async fn adapt_container(&self, id: EndpointId) -> Option<()> {
-        let find = || self.containers.lock().find(&Which::Id(id)).pop();
-        let netns = find()?.reopen()?;
-        let _turn = self.containers.lock_netns(&netns).await.ok()?;
-        let attachment = find()?;
-        let (inside, plan) = (netns.try_clone().ok()?, self.core.current_view().ok()?.plan);
-        let check = move || weft_kernel::other_routes(inside.as_fd(), &plan);
-        let others = tokio::task::spawn_blocking(check).await.ok()?;
+        let netns = self.find(&Which::Id(id)).pop()?.reopen()?;
+        let _lock = self.containers.lock_netns(&netns).await.ok()?;
+        let attachment = self.find(&Which::Id(id)).pop()?;
+
+        let inside = netns.try_clone().ok()?;
+        let plan = self.core.current_view().ok()?.plan;
+        let others =
+            tokio::task::spawn_blocking(move || weft_kernel::other_routes(inside.as_fd(), &plan))
+                .await
+                .ok()?;
+
         if !others.unwrap_or_default().is_empty() {
             self.resolve_inside(attachment, &netns).await;
         }
+
         self.apply_container_routes(netns).await;
         Some(())
     }
@@ -49,6 +54,7 @@ impl Attacher {
         if others.is_empty() {
             return;
         }
+
         let itself = self.containers.lock().find(&Which::Id(id));
         let all = others.into_iter().chain(itself);
         for attachment in all {
@@ -61,6 +67,7 @@ impl Attacher {
         if attachment.own_name_servers {
             return;
         }
+
         let id = attachment.attached.id;
         attachment.own_name_servers = true;
         let batch = self.containers.lock().insert(attachment);
@@ -80,12 +87,16 @@ impl Attacher {
         let Ok(view) = self.core.current_view() else {
             return;
         };
+
         let by = self.containers.lock().routed_by(&netns);
         let applied = tokio::task::spawn_blocking(move || {
             weft_kernel::apply_container_routes(netns.as_fd(), &view.plan, &view.networks, by)
         });
         if let Ok(Err(error)) = applied.await {
-            warn!(%error, "can't update a container's routes; it may not reach all of its networks");
+            warn!(
+                %error,
+                "can't update a container's routes; it may not reach all of its networks"
+            );
         }
     }
 

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use weft_core::node::Command;
 use weft_kernel::WeftNetns;
 use weft_model::objects::{AttachRequest, Endpoint, Engine, PUBLISH_LABEL, Target, Which};
-use weft_model::{EndpointId, ErrorKind, Label};
+use weft_model::{EndpointId, Label};
 
 use super::{Attacher, blocking};
 use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER, Restartable};
@@ -31,12 +31,13 @@ impl Attacher {
         let Some(mut attachment) = found else {
             return false;
         };
-        let (Some(container), Ok(endpoint)) = (
-            attachment.kept_for.take(),
-            self.containers.driver.endpoint(&self.core, &id),
-        ) else {
+        let Some(container) = attachment.kept_for.take() else {
             return false;
         };
+        let Ok(endpoint) = self.containers.driver.endpoint(&self.core, &id) else {
+            return false;
+        };
+
         let stopped_id = stopped_id(&container);
         let mut stored = self
             .containers
@@ -46,6 +47,7 @@ impl Attacher {
         if stored.any(|a| a.attached.network == attachment.attached.network) {
             return false;
         }
+
         let mut labels = endpoint.labels.to_map();
         // The engine requests ports at every start.
         labels.remove(PUBLISH_LABEL);
@@ -54,6 +56,7 @@ impl Attacher {
         attachment.again = Some(Restartable::new(Engine::Docker, labels));
         attachment.attached.names = endpoint.names;
         attachment.attached.ifname = format!("weft{}", attachment.attached.ip.octets()[1]);
+
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
         self.containers.driver.forget_endpoint(&id);
@@ -70,13 +73,18 @@ impl Attacher {
         if !is_new {
             return false;
         }
+
         info!(endpoint = %id, "container stopped; keeps its address");
         let gone = self.addresses_of(id);
         let forgotten = blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns.forget_connections(&gone)
         });
         if let Err(error) = forgotten.await {
-            warn!(endpoint = %id, error, "can't remove its connection tracking entries");
+            warn!(
+                endpoint = %id,
+                error = error.to_string(),
+                "can't remove its connection tracking entries"
+            );
         }
         true
     }
@@ -119,13 +127,18 @@ impl Attacher {
         let _one_at_a_time = self.containers.pause().await;
         let attachments = self.containers.lock().started_by(engine, container);
         let target = Target::Pid(pid);
+
         for attachment in attachments {
             let id = attachment.attached.id;
             match self.reattach(attachment, &target).await {
                 Ok(true) => info!(endpoint = %id, "container started again; attached"),
                 Ok(false) => {}
                 Err(error) => {
-                    warn!(endpoint = %id, error = %error.0, "can't attach a container that was started again");
+                    warn!(
+                        endpoint = %id,
+                        error = %error.0,
+                        "can't attach a container that was started again"
+                    );
                 }
             }
         }
@@ -146,15 +159,15 @@ impl Attacher {
 
     /// Returns false if it is still attached.
     async fn reattach(&self, attachment: Attachment, target: &Target) -> Result<bool, ApiError> {
-        let conflict = |error: String| ApiError::new(ErrorKind::Conflict, error);
-        let netns = weft_kernel::open_netns(target).map_err(|e| conflict(e.to_string()))?;
+        let netns = weft_kernel::open_netns(target).map_err(ApiError::conflict)?;
         let id = attachment.attached.id;
         let veths = blocking(self.weft_netns.clone(), WeftNetns::veths).await;
         let veth = weft_kernel::veth_name(&id);
         let has_interface = veths
-            .map_err(conflict)?
+            .map_err(ApiError::conflict)?
             .iter()
             .any(|seen| seen.name == veth);
+
         let view = self.core.current_view()?;
         let known = view.endpoints.iter().find(|endpoint| endpoint.id == id);
         if has_interface && attachment.namespace == Namespace::of(&netns) {
@@ -167,16 +180,18 @@ impl Attacher {
             }
             return Ok(false);
         }
+
         let known =
-            known.ok_or_else(|| conflict("the cluster no longer has its endpoint".into()))?;
+            known.ok_or_else(|| ApiError::conflict("the cluster no longer has its endpoint"))?;
         // The old namespace may still exist.
         blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns.detach(&id)
         })
         .await
-        .map_err(conflict)?;
-        let labels = attachment.again.map(|again| (again.engine, again.labels));
-        let (engine, labels) = labels.unzip();
+        .map_err(ApiError::conflict)?;
+
+        let engine = attachment.engine();
+        let labels = attachment.again.map(|again| again.labels);
         let endpoint = Endpoint {
             names: attachment.attached.names,
             labels: labels.unwrap_or_default().into(),
@@ -193,6 +208,7 @@ impl Attacher {
             engine,
             own_name_servers: attachment.own_name_servers,
         };
+
         self.kernel.change(|inputs| {
             inputs.leaving.remove(&id);
         });
@@ -217,7 +233,11 @@ impl Attacher {
         {
             tokio::spawn(async move {
                 if let Err(error) = core.command(Command::Drain { id, begins: false }).await {
-                    warn!(endpoint = %id, %error, "can't end the drain of a container that was started again");
+                    warn!(
+                        endpoint = %id,
+                        %error,
+                        "can't end the drain of a container that was started again"
+                    );
                 }
             });
         }
@@ -232,9 +252,6 @@ impl Attacher {
     ) -> Result<(), ApiError> {
         let command = Command::Describe { id, names, labels };
         self.core.command(command).await?;
-        self.kernel
-            .apply()
-            .await
-            .map_err(|error| ApiError::new(ErrorKind::Internal, error))
+        self.kernel.apply().await.map_err(ApiError::internal)
     }
 }

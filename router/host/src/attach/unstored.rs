@@ -13,7 +13,8 @@ use super::Attacher;
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Attacher {
-    /// Has the kernel refuse those connections. `ended` is notified when an interface disappears.
+    /// Makes the kernel refuse connections to ended containers while the disk lags. `ended` is
+    /// notified when an interface disappears.
     pub async fn refuse_ended(self, ended: Arc<Notify>) {
         loop {
             ended.notified().await;

@@ -41,14 +41,14 @@ pub struct Attachment {
 /// id follows: of the endpoint, or of the container while it is stopped.
 pub(crate) const OF_DOCKER: &str = "docker/";
 /// Length of a container id of an engine, in characters.
-const ENGINE_ID: usize = 64;
+const ENGINE_ID_LENGTH: usize = 64;
 
 impl Attachment {
     /// Opens the namespace, if it still exists.
     pub(crate) fn reopen(&self) -> Option<OwnedFd> {
         let netns = weft_kernel::open_netns(&self.target).ok()?;
-        let is_it = self.namespace.is_some() && self.namespace == Namespace::of(&netns);
-        is_it.then_some(netns)
+        let is_same = self.namespace.is_some() && self.namespace == Namespace::of(&netns);
+        is_same.then_some(netns)
     }
 
     /// The container's process, if it was attached by process id.
@@ -63,7 +63,7 @@ impl Attachment {
     pub(crate) fn engine_id(&self) -> Option<String> {
         let id = self.container_id.as_deref()?;
         let mut parts = id.split(|c: char| !c.is_ascii_hexdigit());
-        let id = parts.find(|part| part.len() == ENGINE_ID);
+        let id = parts.find(|part| part.len() == ENGINE_ID_LENGTH);
         id.map(str::to_owned)
     }
 
@@ -88,7 +88,7 @@ impl Attachment {
         self.is_of_docker() && self.again.is_some()
     }
 
-    fn is(&self, which: &Which) -> bool {
+    fn matches(&self, which: &Which) -> bool {
         match which {
             Which::Id(id) => self.attached.id == *id,
             Which::Target(target, ifname) => {
@@ -133,6 +133,7 @@ impl Attachments {
                 (Err(_), Err(_)) => {}
             }
         }
+
         // Unreadable details stay on disk, and the record keeps its labels.
         let details = stored.rows(Table::Details).filter_map(|(key, value)| {
             Some((
@@ -153,7 +154,7 @@ impl Attachments {
         self.get(id).and(self.details.get(id).cloned())
     }
 
-    /// The returned batch stores them.
+    /// Replaces a container's details. The returned batch stores them.
     pub(crate) fn set_details(&mut self, id: EndpointId, details: Arc<Details>) -> Batch {
         let row = serde_json::to_vec(&*details).expect("plain data always encodes");
         self.details.insert(id, details);
@@ -163,21 +164,27 @@ impl Attachments {
     /// Removes details without an attachment, which a crash or an older weft has left. Nothing may
     /// be attaching.
     pub fn remove_unused_details(&mut self) -> Batch {
-        let attached = BTreeSet::from_iter(self.ids());
-        let unused = Vec::from_iter(
-            self.details
-                .keys()
-                .copied()
-                .filter(|id| !attached.contains(id)),
-        );
-        Batch(unused.iter().flat_map(|id| self.remove(id).0).collect())
+        let attached: BTreeSet<EndpointId> = self.ids().collect();
+        let unused: Vec<EndpointId> = self
+            .details
+            .keys()
+            .copied()
+            .filter(|id| !attached.contains(id))
+            .collect();
+
+        let mut batch = Batch::new();
+        for id in &unused {
+            batch.0.extend(self.remove(id).0);
+        }
+        batch
     }
 
     /// Warnings for attachments that can't be read.
     pub fn warnings(&self) -> Vec<DaemonWarning> {
-        let unreadable = self.unreadable.iter();
-        let cause = |id: &EndpointId| DaemonWarning::AttachmentUnreadable { endpoint: *id };
-        unreadable.map(cause).collect()
+        self.unreadable
+            .iter()
+            .map(|&endpoint| DaemonWarning::AttachmentUnreadable { endpoint })
+            .collect()
     }
 
     /// Ids of all attachments, including unreadable ones.
@@ -214,7 +221,7 @@ impl Attachments {
     pub fn find(&self, which: &Which) -> Vec<Attachment> {
         self.known
             .values()
-            .filter(|attachment| attachment.is(which))
+            .filter(|attachment| attachment.matches(which))
             .cloned()
             .collect()
     }
@@ -222,13 +229,10 @@ impl Attachments {
     /// Returns what configures the routes in a namespace.
     pub fn routed_by(&self, netns: &OwnedFd) -> RoutedBy {
         let namespace = Namespace::of(netns);
-        let inside = |a: &&Attachment| a.namespace.is_some() && a.namespace == namespace;
-        if self
-            .known
-            .values()
-            .filter(inside)
-            .any(Attachment::is_of_docker)
-        {
+        let mut inside = self
+            .all()
+            .filter(|a| a.namespace.is_some() && a.namespace == namespace);
+        if inside.any(Attachment::is_of_docker) {
             RoutedBy::Engine
         } else {
             RoutedBy::Weft
@@ -261,15 +265,18 @@ impl Attachments {
 
     /// Attachments of a container that this engine may start again.
     pub(crate) fn started_by(&self, engine: Engine, container: &str) -> Vec<Attachment> {
-        let of_it = self.of_engine(engine);
-        let selected = of_it.filter(|a| a.container_id.as_deref() == Some(container));
-        selected.cloned().collect()
+        self.of_engine(engine)
+            .filter(|a| a.container_id.as_deref() == Some(container))
+            .cloned()
+            .collect()
     }
 
     /// Ids of the containers that this engine may start again.
     pub(crate) fn containers_of(&self, engine: Engine) -> BTreeSet<String> {
-        let of_it = self.of_engine(engine).filter(|a| !a.is_of_docker());
-        of_it.filter_map(|a| a.container_id.clone()).collect()
+        self.of_engine(engine)
+            .filter(|a| !a.is_of_docker())
+            .filter_map(|a| a.container_id.clone())
+            .collect()
     }
 
     /// Whether the engine's events are needed. Docker's network driver is notified by the engine
@@ -279,8 +286,7 @@ impl Attachments {
     }
 
     fn of_engine(&self, engine: Engine) -> impl Iterator<Item = &Attachment> {
-        let is_its = move |a: &&Attachment| a.again.as_ref().is_some_and(|a| a.engine == engine);
-        self.known.values().filter(is_its)
+        self.all().filter(move |a| a.engine() == Some(engine))
     }
 
     pub fn all(&self) -> impl Iterator<Item = &Attachment> {
@@ -325,9 +331,10 @@ impl Restartable {
     }
 
     pub(crate) fn of(request: &AttachRequest) -> Option<Self> {
-        let engine = request.engine.filter(|_| request.container_id.is_some())?;
-        let labels = request.labels.clone();
-        Some(Self { engine, labels })
+        match (request.engine, &request.container_id) {
+            (Some(engine), Some(_)) => Some(Self::new(engine, request.labels.clone())),
+            _ => None,
+        }
     }
 }
 

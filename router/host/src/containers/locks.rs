@@ -12,7 +12,7 @@ pub(super) struct NamespaceLocks {
     all: RwLock<()>,
     /// A lock for each namespace in use, by inode number.
     spaces: Mutex<BTreeMap<u64, Arc<tokio::sync::Mutex<()>>>>,
-    /// Notified when a turn ends.
+    /// Notified when a lock is released.
     ended: watch::Sender<()>,
 }
 
@@ -42,6 +42,7 @@ impl NamespaceLocks {
             spaces.retain(|_, space| Arc::strong_count(space) > 1);
             spaces.entry(netns).or_default().clone()
         };
+
         NamespaceLock {
             _space: Some(space.lock_owned().await),
             _shared: Some(shared),
@@ -50,7 +51,7 @@ impl NamespaceLocks {
         }
     }
 
-    /// Waits for all turns. Later callers wait for this one.
+    /// Waits until all locks are released. Later callers wait for this one.
     pub(super) async fn pause(&self) -> NamespaceLock<'_> {
         self.exclusive(self.all.write().await)
     }

@@ -4,7 +4,8 @@
 //!
 //! ```text
 //! program --port 53, any server--> rules --> weft's socket --> the cluster's names
-//!                                                 \-> other names: marked, so exempt from the rules --> the original server
+//!                                                 \-> other names --> the original server
+//!                                                     (marked, so exempt from the rules)
 //! ```
 //! The rules end with the last descriptor of their socket. A service manager keeps one while a
 //! daemon restarts, so that queries wait for the next daemon. Without one, programs use their own
@@ -114,19 +115,21 @@ impl NamesInside {
             served.endpoints.with(|ids| ids.insert(*endpoint));
             return Ok(());
         }
+
         let netns = Arc::new(netns.try_clone()?);
         // Without the lock, because this takes a while with a hundred containers at once.
         let (sockets, redirect) =
             run_in_netns(&self.worker, &netns, move || install(loopback)).await?;
+
         let mut served = self.served.lock().await;
         match served.entry(number) {
             // Another endpoint of this namespace was faster.
             Entry::Occupied(present) => {
                 present.get().endpoints.with(|ids| ids.insert(*endpoint));
             }
-            Entry::Vacant(place) => {
+            Entry::Vacant(entry) => {
                 let ids = BTreeSet::from([*endpoint]);
-                place.insert(self.serve((number, netns), ids, sockets, redirect)?);
+                entry.insert(self.serve(number, netns, ids, sockets, redirect)?);
             }
         }
         Ok(())
@@ -135,7 +138,11 @@ impl NamesInside {
     /// Like [`Self::begin`], but only logs errors.
     pub(crate) async fn begin_or_warn(&self, endpoint: &EndpointId, netns: &OwnedFd) {
         if let Err(error) = self.begin(endpoint, netns, Loopback::Ready).await {
-            warn!(%endpoint, %error, "its programs can resolve the cluster's names only if they use weft's name server");
+            warn!(
+                %endpoint,
+                %error,
+                "its programs can resolve the cluster's names only if they use weft's name server"
+            );
         }
     }
 
@@ -178,6 +185,7 @@ impl NamesInside {
         let mut served = self.served.lock().await;
         let inside = || attachments.all().filter(|a| a.own_name_servers);
         let number_of = |a: &Attachment| a.namespace.as_ref().map(Namespace::number);
+
         for (number, inherited) in by_namespace(inherited) {
             let attached = inside().filter(|a| number_of(a) == Some(number));
             let attached: Vec<&Attachment> = attached.collect();
@@ -190,6 +198,7 @@ impl NamesInside {
                 Err(error) => warn!(%error, "can't resume the name server in a container"),
             }
         }
+
         let is_served = |a: &&Attachment| number_of(a).is_some_and(|n| served.contains_key(&n));
         let others = inside().filter(|a| !is_served(a)).cloned().collect();
         drop(served);
@@ -210,18 +219,20 @@ impl NamesInside {
         self.close(|ids| ids.is_empty()).await;
     }
 
-    /// Removes endpoints as decided by `is_over`, and closes servers without endpoints in parallel,
-    /// because the kernel takes a while for each.
+    /// Closes the servers that `is_unused` selects, which may also remove endpoints. The servers
+    /// close in parallel, because the kernel takes a while for each.
     async fn close(&self, mut is_unused: impl FnMut(&mut BTreeSet<EndpointId>) -> bool) {
         let mut served = self.served.lock().await;
-        let unused = served
-            .iter()
-            .filter(|(_, one)| one.endpoints.with(&mut is_unused));
-        let unused: Vec<u64> = unused.map(|(number, _)| *number).collect();
-        let unused = unused
-            .iter()
-            .filter_map(|number| served.remove_entry(number));
-        let closing: JoinSet<()> = unused.map(|(number, one)| one.close(number)).collect();
+        let mut closing = JoinSet::new();
+        for (number, one) in std::mem::take(&mut *served) {
+            let must_close = one.endpoints.with(&mut is_unused);
+            if must_close {
+                closing.spawn(one.close(number));
+            } else {
+                served.insert(number, one);
+            }
+        }
+
         // Other containers can start and stop while this waits.
         drop(served);
         closing.join_all().await;
@@ -242,7 +253,8 @@ impl NamesInside {
         ids: BTreeSet<EndpointId>,
         inherited: NamespaceSockets,
     ) -> io::Result<Served> {
-        let (mut rules, mut sockets) = (None, Sockets::default());
+        let mut rules = None;
+        let mut sockets = Sockets::default();
         for (purpose, socket) in inherited {
             match purpose {
                 Purpose::Rules => rules = Some(socket),
@@ -250,22 +262,26 @@ impl NamesInside {
                 Purpose::Tcp => sockets.tcp.push(socket.into()),
             }
         }
+
         let rules = rules.ok_or(io::ErrorKind::NotFound)?;
         let netns = weft_kernel::netns_of_socket(rules.as_fd())?;
         let redirect = DnsRedirect::adopt(rules)?;
-        self.serve((number, Arc::new(netns)), ids, sockets, redirect)
+        self.serve(number, Arc::new(netns), ids, sockets, redirect)
     }
 
     /// `ids`: endpoints whose names are known from the first query on.
     fn serve(
         &self,
-        (number, netns): (u64, Arc<OwnedFd>),
+        number: u64,
+        netns: Arc<OwnedFd>,
         ids: BTreeSet<EndpointId>,
         sockets: Sockets,
         redirect: DnsRedirect,
     ) -> io::Result<Served> {
-        let (endpoints, redirect) = (Endpoints::default(), Arc::new(redirect));
+        let redirect = Arc::new(redirect);
+        let endpoints = Endpoints::default();
         endpoints.with(|known| known.extend(ids));
+
         let original_servers = OriginalServers {
             number,
             view: self.view.clone(),
@@ -276,6 +292,7 @@ impl NamesInside {
             hosts: self.hosts.clone(),
         };
         let server = container::serve(&self.shared, sockets, endpoints.clone(), original_servers)?;
+
         let mut watch = JoinSet::new();
         let all = self.served.clone();
         watch.spawn(async move {
@@ -289,6 +306,7 @@ impl NamesInside {
                 gone.close(number).await;
             }
         });
+
         let served = Served {
             redirect,
             endpoints,
@@ -353,7 +371,9 @@ impl Loopback {
             socket.set_freebind_v4(self == Self::Coming)?;
             socket.bind(&at.into()).map(|()| socket)
         };
-        let (udp, tcp) = (bind(Type::DGRAM)?, bind(Type::STREAM)?);
+
+        let udp = bind(Type::DGRAM)?;
+        let tcp = bind(Type::STREAM)?;
         tcp.listen(BACKLOG)?;
         sockets.udp.push(udp.into());
         sockets.tcp.push(tcp.into());
@@ -367,6 +387,7 @@ fn install(loopback: Loopback) -> io::Result<(Sockets, DnsRedirect)> {
     loopback.bind(Ipv4Addr::LOCALHOST.into(), &mut sockets)?;
     // Without IPv6 on loopback, no program queries over it.
     let _ = loopback.bind(Ipv6Addr::LOCALHOST.into(), &mut sockets);
+
     let udp = sockets.udp.iter().map(|s| (Proto::Udp, s.local_addr()));
     let tcp = sockets.tcp.iter().map(|s| (Proto::Tcp, s.local_addr()));
     let targets = udp
@@ -411,9 +432,13 @@ impl OriginalServers {
     /// Programs may send their queries to weft's server instead, because podman writes both into
     /// `resolv.conf`, in any order.
     async fn podman_server(&self) -> Option<IpAddr> {
-        let (netns, plan) = (self.netns.clone(), (self.view)().plan);
-        let check = move || weft_kernel::other_routes(netns.as_fd(), &plan).ok();
-        let routes = tokio::task::spawn_blocking(check).await.ok()??;
+        let netns = self.netns.clone();
+        let plan = (self.view)().plan;
+        let read = tokio::task::spawn_blocking(move || {
+            weft_kernel::other_routes(netns.as_fd(), &plan).ok()
+        });
+        let routes = read.await.ok()??;
+
         let mut subnets = routes.into_iter().filter(|net| net.prefix_len() > 0);
         subnets.next()?.hosts().next()
     }
@@ -454,6 +479,7 @@ impl OtherServers for OriginalServers {
         if !self.is_provided(server) {
             return false;
         }
+
         let plan = (self.view)().plan;
         // A container that also has a bridge reaches the internet through it.
         let netns = self.netns.clone();

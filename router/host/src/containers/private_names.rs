@@ -94,6 +94,7 @@ impl PrivateNames {
         let mut changes = self.0.subscribe();
         let known = changes.wait_for(|inner| inner.network_with(netns, name).is_ready());
         let _ = tokio::time::timeout(INSPECTION_TIMEOUT, known).await;
+
         match self.network_with(netns, name) {
             Poll::Ready(network) => network,
             Poll::Pending => None,
@@ -107,10 +108,9 @@ impl PrivateNames {
         let Poll::Ready(Some(network)) = inner.network_with(netns, name) else {
             return None;
         };
+
         let name = name.to_lowercase();
-        let owners = inner.names.iter();
-        let owners = owners.filter(|n| n.0 == network && n.1 == name);
-        let ids = owners.map(|(_, _, id)| id.clone()).collect();
+        let ids = inner.owners(&network, &name).cloned().collect();
         Some((network, ids))
     }
 
@@ -177,14 +177,20 @@ impl PrivateNames {
             if known.is_some_and(|known| known.updated > inspection.number) {
                 return;
             }
+
             container.updated = inspection.number;
             let before = inner.take(id);
-            let is_same = |before: &Container| before.netns == container.netns;
-            let first = before.filter(is_same).map(|before| before.inspected);
+            let first = before
+                .filter(|before| before.netns == container.netns)
+                .map(|before| before.inspected);
             container.inspected = first.unwrap_or(inspection.number);
+
             for (network, names) in &container.networks {
-                let name = |name: &String| (network.clone(), name.to_lowercase(), id.to_owned());
-                inner.names.extend(names.iter().map(name));
+                for name in names {
+                    inner
+                        .names
+                        .insert((network.clone(), name.to_lowercase(), id.to_owned()));
+                }
             }
             if let Some(netns) = container.netns {
                 inner.awaited.remove(&netns);
@@ -211,13 +217,18 @@ impl PrivateNames {
         self.0.send_modify(|inner| {
             let last = inner.last;
             for (network, names) in inner.take(id).into_iter().flat_map(|gone| gone.networks) {
-                let name = |name: String| ((network.clone(), name.to_lowercase()), last);
-                inner.removed.extend(names.into_iter().map(name));
+                for name in names {
+                    inner
+                        .removed
+                        .insert((network.clone(), name.to_lowercase()), last);
+                }
             }
+
             while inner.removed.len() > MAX_REMOVED {
                 let oldest = inner.removed.iter().min_by_key(|(_, last)| **last);
-                let oldest = oldest.map(|(name, _)| name.clone());
-                oldest.and_then(|name| inner.removed.remove(&name));
+                if let Some(name) = oldest.map(|(name, _)| name.clone()) {
+                    inner.removed.remove(&name);
+                }
             }
         });
     }
@@ -239,21 +250,32 @@ impl PrivateNames {
 }
 
 impl Inner {
+    /// Returns the ids of the containers that have a name in a network. `name` is in lower case.
+    fn owners(&self, network: &str, name: &str) -> impl Iterator<Item = &String> {
+        self.names
+            .range((network.to_owned(), name.to_owned(), String::new())..)
+            .take_while(move |(other_network, other_name, _)| {
+                other_network == network && other_name == name
+            })
+            .map(|(_, _, id)| id)
+    }
+
     fn network_with(&self, netns: u64, name: &str) -> Poll<Option<String>> {
         let id = self.namespaces.get(&netns);
         let Some(container) = id.and_then(|id| self.containers.get(id)) else {
             let since = self.awaited.get(&netns);
-            return match since.is_some_and(|since| since.elapsed() < INSPECTION_TIMEOUT) {
-                true => Poll::Pending,
-                false => Poll::Ready(None),
-            };
+            if since.is_some_and(|since| since.elapsed() < INSPECTION_TIMEOUT) {
+                return Poll::Pending;
+            }
+            return Poll::Ready(None);
         };
+
         let name = name.to_lowercase();
         let has_name = |network: &&String| {
-            let name = ((*network).clone(), name.clone(), String::new());
-            let mut from = self.names.range(name.clone()..);
-            let is_there = from.next().is_some_and(|n| n.0 == name.0 && n.1 == name.1);
-            is_there || container.links.contains(&(name.0, name.1))
+            self.owners(network, &name).next().is_some()
+                || container
+                    .links
+                    .contains(&((*network).clone(), name.clone()))
         };
         let had_name = |network: &&String| {
             let last = self.removed.get(&((*network).clone(), name.clone()));
@@ -262,13 +284,15 @@ impl Inner {
         let mut networks = container.networks.keys();
         let found = networks.clone().find(has_name);
         let found = found.or_else(|| networks.find(had_name)).cloned();
+
         let is_complete = self
             .pending
             .first()
             .is_none_or(|first| *first > container.inspected);
-        match found.is_some() || container.networks.is_empty() || is_complete {
-            true => Poll::Ready(found),
-            false => Poll::Pending,
+        if found.is_some() || container.networks.is_empty() || is_complete {
+            Poll::Ready(found)
+        } else {
+            Poll::Pending
         }
     }
 
@@ -280,6 +304,7 @@ impl Inner {
                 self.names.remove(&name);
             }
         }
+
         if let Some(netns) = gone.netns
             && self.namespaces.get(&netns).is_some_and(|other| other == id)
         {

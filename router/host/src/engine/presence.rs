@@ -45,11 +45,13 @@ pub(crate) fn needs_driver(wanted: DockerUse) -> bool {
     if sockets().any(|socket| inode(socket).is_some()) {
         return true;
     }
+
     // A socket that is not listed in this namespace belongs to an engine in another one, or to an
     // engine that has ended.
     if sockets().any(|socket| is_in_other_namespace(socket).unwrap_or_default()) {
         return false;
     }
+
     let is_installed = || PROGRAMS.iter().any(|program| Path::new(program).exists());
     wanted == DockerUse::On || (is_installed() && is_first_namespace())
 }
@@ -57,11 +59,9 @@ pub(crate) fn needs_driver(wanted: DockerUse) -> bool {
 /// Returns whether a connection to the engine's socket would start the engine, because an
 /// administrator stopped it.
 pub(crate) async fn is_stopped() -> bool {
-    let is_stopped = || {
-        let mut inodes = sockets().filter_map(inode);
-        inodes.any(|inode| !is_accepted(inode))
-    };
-    let checked = tokio::task::spawn_blocking(is_stopped);
+    let checked = tokio::task::spawn_blocking(|| {
+        sockets().filter_map(inode).any(|inode| !is_accepted(inode))
+    });
     checked.await.unwrap_or_default()
 }
 
@@ -88,17 +88,19 @@ fn inode(socket: &Path) -> Option<String> {
 fn listed(table: &str, socket: &Path) -> Option<String> {
     table.lines().skip(1).find_map(|line| {
         let mut columns = line.split_whitespace().skip(3);
-        let (flags, inode) = (columns.next()?, columns.nth(2)?);
+        let flags = columns.next()?;
+        let inode = columns.nth(2)?;
         let path = columns.next()?;
         // /var/run is usually a link to /run, but not in weft's container image.
         let path = path
             .strip_prefix("/var")
             .filter(|p| p.starts_with("/run/"))
             .unwrap_or(path);
-        let is_it = flags == LISTENING
+
+        let is_match = flags == LISTENING
             && Path::new(path).file_name() == socket.file_name()
             && fs::canonicalize(path).is_ok_and(|path| path == socket);
-        is_it.then(|| inode.to_owned())
+        is_match.then(|| inode.to_owned())
     })
 }
 

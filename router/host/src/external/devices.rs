@@ -65,17 +65,20 @@ impl Devices {
         if self.is_closed {
             return false;
         }
-        let wanted = BTreeMap::from_iter(view.own_externals().filter_map(|e| {
-            Some((
-                veth_name(&e.id),
-                Device {
+
+        let wanted = view
+            .own_externals()
+            .filter_map(|e| {
+                let device = Device {
                     id: e.id,
                     key: e.device_key()?,
                     ip: e.ip,
                     ip6: view.plan.v6(e.ip),
-                },
-            ))
-        }));
+                };
+                Some((veth_name(&e.id), device))
+            })
+            .collect();
+
         let result = self.apply(&wanted, netns);
         self.failure = result.clone().err();
         if result.is_ok() {
@@ -93,11 +96,16 @@ impl Devices {
             _ if wanted.is_empty() => return Ok(false),
             Some(gateway) => gateway,
             None => Gateway::start(&self.secret, self.port).map_err(|error| {
-                format!("can't open UDP port {}: {error}; to use another one: weft up --wireguard-port PORT", self.port)
+                format!(
+                    "can't open UDP port {}: {error}; to use another one: weft up \
+                     --wireguard-port PORT",
+                    self.port
+                )
             })?,
         };
         let gateway = self.gateway.insert(gateway);
         gateway.retain(wanted);
+
         let present = gateway.states();
         for (name, device) in wanted
             .iter()
@@ -116,10 +124,11 @@ impl Devices {
     }
 
     fn save(&mut self) {
-        let paths =
-            Paths::from_iter(self.states().into_iter().filter_map(|(id, state)| {
-                Some((id, state.path.map(|path| (path.to, path.from))?))
-            }));
+        let paths: Paths = self
+            .states()
+            .into_iter()
+            .filter_map(|(id, state)| state.path.map(|path| (id, (path.to, path.from))))
+            .collect();
         if paths == self.paths {
             return;
         }
@@ -143,7 +152,9 @@ impl Devices {
             spool.push(self.paths.clone());
             spool.flush();
         }
-        (self.gateway, self.is_closed) = (None, true);
+
+        self.gateway = None;
+        self.is_closed = true;
     }
 }
 

@@ -4,8 +4,8 @@ use ipnet::IpNet;
 use weft_core::crypto::is_sound_noise_key;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    Abilities, Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, MAX_NAMES,
-    OutsideTarget, Role, TargetState, WEFT_PREFIX, default_network,
+    Abilities, Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, LimitError, MAX_NAMES,
+    OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, Label};
@@ -20,10 +20,57 @@ pub(super) enum Decision {
     Unchanged(Endpoint),
 }
 
-pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision, String> {
+/// Reason why an external endpoint can't be attached.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "this host may not publish, so it can't attach other machines; use a host that joined \
+         with all rights"
+    )]
+    NoRight,
+    #[error("the names and labels are too long; together they can have about 400 bytes")]
+    TooLong,
+    #[error(
+        "the {noun} {name} on this host has the same name, target, subnet or key; to replace it, \
+         first run: weft detach {id}"
+    )]
+    Collision {
+        noun: &'static str,
+        name: Label,
+        id: EndpointId,
+    },
+    #[error("a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host")]
+    HostFull,
+    #[error("this {noun} needs weft 0.4.0 on all hosts; first upgrade: {hosts}")]
+    OlderHosts { noun: &'static str, hosts: String },
+    #[error("it needs a name; add: --name NAME")]
+    NoName,
+    #[error("an endpoint can have at most {MAX_NAMES} names")]
+    TooManyNames,
+    #[error(transparent)]
+    Limit(LimitError),
+    #[error("{key} would have no effect: {why}")]
+    UselessLabel { key: String, why: String },
+    #[error("{0} is no usable public key")]
+    WeakKey(PublicKey),
+    #[error("a LAN has 1 to {MAX_SUBNETS} subnets")]
+    SubnetCount,
+    #[error("{subnet} overlaps the cluster's range {range}; name only the subnets of the machines")]
+    OverlapsCluster { subnet: IpNet, range: IpNet },
+    #[error(
+        "{subnet} overlaps {special}, which is never routed; name only the subnets of the machines"
+    )]
+    NeverRouted {
+        subnet: IpNet,
+        special: &'static str,
+    },
+}
+
+pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision, Refusal> {
     if !view.may_publish(&view.me) {
-        return Err("this host may not publish, so it can't attach other machines; use a host that joined with all rights".to_owned());
+        return Err(Refusal::NoRight);
     }
+
     let mut endpoint = Endpoint {
         names: names(request)?,
         network: request.network.clone().unwrap_or_else(default_network),
@@ -33,40 +80,44 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
     check_target(view, &request.target)?;
     check_labels(view, &endpoint, &request.target)?;
     endpoint.set_external(Some(&request.target));
+
     let report_size = match endpoint.role() {
         Role::Outside(_) => TargetState::MAX_SIZE,
         Role::Host | Role::Container | Role::Lan(_) | Role::Device(_) => 0,
     };
     if !endpoint.has_room(report_size) {
-        return Err(
-            "the names and labels are too long; together they can have about 400 bytes".to_owned(),
-        );
+        return Err(Refusal::TooLong);
     }
+
     if let Some(known) = view
         .own_externals()
         .find(|known| collides(known, &endpoint))
     {
-        let is_same = (&known.names, &known.network) == (&endpoint.names, &endpoint.network)
+        let is_same = known.names == endpoint.names
+            && known.network == endpoint.network
             && request.ip.is_none_or(|ip| ip == known.ip)
             && endpoint
                 .labels
                 .iter()
                 .all(|(key, value)| known.labels.get(key) == Some(value));
-        return is_same.then(|| Decision::Unchanged(known.clone())).ok_or_else(|| format!(
-            "the {} {} on this host has the same name, target, subnet or key; to replace it, first run: weft detach {}",
-            known.noun(), known.called(), known.id
-        ));
+        if is_same {
+            return Ok(Decision::Unchanged(known.clone()));
+        }
+        return Err(Refusal::Collision {
+            noun: known.noun(),
+            name: known.called(),
+            id: known.id,
+        });
     }
+
     if view.own_externals().count() >= MAX_EXTERNAL {
-        return Err(format!(
-            "a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host"
-        ));
+        return Err(Refusal::HostFull);
     }
     match older_hosts(view, &endpoint) {
-        Some(hosts) => Err(format!(
-            "this {} needs weft 0.4.0 on all hosts; first upgrade: {hosts}",
-            endpoint.noun()
-        )),
+        Some(hosts) => Err(Refusal::OlderHosts {
+            noun: endpoint.noun(),
+            hosts,
+        }),
         None => Ok(Decision::Attach(endpoint)),
     }
 }
@@ -74,10 +125,10 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
 /// Returns the members for which this endpoint can't be an ordinary container. They would drop the
 /// packets of a LAN, and connect to a target's name directly while its gateways are down.
 pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
-    let hosts = Vec::from_iter(
-        view.lacking(Abilities::EXTERNAL)
-            .map(|member| member.name.as_str()),
-    );
+    let hosts: Vec<&str> = view
+        .lacking(Abilities::EXTERNAL)
+        .map(|member| member.name.as_str())
+        .collect();
     let needs_support = match endpoint.role() {
         Role::Lan(_) => true,
         Role::Outside(_) => endpoint.outside_name().is_some(),
@@ -86,13 +137,12 @@ pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
     (needs_support && !hosts.is_empty()).then(|| hosts.join(", "))
 }
 
-fn names(request: &ExternalRequest) -> Result<Vec<Label>, String> {
-    let missing = || "it needs a name; add: --name NAME".to_owned();
+fn names(request: &ExternalRequest) -> Result<Vec<Label>, Refusal> {
     match (&request.target, request.names.len()) {
-        (External::Outside(OutsideTarget::Name(name)), 0) => {
-            Ok(vec![Label::near(name.as_str()).map_err(|_| missing())?])
-        }
-        (_, 0) => Err(missing()),
+        (External::Outside(OutsideTarget::Name(name)), 0) => Ok(vec![
+            Label::near(name.as_str()).map_err(|_| Refusal::NoName)?,
+        ]),
+        (_, 0) => Err(Refusal::NoName),
         (_, 1..=MAX_NAMES) => {
             let first = request
                 .names
@@ -101,7 +151,7 @@ fn names(request: &ExternalRequest) -> Result<Vec<Label>, String> {
                 .filter(|(at, name)| !request.names[..*at].contains(name));
             Ok(first.map(|(_, name)| name.clone()).collect())
         }
-        _ => Err(format!("an endpoint can have at most {MAX_NAMES} names")),
+        _ => Err(Refusal::TooManyNames),
     }
 }
 
@@ -119,10 +169,11 @@ fn overlap(one: &IpNet, other: &IpNet) -> bool {
     one.contains(other) || other.contains(one)
 }
 
-fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(), String> {
+fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(), Refusal> {
     if let Some(error) = endpoint.limit_error() {
-        return Err(error.to_string());
+        return Err(Refusal::Limit(error.clone()));
     }
+
     let details = Details {
         labels: endpoint.labels.to_map(),
         ..Details::default()
@@ -134,6 +185,7 @@ fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(
         is_of_docker: false,
     }
     .ignored(&Selected::default());
+
     for key in endpoint
         .labels
         .keys()
@@ -152,18 +204,18 @@ fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(
         };
         ignored.insert(key.clone(), why.to_owned());
     }
-    ignored.pop_first().map_or(Ok(()), |(key, why)| {
-        Err(format!("{key} would have no effect: {why}"))
-    })
+
+    match ignored.pop_first() {
+        Some((key, why)) => Err(Refusal::UselessLabel { key, why }),
+        None => Ok(()),
+    }
 }
 
-fn check_target(view: &View, target: &External) -> Result<(), String> {
+fn check_target(view: &View, target: &External) -> Result<(), Refusal> {
     match target {
-        External::Wireguard(key) if !is_sound_noise_key(&key.0) => {
-            Err(format!("{key} is no usable public key"))
-        }
+        External::Wireguard(key) if !is_sound_noise_key(&key.0) => Err(Refusal::WeakKey(*key)),
         External::Lan(subnets) if !(1..=MAX_SUBNETS).contains(&subnets.len()) => {
-            Err(format!("a LAN has 1 to {MAX_SUBNETS} subnets"))
+            Err(Refusal::SubnetCount)
         }
         External::Lan(subnets) => subnets
             .iter()
@@ -172,15 +224,16 @@ fn check_target(view: &View, target: &External) -> Result<(), String> {
     }
 }
 
-fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), String> {
-    if let Some(range) = [view.plan.range.into(), view.plan.range6().into()]
-        .iter()
-        .find(|range| overlap(subnet, range))
-    {
-        return Err(format!(
-            "{subnet} overlaps the cluster's range {range}; name only the subnets of the machines"
-        ));
+fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), Refusal> {
+    for range in [view.plan.range.into(), view.plan.range6().into()] {
+        if overlap(subnet, &range) {
+            return Err(Refusal::OverlapsCluster {
+                subnet: *subnet,
+                range,
+            });
+        }
     }
+
     let special = [
         "0.0.0.0/8",
         "127.0.0.0/8",
@@ -195,9 +248,10 @@ fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), String> {
             .parse()
             .is_ok_and(|special| overlap(subnet, &special))
     }) {
-        Some(special) => Err(format!(
-            "{subnet} overlaps {special}, which is never routed; name only the subnets of the machines"
-        )),
+        Some(special) => Err(Refusal::NeverRouted {
+            subnet: *subnet,
+            special,
+        }),
         None => Ok(()),
     }
 }

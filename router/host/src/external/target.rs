@@ -1,4 +1,7 @@
 //! Follows the addresses of an outside target, and tests whether this host reaches it.
+//!
+//! Lookups and probes run side by side, so a slow resolver delays no probe. The endpoint's record
+//! holds the result, and is written only when the result changes.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -29,10 +32,27 @@ const MAX_TTL: Duration = Duration::from_secs(300);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_PROBES: usize = 8;
 
-type Found = Result<Vec<IpAddr>, String>;
+/// Reason why a target has no usable address.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum AddressError {
+    /// Holds the resolver's message, so that the results of two lookups can be compared.
+    #[error("{0}")]
+    Lookup(String),
+    #[error("{ip} is {what}")]
+    Forbidden { ip: IpAddr, what: &'static str },
+    #[error("{0} is a member's own address")]
+    Own(IpAddr),
+    #[error("this host has no route to {0}")]
+    NoRoute(IpAddr),
+}
+
+type Found = Result<Vec<IpAddr>, AddressError>;
 
 /// Resolves a target with the host's own resolvers.
-pub(super) async fn look_up(view: &View, target: &OutsideTarget) -> Result<Addresses, String> {
+pub(super) async fn look_up(
+    view: &View,
+    target: &OutsideTarget,
+) -> Result<Addresses, AddressError> {
     let name = match target {
         OutsideTarget::Address(ip) => {
             return Ok(Addresses {
@@ -42,32 +62,41 @@ pub(super) async fn look_up(view: &View, target: &OutsideTarget) -> Result<Addre
         }
         OutsideTarget::Name(name) => format!("{name}."),
     };
+
     let plan = view.plan;
     let found =
         spawn_blocking(move || host_addresses::look_up(&name_server::resolvers(&plan), &name))
             .await;
     found
         .unwrap_or_else(|error| Err(error.into()))
-        .map_err(|error| error.to_string())
+        .map_err(|error| AddressError::Lookup(error.to_string()))
 }
 
 /// Returns the addresses that are allowed and have a route, those of IPv4 first. Fails if none is
 /// left.
 pub(super) fn usable(view: &View, addresses: &[IpAddr]) -> Found {
-    let check = |ip: IpAddr| match (view.forbidden_target(ip), probe::source_for(ip)) {
-        (Some(what), _) => Err(format!("{ip} is {what}")),
-        (None, Ok(source)) if source == ip => Err(format!("{ip} is a member's own address")),
-        (None, Ok(_)) => Ok(ip),
-        (None, Err(_)) => Err(format!("this host has no route to {ip}")),
-    };
-    let checked = Vec::from_iter(
-        BTreeSet::from_iter(addresses.iter().map(IpAddr::to_canonical))
-            .into_iter()
-            .map(check),
-    );
-    match checked.iter().any(Result::is_ok) {
-        true => Ok(checked.into_iter().flatten().collect()),
-        false => checked.into_iter().collect(),
+    let sorted: BTreeSet<IpAddr> = addresses.iter().map(IpAddr::to_canonical).collect();
+    let checked: Vec<_> = sorted
+        .into_iter()
+        .map(|ip| check_address(view, ip))
+        .collect();
+
+    if checked.iter().any(Result::is_ok) {
+        Ok(checked.into_iter().flatten().collect())
+    } else {
+        checked.into_iter().collect()
+    }
+}
+
+fn check_address(view: &View, ip: IpAddr) -> Result<IpAddr, AddressError> {
+    if let Some(what) = view.forbidden_target(ip) {
+        return Err(AddressError::Forbidden { ip, what });
+    }
+
+    match probe::source_for(ip) {
+        Ok(source) if source == ip => Err(AddressError::Own(ip)),
+        Ok(_) => Ok(ip),
+        Err(_) => Err(AddressError::NoRoute(ip)),
     }
 }
 
@@ -86,14 +115,14 @@ pub(super) fn select(usable: &[IpAddr], before: &TargetState) -> Vec<IpAddr> {
 }
 
 /// Returns the probes of which one must be answered. A firewall may pass ping and block the ports,
-/// so ping counts only without any. `known`: answered for a gateway before. `requested`: ports that
-/// clients use.
+/// so ping counts only if no port is known. `known`: probes that the target has answered for any
+/// gateway. `requested`: ports that clients use.
 fn candidates(known: &BTreeSet<Probe>, requested: &BTreeSet<Probe>) -> Vec<Probe> {
     let ports = known
         .iter()
         .chain(requested.difference(known))
         .filter(|probe| **probe != Probe::Ping);
-    let ports = Vec::from_iter(ports.copied().take(MAX_PROBES));
+    let ports: Vec<Probe> = ports.copied().take(MAX_PROBES).collect();
     if ports.is_empty() {
         vec![Probe::Ping]
     } else {
@@ -118,6 +147,7 @@ async fn first_answer(ip: IpAddr, probes: &[Probe]) -> Result<Probe, String> {
             Probe::Ping => Err(format!("{ip} does not answer ping")),
         });
     }
+
     let mut errors = BTreeSet::new();
     while let Some(Ok(result)) = running.join_next().await {
         match result {
@@ -138,7 +168,12 @@ pub(super) async fn report(
     let mut reported = endpoint.clone();
     reported.set_target_state(state);
     if reported != *endpoint {
-        info!(endpoint = %id, addresses = ?state.addresses, failure = state.failure, "outside target");
+        info!(
+            endpoint = %id,
+            addresses = ?state.addresses,
+            failure = state.failure,
+            "outside target"
+        );
         core.command(Command::Describe {
             id,
             names: reported.names,
@@ -146,6 +181,7 @@ pub(super) async fn report(
         })
         .await?;
     }
+
     let only = state.addresses.iter().all(IpAddr::is_ipv4);
     if only != endpoint.health().ipv4_only {
         core.command(Command::ListenOnIpv4 { id, only }).await?;
@@ -164,10 +200,13 @@ impl Externals {
                     .as_ref()
                     .map_or(INTERVAL, |found| found.ttl.clamp(INTERVAL, MAX_TTL));
                 let found = Some(found.map(|found| found.addresses));
-                sender.send_if_modified(|last| std::mem::replace(last, found.clone()) != found);
+                if *sender.borrow() != found {
+                    sender.send_replace(found);
+                }
                 sleep(ttl).await;
             }
         };
+
         let check = async {
             while let Some(view) = self.core.view() {
                 let Some(endpoint) = view.own_externals().find(|e| e.id == id) else {
@@ -178,55 +217,69 @@ impl Externals {
                     self.note_lookup(id, found.as_ref().err());
                     let state = self.examine(&view, endpoint, found).await;
                     if let Err(error) = report(&self.core, endpoint, &state).await {
-                        warn!(endpoint = %id, %error, "can't report the state of an outside target");
+                        warn!(
+                            endpoint = %id,
+                            %error,
+                            "can't report the state of an outside target"
+                        );
                     }
                 }
                 let _ = tokio::time::timeout(INTERVAL, answers.changed()).await;
             }
         };
+
         tokio::select! { () = resolve => {}, () = check => {} }
         self.note_lookup(id, None);
     }
 
-    fn note_lookup(&self, id: EndpointId, error: Option<&String>) {
+    fn note_lookup(&self, id: EndpointId, error: Option<&AddressError>) {
         let mut unresolved = self.unresolved.lock();
-        unresolved.remove(&id);
-        unresolved.extend(error.map(|why| (id, why.clone())));
+        match error {
+            Some(error) => unresolved.insert(id, error.to_string()),
+            None => unresolved.remove(&id),
+        };
     }
 
     async fn examine(&self, view: &View, endpoint: &Endpoint, found: Found) -> TargetState {
         let before = endpoint.target_state().clone();
         // The last addresses outlive a failure of the resolvers (RFC 8767).
-        let found = found.or_else(|why| {
-            Some(before.addresses.clone())
-                .filter(|last| !last.is_empty())
-                .ok_or(why)
-        });
+        let found = match found {
+            Err(_) if !before.addresses.is_empty() => Ok(before.addresses.clone()),
+            found => found,
+        };
         let usable = match found.and_then(|found| usable(view, &found)) {
             Ok(usable) => usable,
             Err(why) => {
                 return TargetState {
                     addresses: Vec::new(),
-                    failure: Some(why),
+                    failure: Some(why.to_string()),
                     ..before
                 };
             }
         };
+
         let mut state = TargetState {
             addresses: select(&usable, &before),
             failure: None,
             probe: before.probe,
         };
-        let gateways = Vec::from_iter(
-            view.outside_targets()
-                .filter(|e| e.is_same_target(endpoint)),
-        );
+        let gateways: Vec<_> = view
+            .outside_targets()
+            .filter(|e| e.is_same_target(endpoint))
+            .collect();
+
         // A target gets no probes unless their result can change something. A new address is used
         // at once.
         let has_choice = gateways.len() > 1 || usable.len() > state.addresses.len();
         let is_new = before.failure.is_none() && state.addresses != before.addresses;
-        if let Some(ip) = state.addresses.first().filter(|_| has_choice && !is_new) {
-            let known = BTreeSet::from_iter(gateways.iter().filter_map(|e| e.target_state().probe));
+        if has_choice
+            && !is_new
+            && let Some(ip) = state.addresses.first()
+        {
+            let known = gateways
+                .iter()
+                .filter_map(|e| e.target_state().probe)
+                .collect();
             match self.probe(view, endpoint, *ip, &known).await {
                 Ok(probe) => state.probe = probe,
                 Err(why) => state.failure = Some(why),
@@ -250,6 +303,7 @@ impl Externals {
         if let Ok(probe) = first_answer(ip, last.as_slice()).await {
             return Ok(Some(probe));
         }
+
         let netns = self.weft_netns.clone();
         let requested = spawn_blocking(move || netns.requested_ports().unwrap_or_default())
             .await
@@ -258,6 +312,7 @@ impl Externals {
             .iter()
             .filter(|to| view.overlay_ip(to.ip()) == Some(endpoint.ip));
         let probes = candidates(known, &requested.map(|to| Probe::Port(to.port())).collect());
+
         match first_answer(ip, &probes).await {
             Err(_) if known.is_empty() && probes == [Probe::Ping] => Ok(None),
             answer => answer.map(Some),
