@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `plugin.rs`, `driver.rs` | answers the engine's requests for addresses, interfaces and ports |
 //! | `watch.rs` | follows the engine's events, and keeps its networks up to date (`networks.rs`) |
-//! | `containers.rs`, `inspected.rs` | names and labels of containers, which the engine's requests don't contain |
+//! | `containers.rs`, `inspected.rs` | names and labels of containers, which requests lack |
 //! | `default_route.rs` | finds out through which of its networks a container reaches other hosts |
 //! | `stopped.rs` | addresses of stopped containers |
 //! | `away.rs` | answers the engine while no daemon runs |
@@ -52,11 +52,14 @@ const ENGINE_GATEWAY: &str = "weft.gateway";
 
 /// Error returned to an engine if an answer takes too long, such as while weft starts and waits for
 /// other hosts.
-const NO_ANSWER: &str = "weft did not answer in time; containers with restart policy always or unless-stopped will start later";
+const NO_ANSWER: &str = "weft did not answer in time; containers with restart policy always or \
+    unless-stopped will start later";
 /// Error returned to an engine that calls before weft is ready.
-const NOT_YET: &str = "weft is still starting; containers with restart policy always or unless-stopped will start afterwards";
+const NOT_YET: &str = "weft is still starting; containers with restart policy always or \
+    unless-stopped will start afterwards";
 /// Error returned to an engine while no daemon runs.
-const AWAY: &str = "weft is not running on this host; containers with restart policy always or unless-stopped will start after: weft up";
+const AWAY: &str = "weft is not running on this host; containers with restart policy always or \
+    unless-stopped will start after: weft up";
 
 /// Handles that the network driver uses.
 pub struct Driver {

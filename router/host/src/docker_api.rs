@@ -2,8 +2,12 @@
 //! (`weft up --docker-api`).
 //!
 //! ```text
-//! view + details of other hosts (fetch.rs) --> list (list.rs) --> routes and events (routes.rs, render.rs) --> readers.rs
+//! view + details of other hosts (fetch.rs) --> list (list.rs)
+//!     --> routes and events (routes.rs, render.rs) --> readers.rs
 //! ```
+//!
+//! Proxies remove the routes of containers that a list lacks. So no list is served while the daemon
+//! ends, nor before all live hosts have answered or `START_TIMEOUT` has passed.
 
 mod fetch;
 mod filters;
@@ -126,12 +130,12 @@ impl DockerApi {
     }
 
     async fn maintain(&self) {
-        let (mut views, mut changes) = (self.core.watch(), self.containers.changes());
-        let (mut fetcher, mut silence) = (
-            Fetcher::new(self.core.clone(), self.containers.clone()),
-            Silence::default(),
-        );
+        let mut views = self.core.watch();
+        let mut changes = self.containers.changes();
+        let mut fetcher = Fetcher::new(self.core.clone(), self.containers.clone());
+        let mut silence = Silence::default();
         let started = Instant::now();
+
         loop {
             changes.borrow_and_update();
             let Some(view) = views.borrow_and_update().clone() else {
@@ -142,6 +146,7 @@ impl DockerApi {
                     why: NO_RIGHT.to_owned(),
                 }]);
             }
+
             let is_fetched = fetcher.update(&view);
             let unreachable = silence.update(&view, Instant::now());
             let is_complete =
@@ -155,29 +160,29 @@ impl DockerApi {
                 State::Starting | State::Closed(_) => {}
             });
             self.report([list::older_hosts(&view), fetcher.warnings(&view)].concat());
+
             sleep(PASS_INTERVAL).await;
+            let needs_retry = !is_fetched || !is_complete || !silence.is_empty();
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = changes.changed() => {}
                 Some(()) = fetcher.next() => {}
-                () = sleep(RETRY_INTERVAL), if !is_fetched || !is_complete || !silence.is_empty() => {}
+                () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }
         }
     }
 
     /// Waits until the list includes the current view. Returns `None` if there is none in time.
     async fn current(&self, limit: Duration) -> Option<Arc<List>> {
-        let (revision, mut states) = (self.core.view()?.revision, self.state.subscribe());
-        let is_decided = |state: &State| match state {
+        let revision = self.core.view()?.revision;
+        let mut states = self.state.subscribe();
+        let decided = states.wait_for(|state| match state {
             State::Starting => false,
             State::Serving(list) => list.view_revision >= revision,
             State::Closed(_) => true,
-        };
-        match &*timeout(limit, states.wait_for(is_decided))
-            .await
-            .ok()?
-            .ok()?
-        {
+        });
+
+        match &*timeout(limit, decided).await.ok()?.ok()? {
             State::Serving(list) => Some(list.clone()),
             State::Starting | State::Closed(_) => None,
         }
@@ -201,6 +206,7 @@ impl DockerApi {
                 State::Starting | State::Closed(_) => None,
             });
         });
+
         let end = Instant::now() + CLOSE_TIMEOUT;
         while self
             .readers
@@ -229,6 +235,7 @@ fn listen(directory: &Path) -> io::Result<UnixListener> {
     // starts.
     fs::set_permissions(directory.join(".."), fs::Permissions::from_mode(0o700))?;
     fs::set_permissions(directory, fs::Permissions::from_mode(0o755))?;
+
     let new = directory.join("new.sock");
     let _ = fs::remove_file(&new);
     let listener = UnixListener::bind(&new)?;

@@ -44,14 +44,16 @@ impl Attacher {
         engine_id: &str,
         sandbox: String,
     ) -> Result<String, ApiError> {
-        let (weft_netns, host) = (self.weft_netns.clone(), self.host.clone());
-        let (id, ip) = (endpoint.id, endpoint.ip);
+        let weft_netns = self.weft_netns.clone();
+        let host = self.host.clone();
+        let Endpoint { id, ip, .. } = *endpoint;
         let limits = endpoint.limits();
         let created = tokio::task::spawn_blocking(move || {
             weft_netns.create_engine_veth(&host, &id, ip, limits)
         });
         let created = created.await.map_err(anyhow::Error::from)?;
         let interface = created.map_err(anyhow::Error::from)?;
+
         let attachment = Attachment {
             attached: self.describe("eth0", endpoint)?,
             target: Target::Netns(sandbox.clone()),
@@ -63,10 +65,12 @@ impl Attacher {
         };
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
+
         // The rules are in force before the container's first process runs, which takes an engine
         // much longer.
         self.kernel.trigger();
         info!(endpoint = %id, %ip, "attached for Docker");
+
         // From Docker 28 on, the namespace exists already, and the first process waits for this
         // answer.
         self.begin_names(id, &sandbox).await;
@@ -85,13 +89,13 @@ impl Attacher {
             .begin_for_docker(&id, &netns)
             .await
             .is_ok();
+
         let attachment = self.containers.lock().find(&Which::Id(id)).pop();
-        let is_restricted = |a: Attachment| {
-            self.core
-                .current_view()
-                .is_ok_and(|view| view.closed_network(a.attached.ip).is_some())
-        };
-        if runs && attachment.is_some_and(is_restricted) {
+        if runs
+            && let Some(attachment) = attachment
+            && let Ok(view) = self.core.current_view()
+            && view.closed_network(attachment.attached.ip).is_some()
+        {
             // Its routes are not known yet. `confinement::watch` continues when they are, and
             // reports errors.
             let _ = tokio::task::spawn_blocking(move || ResolverAccess::Weft.apply(netns.as_fd()))
@@ -103,12 +107,14 @@ impl Attacher {
     /// Continues with containers that the engine was starting when the previous daemon ended.
     pub(crate) fn resume_for_docker(&self) {
         let attachments = self.containers.lock();
-        let is_incomplete =
-            |a: &&Attachment| a.namespace.is_none() && a.again.is_none() && a.is_of_docker();
-        for attachment in attachments.all().filter(is_incomplete) {
-            if let Target::Netns(sandbox) = &attachment.target {
-                let (id, ip) = (attachment.attached.id, attachment.attached.ip);
-                tokio::spawn(self.clone().complete(id, ip, sandbox.clone()));
+        for attachment in attachments.all().filter(|a| a.is_of_docker()) {
+            let is_incomplete = attachment.namespace.is_none() && attachment.again.is_none();
+            if is_incomplete && let Target::Netns(sandbox) = &attachment.target {
+                let attached = &attachment.attached;
+                tokio::spawn(
+                    self.clone()
+                        .complete(attached.id, attached.ip, sandbox.clone()),
+                );
             }
         }
     }
@@ -118,6 +124,7 @@ impl Attacher {
     /// never start.
     async fn complete(self, id: EndpointId, ip: Ipv4Addr, sandbox: String) {
         self.set_up_host_end(id, ip).await;
+
         let start = Instant::now();
         let mut wait = INTERFACE_CHECKS.first;
         let mut errors = 0;
@@ -131,7 +138,10 @@ impl Attacher {
                 tokio::time::sleep(NAMESPACE_INTERVAL).await;
                 continue;
             }
-            has_names = has_names || self.begin_names(id, &sandbox).await;
+
+            if !has_names {
+                has_names = self.begin_names(id, &sandbox).await;
+            }
             match self.configure_inside(&sandbox, ip).await {
                 Ok(Some((netns, ifname))) => return self.finish(id, netns, ifname).await,
                 Ok(None) => {}
@@ -144,9 +154,11 @@ impl Attacher {
                     errors += 1;
                 }
             }
+
             tokio::time::sleep(wait).await;
             wait = INTERFACE_CHECKS.after(wait);
         }
+
         warn!(endpoint = %id, %ip, "Docker did not start the container in time; detached");
         if let Err(error) = self.detach(Which::Id(id)).await {
             warn!(endpoint = %id, error = %error.0, "can't detach");
@@ -158,10 +170,17 @@ impl Attacher {
         let Ok(view) = self.core.current_view() else {
             return;
         };
-        let (weft_netns, plan) = (self.weft_netns.clone(), view.plan);
-        let set_up = move || weft_netns.set_up_engine_veth(&plan, &id, ip);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(set_up).await {
-            warn!(endpoint = %id, %error, "can't set up the interface in weft's network namespace yet");
+
+        let weft_netns = self.weft_netns.clone();
+        let plan = view.plan;
+        let set_up =
+            tokio::task::spawn_blocking(move || weft_netns.set_up_engine_veth(&plan, &id, ip));
+        if let Ok(Err(error)) = set_up.await {
+            warn!(
+                endpoint = %id,
+                %error,
+                "can't set up the interface in weft's network namespace yet"
+            );
         }
     }
 
@@ -175,6 +194,7 @@ impl Attacher {
         let Ok(view) = self.core.current_view() else {
             return Ok(None);
         };
+
         let target = Target::Netns(sandbox.to_owned());
         let configure = tokio::task::spawn_blocking(move || {
             let Ok(netns) = weft_kernel::open_netns(&target) else {
@@ -193,6 +213,7 @@ impl Attacher {
         if let Ok(number) = weft_kernel::netns_number(netns.as_fd()) {
             self.names_inside.private.expect(number);
         }
+
         self.names_inside.begin_or_warn(&id, &netns).await;
         if !self.save_namespace(id, &netns, ifname) {
             self.names_inside.end(&id).await;
@@ -205,6 +226,7 @@ impl Attacher {
         let Some(mut attachment) = attachments.find(&Which::Id(id)).pop() else {
             return false;
         };
+
         attachment.attached.ifname = ifname;
         attachment.namespace = Namespace::of(netns);
         let batch = attachments.insert(attachment);
@@ -221,6 +243,7 @@ impl Attacher {
         let Some(attachment) = attachments.find(&Which::Id(id)).pop() else {
             return;
         };
+
         let private = &self.names_inside.private;
         let keeps = private.keeps_address(container, attachment.attached.ip);
         let kept_for = keeps.then(|| container.to_owned());
@@ -239,6 +262,7 @@ impl Attacher {
             self.containers.driver.forget_endpoint(&id);
             return self.detach_at_once(id).await;
         }
+
         if self.mark_stopped(id).await {
             self.remove_names(id).await;
         }
@@ -250,8 +274,13 @@ impl Attacher {
         self.end_drain(id);
         let batch = self.containers.lock().remove(&id);
         self.store(batch);
+
         if let Err(error) = self.remove_veth(id).await {
-            warn!(endpoint = %id, error = %error.0, "can't remove the container's previous interface");
+            warn!(
+                endpoint = %id,
+                error = %error.0,
+                "can't remove the container's previous interface"
+            );
         }
         self.kernel.change(|inputs| {
             inputs.leaving.remove(&id);
@@ -268,18 +297,21 @@ impl Attacher {
             self.release(id).await;
             return Ok(());
         };
+
         let names = self.names_inside.clone();
         // In the background, because the kernel takes a while, and the engine need not wait for it.
         tokio::spawn(async move { names.end(&id).await });
         self.kernel.change(|inputs| {
             inputs.leaving.insert(id);
         });
+
         let weft_netns = self.weft_netns.clone();
         let removed = tokio::task::spawn_blocking(move || {
             weft_netns.detach(&id)?;
             weft_netns.forget_connections(&[attached.ip.into(), attached.ip6.into()])
         });
         let removed = removed.await.map_err(anyhow::Error::from)?;
+
         let batch = self.containers.lock().remove(&id);
         self.store(batch);
         self.release(id).await;
@@ -287,6 +319,7 @@ impl Attacher {
             inputs.leaving.remove(&id);
         });
         self.kernel.trigger();
+
         removed.map_err(anyhow::Error::from)?;
         Ok(())
     }

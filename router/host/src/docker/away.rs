@@ -5,9 +5,12 @@
 //! starts it for the first request.
 //!
 //! ```text
-//! Docker --/run/docker/plugins/weft.sock--> daemon                       if the daemon runs when Docker starts
-//!       \--weft.spec--> weft-docker.socket --> this program --> daemon   otherwise, until Docker ends
-//!                                                          \--> refuses  while no daemon runs
+//! If the daemon runs when Docker starts:
+//! Docker --/run/docker/plugins/weft.sock--> daemon
+//!
+//! Otherwise, until Docker ends:
+//! Docker --weft.spec--> weft-docker.socket --> this program --> daemon
+//!                                                          \--> refuses while no daemon runs
 //! ```
 
 use std::time::Duration;
@@ -15,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use axum::Router;
 use axum::extract::Path;
+use axum::response::Response;
 use axum::routing::post;
 use serde_json::json;
 use tokio::io::copy_bidirectional;
@@ -54,6 +58,7 @@ pub fn serve() -> Result<()> {
             service_manager::listener().context("only systemd can start this command")?;
         listener.set_nonblocking(true)?;
         let listener = UnixListener::from_std(listener)?;
+
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
@@ -72,6 +77,7 @@ async fn answer(mut engine: UnixStream) {
     if !CLIENTS.admits(&engine) {
         return;
     }
+
     match UnixStream::connect(plugin::path()).await {
         // Either end may close the connection at any time.
         Ok(mut daemon) => drop(copy_bidirectional(&mut engine, &mut daemon).await),
@@ -86,10 +92,13 @@ pub fn forget_networks() -> Result<()> {
         let Some(engine) = Engine::find().await else {
             return Ok(());
         };
+
         let socket = DriverSocket::open()?;
         tokio::select! {
             () = socket.serve(without_daemon()) => Ok(()),
-            removed = remove_all(&engine) => removed.context("can't remove weft's networks from Docker"),
+            removed = remove_all(&engine) => {
+                removed.context("can't remove weft's networks from Docker")
+            }
         }
     })
 }
@@ -100,12 +109,14 @@ fn runtime() -> std::io::Result<Runtime> {
 
 /// Routes of a driver that creates nothing, and has nothing to remove.
 fn without_daemon() -> Router {
-    let answer = |Path(request): Path<String>| async move {
-        let answer = match CREATING.contains(&request.as_str()) {
-            true => json!({ error_key(&request): format!("weft: {AWAY}") }),
-            false => capabilities(&request).unwrap_or_else(|| json!({})),
-        };
-        as_json(&answer)
+    Router::new().route("/{request}", post(answer_without_daemon))
+}
+
+async fn answer_without_daemon(Path(request): Path<String>) -> Response {
+    let answer = if CREATING.contains(&request.as_str()) {
+        json!({ error_key(&request): format!("weft: {AWAY}") })
+    } else {
+        capabilities(&request).unwrap_or_else(|| json!({}))
     };
-    Router::new().route("/{request}", post(answer))
+    as_json(&answer)
 }

@@ -34,17 +34,14 @@ impl Driver {
     ) -> Result<()> {
         let inspected = self.inspect(engine, id, &inspection).await?;
         drop(inspection);
+
         let mut attached = None;
         let refusal = self.join_by_label(engine, &inspected).await.err();
         let mut ignored = refusal.map(|error| (NETWORK_LABEL, format!("{error:#}")));
         let additional = self.additional_endpoints(&inspected).await;
         let view = self.core.view().context("the daemon is stopping")?;
-        for joined in inspected
-            .network_settings
-            .networks
-            .iter()
-            .flat_map(BTreeMap::values)
-        {
+
+        for joined in inspected.network_settings.joined() {
             let Some(endpoint) = self.endpoint_of(&joined.endpoint) else {
                 continue;
             };
@@ -52,7 +49,9 @@ impl Driver {
             self.attacher.save_container(endpoint, &container);
             self.state.lock().containers.insert(endpoint, container);
             attached = self.containers.namespace_of(endpoint);
-            let (names, labels) = (inspected.names(joined), inspected.labels(joined));
+
+            let names = inspected.names(joined);
+            let labels = inspected.labels(joined);
             let mut moved = None;
             let network = self.state.endpoint(&self.core, &endpoint);
             let network = network.map(|endpoint| endpoint.network);
@@ -67,9 +66,14 @@ impl Driver {
                     endpoint.labels = inspected.limits(joined).into_iter().collect();
                 });
                 if let Err(error) = cleared.await {
-                    warn!(%endpoint, error = %error.0, "the container's names resolve to both of its addresses");
+                    warn!(
+                        %endpoint,
+                        error = %error.0,
+                        "the container's names resolve to both of its addresses"
+                    );
                 }
             }
+
             let endpoint = old.unwrap_or(endpoint);
             let details = self
                 .attacher
@@ -97,6 +101,7 @@ impl Driver {
                 ignored = Some(("every name and label", error.0.text));
             }
         }
+
         let mut keys = inspected.config.labels.iter().flat_map(BTreeMap::keys);
         if !self.is_attached(&inspected) && !keys.clone().any(|key| key == NETWORK_LABEL) {
             let key = keys.find(|key| key.starts_with(WEFT_PREFIX));
@@ -108,6 +113,7 @@ impl Driver {
             });
         }
         self.report_ignored(&inspected, ignored);
+
         // The container may have joined other networks.
         if let Some(netns) = attached {
             self.attacher.apply_container_routes(netns).await;
@@ -124,8 +130,8 @@ impl Driver {
     ) -> Result<Inspected> {
         let path = format!("/containers/{id}/json");
         let inspected: Inspected = engine.get(&path).await?;
-        let is_ours = |id: &str| self.state.lock().networks.contains_key(id);
-        let container = inspected.private(is_ours);
+
+        let container = inspected.private(|id| self.state.lock().networks.contains_key(id));
         self.private.add(&inspected.id, container, inspection);
         Ok(inspected)
     }
@@ -141,6 +147,7 @@ impl Driver {
             let ours = joined.filter_map(|(_, joined)| state.networks.get(&joined.network));
             ours.map(|ours| ours.network.clone()).collect()
         };
+
         let state = &inspected.state;
         let pid = state.running.then_some(state.pid);
         self.restore_kept(&inspected.id, pid, &networks).await
@@ -158,6 +165,7 @@ impl Driver {
         };
         let wanted = Label::parse(if wanted == DRIVER { "default" } else { wanted })?;
         let name = engine_name(&wanted).context("Docker reserves this name")?;
+
         let networks = inspected.network_settings.networks.as_ref();
         let is_in = networks.is_some_and(|networks| networks.contains_key(name));
         if !is_in && inspected.state.running {
@@ -172,34 +180,28 @@ impl Driver {
     }
 
     fn is_attached(&self, inspected: &Inspected) -> bool {
-        let mut networks = inspected
+        inspected
             .network_settings
-            .networks
-            .iter()
-            .flat_map(BTreeMap::values);
-        networks.any(|joined| self.endpoint_of(&joined.endpoint).is_some())
+            .joined()
+            .any(|joined| self.endpoint_of(&joined.endpoint).is_some())
     }
 
     /// Sets or ends the warning for a label and the reason why the driver could not apply it.
     fn report_ignored(&self, inspected: &Inspected, ignored: Option<(&str, String)>) {
-        let container = Label::near(inspected.name.trim_start_matches('/'))
-            .ok()
-            .filter(|_| inspected.state.running);
         let warnings = &mut self.state.lock().ignored;
-        match container.zip(ignored) {
-            Some((container, (label, why))) => {
-                let (label, why) = (plain(format!("{label:.100}")), plain(why));
-                warnings.insert(
-                    inspected.id.clone(),
-                    StackWarning::LabelIgnored {
-                        container,
-                        label,
-                        why,
-                    },
-                )
-            }
-            None => warnings.remove(&inspected.id),
-        };
+        if inspected.state.running
+            && let Some((label, why)) = ignored
+            && let Ok(container) = Label::near(inspected.name.trim_start_matches('/'))
+        {
+            let warning = StackWarning::LabelIgnored {
+                container,
+                label: plain(format!("{label:.100}")),
+                why: plain(why),
+            };
+            warnings.insert(inspected.id.clone(), warning);
+        } else {
+            warnings.remove(&inspected.id);
+        }
     }
 
     /// Inspects all containers. Stopped ones have names in private networks, too.
@@ -207,6 +209,7 @@ impl Driver {
         let inspection = self.private.begin_inspection();
         let listed: Vec<Listed> = engine.get("/containers/json?all=true").await?;
         let known: BTreeSet<&str> = listed.iter().map(|listed| listed.id.as_str()).collect();
+
         // Private names first, because no name is resolved before they are complete, and updating
         // endpoints takes longer.
         for container in &listed {
@@ -216,6 +219,7 @@ impl Driver {
             }
         }
         drop(inspection);
+
         self.free_kept(|container| !known.contains(container)).await;
         for container in &listed {
             let inspection = self.private.begin_inspection();
@@ -241,14 +245,15 @@ impl Driver {
             missing_before.clear();
             return Ok(());
         }
+
         let listed: Vec<Listed> = engine.get("/containers/json?all=true").await?;
-        let networks = listed.iter().flat_map(|l| &l.network_settings.networks);
-        let joined = networks.flat_map(BTreeMap::values);
+        let joined = listed.iter().flat_map(|l| l.network_settings.joined());
         let known: BTreeSet<&str> = joined.map(|joined| joined.endpoint.as_str()).collect();
         let missing = endpoints
             .iter()
             .filter(|(engine_id, _)| !known.contains(engine_id.as_str()));
         let missing: BTreeSet<EndpointId> = missing.map(|(_, id)| *id).collect();
+
         for id in missing.intersection(missing_before) {
             info!(endpoint = %id, "Docker no longer has the container; detached");
             if let Err(error) = self.attacher.detach(Which::Id(*id)).await {
@@ -264,6 +269,7 @@ impl Driver {
         let filters = encoded(&json!({"status": ["created", "exited"]}));
         let path = format!("/containers/json?all=true&filters={filters}");
         let listed: Vec<Listed> = engine.get(&path).await?;
+
         for container in listed {
             let path = format!("/containers/{}/json", container.id);
             let Ok(inspected) = engine.get::<Inspected>(&path).await else {
@@ -291,6 +297,7 @@ impl Driver {
     ) -> Result<(), ApiError> {
         self.core.may_write().await;
         let before = self.state.endpoint(&self.core, id)?;
+
         let answer = {
             let mut state = self.state.lock();
             let endpoint = state.described.entry(*id).or_insert(before);
@@ -301,6 +308,7 @@ impl Driver {
                 labels: endpoint.labels.to_map(),
             })
         };
+
         match answer.await? {
             Reply::Attached(_) => Ok(()),
             other => Err(unexpected(&other)),

@@ -15,7 +15,7 @@ use weft_model::{Label, NetworkName};
 use super::Driver;
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
-use super::networks::Role;
+use super::networks::{NetworkRole, Role};
 use crate::containers::private_names::netns_at;
 
 /// Timeout for listing containers. An engine answers while it starts a container, but not while it
@@ -65,34 +65,34 @@ struct NetworkSettings {
 
 impl Listed {
     /// `known` returns the role and id of a network by its name or id.
-    fn default_route<'a>(
-        &self,
-        known: impl Fn(&str) -> Option<&'a (Role, String)>,
-    ) -> DefaultRoute {
+    fn default_route<'a>(&self, known: impl Fn(&str) -> Option<&'a NetworkRole>) -> DefaultRoute {
         let first = match self.host_config.network_mode.as_str() {
             "default" => "bridge",
             name => name,
         };
+
         let networks = self.network_settings.networks.iter().flatten();
-        let priority =
-            |joined: &Option<Joined>| joined.as_ref().map_or(0, |joined| joined.gw_priority);
-        let networks = Vec::from_iter(
-            networks.filter_map(|(name, joined)| Some((known(name)?, priority(joined)))),
-        );
+        let networks: Vec<_> = networks
+            .filter_map(|(name, joined)| {
+                let priority = joined.as_ref().map_or(0, |joined| joined.gw_priority);
+                Some((known(name)?, priority))
+            })
+            .collect();
         let with_gateway = networks
             .iter()
-            .filter(|((role, _), _)| matches!(role, Role::Weft | Role::External));
+            .filter(|(network, _)| matches!(network.role, Role::Weft | Role::External));
         let highest = with_gateway.map(|(_, priority)| *priority).max();
         let joined = networks
             .iter()
             .filter(|(_, priority)| Some(*priority) == highest);
         let joined: Vec<_> = joined.map(|(network, _)| *network).collect();
+
         let first = known(first);
         // The container may have left its first network.
         let is_in_first = first.is_some_and(|first| joined.contains(&first));
         match first {
-            Some((Role::Weft, _)) if is_in_first => DefaultRoute::Weft,
-            _ if joined.iter().any(|(role, _)| *role == Role::External) => DefaultRoute::Other,
+            Some(first) if first.role == Role::Weft && is_in_first => DefaultRoute::Weft,
+            _ if joined.iter().any(|network| network.role == Role::External) => DefaultRoute::Other,
             Some(_) => DefaultRoute::Weft,
             None => DefaultRoute::Unknown,
         }
@@ -117,6 +117,7 @@ impl Driver {
                 None => {}
             }
         }
+
         match self.has_other_default_route(request).await {
             Some(true) => DefaultRoute::Other,
             Some(false) => DefaultRoute::Weft,
@@ -128,13 +129,14 @@ impl Driver {
     /// engine doesn't answer.
     pub(super) async fn starting_in(&self, network: &NetworkName) -> Option<Vec<String>> {
         let networks = self.state.lock().networks.clone();
-        let is_it = |id: &str| {
-            networks
-                .get(id)
-                .is_some_and(|known| known.network == *network)
-        };
-        let starting = self.starting(is_it).await?.into_iter();
-        Some(starting.map(|listed| listed.id).collect())
+        let starting = self
+            .starting(|id| {
+                networks
+                    .get(id)
+                    .is_some_and(|known| known.network == *network)
+            })
+            .await?;
+        Some(starting.into_iter().map(|listed| listed.id).collect())
     }
 
     /// Returns names and Compose project of each container that may be starting. Empty if the
@@ -166,12 +168,14 @@ impl Driver {
         };
         let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(LIST_TIMEOUT, list).await;
         let listed = listed.unwrap_or_else(|late| Err(late.into()));
-        let log = |error: &anyhow::Error| debug!(%error, "can't list Docker's containers");
-        let mut listed = listed.inspect_err(log).ok()?;
+        let mut listed = listed
+            .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
+            .ok()?;
+
         let state = self.state.lock();
         let is_selected = |name: &String| {
             let network = state.roles.get(name);
-            network.is_some_and(|(_, id)| is_selected(id))
+            network.is_some_and(|network| is_selected(&network.id))
         };
         listed.retain(|listed| {
             let is_running = ["running", "paused"].contains(&listed.state.as_str());
@@ -189,10 +193,10 @@ impl Driver {
     async fn has_other_default_route(&self, request: &EndpointRequest) -> Option<bool> {
         let target = Target::Netns(request.sandbox_key.clone());
         let plan = self.core.current_view().ok()?.plan;
-        let check = move || {
+        let check = tokio::task::spawn_blocking(move || {
             let netns = weft_kernel::open_netns(&target).ok()?;
             weft_kernel::has_other_default_route(netns.as_fd(), &plan).ok()
-        };
-        tokio::task::spawn_blocking(check).await.ok()?
+        });
+        check.await.ok()?
     }
 }

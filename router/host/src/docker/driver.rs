@@ -12,9 +12,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
-use std::time::Instant;
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 use tracing::warn;
 use weft_core::node::{Command, Reply};
@@ -31,10 +30,9 @@ use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
     PoolRequest, StaticRoute,
 };
-use super::state::EngineNetwork;
+use super::state::{EngineNetwork, Reservation};
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
 use crate::containers::DriverEndpoints;
-use crate::containers::attachments::Attachment;
 use crate::error::{ApiError, unexpected};
 
 fn invalid(text: impl Into<String>) -> ApiError {
@@ -53,16 +51,19 @@ impl Driver {
         let option = |key: &str| generic?.get(key)?.as_str();
         let network = option(WEFT_NETWORK).ok_or_else(use_weft_command)?;
         let network = self.find_network(network)?.name;
+
         let has_own_addresses = request
             .ipv4
             .iter()
             .all(|data| data.address_space == ADDRESS_SPACE);
         if !has_own_addresses {
             return Err(invalid(
-                "the network must have weft's addresses: add --ipam-driver weft, and --subnet with the range that weft network ls \
+                "the network must have weft's addresses: add --ipam-driver weft, and --subnet \
+                 with the range that weft network ls \
                  shows",
             ));
         }
+
         let engine_gateway = option(ENGINE_GATEWAY) == Some("docker");
         let network = EngineNetwork {
             network,
@@ -83,14 +84,17 @@ impl Driver {
     pub(super) async fn request_pool(&self, request: PoolRequest) -> Result<Value, ApiError> {
         if request.v6 {
             return Err(invalid(
-                "containers in weft's networks always have an IPv6 address; leave out --ipv6, and --subnet with an IPv6 range",
+                "containers in weft's networks always have an IPv6 address; leave out --ipv6, and \
+                 --subnet with an IPv6 range",
             ));
         }
+
         let view = self.core.current_view()?;
         let wanted: Option<Ipv4Net> = request.pool.parse().ok();
         let mut networks = view.networks.iter();
         let found = networks.find(|network| Some(network.net) == wanted);
         let network = found.ok_or_else(use_weft_command)?;
+
         let gateway = gateway4(view.plan.network_number(network.net.network()));
         Ok(json!({
             "PoolID": network.name,
@@ -104,11 +108,13 @@ impl Driver {
         if kind.and_then(Value::as_str) == Some("com.docker.network.gateway") {
             return Ok(json!({"Address": format!("{}/32", request.address)}));
         }
+
         let network = self.find_network(&request.pool)?.name;
         let ip = match request.address.as_str() {
             "" => None,
             text => Some(parse_address(text)?),
         };
+
         let former = self.former_address(&network, ip, &request.options);
         let endpoint = match former.await {
             Some(endpoint) => endpoint,
@@ -122,7 +128,7 @@ impl Driver {
     pub(super) async fn release_address(&self, request: AddressRequest) -> Result<Value, ApiError> {
         if let Ok(ip) = parse_address(&request.address) {
             let reserved = self.state.lock().reserved.remove(&ip);
-            if let Some((endpoint, _)) = reserved {
+            if let Some(Reservation { endpoint, .. }) = reserved {
                 self.attacher.release(endpoint.id).await;
             }
         }
@@ -142,12 +148,13 @@ impl Driver {
                 let ip = parse_address(text)?;
                 let reserved = self.state.lock().reserved.get(&ip).cloned();
                 match reserved {
-                    Some((endpoint, _)) => endpoint,
+                    Some(reservation) => reservation.endpoint,
                     // The daemon has been restarted since the address was reserved.
                     None => self.reserve(network, Some(ip)).await?,
                 }
             }
         };
+
         let plan = self.core.current_view()?.plan;
         let mac = mac_text(container_mac(endpoint.ip));
         if !requested.mac_address.is_empty() && !requested.mac_address.eq_ignore_ascii_case(&mac) {
@@ -155,6 +162,7 @@ impl Driver {
                 "weft derives the MAC address from the IP address; leave out --mac-address",
             ));
         }
+
         {
             let mut state = self.state.lock();
             state.reserved.remove(&endpoint.ip);
@@ -167,14 +175,16 @@ impl Driver {
             })
             .await?;
         }
+
         // The answer may contain only the addresses that the engine left empty.
         let if_missing = |requested: &str, assigned: String| match requested {
             "" => assigned,
             _ => String::new(),
         };
-        let address6 = match weft_kernel::ipv6_available() {
-            true => if_missing(&requested.address6, format!("{}/128", plan.v6(endpoint.ip))),
-            false => String::new(),
+        let address6 = if weft_kernel::ipv6_available() {
+            if_missing(&requested.address6, format!("{}/128", plan.v6(endpoint.ip)))
+        } else {
+            String::new()
         };
         let assigned = Interface {
             address: if_missing(&requested.address, format!("{}/32", endpoint.ip)),
@@ -190,6 +200,7 @@ impl Driver {
         let known = self.state.lock().endpoints.get(&request.endpoint).copied();
         let id = known.ok_or_else(|| invalid(NOT_YET))?;
         let endpoint = self.state.endpoint(&self.core, &id)?;
+
         let view = self.core.current_view()?;
         let known = view.network(network.network.as_str());
         let route = if network.engine_gateway {
@@ -199,6 +210,7 @@ impl Driver {
         } else {
             Some(self.default_route(&request).await)
         };
+
         let attached =
             self.attacher
                 .attach_for_docker(&endpoint, &request.endpoint, request.sandbox_key);
@@ -212,6 +224,7 @@ impl Driver {
         let Some(id) = self.endpoint_of(&request.endpoint) else {
             return Err(invalid(NOT_YET));
         };
+
         let view = self.core.current_view()?;
         let ports = {
             let placeholders = self.publisher.placeholders.lock().await;
@@ -219,11 +232,12 @@ impl Driver {
                 let port = Published::one(proto, None, port);
                 Some(placeholders.owner_of([port])?.1)
             };
-            ports::requested(&view, &request.options, owner).map_err(invalid)?
+            ports::requested(&view, &request.options, owner).map_err(ApiError::invalid)?
         };
         if ports.is_empty() {
             return Ok(json!({}));
         }
+
         let label = weft_model::objects::write_container_ports(&ports);
         let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
         self.check_ports(&request.network, &labels).await?;
@@ -245,6 +259,7 @@ impl Driver {
         if starting.is_empty() {
             return self.publisher.check_container_ports(None, labels).await;
         }
+
         let mut checked = Ok(());
         for (names, project) in starting {
             let project = project.map(|project| (PROJECT_LABEL.to_owned(), project));
@@ -273,13 +288,18 @@ impl Driver {
         if !endpoint.is_ok_and(|endpoint| endpoint.requests_ports()) {
             return;
         }
+
         let described = self.describe(id, |endpoint| endpoint.set_published_ports(&[]));
         let withdrawn = match described.await {
             Ok(()) => self.publisher.serve().await,
             Err(error) => Err(error),
         };
         if let Err(error) = withdrawn {
-            warn!(endpoint = %id, error = %error.0, "can't withdraw the published ports of a container");
+            warn!(
+                endpoint = %id,
+                error = %error.0,
+                "can't withdraw the published ports of a container"
+            );
         }
     }
 
@@ -306,12 +326,12 @@ impl Driver {
             ip,
             labels: BTreeMap::new(),
         };
+
         // Otherwise, the endpoint could be released as an orphan before it is stored here.
         let _reserving = self.state.reserving();
         match self.core.command(command).await? {
             Reply::Attached(endpoint) => {
-                let reserved = (endpoint.clone(), Instant::now());
-                self.state.lock().reserved.insert(endpoint.ip, reserved);
+                self.state.lock().reserve(endpoint.clone());
                 Ok(endpoint)
             }
             other => Err(unexpected(&other)),
@@ -333,9 +353,9 @@ impl Driver {
     /// Returns the endpoints of running containers, with their ids in the engine.
     pub fn endpoints(&self) -> Vec<(String, EndpointId)> {
         let attachments = self.containers.lock();
-        let is_running = |a: &&Attachment| a.namespace.is_some() && a.again.is_none();
-        let running = attachments.all().filter(is_running);
-        running
+        attachments
+            .all()
+            .filter(|a| a.namespace.is_some() && a.again.is_none())
             .filter_map(|a| Some((a.docker_id()?.to_owned(), a.attached.id)))
             .collect()
     }
@@ -344,7 +364,8 @@ impl Driver {
         let known = self.state.lock().networks.get(&request.network).cloned();
         known.ok_or_else(|| {
             invalid(
-                "weft does not know this network; remove it with docker network rm, and weft creates it again",
+                "weft does not know this network; remove it with docker network rm, and weft \
+                 creates it again",
             )
         })
     }
@@ -392,30 +413,22 @@ fn joined(
     default_route: Option<DefaultRoute>,
 ) -> Joined {
     let number = view.plan.network_number(endpoint.ip);
-    let (gateway, gateway6) = (gateway4(number), gateway6(number));
+    let gateway = IpAddr::from(gateway4(number));
+    let gateway6 = IpAddr::from(gateway6(number));
     let ipv6 = weft_kernel::ipv6_available();
-    let on_link = |ip: IpAddr| StaticRoute {
-        destination: IpNet::from(ip).to_string(),
-        route_type: 1,
-        next_hop: String::new(),
-    };
-    let via = |destination: String, next_hop: String| StaticRoute {
-        destination,
-        route_type: 0,
-        next_hop,
-    };
-    let mut static_routes = vec![on_link(gateway.into())];
-    static_routes.extend(ipv6.then(|| on_link(gateway6.into())));
+
+    let mut static_routes = vec![StaticRoute::on_link(gateway)];
+    if ipv6 {
+        static_routes.push(StaticRoute::on_link(gateway6));
+    }
     let network = view.network(endpoint.network.as_str());
     for block in network.into_iter().flat_map(NetworkView::blocks) {
-        static_routes.push(via(block.to_string(), gateway.to_string()));
-        let block6 = view.plan.v6_cover(block).to_string();
-        static_routes.extend(ipv6.then(|| via(block6, gateway6.to_string())));
+        static_routes.push(StaticRoute::via(block.into(), gateway));
+        if ipv6 {
+            static_routes.push(StaticRoute::via(view.plan.v6_cover(block).into(), gateway6));
+        }
     }
-    let gateway_if = |wanted: bool, gateway: IpAddr| match wanted {
-        true => gateway.to_string(),
-        false => String::new(),
-    };
+
     let has_gateway4 = matches!(
         default_route,
         Some(DefaultRoute::Weft | DefaultRoute::Unknown)
@@ -426,8 +439,8 @@ fn joined(
             src_name: interface,
             dst_prefix: "eth".to_owned(),
         },
-        gateway: gateway_if(has_gateway4, gateway.into()),
-        gateway6: gateway_if(has_gateway6, gateway6.into()),
+        gateway: has_gateway4.then_some(gateway),
+        gateway6: has_gateway6.then_some(gateway6),
         static_routes,
         disable_gateway_service: default_route == Some(DefaultRoute::Other),
     }

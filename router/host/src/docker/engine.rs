@@ -64,12 +64,15 @@ impl Engine {
             if !is_served.await.unwrap_or_default() {
                 continue;
             }
+
             let mut engine = Self {
                 socket,
                 version: String::new(),
             };
             let version = engine.call::<Version>(Method::GET, "/version", None).await;
-            if let Some(version) = version.ok().filter(|version| !version.is_podman()) {
+            if let Ok(version) = version
+                && !version.is_podman()
+            {
                 engine.version = format!("/v{}", version.api);
                 return Some(engine);
             }
@@ -93,9 +96,13 @@ impl Engine {
     pub async fn events(&self) -> Result<Events> {
         let filters = json!({
             "type": ["container", "network"],
-            "event": ["create", "start", "rename", "die", "destroy", "connect", "disconnect", "health_status"],
+            "event": [
+                "create", "start", "rename", "die", "destroy", "connect", "disconnect",
+                "health_status",
+            ],
         });
         let path = format!("/events?filters={}", encoded(&filters));
+
         let answer = self.exchange(Method::GET, &path, None).await?;
         if !answer.status().is_success() {
             bail!(
@@ -124,12 +131,14 @@ impl Engine {
         let (status, body) = answer
             .with_context(|| format!("{request}: no answer from Docker"))?
             .with_context(|| request.clone())?;
+
         if !status.is_success() && status != StatusCode::NOT_MODIFIED {
             let refusal: Option<Refusal> = serde_json::from_slice(&body).ok();
             bail!(
                 refusal.map_or_else(|| format!("{request}: HTTP status {status}"), |r| r.message)
             );
         }
+
         let body: &[u8] = if body.is_empty() { b"null" } else { &body };
         serde_json::from_slice(body)
             .with_context(|| format!("{request}: can't read Docker's answer"))

@@ -90,6 +90,13 @@ pub(super) struct NetworkSettings {
     pub(super) networks: Option<BTreeMap<String, Joined>>,
 }
 
+impl NetworkSettings {
+    pub(super) fn joined(&self) -> impl Iterator<Item = &Joined> {
+        self.networks.iter().flat_map(BTreeMap::values)
+    }
+}
+
+/// Settings of a container in one of its networks.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Joined {
@@ -138,6 +145,7 @@ impl Inspected {
         let aliases = aliases.chain(hostname);
         let is_id = |alias: &str| alias.len() == SHORT_ID && self.id.starts_with(alias);
         let aliases = aliases.filter(move |alias| !is_id(alias));
+
         let labels = self.config.labels.iter();
         let more = labels.flat_map(|labels| labels.get(ALIAS_LABEL));
         let more = more.flat_map(|text| text.split(',')).map(str::trim);
@@ -163,19 +171,26 @@ impl Inspected {
     /// links in all networks. `is_ours` gets a network's id.
     pub(super) fn private(&self, is_ours: impl Fn(&str) -> bool) -> Container {
         let own = self.name.trim_start_matches('/');
-        let joined = || self.network_settings.networks.iter().flatten();
-        let requested_ips =
-            joined().filter_map(|(_, joined)| joined.requested.as_ref()?.ip.parse().ok());
+        let settings = &self.network_settings;
+        let requested_ips = settings
+            .joined()
+            .filter_map(|joined| joined.requested.as_ref()?.ip.parse().ok());
         let mut container = Container {
             requested_ips: requested_ips.collect(),
             name: own.to_owned(),
-            names: joined()
-                .flat_map(|(_, joined)| self.names(joined))
+            names: settings
+                .joined()
+                .flat_map(|joined| self.names(joined))
                 .collect(),
             persists: !self.host_config.auto_remove,
             ..Container::default()
         };
-        for (network, joined) in joined().filter(|(name, _)| !PREDEFINED.contains(&name.as_str())) {
+
+        for (network, joined) in settings.networks.iter().flatten() {
+            if PREDEFINED.contains(&network.as_str()) {
+                continue;
+            }
+
             let links = joined.links.iter().flatten();
             let links = links.filter_map(|link| Some(link.split_once(':')?.1.to_lowercase()));
             let links: Vec<_> = links.map(|name| (network.clone(), name)).collect();
@@ -190,6 +205,7 @@ impl Inspected {
             container.networks.insert(network.clone(), names);
             container.links.extend(links);
         }
+
         if self.state.running {
             container.netns = netns_at(&self.network_settings.sandbox_key);
         }
@@ -199,7 +215,7 @@ impl Inspected {
     fn full_names(&self, joined: &Joined) -> String {
         let full = self.aliases(joined).filter(|name| is_full_name(name));
         let full: BTreeSet<String> = full.map(str::to_lowercase).collect();
-        Vec::from_iter(full).join(",")
+        full.into_iter().collect::<Vec<_>>().join(",")
     }
 
     /// Returns the labels of the record that the driver derives. [`Details::apply_to`] adds the
@@ -215,6 +231,7 @@ impl Inspected {
                 "unhealthy" => Some(Condition::Failing),
                 _ => None,
             });
+
         let derived = [
             (
                 FULL_NAMES_LABEL,
@@ -238,18 +255,18 @@ impl Inspected {
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
             .unwrap_or_default()
             .as_secs();
+
         if self.full_names(joined).len() > MAX_FULL_NAMES {
             let why = format!(
-                "names with dots can have {MAX_FULL_NAMES} bytes together; add the others with: weft dns add"
+                "names with dots can have {MAX_FULL_NAMES} bytes together; add the others with: \
+                 weft dns add"
             );
             details.ignored.insert("--network-alias".to_owned(), why);
         }
-        let networks = self
+
+        let in_use = self
             .network_settings
-            .networks
-            .iter()
-            .flat_map(BTreeMap::values);
-        let in_use = networks
+            .joined()
             .filter(|other| !other.gateway.is_empty())
             .map(|other| other.gw_priority)
             .max();
@@ -266,16 +283,18 @@ impl Inspected {
     /// have priority.
     pub(super) fn limits(&self, joined: &Joined) -> Vec<(String, String)> {
         let sources = [&joined.driver_opts, &self.config.labels];
-        let limit = |label: &str| {
-            let text = sources
-                .into_iter()
-                .flatten()
-                .find_map(|source| source.get(label))?;
-            // Invalid text is kept, so that `weft status` shows it.
-            let text = text.chars().take(MAX_LABEL_PART).collect();
-            Some((label.to_owned(), text))
-        };
-        LIMIT_LABELS.into_iter().filter_map(limit).collect()
+        LIMIT_LABELS
+            .into_iter()
+            .filter_map(|label| {
+                let text = sources
+                    .into_iter()
+                    .flatten()
+                    .find_map(|source| source.get(label))?;
+                // Invalid text is kept, so that `weft status` shows it.
+                let text = text.chars().take(MAX_LABEL_PART).collect();
+                Some((label.to_owned(), text))
+            })
+            .collect()
     }
 
     /// Returns the labels of the service that the container declares. Its ports are those of a
@@ -287,14 +306,18 @@ impl Inspected {
     ) -> Option<[(String, String); 2]> {
         let labels = self.config.labels.as_ref()?;
         let name = Label::near(labels.get(SERVICE_LABEL)?).ok()?;
+
         let exposed = self.config.exposed_ports.iter().flat_map(BTreeMap::keys);
-        let exposed = || exposed.cloned().collect::<Vec<_>>().join(",");
-        let listed = labels.get(PORTS_LABEL).cloned().unwrap_or_else(exposed);
+        let listed = match labels.get(PORTS_LABEL) {
+            Some(ports) => ports.clone(),
+            None => exposed.cloned().collect::<Vec<_>>().join(","),
+        };
         let requested = labels.get(PUBLISH_LABEL).map(String::as_str);
         let all = [Some(listed.as_str()), requested, published];
         let ports = all.into_iter().flatten().flat_map(|ports| ports.split(','));
         let ports: BTreeSet<&str> = ports.map(str::trim).filter(|p| !p.is_empty()).collect();
         let ports: Vec<&str> = ports.into_iter().collect();
+
         Some([
             (SERVICE_LABEL.to_owned(), name.to_string()),
             (PORTS_LABEL.to_owned(), ports.join(",")),

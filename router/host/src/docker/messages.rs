@@ -3,7 +3,9 @@
 //! Empty fields may be `null` or missing.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -85,10 +87,10 @@ pub(super) const GENERIC: &str = "com.docker.network.generic";
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Joined {
     pub(super) interface_name: InterfaceName,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub(crate) gateway: String,
-    #[serde(rename = "GatewayIPv6", skip_serializing_if = "String::is_empty")]
-    pub(super) gateway6: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) gateway: Option<IpAddr>,
+    #[serde(rename = "GatewayIPv6", skip_serializing_if = "Option::is_none")]
+    pub(super) gateway6: Option<IpAddr>,
     pub(super) static_routes: Vec<StaticRoute>,
     /// The engine must not connect the container to `docker_gwbridge` for its default route.
     pub(super) disable_gateway_service: bool,
@@ -109,6 +111,24 @@ pub(super) struct StaticRoute {
     pub(super) route_type: u8,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) next_hop: String,
+}
+
+impl StaticRoute {
+    pub(super) fn on_link(ip: IpAddr) -> Self {
+        Self {
+            destination: IpNet::from(ip).to_string(),
+            route_type: 1,
+            next_hop: String::new(),
+        }
+    }
+
+    pub(super) fn via(destination: IpNet, next_hop: IpAddr) -> Self {
+        Self {
+            destination: destination.to_string(),
+            route_type: 0,
+            next_hop: next_hop.to_string(),
+        }
+    }
 }
 
 /// `IpamDriver.RequestPool`.

@@ -41,6 +41,13 @@ pub(super) enum Role {
     Internal,
 }
 
+/// One of the engine's networks, whatever its driver.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct NetworkRole {
+    pub(super) id: String,
+    pub(super) role: Role,
+}
+
 impl Listed {
     /// Whether the network was created by weft, or by a user with weft's options.
     fn is_ours(&self) -> bool {
@@ -77,7 +84,10 @@ pub(super) fn engine_name(network: &Label) -> Option<&str> {
 impl Inner {
     fn set_roles(&mut self, listed: &[Listed]) {
         let roles = listed.iter().flat_map(|network| {
-            let role = (network.role(), network.id.clone());
+            let role = NetworkRole {
+                id: network.id.clone(),
+                role: network.role(),
+            };
             [&network.name, &network.id].map(|key| (key.clone(), role.clone()))
         });
         self.roles = roles.collect();
@@ -89,27 +99,35 @@ impl Driver {
     /// has.
     pub(super) async fn sync_networks(&self) -> Result<()> {
         let engine = self.state.engine.lock().await;
-        let (Some(engine), Ok(view)) = (engine.as_ref(), self.core.current_view()) else {
+        let Some(engine) = engine.as_ref() else {
             return Ok(());
         };
+        let Ok(view) = self.core.current_view() else {
+            return Ok(());
+        };
+
         let listed: Vec<Listed> = engine.get("/networks").await?;
         self.state.lock().set_roles(&listed);
         for found in listed.iter().filter(|listed| listed.is_ours()) {
             self.restore_or_remove(engine, found, &view.networks).await;
         }
+
         for network in &view.networks {
             let Some(name) = engine_name(&network.name) else {
                 let text = format!(
-                    "Docker containers can't join network \"{}\", because Docker reserves this name",
+                    "Docker containers can't join network \"{}\", because Docker reserves this \
+                     name",
                     network.name
                 );
                 self.set_warning(&network.name, Some(text));
                 continue;
             };
+
             let warning = match listed.iter().find(|l| l.name == name) {
                 Some(found) if found.is_ours() => None,
                 Some(_) => Some(format!(
-                    "Docker containers can't join the cluster's network \"{}\", because Docker has another network \"{name}\"; to \
+                    "Docker containers can't join the cluster's network \"{}\", because Docker \
+                     has another network \"{name}\"; to \
                      remove that: docker network rm {name}",
                     network.name
                 )),
@@ -134,6 +152,7 @@ impl Driver {
             "IPAM": {"Driver": DRIVER, "Config": [{"Subnet": network.net}]},
             "Options": {WEFT_NETWORK: network.name},
         });
+
         match engine.post("/networks/create", &request).await {
             Ok(_) => {
                 info!(network = name, "created the network in Docker");
@@ -141,13 +160,15 @@ impl Driver {
                     warn!(
                         network = name,
                         %error,
-                        "can't connect stopped containers to the new network, so they may fail to start"
+                        "can't connect stopped containers to the new network, so they may fail to \
+                         start"
                     );
                 }
                 None
             }
             Err(error) => Some(format!(
-                "Docker containers can't join network \"{}\", because Docker refuses to create it: {error:#}",
+                "Docker containers can't join network \"{}\", because Docker refuses to create \
+                 it: {error:#}",
                 network.name
             )),
         }
@@ -164,6 +185,7 @@ impl Driver {
             remove(engine, found).await;
             return;
         };
+
         let network = EngineNetwork {
             network: network.name.clone(),
             engine_gateway: option(ENGINE_GATEWAY) == Some("docker"),
@@ -189,19 +211,22 @@ impl DockerState {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
         };
-        let mut retained = Vec::new();
+
+        let mut in_use = Vec::new();
         for network in ours(&engine).await? {
-            if !remove(&engine, &network).await {
-                retained.push(network.name);
+            let is_removed = remove(&engine, &network).await;
+            if !is_removed {
+                in_use.push(network.name);
             }
         }
-        if retained.is_empty() {
+        if in_use.is_empty() {
             return Ok(());
         }
-        let retained = retained.join(" ");
+
         let text = format!(
-            "this host has left the cluster, but Docker keeps networks that containers use; after removing these containers, run: \
-             docker network rm {retained}"
+            "this host has left the cluster, but Docker keeps networks that containers use; after \
+             removing these containers, run: docker network rm {}",
+            in_use.join(" ")
         );
         Err(ApiError::new(ErrorKind::Conflict, text))
     }
@@ -242,11 +267,13 @@ async fn rejoin(engine: &Engine, network: &str) -> Result<()> {
     let filters = encoded(&json!({"network": [network], "status": ["created", "exited"]}));
     let path = format!("/containers/json?all=true&filters={filters}");
     let stopped: Vec<Container> = engine.get(&path).await?;
+
     for Container { id } in stopped {
         let inspected: Value = engine.get(&format!("/containers/{id}/json")).await?;
         let joined = &inspected["NetworkSettings"]["Networks"][network];
         let requested = ["IPAMConfig", "Links", "Aliases", "DriverOpts"];
         let requested: BTreeMap<_, _> = requested.map(|key| (key, &joined[key])).into();
+
         let leave = json!({"Container": id, "Force": true});
         let join = json!({"Container": id, "EndpointConfig": requested});
         let path = format!("/networks/{network}");
@@ -271,7 +298,8 @@ pub(super) async fn remove_all(engine: &Engine) -> Result<()> {
 
 /// Returns false if the engine refuses, as it does for networks with containers.
 async fn remove(engine: &Engine, network: &Listed) -> bool {
-    let (path, network) = (format!("/networks/{}", network.id), &network.name);
+    let path = format!("/networks/{}", network.id);
+    let network = &network.name;
     match engine.delete(&path).await {
         Ok(_) => info!(network, "removed the network from Docker"),
         Err(error) => {

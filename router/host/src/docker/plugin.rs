@@ -67,6 +67,7 @@ impl DriverSocket {
         if std::os::unix::net::UnixStream::connect(&path).is_ok() {
             bail!("another weft daemon already serves {}", path.display());
         }
+
         fs::create_dir_all(DIRECTORY).with_context(|| format!("can't create {DIRECTORY}"))?;
         // Renamed into place, so that engines always find a socket.
         let new = path.with_extension(format!("{}.new", std::process::id()));
@@ -76,6 +77,7 @@ impl DriverSocket {
         fs::set_permissions(&new, fs::Permissions::from_mode(0o600))?;
         let inode = fs::metadata(&new)?.ino();
         fs::rename(&new, &path).with_context(|| format!("can't create {}", path.display()))?;
+
         Ok(Self {
             path,
             inode,
@@ -122,6 +124,7 @@ async fn answer(
         "NetworkDriver.Join" | "NetworkDriver.ProgramExternalConnectivity" => KERNEL_TIMEOUT,
         _ => ANSWER_TIMEOUT,
     };
+
     let answer = match tokio::time::timeout(timeout, work).await {
         Ok(Ok(Ok(Some(answer)))) => answer,
         Ok(Ok(Ok(None))) => return StatusCode::NOT_FOUND.into_response(),
@@ -142,9 +145,10 @@ async fn answer(
 
 /// Returns the field of an answer in which engines expect an error.
 pub(super) fn error_key(call: &str) -> &'static str {
-    match call.starts_with("IpamDriver.") {
-        true => "Error",
-        false => "Err",
+    if call.starts_with("IpamDriver.") {
+        "Error"
+    } else {
+        "Err"
     }
 }
 
@@ -182,6 +186,7 @@ async fn dispatch(
     if let Some(answer) = capabilities(&call) {
         return Ok(Some(answer));
     }
+
     let answer = match call.as_str() {
         "NetworkDriver.CreateNetwork" => {
             with(&body, |n: NetworkRequest| driver.create_network(n)).await?

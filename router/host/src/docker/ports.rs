@@ -13,81 +13,101 @@ use super::messages::{Options, PORTMAP, PortBinding};
 /// Range for ports that the user leaves to the engine. Linux assigns lower ones to clients.
 const DYNAMIC: std::ops::RangeInclusive<u16> = 61_000..=65_535;
 
+/// Reason why the ports that an engine requests can't be published.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BindingError {
+    #[error("can't read the ports to publish: {0}")]
+    Unreadable(serde_json::Error),
+    #[error("can't publish a port of IP protocol {0}; weft supports only TCP and UDP")]
+    Protocol(u8),
+    #[error("\"{0:.50}\" is not an IP address")]
+    Address(String),
+    #[error(
+        "can't publish a port: all from {first} to {last} are in use, such as {last}/{proto} by \
+         {owner}"
+    )]
+    AllInUse {
+        first: u16,
+        last: u16,
+        proto: Proto,
+        owner: String,
+    },
+}
+
 /// Returns the ports in the options. If the user did not choose one, selects a port that neither
 /// the cluster nor a program on this host uses. `owner` returns the program that uses a port.
 pub(super) fn requested(
     view: &View,
     options: &Options,
     owner: impl Fn(Proto, u16) -> Option<String>,
-) -> Result<Vec<ContainerPorts>, String> {
+) -> Result<Vec<ContainerPorts>, BindingError> {
     let listed = options.get(PORTMAP).cloned().unwrap_or(Value::Null);
-    let listed: Option<Vec<PortBinding>> = serde_json::from_value(listed)
-        .map_err(|error| format!("can't read the ports to publish: {error}"))?;
+    let listed: Option<Vec<PortBinding>> =
+        serde_json::from_value(listed).map_err(BindingError::Unreadable)?;
+
     let published = reach::published(view);
     let mut chosen = BTreeSet::new();
-    let mut taken = |proto: Proto, port: u16| {
+    let mut claim = |proto: Proto, port: u16| {
         let mut all = published.iter();
         let found = all.find(|(published, _)| published.span().has(proto, port));
         let name = found.map(|(_, (service, _))| service.spec.name.to_string());
         let name = name.or_else(|| owner(proto, port));
-        match name {
-            None if chosen.insert((proto, port)) => None,
-            None => Some("the same container".to_owned()),
-            name => name,
+        if name.is_some() {
+            return name;
         }
+
+        let is_new = chosen.insert((proto, port));
+        (!is_new).then(|| "the same container".to_owned())
     };
+
     let bindings = listed.into_iter().flatten();
-    bindings.map(|binding| one(&binding, &mut taken)).collect()
+    bindings
+        .map(|binding| convert(&binding, &mut claim))
+        .collect()
 }
 
-/// `taken` returns the owner of a port that is in use.
-fn one(
+/// `claim` reserves a port if it is free, and otherwise returns its owner.
+fn convert(
     binding: &PortBinding,
-    mut taken: impl FnMut(Proto, u16) -> Option<String>,
-) -> Result<ContainerPorts, String> {
+    mut claim: impl FnMut(Proto, u16) -> Option<String>,
+) -> Result<ContainerPorts, BindingError> {
     let proto = match binding.proto {
         6 => Proto::Tcp,
         17 => Proto::Udp,
-        other => {
-            return Err(format!(
-                "can't publish a port of IP protocol {other}; weft supports only TCP and UDP"
-            ));
-        }
+        other => return Err(BindingError::Protocol(other)),
     };
     let addr = match binding.host_ip.as_str() {
         "" => None,
         text => Some(
             text.parse::<IpAddr>()
-                .map_err(|_| format!("\"{text:.50}\" is not an IP address"))?,
+                .map_err(|_| BindingError::Address(text.to_owned()))?,
         ),
     };
-    // Means all addresses.
+    // The unspecified address means all addresses.
     let addr = addr.filter(|addr| !addr.is_unspecified());
-    let mut choice = match (binding.host_port, binding.host_port_end) {
-        (0, _) => DYNAMIC,
-        (first, last) => first..=last.max(first),
+
+    let (first, last) = match binding.host_port {
+        0 => DYNAMIC.into_inner(),
+        first => (first, binding.host_port_end.max(first)),
     };
-    let port = match choice.clone().count() {
-        // Whether it is in use is checked later.
-        1 => *choice.start(),
-        _ => {
-            let (first, last) = (*choice.start(), *choice.end());
-            let mut owner = String::new();
-            let free = choice.find(|port| match taken(proto, *port) {
-                None => true,
-                Some(name) => {
-                    owner = name;
-                    false
-                }
-            });
-            free.ok_or_else(|| {
-                format!(
-                    "can't publish a port: all from {first} to {last} are in use, such as {last}/{proto} by {owner}"
-                )
-            })?
+    if first == last {
+        // Whether the port is in use is checked later.
+        return Ok(ContainerPorts::one(proto, addr, first, binding.port));
+    }
+
+    let mut owner = String::new();
+    for port in first..=last {
+        match claim(proto, port) {
+            None => return Ok(ContainerPorts::one(proto, addr, port, binding.port)),
+            Some(name) => owner = name,
         }
-    };
-    Ok(ContainerPorts::one(proto, addr, port, binding.port))
+    }
+    Err(BindingError::AllInUse {
+        first,
+        last,
+        proto,
+        owner,
+    })
 }
 
 #[cfg(test)]
@@ -95,7 +115,7 @@ mod tests {
     use super::*;
     use weft_model::{AddressPlan, ClusterId, NodeId};
 
-    fn converted(portmap: &str) -> Result<Vec<String>, String> {
+    fn converted(portmap: &str) -> Result<Vec<String>, BindingError> {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
         let view = View::empty(NodeId([0; 32]), cluster, plan);

@@ -14,7 +14,7 @@ use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
 
 use super::engine::Engine;
-use super::networks::Role;
+use super::networks::NetworkRole;
 use crate::containers::{Containers, DriverEndpoints};
 use crate::core_thread::Core;
 use crate::error::ApiError;
@@ -55,12 +55,18 @@ impl Drop for Reserving<'_> {
     }
 }
 
+#[derive(Clone, Debug)]
+pub(super) struct Reservation {
+    pub(super) endpoint: Endpoint,
+    since: Instant,
+}
+
 #[derive(Debug, Default)]
 pub struct Inner {
     /// The cluster's networks by the engine's id.
     pub networks: BTreeMap<String, EngineNetwork>,
     /// Addresses that the engine has requested, but not yet assigned to a container.
-    pub(super) reserved: BTreeMap<Ipv4Addr, (Endpoint, Instant)>,
+    pub(super) reserved: BTreeMap<Ipv4Addr, Reservation>,
     /// Endpoints by the engine's id, from their creation on.
     pub endpoints: BTreeMap<String, EndpointId>,
     /// Endpoints as they were last sent to the core. The view may be older.
@@ -68,7 +74,7 @@ pub struct Inner {
     /// The engine's ids of the endpoints' containers.
     pub containers: BTreeMap<EndpointId, String>,
     /// Role and id of all networks of the engine, by name and by id.
-    pub(super) roles: BTreeMap<String, (Role, String)>,
+    pub(super) roles: BTreeMap<String, NetworkRole>,
     /// Warnings by the cluster's network.
     pub warnings: BTreeMap<String, String>,
     /// Warnings by the id of a running container.
@@ -79,11 +85,13 @@ impl DockerState {
     /// Loads the stored networks.
     pub fn restore(stored: &Stored) -> Self {
         let rows = stored.rows(Table::EngineNetworks);
-        let read = |(id, value): (&[u8], &[u8])| {
-            let id = String::from_utf8(id.to_vec()).ok()?;
-            Some((id, serde_json::from_slice(value).ok()?))
-        };
-        let networks = rows.filter_map(read).collect();
+        let networks = rows
+            .filter_map(|(id, value)| {
+                let id = String::from_utf8(id.to_vec()).ok()?;
+                Some((id, serde_json::from_slice(value).ok()?))
+            })
+            .collect();
+
         let inner = Inner {
             networks,
             ..Inner::default()
@@ -111,17 +119,22 @@ impl DockerState {
         let attached = containers
             .lock()
             .containers_of(weft_model::objects::Engine::Docker);
-        let cause = |(network, why): (&String, &String)| DaemonWarning::DockerNetwork {
-            network: network.clone(),
-            why: why.clone(),
-        };
+
         let inner = self.lock();
+        let of_networks =
+            inner
+                .warnings
+                .iter()
+                .map(|(network, why)| DaemonWarning::DockerNetwork {
+                    network: network.clone(),
+                    why: why.clone(),
+                });
         let ignored = inner
             .ignored
             .iter()
             .filter(|(id, _)| !attached.contains(*id));
         let ignored = ignored.map(|(_, warning)| DaemonWarning::Stack(warning.clone()));
-        inner.warnings.iter().map(cause).chain(ignored).collect()
+        of_networks.chain(ignored).collect()
     }
 }
 
@@ -134,9 +147,10 @@ impl DriverEndpoints for DockerState {
         if self.requested.load(Ordering::Acquire) > 0 {
             return true;
         }
+
         let inner = self.lock();
         let mut reserved = inner.reserved.values();
-        reserved.any(|(endpoint, _)| endpoint.id == *id)
+        reserved.any(|reservation| reservation.endpoint.id == *id)
             || inner.endpoints.values().any(|endpoint| endpoint == id)
     }
 
@@ -145,6 +159,7 @@ impl DriverEndpoints for DockerState {
         if let Some(endpoint) = described {
             return Ok(endpoint);
         }
+
         let view = core.current_view()?;
         let found = view.endpoints.iter().find(|endpoint| endpoint.id == *id);
         found.cloned().ok_or_else(|| {
@@ -171,6 +186,7 @@ impl Inner {
         if self.networks.get(id) == Some(&network) {
             return Batch::new();
         }
+
         let row = serde_json::to_vec(&network).expect("plain data always encodes");
         self.networks.insert(id.to_owned(), network);
         Batch(vec![(key(id), Some(row))])
@@ -184,13 +200,19 @@ impl Inner {
         }
     }
 
+    pub(super) fn reserve(&mut self, endpoint: Endpoint) {
+        let since = Instant::now();
+        self.reserved
+            .insert(endpoint.ip, Reservation { endpoint, since });
+    }
+
     /// Removes the reservations that have expired, and returns their endpoints.
     pub(super) fn take_expired(&mut self) -> Vec<EndpointId> {
-        let is_old = |(_, since): &(Endpoint, Instant)| since.elapsed() > RESERVATION_TIMEOUT;
-        let expired = self.reserved.values().filter(|reserved| is_old(reserved));
-        let expired = expired.map(|(endpoint, _)| endpoint.id).collect();
-        self.reserved.retain(|_, reserved| !is_old(reserved));
-        expired
+        let (expired, valid): (BTreeMap<_, _>, _) = std::mem::take(&mut self.reserved)
+            .into_iter()
+            .partition(|(_, reservation)| reservation.since.elapsed() > RESERVATION_TIMEOUT);
+        self.reserved = valid;
+        expired.values().map(|old| old.endpoint.id).collect()
     }
 }
 

@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! running --DeleteEndpoint--> stopped --RequestAddress----------> running with the same address
-//!                              |  \--started with another one--> running with both; its names resolve to the old one
+//!                              |  \--started with another one--> running with both; its names
+//!                              |                                 resolve to the old one
 //!                              \--destroy, disconnect--> address is free
 //! ```
 //! Before Docker 29, requests don't say which container is starting. So a container gets its old
@@ -11,7 +12,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::time::Instant;
 
 use weft_model::objects::{Endpoint, Engine};
 use weft_model::{EndpointId, Label, NetworkName};
@@ -34,17 +34,17 @@ impl Driver {
         ip: Option<Ipv4Addr>,
         options: &Options,
     ) -> Option<Endpoint> {
-        let is_kept = |a: &&Attachment| a.is_stopped_in_docker() && a.attached.network == *network;
         let stored: Vec<Attachment> = self
             .containers
             .lock()
             .all()
-            .filter(is_kept)
+            .filter(|a| a.is_stopped_in_docker() && a.attached.network == *network)
             .cloned()
             .collect();
         if stored.is_empty() {
             return None;
         }
+
         let container = match options.get(ENDPOINT_NAME).and_then(|name| name.as_str()) {
             _ if ip.is_some() => None,
             Some(name) => Some(self.stopped_called(name, &stored)?),
@@ -55,6 +55,7 @@ impl Driver {
             Some(ip) => a.attached.ip == ip,
             None => a.container_id == wanted,
         })?;
+
         let id = attachment.attached.id;
         // Otherwise, the endpoint could be released as an orphan before it is reserved.
         let _reserving = self.state.reserving();
@@ -64,10 +65,10 @@ impl Driver {
             labels: Default::default(),
             ..self.state.endpoint(&self.core, &id).ok()?
         };
+
         let mut state = self.state.lock();
         state.described.remove(&id);
-        let reserved = (endpoint.clone(), Instant::now());
-        state.reserved.insert(endpoint.ip, reserved);
+        state.reserve(endpoint.clone());
         Some(endpoint)
     }
 
@@ -120,6 +121,7 @@ impl Driver {
             .partition(|a| networks.contains(&a.attached.network));
         let left: Vec<EndpointId> = left.iter().map(|a| a.attached.id).collect();
         self.attacher.detach_stopped(&left).await;
+
         let Some(pid) = pid else {
             return BTreeMap::new();
         };
@@ -132,6 +134,7 @@ impl Driver {
                 .await;
             stored = self.stored(container);
         }
+
         stored.retain(|a| a.namespace.is_some());
         let additional = stored
             .into_iter()
@@ -142,14 +145,12 @@ impl Driver {
     /// Frees the addresses of containers that the engine has removed. `is_removed` gets the
     /// container's id.
     pub(super) async fn free_kept(&self, is_removed: impl Fn(&str) -> bool) {
-        let ids = |a: &Attachment| is_removed(a.docker_id()?).then_some(a.attached.id);
-        let is_stopped = |a: &&Attachment| a.is_stopped_in_docker();
         let removed: Vec<EndpointId> = self
             .containers
             .lock()
             .all()
-            .filter(is_stopped)
-            .filter_map(ids)
+            .filter(|a| a.is_stopped_in_docker() && a.docker_id().is_some_and(&is_removed))
+            .map(|a| a.attached.id)
             .collect();
         self.attacher.detach_stopped(&removed).await;
     }

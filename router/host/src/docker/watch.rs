@@ -26,7 +26,11 @@ const MAX_INSPECTIONS: usize = 8;
 pub async fn open_socket(wanted: DockerUse) -> Result<Option<DriverSocket>> {
     tokio::task::spawn_blocking(move || {
         let needs_driver = wanted != DockerUse::Off && presence::needs_driver(wanted);
-        needs_driver.then(DriverSocket::open).transpose()
+        if needs_driver {
+            DriverSocket::open().map(Some)
+        } else {
+            Ok(None)
+        }
     })
     .await?
 }
@@ -37,6 +41,7 @@ pub async fn watch(driver: Driver, wanted: DockerUse, mut socket: Result<Option<
         driver.private.expect_nothing();
         return;
     }
+
     let driver = Arc::new(driver);
     driver.attacher.resume_for_docker();
     let mut logged = None;
@@ -47,7 +52,10 @@ pub async fn watch(driver: Driver, wanted: DockerUse, mut socket: Result<Option<
                 tokio::select! {
                     () = socket.serve(router(driver.clone())) => {}
                     () = watch_engines(&driver) => {}
-                    () = removed(&socket) => warn!("another program removed the socket of Docker's network driver; creating it again"),
+                    () = removed(&socket) => warn!(
+                        "another program removed the socket of Docker's network driver; creating \
+                         it again"
+                    ),
                 }
             }
             Ok(None) => {}
@@ -59,6 +67,7 @@ pub async fn watch(driver: Driver, wanted: DockerUse, mut socket: Result<Option<
                 }
             }
         }
+
         tokio::time::sleep(CHECK_INTERVAL).await;
         socket = open_socket(wanted).await;
     }
@@ -80,6 +89,7 @@ async fn watch_engines(driver: &Arc<Driver>) {
             driver.state.lock().ignored.clear();
             debug!(?ended, "disconnected from Docker");
         }
+
         driver.private.expect_nothing();
         driver.release_expired().await;
         tokio::time::sleep(CHECK_INTERVAL).await;
@@ -94,22 +104,25 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
     driver.start_waiting(engine).await?;
+
     let mut inspections = Inspections {
         slots: Arc::new(Semaphore::new(MAX_INSPECTIONS)),
-        turns: BTreeMap::new(),
+        locks: BTreeMap::new(),
     };
     let mut views = driver.core.watch();
     let mut networks = Vec::new();
     let mut cleanup = tokio::time::interval(CLEANUP_INTERVAL);
     let mut missing = BTreeSet::new();
+
     loop {
         tokio::select! {
             event = events.next() => {
                 let event = event?;
-                match event.changes_networks() {
+                if event.changes_networks() {
                     // `docker system prune` removes networks that no container uses.
-                    true => driver.sync_networks().await?,
-                    false => handle_event(driver, engine, &mut inspections, &event),
+                    driver.sync_networks().await?;
+                } else {
+                    handle_event(driver, engine, &mut inspections, &event);
                 }
             }
             changed = views.changed() => {
@@ -133,7 +146,7 @@ struct Inspections {
     slots: Arc<Semaphore>,
     /// A lock for each container that is being inspected, so that an older state of its health
     /// can't replace a newer one.
-    turns: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
+    locks: BTreeMap<String, Arc<tokio::sync::Mutex<()>>>,
 }
 
 /// Handles an event of a container.
@@ -143,7 +156,7 @@ fn handle_event(
     inspections: &mut Inspections,
     event: &Event,
 ) {
-    let (driver, engine, slots) = (driver.clone(), engine.clone(), inspections.slots.clone());
+    let driver = driver.clone();
     let container = event.container().to_owned();
     match event.action.as_str() {
         "die" => {
@@ -158,17 +171,21 @@ fn handle_event(
         }
         _ => {}
     }
+
     let inspection = driver.private.begin_inspection();
     inspections
-        .turns
-        .retain(|_, turn| Arc::strong_count(turn) > 1);
-    let turn = inspections
-        .turns
+        .locks
+        .retain(|_, lock| Arc::strong_count(lock) > 1);
+    let lock = inspections
+        .locks
         .entry(container.clone())
         .or_default()
         .clone();
+    let slots = inspections.slots.clone();
+    let engine = engine.clone();
+
     tokio::spawn(async move {
-        let _turn = turn.lock().await;
+        let _guard = lock.lock().await;
         let Ok(_permit) = slots.acquire().await else {
             return;
         };

@@ -1,4 +1,7 @@
 //! Transfers the details of containers between hosts, in parts that fit one datagram.
+//!
+//! The receiver asks for one offset after the other. All parts must have the same revision, or the
+//! transfer fails and is repeated from the beginning.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +44,7 @@ pub fn details_for_member(
     if !view.may_publish(&from) {
         return Err("only members with the right to publish get labels".to_owned());
     }
+
     let details = containers.lock().details(&id);
     details
         .and_then(|details| part(&details, offset))
@@ -50,15 +54,20 @@ pub fn details_for_member(
 pub(super) fn part(details: &Details, offset: usize) -> Option<DetailsPart> {
     let whole = serde_json::to_string(details).ok()?;
     let mut size = ENVELOPE;
-    // The text is JSON itself, so only these two characters need an escape.
-    let text = whole.get(offset..)?.chars().take_while(|c| {
+    let mut text = String::new();
+    for c in whole.get(offset..)?.chars() {
+        // The text is JSON itself, so only these two characters need an escape.
         size += c.len_utf8() + usize::from(matches!(c, '"' | '\\'));
-        size <= MAX_DIAGNOSTICS
-    });
+        if size > MAX_DIAGNOSTICS {
+            break;
+        }
+        text.push(c);
+    }
+
     Some(DetailsPart {
         revision: details.revision,
         length: whole.len(),
-        text: text.collect(),
+        text,
     })
 }
 
@@ -72,19 +81,20 @@ pub(super) struct Assembly {
 impl Assembly {
     /// Returns the details after the last part.
     pub(super) fn add(&mut self, part: &DetailsPart) -> Result<Option<Details>, String> {
-        if *self.revision.get_or_insert(part.revision) != part.revision
-            || part.text.is_empty()
-            || part.length > MAX_TEXT
-        {
+        let revision = *self.revision.get_or_insert(part.revision);
+        if revision != part.revision || part.text.is_empty() || part.length > MAX_TEXT {
             return Err(
                 "the details of a container changed while they were read, or are too long"
                     .to_owned(),
             );
         }
+
         self.text += &part.text;
-        let whole = (self.text.len() >= part.length).then(|| serde_json::from_str(&self.text));
-        whole
-            .transpose()
+        if self.text.len() < part.length {
+            return Ok(None);
+        }
+        serde_json::from_str(&self.text)
+            .map(Some)
             .map_err(|_| "the details of a container are unreadable".to_owned())
     }
 }
@@ -96,7 +106,8 @@ async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Detail
             endpoint,
             offset: assembly.text.len(),
         };
-        if let Some(details) = assembly.add(&core.ask_with_retry(node, &question).await?)? {
+        let part = core.ask_with_retry(node, &question).await?;
+        if let Some(details) = assembly.add(&part)? {
             return Ok(details);
         }
     }
@@ -108,8 +119,12 @@ struct Failure {
     why: String,
 }
 
-/// A container, the revision that its record had, and the answer.
-type Outcome = (Key, u64, Result<Details, String>);
+struct Outcome {
+    key: Key,
+    /// The revision in the container's record when the transfer began.
+    revision: u64,
+    answer: Result<Details, String>,
+}
 
 /// Keeps the details of all listed containers. Outdated ones stay until the new ones have arrived.
 pub(super) struct Fetcher {
@@ -141,45 +156,59 @@ impl Fetcher {
         while let Some(outcomes) = self.tasks.try_join_next() {
             self.store(outcomes.unwrap_or_default());
         }
+
         let listed =
             list::listed(view).filter_map(|e| Some(((e.node, e.id), e.details_revision()?)));
         let mut wanted: BTreeMap<Key, u64> = listed.collect();
         self.details.retain(|key, _| wanted.contains_key(key));
         self.fetched_for.retain(|key, _| wanted.contains_key(key));
-        wanted.retain(|key @ (node, id), revision| {
-            if *node == view.me {
-                self.details.extend(
-                    self.containers
-                        .lock()
-                        .details(id)
-                        .map(|details| (*key, details)),
-                );
-                return false;
+
+        for key @ (node, id) in wanted.keys() {
+            if *node == view.me
+                && let Some(details) = self.containers.lock().details(id)
+            {
+                self.details.insert(*key, details);
             }
-            self.fetched_for.get(key) != Some(revision)
+        }
+
+        wanted.retain(|key @ (node, _), revision| {
+            *node != view.me
+                && self.fetched_for.get(key) != Some(revision)
                 && view
                     .member(node)
                     .is_some_and(|m| m.liveness != Liveness::Down)
         });
         self.failures.retain(|key, _| wanted.contains_key(key));
         let is_complete = wanted.is_empty();
-        let is_due = |key: &Key| {
-            self.failures
+
+        self.start_due(wanted);
+        is_complete
+    }
+
+    fn is_due(&self, key: &Key) -> bool {
+        !self.running.contains(key)
+            && self
+                .failures
                 .get(key)
                 .is_none_or(|failure| failure.last.elapsed() >= RETRY_INTERVAL)
-        };
-        wanted.retain(|key, _| !self.running.contains(key) && is_due(key));
-        let mut due = Vec::from_iter(wanted);
+    }
+
+    /// Starts as many tasks as allowed. Containers that have failed before come last.
+    fn start_due(&mut self, wanted: BTreeMap<Key, u64>) {
+        let mut due: Vec<_> = wanted
+            .into_iter()
+            .filter(|(key, _)| self.is_due(key))
+            .collect();
         due.sort_by_key(|(key, _)| self.failures.contains_key(key));
+
         let batches = due
-            .chunk_by(|one, other| one.0.0 == other.0.0)
+            .chunk_by(|((node, _), _), ((next_node, _), _)| node == next_node)
             .flat_map(|of_host| of_host.chunks(BATCH));
         for batch in batches.take(MAX_TASKS - self.tasks.len()) {
             self.running.extend(batch.iter().map(|(key, _)| *key));
             self.tasks
                 .spawn(fetch_batch(self.core.clone(), batch.to_vec()));
         }
-        is_complete
     }
 
     /// Waits for a task. Returns `None` if there is none.
@@ -190,7 +219,12 @@ impl Fetcher {
     }
 
     fn store(&mut self, outcomes: Vec<Outcome>) {
-        for (key, revision, answer) in outcomes {
+        for Outcome {
+            key,
+            revision,
+            answer,
+        } in outcomes
+        {
             self.running.remove(&key);
             match answer {
                 Ok(details) => {
@@ -214,19 +248,25 @@ impl Fetcher {
             .failures
             .iter()
             .filter(|(_, failure)| failure.since.elapsed() > WARNING_DELAY);
-        let by_host = BTreeMap::from_iter(lasting.map(|((node, _), failure)| (node, &failure.why)));
-        let warning = |(node, why): (&NodeId, &String)| StackWarning::ListIncomplete {
-            node: node_name(view, node),
-            why: plain(why.clone()),
-        };
-        by_host.into_iter().map(warning).collect()
+        let by_host: BTreeMap<_, _> = lasting
+            .map(|((node, _), failure)| (node, &failure.why))
+            .collect();
+
+        by_host
+            .into_iter()
+            .map(|(node, why)| StackWarning::ListIncomplete {
+                node: node_name(view, node),
+                why: plain(why.clone()),
+            })
+            .collect()
     }
 }
 
 /// Fetches containers of one host. After a timeout the rest fails, too, so that a dead host does
 /// not occupy the task.
 async fn fetch_batch(core: Core, batch: Vec<(Key, u64)>) -> Vec<Outcome> {
-    let (mut outcomes, mut timeout) = (Vec::new(), None);
+    let mut outcomes = Vec::new();
+    let mut timeout = None;
     for (key @ (node, id), revision) in batch {
         let started = Instant::now();
         let answer = match timeout.clone() {
@@ -236,7 +276,11 @@ async fn fetch_batch(core: Core, batch: Vec<(Key, u64)>) -> Vec<Outcome> {
         if started.elapsed() > Duration::from_secs(1) {
             timeout = answer.as_ref().err().cloned();
         }
-        outcomes.push((key, revision, answer));
+        outcomes.push(Outcome {
+            key,
+            revision,
+            answer,
+        });
     }
     outcomes
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use regex_automata::meta::Regex;
+use regex_automata::meta::{BuildError, Regex};
 use serde::Deserialize;
 
 use super::list::Container;
@@ -15,6 +15,19 @@ pub(super) const OF_LISTS: &[&str] = &[
 pub(super) const OF_EVENTS: &[&str] = &["container", "event", "image", "label", "scope", "type"];
 /// Most bytes of compiled patterns.
 const MAX_PATTERNS: usize = 1 << 20;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FilterError {
+    #[error("invalid filters: {0}")]
+    Syntax(serde_json::Error),
+    #[error("weft does not support the filter {key:?} here; it has: {}", known.join(", "))]
+    Unknown {
+        key: String,
+        known: &'static [&'static str],
+    },
+    #[error("invalid filter for names: {0}")]
+    Pattern(Box<BuildError>),
+}
 
 #[derive(Deserialize)]
 #[serde(untagged)]
@@ -30,36 +43,27 @@ pub(super) struct Filters {
 }
 
 impl Filters {
-    pub(super) fn parse(text: &str, known: &[&str]) -> Result<Self, String> {
+    pub(super) fn parse(text: &str, known: &'static [&'static str]) -> Result<Self, FilterError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
+
         let given: BTreeMap<String, Values> =
-            serde_json::from_str(text).map_err(|error| format!("invalid filters: {error}"))?;
+            serde_json::from_str(text).map_err(FilterError::Syntax)?;
         if let Some(key) = given.keys().find(|key| !known.contains(&key.as_str())) {
-            return Err(format!(
-                "weft does not support the filter {key:?} here; it has: {}",
-                known.join(", ")
-            ));
+            return Err(FilterError::Unknown {
+                key: key.clone(),
+                known,
+            });
         }
+
         let values = given.into_iter().map(|(key, values)| match values {
             Values::List(values) => (key, values),
             Values::Set(values) => (key, values.into_keys().collect()),
         });
-        let values = BTreeMap::from_iter(values.filter(|(_, values)| !values.is_empty()));
-        let compile = |patterns: &Vec<String>| {
-            let syntax = regex_automata::util::syntax::Config::new()
-                .unicode(false)
-                .utf8(false);
-            let limit = Regex::config().nfa_size_limit(Some(MAX_PATTERNS));
-            let built = Regex::builder()
-                .syntax(syntax)
-                .configure(limit)
-                .build_many(patterns);
-            built.map_err(|error| format!("invalid filter for names: {error}"))
-        };
+        let values: BTreeMap<_, _> = values.filter(|(_, values)| !values.is_empty()).collect();
         Ok(Self {
-            names: values.get("name").map(compile).transpose()?,
+            names: values.get("name").map(|names| compile(names)).transpose()?,
             values,
         })
     }
@@ -67,8 +71,20 @@ impl Filters {
     /// Whether the container has all labels, and one value of every other filter. `action` is empty
     /// in a list.
     pub(super) fn matches(&self, container: &Container, action: &str) -> bool {
-        let (labels, image) = (&container.details.labels, &container.details.image);
-        let has = |key: &str, value: &str| match key {
+        self.values.iter().all(|(key, values)| {
+            let matches = |value: &String| self.matches_value(container, action, key, value);
+            if key == "label" {
+                values.iter().all(matches)
+            } else {
+                values.iter().any(matches)
+            }
+        })
+    }
+
+    fn matches_value(&self, container: &Container, action: &str, key: &str, value: &str) -> bool {
+        let labels = &container.details.labels;
+        let image = &container.details.image;
+        match key {
             "label" => match value.split_once('=') {
                 Some((HOST_LABEL, host)) => container.host.as_str() == host,
                 Some((key, value)) => labels.get(key).is_some_and(|own| own == value),
@@ -91,20 +107,26 @@ impl Filters {
                 .any(|network| network_name(network) == value),
             "health" => container.health() == value,
             "event" => action == value || action.split(':').next() == Some(value),
-            _ => [
-                ("status", "running"),
-                ("scope", "local"),
-                ("type", "container"),
-            ]
-            .contains(&(key, value)),
-        };
-        self.values.iter().all(|(key, values)| match key.as_str() {
-            "label" => values.iter().all(|value| has(key, value)),
-            _ => values.iter().any(|value| has(key, value)),
-        })
+            "status" => value == "running",
+            "scope" => value == "local",
+            "type" => value == "container",
+            _ => false,
+        }
     }
 
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.names.as_ref().is_none_or(|names| names.is_match(name))
     }
+}
+
+fn compile(patterns: &[String]) -> Result<Regex, FilterError> {
+    let syntax = regex_automata::util::syntax::Config::new()
+        .unicode(false)
+        .utf8(false);
+    let limit = Regex::config().nfa_size_limit(Some(MAX_PATTERNS));
+    Regex::builder()
+        .syntax(syntax)
+        .configure(limit)
+        .build_many(patterns)
+        .map_err(|error| FilterError::Pattern(Box::new(error)))
 }

@@ -40,22 +40,22 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
 
 /// Outside targets and WireGuard devices have all their labels in their records.
 fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
-    let details = |endpoint: &Endpoint| {
-        let mut labels = endpoint.labels.to_map();
-        labels.retain(|key, _| !key.starts_with(WEFT_PREFIX));
-        Details {
-            id: crate::engine::derived_id(&endpoint.node, &endpoint.id.to_string()),
-            name: endpoint.called().to_string(),
-            labels,
-            ..Details::default()
-        }
-    };
     listed(view)
         .filter(|e| match e.role() {
             Role::Outside(_) | Role::Device(_) => true,
             Role::Host | Role::Container | Role::Lan(_) => false,
         })
-        .map(|e| (e.id, Arc::new(details(e))))
+        .map(|endpoint| {
+            let mut labels = endpoint.labels.to_map();
+            labels.retain(|key, _| !key.starts_with(WEFT_PREFIX));
+            let details = Details {
+                id: derived_id(&endpoint.node, &endpoint.id.to_string()),
+                name: endpoint.called().to_string(),
+                labels,
+                ..Details::default()
+            };
+            (endpoint.id, Arc::new(details))
+        })
         .collect()
 }
 
@@ -68,6 +68,7 @@ pub(super) fn older_hosts(view: &View) -> Vec<StackWarning> {
     let older = view
         .lacking(Abilities::DETAILS)
         .filter(|m| view.may_publish(&m.id) && has_containers(m.id));
+
     let why = "its weft does not keep all labels; upgrade it";
     older
         .map(|member| StackWarning::ListIncomplete {
@@ -93,6 +94,7 @@ impl Silence {
         self.0 = with(Liveness::Silent)
             .map(|id| (id, self.0.get(&id).copied().unwrap_or(now)))
             .collect();
+
         let silent = self
             .0
             .iter()
@@ -171,8 +173,10 @@ impl List {
         unreachable: &BTreeSet<NodeId>,
         before: Option<&Self>,
     ) -> Self {
-        let (unready, mut of_services) = (view.unready(), service_ports(view));
+        let unready = view.unready();
+        let mut of_services = service_ports(view);
         let external = external_details(view);
+
         let mut by_host = BTreeMap::new();
         for endpoint in listed(view) {
             let Some(details) = details
@@ -193,6 +197,7 @@ impl List {
                     addresses: BTreeMap::new(),
                     published: BTreeSet::new(),
                 });
+
             // Each `weft attach` of one namespace has its own labels.
             if !Arc::ptr_eq(&container.details, details)
                 && container.details.labels != details.labels
@@ -211,6 +216,7 @@ impl List {
                 .published
                 .extend(of_services.remove(&endpoint.id).unwrap_or_default());
         }
+
         let mut containers = BTreeMap::new();
         for ((node, id), mut container) in by_host {
             // Copies of a virtual machine have containers with the same ids.
@@ -219,21 +225,22 @@ impl List {
             }
             containers.insert(container.id.clone(), container);
         }
-        let (revision, containers) = match before {
-            Some(before) if *before.containers == containers => {
-                (before.revision, before.containers.clone())
-            }
-            _ => (
-                Clock::wall()
-                    .0
-                    .max(before.map_or(0, |before| before.revision + 1)),
-                Arc::new(containers),
-            ),
-        };
+
+        if let Some(before) = before
+            && *before.containers == containers
+        {
+            return Self {
+                revision: before.revision,
+                view_revision: view.revision,
+                containers: before.containers.clone(),
+            };
+        }
+
+        let min_revision = before.map_or(0, |before| before.revision + 1);
         Self {
-            revision,
+            revision: Clock::wall().0.max(min_revision),
             view_revision: view.revision,
-            containers,
+            containers: Arc::new(containers),
         }
     }
 
@@ -242,7 +249,12 @@ impl List {
         if let Some(container) = self.containers.get(text) {
             return vec![container];
         }
-        let named = Vec::from_iter(self.containers.values().filter(|c| c.name() == text));
+
+        let named: Vec<_> = self
+            .containers
+            .values()
+            .filter(|c| c.name() == text)
+            .collect();
         if named.is_empty() {
             self.containers
                 .values()
@@ -259,6 +271,7 @@ impl List {
         if self.revision == before.revision {
             return Vec::new();
         }
+
         let ended = before
             .containers
             .values()
@@ -291,9 +304,9 @@ fn service_ports(view: &View) -> BTreeMap<EndpointId, Vec<ContainerPorts>> {
             let ports = service
                 .spec
                 .published()
-                .map(|(place, forwarded)| ContainerPorts {
-                    count: place.count,
-                    ..ContainerPorts::one(place.proto, place.addr, place.port, forwarded.target)
+                .map(|(public, forwarded)| ContainerPorts {
+                    count: public.count,
+                    ..ContainerPorts::one(public.proto, public.addr, public.port, forwarded.target)
                 });
             found.entry(backend.id).or_default().extend(ports);
         }

@@ -39,6 +39,7 @@ impl ReaderTable {
     pub(super) fn on_list(&mut self, pid: i32, list: Arc<List>, now: Instant) {
         self.last_request = Some(now);
         self.by_process.entry(pid).or_default().read = Some((now, list));
+
         let unsubscribed = self
             .by_process
             .iter()
@@ -74,9 +75,12 @@ impl ReaderTable {
         let oldest = subscribers
             .filter_map(|reader| Some(reader.read.as_ref()?.1.revision))
             .min();
+
+        // A subscriber that has not reconnected yet may have read any list.
+        let may_reconnect = now - self.started < RECONNECTION;
         Readers {
             current,
-            oldest: oldest.or((now - self.started < RECONNECTION).then_some(0)),
+            oldest: oldest.or(may_reconnect.then_some(0)),
         }
     }
 }

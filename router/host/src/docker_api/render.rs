@@ -32,8 +32,13 @@ pub(super) fn network_id(network: &NetworkName) -> String {
 
 pub(super) fn network(network: &NetworkView) -> Value {
     json!({
-        "Id": network_id(&network.name), "Name": network_name(&network.name), "Driver": "weft", "Scope": "global",
-        "Internal": network.internal, "Labels": {}, "IPAM": {"Driver": "weft", "Config": [{"Subnet": network.net}]},
+        "Id": network_id(&network.name),
+        "Name": network_name(&network.name),
+        "Driver": "weft",
+        "Scope": "global",
+        "Internal": network.internal,
+        "Labels": {},
+        "IPAM": {"Driver": "weft", "Config": [{"Subnet": network.net}]},
     })
 }
 
@@ -47,7 +52,11 @@ fn networks(container: &Container, client: &ClientNetworks) -> Map<String, Value
     let networks = container.networks_for(client).into_iter().map(|network| {
         let (ip, ip6) = container.addresses[network];
         let settings = json!({
-            "NetworkID": network_id(network), "IPAddress": ip, "IPPrefixLen": 32, "GlobalIPv6Address": ip6, "GlobalIPv6PrefixLen": 128,
+            "NetworkID": network_id(network),
+            "IPAddress": ip,
+            "IPPrefixLen": 32,
+            "GlobalIPv6Address": ip6,
+            "GlobalIPv6PrefixLen": 128,
         });
         (network_name(network).to_owned(), settings)
     });
@@ -61,69 +70,89 @@ fn ports(container: &Container) -> BTreeMap<(u16, String), Vec<(IpAddr, u16)>> {
         let (port, proto) = text.split_once('/')?;
         Some(((port.parse().ok()?, proto.to_owned()), Vec::new()))
     });
-    let mut ports = BTreeMap::from_iter(exposed);
+    let mut ports: BTreeMap<_, _> = exposed.collect();
+
     let published = container
         .published
         .iter()
         .flat_map(|range| (0..range.count).map(move |nth| (range, nth)));
     for (range, nth) in published.take(MAX_PORTS) {
-        let place = (
+        let binding = (
             range.addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
             range.port.saturating_add(nth),
         );
         ports
             .entry((range.target.saturating_add(nth), range.proto.to_string()))
             .or_default()
-            .push(place);
+            .push(binding);
     }
     ports
 }
 
 /// A row of `GET /containers/json`.
 pub(super) fn summary(container: &Container, client: &ClientNetworks) -> Value {
-    let (details, networks) = (&container.details, networks(container, client));
+    let details = &container.details;
+    let networks = networks(container, client);
+
     let mut rows = Vec::new();
-    for ((port, proto), places) in ports(container) {
-        rows.extend(
-            places
-                .is_empty()
-                .then(|| json!({"PrivatePort": port, "Type": proto})),
-        );
-        rows.extend(places.iter().map(|(ip, public)| json!({"PrivatePort": port, "Type": proto, "IP": ip, "PublicPort": public})));
+    for ((port, proto), bindings) in ports(container) {
+        if bindings.is_empty() {
+            rows.push(json!({"PrivatePort": port, "Type": proto}));
+        }
+        for (ip, public) in bindings {
+            rows.push(json!({"PrivatePort": port, "Type": proto, "IP": ip, "PublicPort": public}));
+        }
     }
+
     json!({
-        "Id": container.id, "Names": [format!("/{}", container.name())], "Image": details.image, "Command": "",
-        "Created": details.created.min(MAX_TIME), "Labels": labels(container), "Ports": rows,
-        "State": "running", "Status": format!("Up on {} ({})", container.host, container.health()),
-        "HostConfig": {"NetworkMode": networks.keys().next()}, "NetworkSettings": {"Networks": networks}, "Mounts": [],
+        "Id": container.id,
+        "Names": [format!("/{}", container.name())],
+        "Image": details.image,
+        "Command": "",
+        "Created": details.created.min(MAX_TIME),
+        "Labels": labels(container),
+        "Ports": rows,
+        "State": "running",
+        "Status": format!("Up on {} ({})", container.host, container.health()),
+        "HostConfig": {"NetworkMode": networks.keys().next()},
+        "NetworkSettings": {"Networks": networks},
+        "Mounts": [],
     })
 }
 
 /// The answer to `GET /containers/ID/json`.
 pub(super) fn inspection(container: &Container, client: &ClientNetworks) -> Value {
-    let (details, networks) = (&container.details, networks(container, client));
-    let ports = Map::from_iter(ports(container).into_iter().map(|((port, proto), places)| {
-        let bindings = places
-            .iter()
-            .map(|(ip, public)| json!({"HostIp": ip, "HostPort": public.to_string()}));
-        (
-            format!("{port}/{proto}"),
-            if places.is_empty() {
+    let details = &container.details;
+    let networks = networks(container, client);
+
+    let ports: Map<String, Value> = ports(container)
+        .into_iter()
+        .map(|((port, proto), bindings)| {
+            let bindings = if bindings.is_empty() {
                 Value::Null
             } else {
-                bindings.collect()
-            },
-        )
-    }));
-    let exposed = Map::from_iter(ports.keys().map(|port| (port.clone(), json!({}))));
+                bindings
+                    .iter()
+                    .map(|(ip, public)| json!({"HostIp": ip, "HostPort": public.to_string()}))
+                    .collect()
+            };
+            (format!("{port}/{proto}"), bindings)
+        })
+        .collect();
+    let exposed: Map<String, Value> = ports.keys().map(|port| (port.clone(), json!({}))).collect();
     let created = humantime::format_rfc3339_seconds(
         UNIX_EPOCH + Duration::from_secs(details.created.min(MAX_TIME)),
     );
+
     json!({
-        "Id": container.id, "Name": format!("/{}", container.name()), "Created": created.to_string(),
+        "Id": container.id,
+        "Name": format!("/{}", container.name()),
+        "Created": created.to_string(),
         "State": {"Status": "running", "Running": true, "Health": {"Status": container.health()}},
         "Config": {"Image": details.image, "Labels": labels(container), "ExposedPorts": exposed},
-        "HostConfig": {"NetworkMode": networks.keys().next()}, "NetworkSettings": {"Networks": networks, "Ports": ports}, "Mounts": [],
+        "HostConfig": {"NetworkMode": networks.keys().next()},
+        "NetworkSettings": {"Networks": networks, "Ports": ports},
+        "Mounts": [],
     })
 }
 
@@ -132,8 +161,15 @@ pub(super) fn event(action: &str, container: &Container, time: u64) -> Value {
     let mut attributes = labels(container);
     attributes["name"] = json!(container.name());
     attributes["image"] = json!(container.details.image);
+
     json!({
-        "Type": "container", "Action": action, "Actor": {"ID": container.id, "Attributes": attributes},
-        "status": action, "id": container.id, "scope": "local", "time": time / 1_000_000, "timeNano": time.saturating_mul(1000),
+        "Type": "container",
+        "Action": action,
+        "Actor": {"ID": container.id, "Attributes": attributes},
+        "status": action,
+        "id": container.id,
+        "scope": "local",
+        "time": time / 1_000_000,
+        "timeNano": time.saturating_mul(1000),
     })
 }

@@ -1,7 +1,6 @@
 //! The routes of Docker's API that discovery uses.
 
 use std::convert::Infallible;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -19,6 +18,7 @@ use super::filters::{self, Filters};
 use super::list::{ClientNetworks, List};
 use super::{DockerApi, NO_RIGHT, State, render};
 use crate::address_owner::node_name;
+use crate::containers::private_names::netns_at;
 use crate::system::clients::ClientPid;
 
 /// The lowest version that Docker 29's client accepts. Requests may have any.
@@ -44,21 +44,24 @@ fn ok(body: Value) -> Answer {
     Ok(Json(body).into_response())
 }
 
+/// Whether a segment of a path is a version of the API, such as `v1.44`.
+fn is_version(segment: &str) -> bool {
+    segment
+        .strip_prefix('v')
+        .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
 pub(super) fn router(api: Arc<DockerApi>) -> Router {
     Router::new().fallback(handle).with_state(api)
 }
 
 async fn handle(
-    api: extract::State<Arc<DockerApi>>,
-    client: Extension<ClientPid>,
+    extract::State(api): extract::State<Arc<DockerApi>>,
+    Extension(ClientPid(pid)): Extension<ClientPid>,
     method: Method,
     uri: Uri,
 ) -> Response {
-    let request = Request {
-        api: api.0,
-        pid: client.0.0,
-        uri,
-    };
+    let request = Request { api, pid, uri };
     let answer = match method {
         Method::GET | Method::HEAD => request.answer().await,
         _ => Err(Refusal(
@@ -67,6 +70,7 @@ async fn handle(
                 .to_owned(),
         )),
     };
+
     match answer {
         Ok(response) => (
             [("api-version", API_VERSION), ("ostype", "linux")],
@@ -92,31 +96,36 @@ struct Request {
 impl Request {
     async fn answer(&self) -> Answer {
         let view = self.api.core.view().ok_or_else(unavailable)?;
-        let is_version = |part: &&str| {
-            part.strip_prefix('v')
-                .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-        };
-        let path = Vec::from_iter(
-            self.uri
-                .path()
-                .split('/')
-                .filter(|part| !part.is_empty())
-                .skip_while(is_version),
-        );
+        let path: Vec<&str> = self
+            .uri
+            .path()
+            .split('/')
+            .filter(|segment| !segment.is_empty())
+            .skip_while(|segment| is_version(segment))
+            .collect();
         let version = concat!("weft-", env!("CARGO_PKG_VERSION"));
+
         match path[..] {
             ["_ping"] => Ok("OK".into_response()),
             _ if !view.may_publish(&view.me) => {
                 Err(Refusal(StatusCode::FORBIDDEN, NO_RIGHT.to_owned()))
             }
-            ["version"] => ok(
-                json!({"Version": version, "ApiVersion": API_VERSION, "MinAPIVersion": "1.24", "Os": "linux"}),
-            ),
+            ["version"] => ok(json!({
+                "Version": version,
+                "ApiVersion": API_VERSION,
+                "MinAPIVersion": "1.24",
+                "Os": "linux",
+            })),
             ["info"] => {
                 let count = self.current().await?.containers.len();
                 ok(json!({
-                    "ID": view.cluster.to_string(), "Name": node_name(&view, &view.me), "ServerVersion": version, "OSType": "linux",
-                    "Containers": count, "ContainersRunning": count, "Swarm": {"LocalNodeState": "inactive"},
+                    "ID": view.cluster.to_string(),
+                    "Name": node_name(&view, &view.me),
+                    "ServerVersion": version,
+                    "OSType": "linux",
+                    "Containers": count,
+                    "ContainersRunning": count,
+                    "Swarm": {"LocalNodeState": "inactive"},
                 }))
             }
             ["containers", "json"] => self.list().await,
@@ -154,58 +163,56 @@ impl Request {
             .into_owned()
     }
 
-    fn filters(&self, known: &[&str]) -> Result<Filters, Refusal> {
-        Filters::parse(&self.parameter("filters"), known).map_err(invalid)
+    fn filters(&self, known: &'static [&'static str]) -> Result<Filters, Refusal> {
+        Filters::parse(&self.parameter("filters"), known)
+            .map_err(|error| invalid(error.to_string()))
     }
 
     fn client_networks(&self) -> ClientNetworks {
-        let netns = |process: &str| {
-            Some(
-                std::fs::metadata(format!("/proc/{process}/ns/net"))
-                    .ok()?
-                    .ino(),
-            )
-        };
-        let client = netns(&self.pid.to_string());
-        (client != netns("self")).then(|| {
-            let attachments = self.api.containers.lock();
-            let inside = attachments.all().filter(|a| {
-                a.namespace
-                    .as_ref()
-                    .is_some_and(|netns| Some(netns.number()) == client)
-            });
-            inside
-                .map(|attachment| attachment.attached.network.clone())
-                .collect()
-        })
+        let client = netns_at(&format!("/proc/{}/ns/net", self.pid));
+        if client == netns_at("/proc/self/ns/net") {
+            return None;
+        }
+
+        let attachments = self.api.containers.lock();
+        let inside = attachments.all().filter(|a| {
+            a.namespace
+                .as_ref()
+                .is_some_and(|netns| Some(netns.number()) == client)
+        });
+        Some(inside.map(|a| a.attached.network.clone()).collect())
     }
 
     async fn list(&self) -> Answer {
-        let (filters, list) = (self.filters(filters::OF_LISTS)?, self.current().await?);
+        let filters = self.filters(filters::OF_LISTS)?;
+        let list = self.current().await?;
         self.api
             .readers
             .lock()
             .on_list(self.pid, list.clone(), Instant::now());
+
         let limit = self
             .parameter("limit")
             .parse()
             .ok()
             .filter(|limit| *limit > 0);
         let client = self.client_networks();
+
         // Thousands of containers would hold up the daemon's other tasks.
         let rendered = tokio::task::spawn_blocking(move || {
-            let mut found = Vec::from_iter(
-                list.containers
-                    .values()
-                    .filter(|container| filters.matches(container, "")),
-            );
+            let mut found: Vec<_> = list
+                .containers
+                .values()
+                .filter(|container| filters.matches(container, ""))
+                .collect();
             found.sort_by_key(|container| std::cmp::Reverse(container.details.created));
             found.truncate(limit.unwrap_or(usize::MAX));
             let rows = found
                 .into_iter()
                 .map(|container| render::summary(container, &client).to_string());
-            format!("[{}]", Vec::from_iter(rows).join(","))
+            format!("[{}]", rows.collect::<Vec<_>>().join(","))
         });
+
         Ok((
             [(CONTENT_TYPE, "application/json")],
             rendered.await.map_err(|_| unavailable())?,
@@ -220,6 +227,7 @@ impl Request {
             State::Starting | State::Closed(None) => self.current().await?,
         };
         self.api.readers.lock().last_request = Some(Instant::now());
+
         match list.find(name)[..] {
             [container] => ok(render::inspection(container, &self.client_networks())),
             [] => Err(Refusal(
@@ -239,7 +247,9 @@ impl Request {
                 "weft keeps no past events here; leave out --until, or use: weft events".to_owned(),
             ));
         }
-        let (filters, current) = (self.filters(filters::OF_EVENTS)?, self.current().await?);
+
+        let filters = self.filters(filters::OF_EVENTS)?;
+        let current = self.current().await?;
         let known = self
             .api
             .readers
@@ -253,6 +263,7 @@ impl Request {
             filters,
             known,
         };
+
         let lines = futures_util::stream::unfold(subscription, |mut subscription| async move {
             Some((
                 Ok::<_, Infallible>(subscription.next().await?),
@@ -296,6 +307,7 @@ impl Subscription {
             let State::Serving(list) = self.states.borrow_and_update().clone() else {
                 return None;
             };
+
             let mut lines = String::new();
             for (action, container) in list.events_since(&self.known) {
                 if self.filters.matches(container, &action) {
@@ -306,6 +318,7 @@ impl Subscription {
             if !lines.is_empty() {
                 return Some(lines);
             }
+
             self.states.changed().await.ok()?;
         }
     }

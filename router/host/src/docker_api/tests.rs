@@ -136,6 +136,7 @@ fn filters_select_as_docker_s_do() {
     let list = list(&[(1, "web-1", "default")], &[], None);
     let matches = |text, known| {
         Filters::parse(text, known)
+            .map_err(|error| error.to_string())
             .map(|f| f.matches(&list.containers["web-1"], "health_status: healthy"))
     };
     for (text, wanted) in [
