@@ -31,11 +31,11 @@ use worker::{Outlets, Worker};
 
 pub use clock::Clock;
 
-/// Capacity of the core's queue. When it is full, the carrier's events are dropped, which will be
-/// repeated, and requests are refused.
+/// Capacity of the core's queue. When it is full, requests are refused and the carrier's events are
+/// dropped. Peers repeat what is lost.
 const QUEUE: usize = 8192;
 /// How long a command waits for a new session. This is enough for a handshake through a relay.
-const HANDSHAKE: Duration = Duration::from_secs(1);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Input of the core thread.
 pub enum Message {
@@ -120,7 +120,7 @@ struct Mark {
     /// order.
     highest: AtomicU64,
     /// The disk started or stopped refusing writes.
-    turned: AtomicBool,
+    refusal_changed: AtomicBool,
     /// The thread must end.
     ends: AtomicBool,
 }
@@ -140,13 +140,14 @@ impl Inbox {
     /// Callback for the disk thread. It never waits for the core: the mark holds the state, and the
     /// message only wakes the core.
     pub fn disk(&self) -> impl Fn(DiskEvent) + Send + 'static {
-        let (queue, mark) = (self.queue.clone(), self.mark.clone());
-        move |updates| {
-            match updates {
+        let queue = self.queue.clone();
+        let mark = self.mark.clone();
+        move |event| {
+            match event {
                 DiskEvent::Written(Some(id)) => drop(mark.highest.fetch_max(id, Ordering::AcqRel)),
                 // Rows of the daemon itself, which the core doesn't track.
                 DiskEvent::Written(None) => return,
-                DiskEvent::Refusal => mark.turned.store(true, Ordering::Release),
+                DiskEvent::Refusal => mark.refusal_changed.store(true, Ordering::Release),
             }
             let _ = queue.try_send(Message::Mark);
         }
@@ -188,12 +189,13 @@ impl Core {
             warnings: warnings.clone(),
             clock,
         };
+
         let outlets = Outlets {
             notices,
             view: view_sender,
             warnings,
         };
-        let worker = Worker::new(node, (clock, vm), (disk, inbox.mark), carrier, outlets);
+        let worker = Worker::new(node, clock, vm, disk, inbox.mark, carrier, outlets);
         let thread = std::thread::Builder::new()
             .name("weft-core".to_owned())
             .spawn(move || worker.run(&inbox.messages))?;
@@ -219,9 +221,9 @@ impl Core {
     /// while.
     pub async fn may_write(&self) {
         let mut views = self.watch();
-        let may = |view: &Option<Arc<View>>| view.as_ref().is_none_or(|v| v.starting.is_none());
+        let writable = views.wait_for(|view| view.as_ref().is_none_or(|v| v.starting.is_none()));
         // Fails if the core has ended, which the next request will report.
-        drop(views.wait_for(may).await);
+        drop(writable.await);
     }
 
     /// Sends a request to the node. Requests that write wait until the node may write; those that
@@ -246,6 +248,7 @@ impl Core {
                 "the daemon is stopping; try again once it is up"
             }
         };
+
         async move {
             answer.await.unwrap_or_else(|_| {
                 Err(CommandError {
@@ -264,24 +267,28 @@ impl Core {
     }
 
     /// Establishes sessions with those of these live members that have none, as in a large cluster.
-    /// Waits until they exist, or for `HANDSHAKE`.
+    /// Waits until they exist, or for `HANDSHAKE_TIMEOUT`.
     pub async fn connect(&self, members: &[&Member]) {
         let mut views = self.watch();
         let connected = async {
             loop {
                 let peers = self.peers().await;
                 let has_session = |id| peers.iter().any(|p| p.id == id && p.carrier.is_some());
-                let is_missing = |m: &&&Member| m.liveness == Liveness::Alive && !has_session(m.id);
-                let missing: Vec<&&Member> = members.iter().filter(is_missing).collect();
+                let missing: Vec<&&Member> = members
+                    .iter()
+                    .filter(|m| m.liveness == Liveness::Alive && !has_session(m.id))
+                    .collect();
                 for member in &missing {
                     self.tell(Message::Carrier(CarrierEvent::Wanted(member.number)));
                 }
+
                 if missing.is_empty() || views.changed().await.is_err() {
                     return;
                 }
             }
         };
-        let _ = tokio::time::timeout(HANDSHAKE, connected).await;
+
+        let _ = tokio::time::timeout(HANDSHAKE_TIMEOUT, connected).await;
     }
 
     /// Queues a message. It is dropped if the queue is full, so it must be one that is repeated.
@@ -295,7 +302,7 @@ impl Core {
         self.tell(Message::Mark);
     }
 
-    /// Returns alarms for the user, latest last.
+    /// Returns the node's warnings, latest last.
     pub fn warnings(&self) -> Vec<ClusterWarning> {
         self.warnings.lock().clone()
     }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use weft_core::node::{Command, CommandError};
 use weft_core::token::Token;
 use weft_kernel::Host;
-use weft_model::objects::{Endpoint, Liveness};
+use weft_model::objects::Liveness;
 use weft_model::underlay::HostName;
 use weft_model::view::View;
 use weft_model::{ErrorKind, NodeId};
@@ -20,12 +20,12 @@ use crate::core_thread::{Core, Message};
 use crate::host_names::Lookups;
 
 /// Interval of lookups after a change.
-const SOON: Duration = Duration::from_secs(1);
+const EAGER_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of later lookups. A member that returns with a new address doesn't know the others'
 /// addresses, so they must find it by its name within seconds.
-const LATER: Duration = Duration::from_secs(5);
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval of later broadcasts. A returning member sends its own.
-const CALLS_LATER: Duration = Duration::from_secs(180);
+const BROADCAST_INTERVAL: Duration = Duration::from_secs(180);
 /// How long after a change the short intervals apply.
 const EAGER_FOR: Duration = Duration::from_secs(30);
 
@@ -35,47 +35,63 @@ type Lost = BTreeMap<NodeId, Vec<HostName>>;
 fn lost(view: &View) -> Lost {
     let others = view.members.iter().filter(|member| member.id != view.me);
     let silent = others.filter(|member| member.liveness != Liveness::Alive);
-    let names = |id: &NodeId| {
-        let is_host = |e: &&Endpoint| e.node == *id && e.is_host();
-        let away = view.away.iter().map(|away| &away.endpoint);
-        let host = view.endpoints.iter().chain(away).find(is_host);
-        host.map_or_else(Vec::new, |host| host.host_settings().names.clone())
-    };
     silent
-        .map(|member| (member.id, names(&member.id)))
+        .map(|member| (member.id, dns_names(view, member.id)))
         .collect()
+}
+
+fn dns_names(view: &View, node: NodeId) -> Vec<HostName> {
+    let away = view.away.iter().map(|away| &away.endpoint);
+    let host = view
+        .endpoints
+        .iter()
+        .chain(away)
+        .find(|e| e.node == node && e.is_host());
+    host.map_or_else(Vec::new, |host| host.host_settings().names.clone())
 }
 
 /// Searches for lost members for as long as the daemon lives.
 pub async fn find(core: Core, host: Arc<Host>, local_discovery: bool) {
     let mut views = core.watch();
     let mut lookups = Lookups::default();
-    let mut before: (Vec<NodeId>, Vec<SocketAddr>) = Default::default();
-    let (mut changed, mut called) = (Instant::now(), None::<Instant>);
+    let mut last_members: Vec<NodeId> = Vec::new();
+    let mut last_links: Vec<SocketAddr> = Vec::new();
+    let mut changed = Instant::now();
+    let mut last_broadcast: Option<Instant> = None;
+
     loop {
-        let is_incomplete =
-            |view: &Option<Arc<View>>| view.as_ref().is_some_and(|v| !lost(v).is_empty());
-        let lost = match views.wait_for(is_incomplete).await {
+        let incomplete = views.wait_for(|view| view.as_ref().is_some_and(|v| !lost(v).is_empty()));
+        let lost = match incomplete.await {
             Ok(view) => view.as_ref().map(|view| lost(view)).unwrap_or_default(),
             Err(_) => return,
         };
+
         let links = host.links().unwrap_or_default();
-        let now = (lost.keys().copied().collect(), links);
-        if now != before {
-            before = now;
+        if !lost.keys().eq(&last_members) || links != last_links {
+            last_members = lost.keys().copied().collect();
+            last_links = links;
             changed = Instant::now();
         }
+
         let is_eager = changed.elapsed() < EAGER_FOR;
-        if local_discovery && (is_eager || called.is_none_or(|at| at.elapsed() >= CALLS_LATER)) {
-            called = Some(Instant::now());
-            core.tell(Message::Seek(before.1.clone()));
+        let is_due = last_broadcast.is_none_or(|at| at.elapsed() >= BROADCAST_INTERVAL);
+        if local_discovery && (is_eager || is_due) {
+            last_broadcast = Some(Instant::now());
+            core.tell(Message::Seek(last_links.clone()));
         }
-        lost.values().flatten().for_each(|name| lookups.begin(name));
-        let next = Instant::now() + if is_eager { SOON } else { LATER };
+
+        for name in lost.values().flatten() {
+            lookups.begin(name);
+        }
+        let interval = if is_eager {
+            EAGER_INTERVAL
+        } else {
+            LOOKUP_INTERVAL
+        };
+        let next = Instant::now() + interval;
         while let Ok((name, found)) = timeout_at(next, lookups.next()).await {
             // Several hosts may have the same name.
-            let of = lost.iter().filter(|(_, names)| names.contains(&name));
-            for (peer, _) in of {
+            for (peer, _) in lost.iter().filter(|(_, names)| names.contains(&name)) {
                 let found = found.as_ref().cloned().unwrap_or_default();
                 core.tell(Message::Found(*peer, found));
             }
@@ -87,8 +103,11 @@ pub async fn find(core: Core, host: Arc<Host>, local_discovery: bool) {
 pub async fn find_by_names(core: &Core, names: &[(NodeId, HostName)]) -> Infallible {
     let mut lookups = Lookups::default();
     loop {
-        names.iter().for_each(|(_, name)| lookups.begin(name));
-        let next = Instant::now() + SOON;
+        for (_, name) in names {
+            lookups.begin(name);
+        }
+
+        let next = Instant::now() + EAGER_INTERVAL;
         while let Ok((name, found)) = timeout_at(next, lookups.next()).await {
             for (peer, _) in names.iter().filter(|(_, known)| *known == name) {
                 let found = found.as_ref().cloned().unwrap_or_default();
@@ -104,6 +123,7 @@ pub async fn find_by(core: &Core, token: &str) -> Result<(), CommandError> {
         kind: ErrorKind::Invalid,
         text: error.to_string(),
     })?;
+
     let names = token.body().names();
     core.ask(Command::SearchAt(Box::new(token))).await?;
     if !names.is_empty() {

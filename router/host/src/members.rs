@@ -22,7 +22,7 @@ const MAX_CONCURRENT: usize = 64;
 /// Limit for queries to one member in one request. Each returns a single packet.
 const MAX_QUESTIONS: usize = 200;
 /// Time after which a query is sent again, because a packet may have been lost.
-const RETRY: Duration = Duration::from_millis(400);
+const RETRY_DELAY: Duration = Duration::from_millis(400);
 
 /// Space for a single element in an answer, in bytes.
 pub const MAX_ELEMENT: usize = MAX_DIAGNOSTICS - 3;
@@ -44,6 +44,7 @@ impl Core {
         if question.len() > MAX_DIAGNOSTICS {
             return Err("the query is too long".to_owned());
         }
+
         let answer = self.ask(Command::Query { node, question }).await;
         match answer.map_err(|error| error.text)? {
             Reply::Data(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
@@ -65,16 +66,19 @@ impl Core {
         };
         let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
         let mut queries = JoinSet::new();
+
         let others = members.iter().filter(|id| **id != view.me);
         for member in others.filter_map(|id| view.member(id)) {
-            let (id, name) = (member.id, member.name.to_string());
+            let id = member.id;
+            let name = member.name.to_string();
             if member.liveness == Liveness::Down {
                 answers.silent.insert(name, "it is down".to_owned());
             } else if !view.understands(&id, Abilities::DIAGNOSTICS) {
                 let why = "an older weft runs there, which does not support this";
                 answers.silent.insert(name, why.to_owned());
             } else {
-                let (core, slots) = (self.clone(), slots.clone());
+                let core = self.clone();
+                let slots = slots.clone();
                 let question = question.clone();
                 queries.spawn(async move {
                     let _slot = slots.acquire_owned().await;
@@ -82,6 +86,7 @@ impl Core {
                 });
             }
         }
+
         while let Some(answer) = queries.join_next().await {
             match answer {
                 Ok((id, _, Ok(elements))) => drop(answers.by.insert(id, elements)),
@@ -126,7 +131,7 @@ impl Core {
             };
         }
 
-        if let Ok(answer) = tokio::time::timeout(RETRY, &mut first).await {
+        if let Ok(answer) = tokio::time::timeout(RETRY_DELAY, &mut first).await {
             return answer;
         }
 
@@ -156,6 +161,7 @@ pub fn portion<T: Serialize>(elements: impl IntoIterator<Item = T>) -> Vec<u8> {
         if bytes.len() + element.len() + 2 > MAX_DIAGNOSTICS {
             break;
         }
+
         if bytes.len() > 1 {
             bytes.push(b',');
         }
@@ -184,6 +190,7 @@ pub fn fit(mut seen: Observations) -> Vec<u8> {
         if bytes.len() <= MAX_DIAGNOSTICS {
             return bytes;
         }
+
         match seen.steps.iter().position(|step| step.ok) {
             Some(fine) => drop(seen.steps.remove(fine)),
             None => drop(seen.steps.pop()),

@@ -12,7 +12,7 @@ use weft_model::objects::{
     BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
     NetworkView, NodeRow, Service, ServiceRow, WEFT_PREFIX,
 };
-use weft_model::path::{Path, PathInfo};
+use weft_model::path::Path;
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
 use weft_model::view::{Admitted, PeerView, View};
 use weft_model::{Label, NodeId};
@@ -28,7 +28,7 @@ pub type Down = BTreeMap<NodeId, Option<u64>>;
 /// Rows of `weft ps`. Endpoints of hosts that are down come last.
 pub fn endpoints(view: &View, down: &Down) -> Vec<EndpointRow> {
     let unready = view.unready();
-    let there = view.endpoints.iter().map(|e| EndpointRow {
+    let present = view.endpoints.iter().map(|e| EndpointRow {
         state: unready.get(&e.id).copied(),
         ..endpoint_row(view, e)
     });
@@ -37,14 +37,14 @@ pub fn endpoints(view: &View, down: &Down) -> Vec<EndpointRow> {
         lost_for_secs: for_secs,
         ..endpoint_row(view, endpoint)
     });
-    there.chain(lost).collect()
+    present.chain(lost).collect()
 }
 
 /// Adds the labels of this host's running containers that their records lack.
 pub fn add_own_labels(rows: &mut [EndpointRow], attachments: &Attachments) {
     for row in rows {
         let is_stopped = row.names.is_empty() && attachments.is_started_again(&row.id);
-        if let Some(details) = attachments.details(&row.id).filter(|_| !is_stopped) {
+        if !is_stopped && let Some(details) = attachments.details(&row.id) {
             let labels = details.labels.clone().into_iter();
             row.labels
                 .extend(labels.filter(|(key, _)| !key.starts_with(WEFT_PREFIX)));
@@ -64,6 +64,7 @@ fn lost<'a>(
 fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
     let mut labels = endpoint.labels.to_map();
     labels.remove(DETAILS_LABEL);
+
     EndpointRow {
         id: endpoint.id,
         names: endpoint.names.clone(),
@@ -89,19 +90,6 @@ fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
 
 /// Rows of `weft node ls`.
 pub fn nodes(view: &View) -> Vec<NodeRow> {
-    let lacks = |admitted: &Admitted| {
-        let rights = [
-            (admitted.may_publish, "publish"),
-            (admitted.may_invite, "invite"),
-        ];
-        let lacking = rights.into_iter().filter(|(has_it, _)| !has_it);
-        lacking.map(|(_, right)| right.to_owned()).collect()
-    };
-    let is_ephemeral = |node: &NodeId| {
-        let away = view.away.iter().map(|away| &away.endpoint);
-        let mut all = view.endpoints.iter().chain(away);
-        all.any(|e| e.node == *node && e.is_ephemeral())
-    };
     view.members
         .iter()
         .map(|member| (member, view.admissions.get(&member.id)))
@@ -115,10 +103,29 @@ pub fn nodes(view: &View) -> Vec<NodeRow> {
             host_addrs: member.host_addrs.clone(),
             draining: view.draining.contains(&member.id),
             admitted_by: admitted.and_then(|a| a.by).map(|by| node_name(view, &by)),
-            lacks: admitted.map(lacks).unwrap_or_default(),
-            ephemeral: is_ephemeral(&member.id),
+            lacks: admitted.map(missing_rights).unwrap_or_default(),
+            ephemeral: is_ephemeral(view, member.id),
         })
         .collect()
+}
+
+fn missing_rights(admitted: &Admitted) -> Vec<String> {
+    let mut missing = Vec::new();
+    if !admitted.may_publish {
+        missing.push("publish".to_owned());
+    }
+    if !admitted.may_invite {
+        missing.push("invite".to_owned());
+    }
+    missing
+}
+
+fn is_ephemeral(view: &View, node: NodeId) -> bool {
+    let away = view.away.iter().map(|away| &away.endpoint);
+    view.endpoints
+        .iter()
+        .chain(away)
+        .any(|e| e.node == node && e.is_ephemeral())
 }
 
 /// Rows of `weft service ls`.
@@ -138,10 +145,12 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
         last_failure: Some("its host is down".to_owned()),
         ..backend_row(view, service, endpoint)
     });
+
     let mut backends = view.backends(service);
     if backends.is_empty() {
         backends = view.internal_backends(service, |_| true);
     }
+
     ServiceRow {
         spec: service.spec.clone(),
         vip: service.vip,
@@ -154,7 +163,7 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
             .chain(lost)
             .collect(),
         conflicts: ports_held(view, service)
-            .map(|stored| stored.to_string())
+            .map(|warning| warning.to_string())
             .collect(),
     }
 }
@@ -204,6 +213,7 @@ pub fn names(view: &View) -> Vec<NameRow> {
 pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRow> {
     let known: BTreeMap<_, _> = known.iter().map(|peer| (peer.id, peer)).collect();
     let counted: BTreeMap<_, _> = counters.peers.iter().map(|t| (t.number, t)).collect();
+
     view.members
         .iter()
         .filter(|member| member.id != view.me)
@@ -211,7 +221,6 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
             let peer = known.get(&member.id).copied();
             let path = peer.and_then(|peer| peer.path);
             let traffic = counted.get(&member.number).copied();
-            let sum = |of: fn(&PeerTraffic) -> u64| traffic.map_or(0, of);
             let carrier = match peer.and_then(|p| p.carrier) {
                 Some(Carrier::Udp) => "udp",
                 Some(Carrier::Vxlan) => "vxlan",
@@ -219,6 +228,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                 None => "-",
             };
             let why = peer.map_or(Why::NoPath, |p| p.why.clone());
+
             PeerRow {
                 node: member.id.short(),
                 name: member.name.clone(),
@@ -236,10 +246,10 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
                     .map(|millis| millis as f64 / 1000.0),
                 post_quantum: peer.and_then(|p| p.post_quantum),
                 idle: peer.is_some_and(|p| p.is_idle),
-                tx_packets: sum(|t| t.tx_packets),
-                tx_bytes: sum(|t| t.tx_bytes),
-                rx_packets: sum(|t| t.rx_packets),
-                rx_bytes: sum(|t| t.rx_bytes),
+                tx_packets: traffic.map_or(0, |t| t.tx_packets),
+                tx_bytes: traffic.map_or(0, |t| t.tx_bytes),
+                rx_packets: traffic.map_or(0, |t| t.rx_packets),
+                rx_bytes: traffic.map_or(0, |t| t.rx_bytes),
                 fast_path: None,
                 drops: traffic.map(|t| drops(&t.drops)).unwrap_or_default(),
                 offloads: offloads(counters, traffic),
@@ -255,7 +265,7 @@ pub fn peers(view: &View, known: &[PeerView], counters: &Counters) -> Vec<PeerRo
 pub fn add_fast_path(
     rows: &mut [PeerRow],
     view: &View,
-    led_to: &BTreeSet<[u8; 6]>,
+    next_hops: &BTreeSet<[u8; 6]>,
     fast: &BTreeMap<[u8; 6], CarrierTraffic>,
 ) {
     for row in rows {
@@ -263,12 +273,13 @@ pub fn add_fast_path(
         let Some(member) = members.find(|member| member.id.short() == row.node) else {
             continue;
         };
+
         let macs = [peer_mac(member.number), vxlan_mac(&member.id)];
-        if macs.iter().any(|mac| led_to.contains(mac)) {
-            let taken = || macs.iter().filter_map(|mac| fast.get(mac));
+        if macs.iter().any(|mac| next_hops.contains(mac)) {
+            let traffic = macs.iter().filter_map(|mac| fast.get(mac));
             row.fast_path = Some(FastPathCounters {
-                tx_packets: taken().map(|fast| fast.tx_packets).sum(),
-                rx_packets: taken().map(|fast| fast.rx_packets).sum(),
+                tx_packets: traffic.clone().map(|fast| fast.tx_packets).sum(),
+                rx_packets: traffic.map(|fast| fast.rx_packets).sum(),
             });
         }
     }
@@ -293,33 +304,38 @@ pub fn add_vxlan(
 }
 
 fn paths(view: &View, peer: &PeerView) -> Vec<PathRow> {
-    let row = |known: &PathInfo| PathRow {
-        path: known.path.direct().map(UnderlayAddr::socket),
-        tcp: known.path.tcp().is_some(),
-        relay: known.path.relay().map(|by| node_name(view, &by)),
-        source: known.path.direct().and_then(UnderlayAddr::source),
-        in_use: known.in_use,
-        answered: known.answered,
-        unanswered: known.unanswered,
-        rtt_ms: known.rtt_micros.map(|micros| micros as f64 / 1000.0),
-        loss_percent: known.loss_percent,
-        mtu: known.mtu,
-        why: known.state.to_string(),
-    };
-    peer.paths.iter().map(row).collect()
+    peer.paths
+        .iter()
+        .map(|known| PathRow {
+            path: known.path.direct().map(UnderlayAddr::socket),
+            tcp: known.path.tcp().is_some(),
+            relay: known.path.relay().map(|by| node_name(view, &by)),
+            source: known.path.direct().and_then(UnderlayAddr::source),
+            in_use: known.in_use,
+            answered: known.answered,
+            unanswered: known.unanswered,
+            rtt_ms: known.rtt_micros.map(|micros| micros as f64 / 1000.0),
+            loss_percent: known.loss_percent,
+            mtu: known.mtu,
+            why: known.state.to_string(),
+        })
+        .collect()
 }
 
 /// Converts counters of dropped packets to the names of the reasons.
 pub fn drops(drops: &[(Dropped, u64)]) -> BTreeMap<String, u64> {
-    let named = |(reason, count): &(Dropped, u64)| (reason.name().to_owned(), *count);
-    drops.iter().map(named).collect()
+    drops
+        .iter()
+        .map(|(reason, count)| (reason.name().to_owned(), *count))
+        .collect()
 }
 
 /// State of the offloads of this host, and whether packets to this peer are sent in batches (GSO).
 fn offloads(counters: &Counters, traffic: Option<&PeerTraffic>) -> BTreeMap<Offload, OffloadState> {
     let mut offloads: BTreeMap<_, _> = counters.offloads.iter().copied().collect();
-    let gso = offloads.get_mut(&Offload::Gso);
-    if let (Some(state @ OffloadState::On), Some(traffic)) = (gso, traffic) {
+    if let Some(traffic) = traffic
+        && let Some(state @ OffloadState::On) = offloads.get_mut(&Offload::Gso)
+    {
         *state = traffic.gso;
     }
     offloads

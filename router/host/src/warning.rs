@@ -213,19 +213,20 @@ impl Reported {
     }
 }
 
-/// Returns all warnings that `weft status` shows now. `begun`: those found at the daemon's start.
+/// Returns all warnings that `weft status` shows now.
 pub fn causes(
     view: &View,
-    begun: &[DaemonWarning],
-    warnings: Vec<KernelWarning>,
+    found_at_start: &[DaemonWarning],
+    kernel_warnings: Vec<KernelWarning>,
     mut cluster_warnings: Vec<ClusterWarning>,
 ) -> Vec<DaemonWarning> {
-    // Alarms are kept once raised, but a network may have free addresses again.
+    // The core keeps each warning that it has raised, but a network may have free addresses again.
     cluster_warnings.retain(|warning| !matches!(warning, ClusterWarning::NetworkNearlyFull { .. }));
     let low = view.networks.iter().filter(|network| network.low);
     let conflict = view.balanced().flat_map(|s| ports_held(view, s));
-    let mut all = begun.to_vec();
-    all.extend(warnings.into_iter().map(DaemonWarning::Kernel));
+
+    let mut all = found_at_start.to_vec();
+    all.extend(kernel_warnings.into_iter().map(DaemonWarning::Kernel));
     all.extend(cluster_warnings.into_iter().map(DaemonWarning::Cluster));
     all.extend(view.strains.iter().cloned().map(DaemonWarning::Cluster));
     all.extend(view.clocks.iter().cloned().map(DaemonWarning::Cluster));
@@ -234,13 +235,13 @@ pub fn causes(
             .map(DaemonWarning::Cluster),
     );
     all.extend(conflict);
-    all.extend(
-        view.draining
-            .contains(&view.me)
-            .then_some(DaemonWarning::NodeDrained),
-    );
+
+    if view.draining.contains(&view.me) {
+        all.push(DaemonWarning::NodeDrained);
+    }
     all.extend(name_shared(view));
     all.extend(cut_off(view));
+
     let unready = view.services.iter().filter(|s| view.lacks_ready(s));
     all.extend(unready.map(|s| DaemonWarning::NoBackendReady {
         service: s.spec.name.clone(),
@@ -258,6 +259,7 @@ fn multicast_ignored(view: &View) -> Option<DaemonWarning> {
     if !endpoints.any(|endpoint| endpoint.has_groups()) {
         return None;
     }
+
     let older = view.lacking(Abilities::MULTICAST);
     let on: Vec<NodeName> = older.map(|member| member.name.clone()).collect();
     (!on.is_empty()).then_some(DaemonWarning::MulticastIgnored { on })
@@ -267,16 +269,16 @@ fn multicast_ignored(view: &View) -> Option<DaemonWarning> {
 pub fn hosts_down(view: &View, since: impl Fn(&str) -> Option<u64>) -> Vec<DaemonWarning> {
     let down = view.members.iter();
     let down = down.filter(|member| member.liveness == Liveness::Down);
-    let cause = |member: &Member| {
-        let had = view.away.iter().map(|away| &away.endpoint);
-        let had = had.filter(|e| e.node == member.id && e.is_workload());
+    down.map(|member| {
+        let away = view.away.iter().map(|away| &away.endpoint);
+        let workloads = away.filter(|e| e.node == member.id && e.is_workload());
         DaemonWarning::HostDown {
             node: unique_name(view, member),
             since: since(member.name.as_str()),
-            containers: had.count(),
+            containers: workloads.count(),
         }
-    };
-    down.map(cause).collect()
+    })
+    .collect()
 }
 
 fn cut_off(view: &View) -> Option<DaemonWarning> {
@@ -368,6 +370,10 @@ impl Remedy for DaemonWarning {
 }
 
 impl Display for DaemonWarning {
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a table with the text of each warning"
+    )]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             DaemonWarning::PortHeld {
@@ -377,89 +383,106 @@ impl Display for DaemonWarning {
                 owner,
                 ..
             } => match other_obstacle(owner) {
-                Some(reason) => write!(f, "published port {port}/{proto} can't be served on {node}: {reason}"),
-                None => write!(f, "published port {port}/{proto} is in use on {node} by {owner}"),
+                Some(reason) => write!(
+                    f,
+                    "published port {port}/{proto} can't be served on {node}: {reason}"
+                ),
+                None => write!(
+                    f,
+                    "published port {port}/{proto} is in use on {node} by {owner}"
+                ),
             },
             DaemonWarning::NoBackendReady { service, refuses } => write!(
                 f,
-                "no backend of service {service} passes its health check, so {}; for the reasons: weft service inspect {service}",
-                if *refuses { "connections are refused" } else { "all backends get connections" }
+                "no backend of service {service} passes its health check, so {}; for the reasons: \
+                 weft service inspect {service}",
+                if *refuses {
+                    "connections are refused"
+                } else {
+                    "all backends get connections"
+                }
             ),
             DaemonWarning::HostDown {
                 node,
                 since,
                 containers,
-            } => {
-                write!(f, "{node} is down")?;
-                let since = since.map(|since| {
-                let since = UNIX_EPOCH + Duration::from_secs(since);
-                format!("since {}", humantime::format_rfc3339_seconds(since))
-                });
-                let containers = match containers {
-                0 => None,
-                1 => Some("1 container".to_owned()),
-                several => Some(format!("{several} containers")),
-                };
-                let details: Vec<String> = since.into_iter().chain(containers).collect();
-                if !details.is_empty() {
-                write!(f, " ({})", details.join(", "))?;
-                }
-                write!(f, "; if it is permanently gone: weft node rm {node}")
-            }
+            } => write_host_down(f, node, *since, *containers),
             DaemonWarning::Policy(warning) => warning.fmt(f),
-DaemonWarning::Stack(warning) => warning.fmt(f),
+            DaemonWarning::Stack(warning) => warning.fmt(f),
             DaemonWarning::Wait(wait) => wait.fmt(f),
-            DaemonWarning::ContainerLimitNear { container, usage } => write!(f, "container {container}: {}", Wait::LimitNear(*usage)),
+            DaemonWarning::ContainerLimitNear { container, usage } => {
+                write!(f, "container {container}: {}", Wait::LimitNear(*usage))
+            }
             DaemonWarning::StateDeleted { file } => write!(
                 f,
-                "{} was deleted or replaced, so this node ends with its daemon. To save it, run now: {SAVE_NODE}",
+                "{} was deleted or replaced, so this node ends with its daemon. To save it, run \
+                 now: {SAVE_NODE}",
                 file.display()
             ),
             DaemonWarning::MulticastIgnored { on } => write!(
                 f,
-                "containers on {} get no multicast packets, because weft there is too old; upgrade it",
-                on.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+                "containers on {} get no multicast packets, because weft there is too old; \
+                 upgrade it",
+                on.iter()
+                    .map(NodeName::as_str)
+                    .collect::<Vec<_>>()
+                    .join(", ")
             ),
-            DaemonWarning::MulticastExceeded { container, limit, dropped } => write!(
+            DaemonWarning::MulticastExceeded {
+                container,
+                limit,
+                dropped,
+            } => write!(
                 f,
-                "container {container} sends more than {limit} of multicast, and {dropped} packets were dropped; if it needs more, \
+                "container {container} sends more than {limit} of multicast, and {dropped} \
+                 packets were dropped; if it needs more, \
                 set its label weft.limit-multicast"
             ),
-            DaemonWarning::TooManyQueries { container, ip, dropped } => write!(
+            DaemonWarning::TooManyQueries {
+                container,
+                ip,
+                dropped,
+            } => write!(
                 f,
                 "{container} ({ip}) sends more DNS queries than this host can answer, and has lost \
                  {dropped} of them; let it cache the answers"
             ),
             DaemonWarning::CutOff { nodes } => write!(
                 f,
-                "none of the {nodes} other nodes answers, so this host itself is probably cut off: check its cable, addresses and \
+                "none of the {nodes} other nodes answers, so this host itself is probably cut \
+                 off: check its cable, addresses and \
                 routes (ip address, ip route)"
             ),
             DaemonWarning::UplinkFailed { spare } => write!(
                 f,
-                "the main uplink has failed: no other host answers there any more, and all traffic uses {spare}; check the \
+                "the main uplink has failed: no other host answers there any more, and all \
+                 traffic uses {spare}; check the \
                  provider of the default route (ip route)"
             ),
             DaemonWarning::NodeDrained => f.write_str(
-                "this node is drained: services send no new connections to its containers; to undo this: weft node drain --undo",
+                "this node is drained: services send no new connections to its containers; to \
+                 undo this: weft node drain --undo",
             ),
             DaemonWarning::NameShared { name, node } => write!(
                 f,
-                "node {node} is also named {name}, so {name}.node.weft.internal and commands may mean either; to rename this one: \
+                "node {node} is also named {name}, so {name}.node.weft.internal and commands may \
+                 mean either; to rename this one: \
                 weft up --name NAME"
             ),
             DaemonWarning::AddressesBlocked { name, prefixes, .. } => {
                 let prefixes: Vec<String> = prefixes.iter().map(ToString::to_string).collect();
                 write!(
                     f,
-                    "{name} was removed, but its addresses ({}) can't be reused until a majority of the nodes has agreed; if it is \
+                    "{name} was removed, but its addresses ({}) can't be reused until a majority \
+                     of the nodes has agreed; if it is \
                     destroyed: weft node rm {name} --force",
                     prefixes.join(", ")
                 )
             }
             DaemonWarning::AttachmentUnreadable { endpoint: id } => write!(
                 f,
-                "the stored data of endpoint {id} can't be read; it stays attached and keeps its address. To attach its namespace \
+                "the stored data of endpoint {id} can't be read; it stays attached and keeps its \
+                 address. To attach its namespace \
                 again, first run: weft detach {id}"
             ),
             DaemonWarning::FileLost { file, lost } => write!(
@@ -478,7 +501,8 @@ DaemonWarning::Stack(warning) => warning.fmt(f),
                     write!(f, " ({free} MiB free)")?;
                 }
                 f.write_str(
-                    ". Everything that runs keeps working; changes are refused until the disk can be written again",
+                    ". Everything that runs keeps working; changes are refused until the disk can \
+                     be written again",
                 )
             }
             DaemonWarning::DiskStalled { file } => write!(
@@ -494,25 +518,56 @@ DaemonWarning::Stack(warning) => warning.fmt(f),
             }
             DaemonWarning::NameUnresolved { name, why } => write!(
                 f,
-                "can't resolve {name}, the name under which other hosts look for this one: {why}; weft keeps trying"
+                "can't resolve {name}, the name under which other hosts look for this one: {why}; \
+                 weft keeps trying"
             ),
             DaemonWarning::RelaysFull { of, max } => write!(
                 f,
-                "the daemon relays {max} connections to {of}, which is the limit; further ones wait until another has ended"
+                "the daemon relays {max} connections to {of}, which is the limit; further ones \
+                 wait until another has ended"
             ),
             DaemonWarning::UdpClientsFull { of, max } => write!(
                 f,
-                "the daemon relays packets of {max} clients to {of}, which is the limit; packets of further clients are dropped \
+                "the daemon relays packets of {max} clients to {of}, which is the limit; packets \
+                 of further clients are dropped \
                  until another one has been idle for a minute"
             ),
             DaemonWarning::NoProxyHeader { container, why } => write!(
                 f,
-                "connections to {container} have no PROXY protocol header: {why} (the kernel needs nft_tproxy for it)"
+                "connections to {container} have no PROXY protocol header: {why} (the kernel \
+                 needs nft_tproxy for it)"
             ),
             DaemonWarning::Kernel(problem) => problem.fmt(f),
             DaemonWarning::Cluster(cluster_warning) => cluster_warning.fmt(f),
         }
     }
+}
+
+fn write_host_down(
+    f: &mut fmt::Formatter<'_>,
+    node: &Node,
+    since: Option<u64>,
+    containers: usize,
+) -> fmt::Result {
+    let mut details = Vec::new();
+    if let Some(since) = since {
+        let since = UNIX_EPOCH + Duration::from_secs(since);
+        details.push(format!(
+            "since {}",
+            humantime::format_rfc3339_seconds(since)
+        ));
+    }
+    match containers {
+        0 => {}
+        1 => details.push("1 container".to_owned()),
+        several => details.push(format!("{several} containers")),
+    }
+
+    write!(f, "{node} is down")?;
+    if !details.is_empty() {
+        write!(f, " ({})", details.join(", "))?;
+    }
+    write!(f, "; if it is permanently gone: weft node rm {node}")
 }
 
 /// Converts an enum tagged by `code`, such as [`weft_model::warning::ClusterWarning`], to the
@@ -521,6 +576,7 @@ pub fn to_warning(warning: &(impl Serialize + Display + Remedy)) -> Warning {
     let value = serde_json::to_value(warning).expect("plain data with named fields");
     let mut fields = BTreeMap::new();
     flatten("", &value, &mut fields);
+
     Warning {
         code: fields.remove("code").expect("the enum is tagged by it"),
         text: warning.to_string(),

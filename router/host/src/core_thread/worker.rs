@@ -1,4 +1,8 @@
 //! Main loop of the core thread.
+//!
+//! * The carrier knows a session before the node's packets for it are sent.
+//! * The view is published before the replies and notices that depend on it.
+//! * The node learns of each batch on disk exactly once, and in order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,18 +32,27 @@ use crate::warning::to_warning;
 
 /// Number of messages that are handled before timers. Reading the sockets first prevents a late
 /// wake-up of this thread from looking like silence of all peers.
-const DRAIN: usize = 1024;
+const MAX_MESSAGES: usize = 1024;
+/// Number of warnings that are kept.
+const MAX_WARNINGS: usize = 32;
 /// Interval for checking the wall clock and the paths' MTU.
-const HOUSEKEEPING: Duration = Duration::from_secs(2);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Difference from which on a change of the wall clock counts as a jump.
 const JUMP: Duration = Duration::from_secs(5);
 
+/// Readings of the monotonic clock and the wall clock at one moment.
+#[derive(Clone, Copy)]
+struct Readings {
+    now: Now,
+    wall: WallMicros,
+}
+
 /// Returns by how much the wall clock deviates from the monotonic clock, if it jumped.
-fn jump(last: (Now, WallMicros), present: (Now, WallMicros)) -> Option<Duration> {
-    let passed = u64::try_from(present.0.since(last.0).as_micros()).unwrap_or(u64::MAX);
-    let expected = last.1.0.saturating_add(passed);
-    let jump = Duration::from_micros(present.1.0.abs_diff(expected));
+fn jump(last: Readings, present: Readings) -> Option<Duration> {
+    let passed = u64::try_from(present.now.since(last.now).as_micros()).unwrap_or(u64::MAX);
+    let expected = last.wall.0.saturating_add(passed);
+    let jump = Duration::from_micros(present.wall.0.abs_diff(expected));
     (jump > JUMP).then_some(jump)
 }
 
@@ -62,7 +75,7 @@ pub(super) struct Worker {
     replies: BTreeMap<u64, oneshot::Sender<Result<Reply, CommandError>>>,
     next_reply: u64,
     /// Last readings of both clocks.
-    clocks: (Now, WallMicros),
+    clocks: Readings,
     /// Generation of the virtual machine in which the session keys were created.
     vm: VmGeneration,
     mark: Arc<Mark>,
@@ -74,12 +87,12 @@ pub(super) struct Worker {
     /// Sessions whose path the kernel was asked about since the last housekeeping, by their local
     /// index.
     measured: BTreeSet<(u32, UdpEnds)>,
-    /// Alarms for objects that were created twice, with the object's state at that time.
+    /// Warnings for objects that were created twice, with the object's state at that time.
     created_twice: Vec<(ClusterWarning, Option<String>)>,
 }
 
 /// State of an object that was created twice, or `None` if it is gone.
-fn in_question(view: &View, warning: &ClusterWarning) -> Option<String> {
+fn object_state(view: &View, warning: &ClusterWarning) -> Option<String> {
     let ClusterWarning::CreatedTwice { object, .. } = warning else {
         return None;
     };
@@ -105,8 +118,10 @@ fn in_question(view: &View, warning: &ClusterWarning) -> Option<String> {
 impl Worker {
     pub(super) fn new(
         node: Node,
-        (clock, vm): (Clock, VmGeneration),
-        (disk, mark): (Arc<Disk>, Arc<Mark>),
+        clock: Clock,
+        vm: VmGeneration,
+        disk: Arc<Disk>,
+        mark: Arc<Mark>,
         carrier: Arc<Carrier>,
         outlets: Outlets,
     ) -> Self {
@@ -119,7 +134,10 @@ impl Worker {
             view_changed: false,
             replies: BTreeMap::new(),
             next_reply: 0,
-            clocks: (clock.now(), Clock::wall()),
+            clocks: Readings {
+                now: clock.now(),
+                wall: Clock::wall(),
+            },
             vm,
             mark,
             acknowledged: 0,
@@ -136,17 +154,20 @@ impl Worker {
         let mut out = Vec::new();
         self.node.start(self.clock.now(), Clock::wall(), &mut out);
         self.perform(&mut out);
+
         let progress = Deadline::of_loop("cluster");
         loop {
-            progress.renew(HOUSEKEEPING);
-            self.show();
+            progress.renew(HOUSEKEEPING_INTERVAL);
+            self.publish_view();
+
             let now = self.clock.now();
             self.notice_copy(&mut out);
             self.notice_jump(now, Clock::wall(), &mut out);
             if now >= housekeeping {
-                housekeeping = now.plus(HOUSEKEEPING);
+                housekeeping = now.plus(HOUSEKEEPING_INTERVAL);
                 self.keep_house(now, &mut out);
             }
+
             let wake = self
                 .node
                 .deadline()
@@ -154,15 +175,16 @@ impl Worker {
             match messages.recv_timeout(wake.since(now)) {
                 Ok(first) => {
                     let waiting = std::iter::once(first).chain(messages.try_iter());
-                    self.take(waiting.take(DRAIN), &mut out);
+                    self.handle_all(waiting.take(MAX_MESSAGES), &mut out);
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             if self.mark.ends.load(Ordering::Acquire) {
-                // Handles what was queued before, but not what arrives meanwhile.
-                return self.take(messages.try_iter().take(QUEUE), &mut out);
+                // The limit ends the thread even if messages keep arriving.
+                return self.handle_all(messages.try_iter().take(QUEUE), &mut out);
             }
+
             self.acknowledge(&mut out);
             self.node.expire(self.clock.now(), &mut out);
             self.perform(&mut out);
@@ -177,9 +199,9 @@ impl Worker {
         }
 
         // The disk thread can't report a write that hangs.
-        let has_turned = self.mark.turned.swap(false, Ordering::AcqRel);
+        let has_changed = self.mark.refusal_changed.swap(false, Ordering::AcqRel);
         let refusal = self.disk.refusal();
-        if has_turned || refusal.is_some() != self.disk_refuses {
+        if has_changed || refusal.is_some() != self.disk_refuses {
             self.disk_refuses = refusal.is_some();
             match refusal.map(|cause| cause.to_string()) {
                 // A node can't become a member without a working disk.
@@ -191,6 +213,7 @@ impl Worker {
                 }
             }
         }
+
         while self.acknowledged < self.mark.highest.load(Ordering::Acquire) {
             self.acknowledged += 1;
             let input = Input::Persisted(self.acknowledged);
@@ -199,7 +222,7 @@ impl Worker {
         }
     }
 
-    fn take(&mut self, messages: impl Iterator<Item = Message>, out: &mut Vec<Output>) {
+    fn handle_all(&mut self, messages: impl Iterator<Item = Message>, out: &mut Vec<Output>) {
         for message in messages {
             self.notice_copy(out);
             self.handle(message, out);
@@ -339,7 +362,7 @@ impl Worker {
             return;
         }
 
-        let last = std::mem::replace(&mut self.clocks, (now, wall));
+        let last = std::mem::replace(&mut self.clocks, Readings { now, wall });
         if let Some(jump) = jump(last, self.clocks) {
             let seconds = jump.as_secs();
             info!(
@@ -354,6 +377,7 @@ impl Worker {
         if let Err(error) = weft_kernel::reseed_random() {
             warn!(%error, "can't reseed the kernel's random number generator");
         }
+
         match super::os_seed() {
             Ok(seed) => {
                 let input = Input::Snapshot(seed, self.vm);
@@ -369,6 +393,7 @@ impl Worker {
         let paths = self.node.udp_paths();
         let new: Vec<UdpEnds> = paths.difference(&self.measured).map(|p| p.1).collect();
         self.measured = paths;
+
         for ends in new {
             if let Some(mtu) = self.carrier.path_mtu(ends) {
                 let addr = ends.into();
@@ -391,6 +416,7 @@ impl Worker {
             self.publish_tunnels();
         }
         self.view_changed |= tunnels;
+
         let mut replies = Vec::new();
         let mut notices = Vec::new();
         for output in out.drain(..) {
@@ -404,9 +430,9 @@ impl Worker {
                     nonce,
                     length,
                 } => {
-                    // As above.
-                    let probes = self.probes.to(host).as_ref();
-                    drop(probes.map(|probes| probes.send(to, from, nonce, usize::from(length))));
+                    if let Ok(probes) = self.probes.to(host) {
+                        let _ = probes.send(to, from, nonce, usize::from(length));
+                    }
                 }
                 Output::Persist(id, batch) => self.disk.write(Some(id), batch),
                 Output::Tunnels => {}
@@ -432,19 +458,24 @@ impl Worker {
                 Output::Left => notices.push(Notice::Left),
             }
         }
+
         if tunnels {
             self.measure_paths(self.clock.now(), out);
         }
+
         // The view must be current before answers and notices are delivered.
         if !(notices.is_empty() && replies.is_empty()) {
-            self.show();
+            self.publish_view();
         }
-        notices.into_iter().for_each(|notice| self.notify(notice));
+        for notice in notices {
+            self.notify(notice);
+        }
         for (id, answer) in replies {
             if let Some(waiting) = self.replies.remove(&id) {
                 let _ = waiting.send(answer);
             }
         }
+
         if !out.is_empty() {
             self.perform(out);
         }
@@ -452,8 +483,9 @@ impl Worker {
 
     /// Publishes the view. Not after each message, because each update costs time for the whole
     /// cluster, and a new member receives thousands of records in a row.
-    fn show(&mut self) {
-        if std::mem::take(&mut self.view_changed) {
+    fn publish_view(&mut self) {
+        if self.view_changed {
+            self.view_changed = false;
             self.forget_settled();
             self.outlets
                 .view
@@ -479,6 +511,7 @@ impl Worker {
                 mtu: tunnel.mtu,
             })
             .collect();
+
         self.carrier.set_table(PeerTable {
             me: self.node.id(),
             relays: self.node.relays(),
@@ -498,32 +531,34 @@ impl Worker {
     fn warning(&mut self, warning: ClusterWarning) {
         let Warning { code, text, .. } = to_warning(&warning);
         warn!(code, warning = %text);
+
         if matches!(warning, ClusterWarning::CreatedTwice { .. })
             && let Some(view) = self.node.view()
         {
-            let now = in_question(&view, &warning);
-            self.created_twice.push((warning.clone(), now));
+            let state = object_state(&view, &warning);
+            self.created_twice.push((warning.clone(), state));
         }
+
         let mut warnings = self.warnings();
-        if warnings.len() >= 32 {
+        if warnings.len() >= MAX_WARNINGS {
             warnings.remove(0);
         }
         warnings.push(warning);
     }
 
-    /// Removes alarms for objects that were created twice and have been changed or removed since.
+    /// Removes warnings for objects that were created twice and have been changed or removed since.
     fn forget_settled(&mut self) {
         if self.created_twice.is_empty() {
             return;
         }
         let Some(view) = self.node.view() else { return };
+
         let (open, settled): (Vec<_>, Vec<_>) = std::mem::take(&mut self.created_twice)
             .into_iter()
-            .partition(|(warning, was)| *was == in_question(&view, warning));
+            .partition(|(warning, state)| *state == object_state(&view, warning));
         self.created_twice = open;
-        let is_settled =
-            |warning: &ClusterWarning| settled.iter().any(|(known, _)| known == warning);
-        self.warnings().retain(|warning| !is_settled(warning));
+        self.warnings()
+            .retain(|warning| !settled.iter().any(|(known, _)| known == warning));
     }
 
     fn warnings(&self) -> MutexGuard<'_, Vec<ClusterWarning>> {
@@ -542,8 +577,10 @@ mod tests {
 
     #[test]
     fn jump_is_a_difference_between_both_clocks() {
-        let at =
-            |now: u64, wall: u64| (Now(Duration::from_secs(now)), WallMicros(wall * 1_000_000));
+        let at = |now: u64, wall: u64| Readings {
+            now: Now(Duration::from_secs(now)),
+            wall: WallMicros(wall * 1_000_000),
+        };
         let last = at(100, 1_800_000_000);
         let jumped = |now, wall| jump(last, at(now, wall)).map(|jump| jump.as_secs());
         assert_eq!(jumped(102, 1_800_000_002), None);

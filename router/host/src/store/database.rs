@@ -18,7 +18,7 @@ use crate::system::whole_file;
 
 const TABLE: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("weft");
 /// Disk space that is reserved for the file to grow, in bytes.
-const ROOM: i64 = 1 << 20;
+const RESERVED_BYTES: i64 = 1 << 20;
 
 fn checking() -> Builder {
     let mut builder = Builder::new();
@@ -29,7 +29,8 @@ fn checking() -> Builder {
 /// Error message for a database that can't be opened.
 pub fn way_back(path: &Path) -> String {
     format!(
-        "can't open {0}. If it is damaged, restore a backup (weft restore FILE), or move it away and join the cluster again: \
+        "can't open {0}. If it is damaged, restore a backup (weft restore FILE), or move it away \
+         and join the cluster again: \
          mv {0} {0}.damaged && weft up --join TOKEN",
         path.display()
     )
@@ -39,16 +40,11 @@ pub fn way_back(path: &Path) -> String {
 pub fn to_bytes(rows: Stored) -> Result<Vec<u8>> {
     let mut file = File::from(memfd_create("weft-backup", MFdFlags::MFD_CLOEXEC)?);
     let mut database = Builder::new().create_with_backend(FileBackend::new(file.try_clone()?)?)?;
-    commit(
-        &database,
-        &rows
-            .0
-            .into_iter()
-            .map(|(key, value)| (key, Some(value)))
-            .collect(),
-    )?;
+    let rows = rows.0.into_iter().map(|(key, value)| (key, Some(value)));
+    commit(&database, &rows.collect())?;
     database.compact()?;
     drop(database);
+
     let mut bytes = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut bytes)?;
@@ -77,6 +73,7 @@ pub fn open_or_create(path: &Path) -> Result<Database> {
         drop(Database::create(&new)?);
         whole_file::put_in_place(&new, path)?;
     }
+
     reserve_space(path)?;
     Ok(checking().open(path)?)
 }
@@ -85,7 +82,7 @@ pub fn open_or_create(path: &Path) -> Result<Database> {
 /// if the disk has become full.
 fn reserve_space(path: &Path) -> Result<()> {
     let file = File::options().write(true).open(path)?;
-    let length = i64::try_from(file.metadata()?.len())? + ROOM;
+    let length = i64::try_from(file.metadata()?.len())? + RESERVED_BYTES;
     // Some file systems don't support this, and a full one has no space left.
     let _ = fallocate(&file, FallocateFlags::FALLOC_FL_KEEP_SIZE, 0, length);
     Ok(())

@@ -1,5 +1,10 @@
 //! A thread of its own writes the database, so that a slow, full or broken disk delays nothing
 //! else.
+//!
+//! * Batches reach the disk whole and in order. Waiting batches share one transaction.
+//! * A batch is reported only after it and all earlier ones are committed.
+//! * The rows of a failed write are queued again. Only the last write before closing is not
+//!   repeated.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +25,7 @@ use crate::system::deadlines::{Deadline, stalled_writes};
 use crate::warning::DaemonWarning;
 
 /// Delay before a failed write is repeated.
-const RETRY: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Age of an unwritten row from which this host acts on its changes before other hosts learn them.
 const LAG: Duration = Duration::from_secs(1);
 /// Duration of a write that causes a warning.
@@ -72,7 +77,8 @@ impl Queue {
         self.last = id.or(self.last);
     }
 
-    /// Returns rows after a failed write. Rows that were queued meanwhile are newer.
+    /// Queues the rows of a failed write again. Rows that were queued during the write replace
+    /// them.
     fn put_back(&mut self, older: Queue) {
         let newer = std::mem::replace(self, older);
         self.rows.extend(newer.rows);
@@ -89,10 +95,14 @@ pub enum DiskEvent {
 }
 
 impl Disk {
-    /// Opens or creates `path`, reads its content and starts the thread, which calls `tell`.
-    pub fn open(path: &Path, tell: impl Fn(DiskEvent) + Send + 'static) -> Result<(Self, Stored)> {
+    /// Opens or creates `path`, reads its content and starts the thread, which calls `notify`.
+    pub fn open(
+        path: &Path,
+        notify: impl Fn(DiskEvent) + Send + 'static,
+    ) -> Result<(Self, Stored)> {
         let database = open_or_create(path).with_context(|| way_back(path))?;
         let stored = read_all(&database).with_context(|| way_back(path))?;
+
         let shared = Arc::new(Shared {
             database: Mutex::new(Some(database)),
             ..Shared::default()
@@ -100,12 +110,13 @@ impl Disk {
         let writer = Writer {
             path: path.to_owned(),
             shared: shared.clone(),
-            tell,
+            notify,
         };
         let thread = std::thread::Builder::new()
             .name("weft-disk".to_owned())
             .spawn(move || writer.run())
             .context("can't start the disk thread")?;
+
         let thread = Mutex::new(Some(thread));
         let disk = Self {
             path: path.to_owned(),
@@ -146,7 +157,9 @@ impl Disk {
         }
 
         self.shared.request_write(&mut self.shared.lock());
-        tokio::time::timeout(STALL, self.written()).await.err()?;
+        if tokio::time::timeout(STALL, self.written()).await.is_ok() {
+            return None;
+        }
         self.refusal().or_else(|| Some(stalled(&self.path)))
     }
 
@@ -217,6 +230,7 @@ impl Disk {
     pub fn close(&self) {
         self.shared.lock().closing = true;
         self.shared.changed.notify_one();
+
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
             let _ = thread.join();
@@ -267,8 +281,9 @@ impl Shared {
             self.changed.wait_while(&mut state, is_idle);
         } else {
             self.changed
-                .wait_while_for(&mut state, |state| !state.closing, RETRY);
+                .wait_while_for(&mut state, |state| !state.closing, RETRY_DELAY);
         }
+
         let waiting = std::mem::take(&mut state.waiting);
         if waiting.since.is_none() {
             None
@@ -281,7 +296,7 @@ impl Shared {
 struct Writer<F> {
     path: PathBuf,
     shared: Arc<Shared>,
-    tell: F,
+    notify: F,
 }
 
 impl<F: Fn(DiskEvent)> Writer<F> {
@@ -289,15 +304,20 @@ impl<F: Fn(DiskEvent)> Writer<F> {
         while let Some((waiting, is_last)) = self.shared.next() {
             match self.commit(&waiting.rows) {
                 Ok(()) => {
-                    if self.shared.on_written() {
+                    let has_recovered = self.shared.on_written();
+                    if has_recovered {
                         info!(file = %self.path.display(), "the disk can be written again");
-                        (self.tell)(DiskEvent::Refusal);
+                        (self.notify)(DiskEvent::Refusal);
                     }
-                    (self.tell)(DiskEvent::Written(waiting.last));
+                    (self.notify)(DiskEvent::Written(waiting.last));
                 }
                 Err(error) if is_last => {
                     let error = format!("{error:#}");
-                    warn!(%error, "the last changes are not on disk; the other nodes have those that were sent to them");
+                    warn!(
+                        %error,
+                        "the last changes are not on disk; the other nodes have those that were \
+                         sent to them"
+                    );
                     return;
                 }
                 Err(error) => self.fail(waiting, &error),
@@ -312,6 +332,7 @@ impl<F: Fn(DiskEvent)> Writer<F> {
             Some(database) => database,
             None => reopen(&self.path)?,
         };
+
         commit(&database, rows)?;
         *open = Some(database);
         Ok(())
@@ -323,10 +344,11 @@ impl<F: Fn(DiskEvent)> Writer<F> {
         state.waiting.put_back(waiting);
         let is_new = state.refusal.replace(cause.clone()).is_none();
         drop(state);
+
         if is_new {
             warn!("{cause}");
         }
-        (self.tell)(DiskEvent::Refusal);
+        (self.notify)(DiskEvent::Refusal);
     }
 }
 

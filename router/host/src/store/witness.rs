@@ -72,9 +72,14 @@ impl Witness {
         let Some(database_state) = self.database_state() else {
             return;
         };
+
         let _deadline = Deadline::of_write(&self.file);
         if let Err(error) = fs::write(&self.file, database_state) {
-            debug!(%error, "can't write the witness; the next start will ask other nodes for this one's records");
+            debug!(
+                %error,
+                "can't write the witness; the next start will ask other nodes for this one's \
+                 records"
+            );
         }
     }
 

@@ -49,9 +49,8 @@ pub enum PolicyWarning {
 
 /// Returns the warnings that follow from the view.
 pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
-    let lacking = |ability| Vec::from_iter(view.lacking(ability).map(|member| member.name.clone()));
     let mut all = Vec::new();
-    let on = lacking(Abilities::POLICY);
+    let on = hosts_lacking(view, Abilities::POLICY);
     let closed = view
         .networks
         .iter()
@@ -60,7 +59,8 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
         network: network.name.clone(),
         on: on.clone(),
     }));
-    let on = lacking(Abilities::EXTENDED_POLICY);
+
+    let on = hosts_lacking(view, Abilities::EXTENDED_POLICY);
     if !on.is_empty() {
         let restricted = view
             .services
@@ -74,8 +74,11 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
             .rules
             .iter()
             .any(|rule| rule.kind() == Kind::EXTENDED_RULE);
-        all.extend(is_extended.then_some(PolicyWarning::RulesIgnored { on }));
+        if is_extended {
+            all.push(PolicyWarning::RulesIgnored { on });
+        }
     }
+
     let useless = view.rules.iter().filter_map(|rule| {
         Some(PolicyWarning::RuleUseless {
             why: objection(view, rule)?.to_string(),
@@ -84,12 +87,24 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
         })
     });
     all.extend(useless.take(MAX_LISTED));
+
     let own = view
         .endpoints
         .iter()
         .filter(|e| e.node == view.me && is_limited(view, e));
     all.extend(own.filter_map(|e| limited(view, e)).take(MAX_LISTED));
     all
+}
+
+fn hosts_lacking(view: &View, ability: Abilities) -> Vec<NodeName> {
+    view.lacking(ability)
+        .map(|member| member.name.clone())
+        .collect()
+}
+
+fn list(hosts: &[NodeName]) -> String {
+    let names: Vec<&str> = hosts.iter().map(NodeName::as_str).collect();
+    names.join(", ")
 }
 
 fn limited(view: &View, container: &Endpoint) -> Option<PolicyWarning> {
@@ -115,23 +130,24 @@ impl PolicyWarning {
 
 impl fmt::Display for PolicyWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list =
-            |hosts: &[NodeName]| Vec::from_iter(hosts.iter().map(NodeName::as_str)).join(", ");
         match self {
             Self::PolicyIgnored { network, on } => write!(
                 f,
-                "network {network} lets only allowed traffic in and out, but weft on {} can't enforce that; upgrade weft there",
+                "network {network} lets only allowed traffic in and out, but weft on {} can't \
+                 enforce that; upgrade weft there",
                 list(on)
             ),
             Self::RulesIgnored { on } => write!(
                 f,
-                "weft on {} ignores rules with wildcards, several conditions, @internet or @host/, and refuses their traffic; \
+                "weft on {} ignores rules with wildcards, several conditions, @internet or \
+                 @host/, and refuses their traffic; \
                  upgrade weft there",
                 list(on)
             ),
             Self::PublishFromIgnored { service, on } => write!(
                 f,
-                "weft on {} ignores --publish-from of service {service}, so all clients reach its backends there; upgrade weft \
+                "weft on {} ignores --publish-from of service {service}, so all clients reach its \
+                 backends there; upgrade weft \
                  there",
                 list(on)
             ),
@@ -143,17 +159,20 @@ impl fmt::Display for PolicyWarning {
             }
             Self::DeclarationLimited { container, client } => write!(
                 f,
-                "weft.allow-from of {container} does not lift the restrictions of {client}, because this host may not change the \
+                "weft.allow-from of {container} does not lift the restrictions of {client}, \
+                 because this host may not change the \
                  policy; add a rule on another host, or leave {client} out of the label"
             ),
             Self::PolicyBypassed { container, network } => write!(
                 f,
-                "container {container} reaches the outside through another of its networks, which bypasses the policy of network \
+                "container {container} reaches the outside through another of its networks, which \
+                 bypasses the policy of network \
                  {network}; disconnect it from that network, or make that network internal"
             ),
             Self::LookupsUnrestricted { container, why } => write!(
                 f,
-                "container {container} can look up any name through Docker's name server, which can't be blocked: {why}"
+                "container {container} can look up any name through Docker's name server, which \
+                 can't be blocked: {why}"
             ),
         }
     }

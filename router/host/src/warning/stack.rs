@@ -17,7 +17,7 @@ pub enum StackWarning {
     },
     /// The socket of `--docker-api` lacks the containers of a host.
     ListIncomplete { node: NodeName, why: String },
-    /// That socket serves no list.
+    /// The socket of `--docker-api` serves no list.
     ListUnavailable { why: String },
     /// No host has the address at which a port is published.
     AddressUnheld {
@@ -53,13 +53,18 @@ impl Display for StackWarning {
             }
             Self::AddressUnheld { service, address } => write!(
                 f,
-                "{service} is published at {address}, but no host announces this address; the port opens on the host that gets it"
+                "{service} is published at {address}, but no host announces this address; the \
+                 port opens on the host that gets it"
             ),
-Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
-            Self::KubeProxyOff => f.write_str("pods on this host can't reach Kubernetes services; to forward them: weft up --kube-proxy"),
+            Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
+            Self::KubeProxyOff => f.write_str(
+                "pods on this host can't reach Kubernetes services; to forward them: weft up \
+                 --kube-proxy",
+            ),
             Self::ResolvedRefused { why } => write!(
                 f,
-                "programs on this host can't resolve NAME.weft.internal, because weft can't configure systemd-resolved: {why}"
+                "programs on this host can't resolve NAME.weft.internal, because weft can't \
+                 configure systemd-resolved: {why}"
             ),
         }
     }
