@@ -175,7 +175,8 @@ impl Core {
     pub fn start(
         inbox: Inbox,
         node: Node,
-        (clock, vm): (Clock, VmGeneration),
+        clock: Clock,
+        vm: VmGeneration,
         disk: Arc<Disk>,
         carrier: Arc<Carrier>,
         notices: mpsc::UnboundedSender<Notice>,

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use weft_model::EndpointId;
 use weft_model::diagnostics::Readers;
 use weft_model::objects::Liveness;
 use weft_model::view::View;
@@ -58,6 +59,17 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_millis(200);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const NO_RIGHT: &str = "this host may not publish, so it gets no labels of other hosts";
+
+/// Reason why this host does not answer a member's query about its containers or its list.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryRefusal {
+    #[error("only members with the right to publish get labels")]
+    NoRight,
+    #[error("it has no details of endpoint {0}")]
+    NoDetails(EndpointId),
+    #[error("it serves no list yet")]
+    NoList,
+}
 
 #[derive(Clone, Default)]
 enum State {
@@ -189,11 +201,11 @@ impl DockerApi {
     }
 
     /// Answers [`Question::Readers`](weft_model::diagnostics::Question::Readers).
-    pub async fn readers(&self) -> Result<Readers, String> {
+    pub async fn readers(&self) -> Result<Readers, QueryRefusal> {
         let list = self
             .current(Duration::from_secs(1))
             .await
-            .ok_or("it serves no list yet")?;
+            .ok_or(QueryRefusal::NoList)?;
         Ok(self.readers.lock().progress(list.revision, Instant::now()))
     }
 

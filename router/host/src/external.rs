@@ -27,6 +27,7 @@ use weft_model::waits::{Limit, Usage};
 use weft_model::{EndpointId, ErrorKind, Secret};
 
 use self::devices::Devices;
+pub use self::devices::GatewayError;
 use self::request::Decision;
 use crate::attach::Attacher;
 use crate::config::UpConfig;
@@ -239,14 +240,12 @@ impl Externals {
     }
 
     /// Fails if the gateway can't serve the device.
-    pub fn device(&self, id: &EndpointId) -> Result<DeviceState, String> {
+    pub fn device(&self, id: &EndpointId) -> Result<DeviceState, GatewayError> {
         let devices = self.devices.lock();
-        devices.states().remove(id).ok_or_else(|| {
-            devices
-                .failure
-                .clone()
-                .unwrap_or_else(|| "its gateway is starting".to_owned())
-        })
+        devices
+            .states()
+            .remove(id)
+            .ok_or_else(|| devices.failure.clone().unwrap_or(GatewayError::Starting))
     }
 
     /// Returns the failure, if there is one.
@@ -260,7 +259,7 @@ impl Externals {
             if has_new {
                 this.kernel.trigger();
             }
-            devices.failure.clone()
+            devices.failure.as_ref().map(ToString::to_string)
         })
         .await
         .unwrap_or_else(|error| Some(error.to_string()))
@@ -310,7 +309,7 @@ impl Externals {
                 ));
             }
             if endpoint.is_device() {
-                causes.extend(gateway_failure.clone());
+                causes.extend(gateway_failure.as_ref().map(ToString::to_string));
             }
             if let Some(hosts) = request::older_hosts(view, endpoint) {
                 causes.push(format!(

@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use weft_core::node::{Command, Reply};
+use weft_core::node::{Command, CommandError, Reply};
 use weft_model::NodeId;
 use weft_model::diagnostics::{MAX_DIAGNOSTICS, Observations, Question};
 use weft_model::objects::{Abilities, Liveness};
@@ -33,22 +33,36 @@ pub struct Answers<T> {
     pub silent: BTreeMap<String, String>,
 }
 
+/// Reason why a query to another member has no answer.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    #[error("the query is too long")]
+    TooLong,
+    /// The member refused the query, or did not answer in time.
+    #[error("{}", .0.text)]
+    Failed(CommandError),
+    #[error(transparent)]
+    Unreadable(serde_json::Error),
+    #[error("unexpected answer")]
+    Unexpected,
+}
+
 impl Core {
-    /// Queries another member. Returns the reason if there is no answer.
+    /// Queries another member once.
     async fn ask_member<T: DeserializeOwned>(
         &self,
         node: NodeId,
         question: &Question,
-    ) -> Result<T, String> {
+    ) -> Result<T, QueryError> {
         let question = serde_json::to_vec(question).expect("plain data with string keys");
         if question.len() > MAX_DIAGNOSTICS {
-            return Err("the query is too long".to_owned());
+            return Err(QueryError::TooLong);
         }
 
         let answer = self.ask(Command::Query { node, question }).await;
-        match answer.map_err(|error| error.text)? {
-            Reply::Data(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
-            _ => Err("unexpected answer".to_owned()),
+        match answer.map_err(QueryError::Failed)? {
+            Reply::Data(bytes) => serde_json::from_slice(&bytes).map_err(QueryError::Unreadable),
+            _ => Err(QueryError::Unexpected),
         }
     }
 
@@ -90,7 +104,9 @@ impl Core {
         while let Some(answer) = queries.join_next().await {
             match answer {
                 Ok((id, _, Ok(elements))) => drop(answers.by.insert(id, elements)),
-                Ok((_, name, Err(why))) => drop(answers.silent.insert(name, plain(why))),
+                Ok((_, name, Err(why))) => {
+                    drop(answers.silent.insert(name, plain(why.to_string())))
+                }
                 Err(_) => {}
             }
         }
@@ -101,7 +117,7 @@ impl Core {
         &self,
         node: NodeId,
         question: impl Fn(NodeId, Option<&T>) -> Question,
-    ) -> Result<Vec<T>, String> {
+    ) -> Result<Vec<T>, QueryError> {
         let mut elements: Vec<T> = Vec::new();
         for _ in 0..MAX_QUESTIONS {
             let page: Vec<T> = self
@@ -121,7 +137,7 @@ impl Core {
         &self,
         node: NodeId,
         question: &Question,
-    ) -> Result<T, String> {
+    ) -> Result<T, QueryError> {
         let mut first = std::pin::pin!(self.ask_member(node, question));
         if matches!(question, Question::CheckPath(_)) {
             // A path test may wait for its own timeout, and a second test must not run beside it.

@@ -254,7 +254,8 @@ async fn run(tracer: Tracer, view: Arc<View>, query: Query) -> Observations {
         seen.map_err(|error| error.to_string())
     } else if view.understands(&node, Abilities::DIAGNOSTICS) {
         let question = Asked::CheckPath(check);
-        tracer.core.ask_with_retry(node, &question).await.map(plain)
+        let answer = tracer.core.ask_with_retry(node, &question).await;
+        answer.map(plain).map_err(|error| error.to_string())
     } else {
         let step = match &check.part {
             PathRole::Begins { .. } => {

@@ -50,15 +50,19 @@ impl Daemon {
             }
             Question::Details { endpoint, offset } => {
                 let view = self.core.current_view().map_err(|error| error.0.text)?;
-                encode(&weft_host::docker_api::details_for_member(
+                let part = weft_host::docker_api::details_for_member(
                     &view,
                     &self.containers,
                     from,
                     endpoint,
                     offset,
-                )?)
+                );
+                encode(&part.map_err(|refusal| refusal.to_string())?)
             }
-            Question::Readers => encode(&self.docker_api.readers().await?),
+            Question::Readers => {
+                let readers = self.docker_api.readers().await;
+                encode(&readers.map_err(|refusal| refusal.to_string())?)
+            }
         }
     }
 }

@@ -13,7 +13,7 @@ use weft_model::objects::{Details, Liveness, MAX_LABEL_BYTES};
 use weft_model::view::View;
 use weft_model::{EndpointId, NodeId};
 
-use super::{RETRY_INTERVAL, list};
+use super::{QueryRefusal, RETRY_INTERVAL, list};
 use crate::address_owner::node_name;
 use crate::containers::Containers;
 use crate::core_thread::Core;
@@ -40,15 +40,15 @@ pub fn details_for_member(
     from: NodeId,
     id: EndpointId,
     offset: usize,
-) -> Result<DetailsPart, String> {
+) -> Result<DetailsPart, QueryRefusal> {
     if !view.may_publish(&from) {
-        return Err("only members with the right to publish get labels".to_owned());
+        return Err(QueryRefusal::NoRight);
     }
 
     let details = containers.lock().details(&id);
     details
         .and_then(|details| part(&details, offset))
-        .ok_or_else(|| format!("it has no details of endpoint {id}"))
+        .ok_or(QueryRefusal::NoDetails(id))
 }
 
 pub(super) fn part(details: &Details, offset: usize) -> Option<DetailsPart> {
@@ -106,7 +106,8 @@ async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Detail
             endpoint,
             offset: assembly.text.len(),
         };
-        let part = core.ask_with_retry(node, &question).await?;
+        let answer = core.ask_with_retry(node, &question).await;
+        let part = answer.map_err(|error| error.to_string())?;
         if let Some(details) = assembly.add(&part)? {
             return Ok(details);
         }

@@ -1,11 +1,13 @@
 //! Reconciles the WireGuard gateway with this host's devices.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use weft_carrier::wireguard::{Device, DeviceState, Gateway};
-use weft_kernel::{WeftNetns, veth_name};
+use weft_kernel::{KernelError, WeftNetns, veth_name};
 use weft_model::underlay::UdpEnds;
 use weft_model::view::View;
 use weft_model::{EndpointId, Secret};
@@ -15,6 +17,21 @@ use crate::system::whole_file;
 
 /// For each device, its address and the one of this host that it has used.
 type Paths = BTreeMap<EndpointId, (SocketAddr, Option<IpAddr>)>;
+
+/// Reason why the gateway does not serve a device.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum GatewayError {
+    #[error("its gateway is starting")]
+    Starting,
+    #[error(
+        "can't open UDP port {port}: {cause}; to use another one: weft up --wireguard-port PORT"
+    )]
+    Port { port: u16, cause: Arc<io::Error> },
+    #[error(transparent)]
+    Namespace(Arc<KernelError>),
+    #[error("can't create the interface {name}: {cause}")]
+    Interface { name: String, cause: Arc<io::Error> },
+}
 
 pub(super) struct Devices {
     secret: Secret<32>,
@@ -27,7 +44,7 @@ pub(super) struct Devices {
     spool: Option<Spool<Paths>>,
     /// The next daemon may have the port.
     is_closed: bool,
-    pub(super) failure: Option<String>,
+    pub(super) failure: Option<GatewayError>,
 }
 
 impl Devices {
@@ -84,24 +101,23 @@ impl Devices {
         if result.is_ok() {
             self.save();
         }
-        result == Ok(true)
+        result.unwrap_or(false)
     }
 
     fn apply(
         &mut self,
         wanted: &BTreeMap<String, Device>,
         netns: &WeftNetns,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, GatewayError> {
         let gateway = match self.gateway.take() {
             _ if wanted.is_empty() => return Ok(false),
             Some(gateway) => gateway,
-            None => Gateway::start(&self.secret, self.port).map_err(|error| {
-                format!(
-                    "can't open UDP port {}: {error}; to use another one: weft up \
-                     --wireguard-port PORT",
-                    self.port
-                )
-            })?,
+            None => {
+                Gateway::start(&self.secret, self.port).map_err(|error| GatewayError::Port {
+                    port: self.port,
+                    cause: Arc::new(error),
+                })?
+            }
         };
         let gateway = self.gateway.insert(gateway);
         gateway.retain(wanted);
@@ -117,8 +133,11 @@ impl Devices {
                 .map(|&(to, from)| UdpEnds { to, from });
             let added = netns
                 .run(|| gateway.add(*device, name, path))
-                .map_err(|error| error.to_string())?;
-            added.map_err(|error| format!("can't create the interface {name}: {error}"))?;
+                .map_err(|error| GatewayError::Namespace(Arc::new(error)))?;
+            added.map_err(|error| GatewayError::Interface {
+                name: name.clone(),
+                cause: Arc::new(error),
+            })?;
         }
         Ok(present.len() < wanted.len())
     }

@@ -67,11 +67,14 @@ impl Services {
         let mut wanted = None;
         loop {
             let answer = if is_here {
-                self.docker_api.readers().await
+                self.docker_api.readers().await.ok()
             } else {
-                self.core.ask_with_retry(node, &Question::Readers).await
+                self.core
+                    .ask_with_retry(node, &Question::Readers)
+                    .await
+                    .ok()
             };
-            if let Ok(Readers { current, oldest }) = answer {
+            if let Some(Readers { current, oldest }) = answer {
                 let Some(oldest) = oldest else {
                     return false;
                 };

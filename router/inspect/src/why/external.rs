@@ -35,7 +35,7 @@ pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) ->
                 .address(view)
                 .unwrap_or_else(|| "this host".to_owned())
         ),
-        Err(why) => why,
+        Err(error) => error.to_string(),
     };
     Some(Fault::DeviceOffline { why }.at(Stage::Interface, place(view, endpoint)))
 }

@@ -116,7 +116,8 @@ impl Connected {
         let (core, core_thread) = Core::start(
             parts.inbox,
             node,
-            (Clock::start(), parts.vm),
+            Clock::start(),
+            parts.vm,
             disk.clone(),
             network.carrier.clone(),
             notify,
