@@ -48,7 +48,9 @@ use readers::ReaderTable;
 /// Directory below the run directory. It is never removed, because containers have mounted it.
 const DIRECTORY: &str = "cluster";
 const SOCKET: &str = "docker.sock";
-const CLIENTS: Clients = Clients::of("socket of --docker-api", 256).for_all_users();
+const CLIENTS: Clients = Clients::of("socket of --docker-api", 256)
+    .for_all_users()
+    .with_netns_limit(64);
 /// Shortest time between two lists.
 const PASS_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval for repeating failed questions, and for checking silent hosts.

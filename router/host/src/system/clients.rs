@@ -1,5 +1,7 @@
 //! HTTP on Unix sockets. By default only root can use them.
 
+use std::collections::BTreeMap;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use axum::Router;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tracing::{debug, warn};
 
 /// Timeout for the head of a request. A client on an overloaded machine may need seconds.
@@ -25,6 +27,8 @@ pub struct Clients {
     socket: &'static str,
     /// Limit for concurrent clients. Others wait.
     limit: usize,
+    /// Limit for concurrent clients from one network namespace. Others are disconnected.
+    netns_limit: Option<usize>,
     /// Whether a connection remains open after the first answer.
     keep_alive: bool,
     is_for_all_users: bool,
@@ -36,6 +40,7 @@ impl Clients {
         Self {
             socket,
             limit,
+            netns_limit: None,
             keep_alive: true,
             is_for_all_users: false,
             header_timeout: HEADER_TIMEOUT,
@@ -51,6 +56,14 @@ impl Clients {
         }
     }
 
+    /// Keeps one container from taking all slots.
+    pub(crate) const fn with_netns_limit(self, limit: usize) -> Self {
+        Self {
+            netns_limit: Some(limit),
+            ..self
+        }
+    }
+
     /// Closes each connection after the first answer.
     pub(crate) const fn with_one_request_each(self) -> Self {
         Self {
@@ -62,15 +75,24 @@ impl Clients {
     /// Accepts clients until the future is dropped. Requests that are being answered then continue.
     pub async fn serve(self, listener: &UnixListener, router: Router) {
         let slots = Arc::new(Semaphore::new(self.limit));
+        let mut shares = NetnsShares::default();
         loop {
             let Ok(slot) = slots.clone().acquire_owned().await else {
                 return;
             };
             match listener.accept().await {
                 Ok((stream, _)) => {
+                    let share = self.netns_limit.map(|limit| shares.take(&stream, limit));
+                    let Ok(share) = share.transpose() else {
+                        // A client that waited for its share would occupy a slot.
+                        debug!("a container has too many clients of the {}", self.socket);
+                        continue;
+                    };
+
                     let router = router.clone();
                     tokio::spawn(async move {
                         self.answer(stream, router).await;
+                        drop(share);
                         drop(slot);
                     });
                 }
@@ -126,6 +148,31 @@ impl Clients {
             );
         }
         is_root
+    }
+}
+
+/// The slots of each network namespace that has clients, by its inode number. Clients whose
+/// namespace is unknown have one share together.
+#[derive(Default)]
+struct NetnsShares(BTreeMap<Option<u64>, Arc<Semaphore>>);
+
+impl NetnsShares {
+    fn take(
+        &mut self,
+        stream: &UnixStream,
+        limit: usize,
+    ) -> Result<OwnedSemaphorePermit, TryAcquireError> {
+        self.0.retain(|_, share| Arc::strong_count(share) > 1);
+
+        // Linux creates an accepted Unix socket in the client's namespace. So this also works for
+        // a process that has ended, or that the daemon can't see.
+        let netns = weft_kernel::netns_of_socket(stream.as_fd())
+            .and_then(|netns| weft_kernel::netns_number(netns.as_fd()));
+        let share = self
+            .0
+            .entry(netns.ok())
+            .or_insert_with(|| Arc::new(Semaphore::new(limit)));
+        share.clone().try_acquire_owned()
     }
 }
 

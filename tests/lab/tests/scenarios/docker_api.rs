@@ -1,11 +1,14 @@
 //! The list of the cluster's containers in Docker's API.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use weft_lab::{Host, Lab, Out};
 
 use crate::labels::{HASH, flags, many_labels, words};
+use crate::scan::inside;
 
 pub(crate) fn socket(host: &Host) -> String {
     host.run_dir()
@@ -118,6 +121,46 @@ fn the_list_is_whole_read_only_and_follows_the_cluster() {
     assert!(events.stdout().contains("health_status: unhealthy"));
     h2.isolate();
     lists(&lab, &h1, &["web Up on h2 (unhealthy)"]);
+}
+
+/// Subscribes to events. Returns `None` if the daemon closes the connection.
+fn subscribe(socket: &str) -> Option<UnixStream> {
+    let mut stream = UnixStream::connect(socket).unwrap();
+    stream
+        .set_read_timeout(Some(Duration::from_secs(30)))
+        .unwrap();
+    stream
+        .write_all(b"GET /events HTTP/1.1\r\nHost: docker\r\n\r\n")
+        .ok()?;
+
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).ok()?;
+    assert_eq!(&status, b"HTTP/1.1 200");
+    Some(stream)
+}
+
+#[test]
+fn one_container_leaves_client_slots_for_its_neighbours() {
+    let lab = Lab::new("docker-slots");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&["--docker-api"]);
+    let greedy = host.serve("greedy", &[]);
+    let proxy = host.serve("proxy", &[]);
+    let both = ["greedy Up on h1 (healthy)", "proxy Up on h1 (healthy)"];
+    lists(&lab, &host, &both);
+
+    let socket = socket(&host);
+    let open: Vec<_> = inside(&greedy, || {
+        (0..256).filter_map(|_| subscribe(&socket)).collect()
+    });
+    assert_eq!(open.len(), 64);
+    assert!(inside(&proxy, || subscribe(&socket)).is_some());
+    lists(&lab, &host, &both);
+
+    drop(open);
+    lab.wait("its share is free again", 20, || {
+        inside(&greedy, || subscribe(&socket)).is_some()
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ const DNS: Ipv4Addr = Ipv4Addr::new(10, 47, 0, 1);
 const QUERY: &[u8] = b"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x01a\x04weft\x08internal\x00\x00\x01\x00\x01";
 
 /// Runs `work` on a thread in the container's network namespace.
-fn inside<T: Send>(container: &Container, work: impl FnOnce() -> T + Send) -> T {
+pub(crate) fn inside<T: Send>(container: &Container, work: impl FnOnce() -> T + Send) -> T {
     let netns = File::open(format!("/proc/{}/ns/net", container.pid())).unwrap();
     let enter = || setns(netns, CloneFlags::CLONE_NEWNET).unwrap();
     std::thread::scope(|scope| {
