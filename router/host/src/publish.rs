@@ -14,7 +14,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
-use weft_model::ErrorKind;
 use weft_model::view::View;
 
 use crate::containers::Containers;
@@ -48,10 +47,7 @@ impl Publisher {
     /// the rules are in force.
     pub async fn serve(&self) -> Result<(), ApiError> {
         self.update().await?;
-        self.kernel
-            .apply()
-            .await
-            .map_err(|error| ApiError::new(ErrorKind::Internal, error))
+        self.kernel.apply().await.map_err(ApiError::internal)
     }
 
     /// Like [`Self::serve`], without waiting for the rules.

@@ -351,7 +351,7 @@ async fn handle_notice(daemon: &Arc<Daemon>, notice: Notice) -> Result<()> {
         Notice::CheckInForce(ask) => {
             let daemon = daemon.clone();
             tokio::spawn(async move {
-                let refusal = daemon.kernel.apply().await.err();
+                let refusal = daemon.kernel.apply().await.err().map(|e| e.to_string());
                 daemon.core.tell(Message::InForce(ask, refusal));
             });
         }

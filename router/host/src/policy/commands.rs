@@ -86,9 +86,7 @@ impl Policy {
         if !request.dry_run {
             // A separate task writes all changes, even if the client disconnects.
             let written = tokio::spawn(async move { self.write_policy(request.changes).await });
-            written
-                .await
-                .map_err(|error| ApiError::new(ErrorKind::Internal, error.to_string()))??;
+            written.await.map_err(ApiError::internal)??;
         }
         Ok(rows)
     }
@@ -111,7 +109,7 @@ impl Policy {
 
         self.core.command(Command::ChangePolicy(changes)).await?;
         let applied = self.kernel.apply().await;
-        applied.map_err(|error| ApiError::new(ErrorKind::Internal, error))
+        applied.map_err(ApiError::internal)
     }
 
     /// Returns rules for connections of all hosts' containers that no rule allows.

@@ -51,9 +51,19 @@ use crate::system::priority::prefer_this_thread;
 /// Changes within this time are applied together.
 const BATCH_WINDOW: Duration = Duration::from_millis(5);
 
+/// The wanted state is not completely in force.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum ApplyError {
+    /// The thread tries again in its next pass.
+    #[error("{0}")]
+    Refused(Refused),
+    #[error("the daemon is stopping")]
+    Stopping,
+}
+
 enum Job {
     /// Apply the current state, and report when it is in force.
-    Apply(Option<oneshot::Sender<Result<(), String>>>),
+    Apply(Option<oneshot::Sender<Result<(), ApplyError>>>),
     Stop,
 }
 
@@ -184,11 +194,10 @@ impl Kernel {
     }
 
     /// Applies the current state and waits until it is in force.
-    pub async fn apply(&self) -> Result<(), String> {
+    pub async fn apply(&self) -> Result<(), ApplyError> {
         let (sender, done) = oneshot::channel();
         let _ = self.jobs.send(Job::Apply(Some(sender)));
-        done.await
-            .unwrap_or_else(|_| Err("the daemon is stopping".to_owned()))
+        done.await.unwrap_or(Err(ApplyError::Stopping))
     }
 
     /// Requests a pass without waiting.
@@ -353,7 +362,7 @@ impl Worker {
                 next = begun + RESYNC_INTERVAL;
                 continue;
             }
-            let outcome = outcome.map_err(|refused| refused.to_string());
+            let outcome = outcome.map_err(ApplyError::Refused);
             for sender in waiting.drain(..) {
                 let _ = sender.send(outcome.clone());
             }
@@ -638,7 +647,7 @@ fn first_failure(part: Part, failures: &[weft_kernel::KernelError]) -> Result<()
 /// Collects jobs that arrive within a moment. Returns false if one of them ends the thread.
 fn collect_jobs(
     queue: &Receiver<Job>,
-    waiting: &mut Vec<oneshot::Sender<Result<(), String>>>,
+    waiting: &mut Vec<oneshot::Sender<Result<(), ApplyError>>>,
 ) -> bool {
     let until = Instant::now() + BATCH_WINDOW;
     loop {

@@ -102,7 +102,10 @@ impl Services {
     /// of hosts that may not apply it.
     pub(crate) async fn in_force_everywhere(&self) -> Result<(), String> {
         let end = Instant::now() + CONFIRM_TIMEOUT;
-        self.kernel.apply().await?;
+        self.kernel
+            .apply()
+            .await
+            .map_err(|error| error.to_string())?;
         while let Err(error) = self.core.command(Command::Confirm).await {
             if Instant::now() >= end {
                 return Err(error.text);
