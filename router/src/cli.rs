@@ -97,6 +97,7 @@ impl Cli {
         if let Ok(read) = Self::try_parse_from(&words) {
             return Ok(read);
         }
+
         let mut command = help::for_screen(Self::command());
         let matches = command.try_get_matches_from_mut(words)?;
         Self::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
@@ -244,11 +245,12 @@ impl Inner {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The new daemon takes over the sockets and interfaces of the running one, so that no connection breaks. It uses the flags and
-environment of the running one, and reads the configuration file again. If the new daemon does not start, the old one
-continues.
+The new daemon takes over the sockets and interfaces of the running one, so that no connection
+breaks. It uses the flags and environment of the running one, and reads the configuration file
+again. If the new daemon does not start, the old one continues.
 
-Under systemd, `systemctl restart weft` does the same if the unit sets FileDescriptorStoreMax=, as weft's own unit does.
+Under systemd, `systemctl restart weft` does the same if the unit sets FileDescriptorStoreMax=,
+as weft's own unit does.
 
 Examples:
   install weft-new /usr/local/bin/weft && weft restart")]
@@ -292,7 +294,12 @@ pub(crate) struct TokenArgs {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_ttl)]
     pub(crate) ttl: Duration,
     /// How many hosts may join with it
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = 1,
+        value_parser = clap::value_parser!(u32).range(1..=10_000)
+    )]
     pub(crate) uses: u32,
     /// Any number of hosts may join until it expires
     #[arg(long, conflicts_with = "uses")]
@@ -312,8 +319,8 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Works before `weft up` and while weft runs, and changes nothing. Each finding has a stable code, an explanation, and the
-command that fixes it, if there is one.
+Works before `weft up` and while weft runs, and changes nothing. Each finding has a stable code,
+an explanation, and the command that fixes it, if there is one.
 
 Exit status: 0 if nothing was found, 1 otherwise.")]
 pub(crate) struct DoctorArgs {
@@ -334,9 +341,9 @@ pub(crate) struct PeersArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-All paths are probed continuously, and the best one that answers is used: private addresses are preferred to public ones, UDP to
-TCP, and direct paths to those through another node. Without a peer, every node reports how it reaches all others: carrier,
-round-trip time and loss.
+All paths are probed continuously, and the best one that answers is used: private addresses are
+preferred to public ones, UDP to TCP, and direct paths to those through another node. Without a
+peer, every node reports how it reaches all others: carrier, round-trip time and loss.
 
 Examples:
   weft path              all pairs of nodes

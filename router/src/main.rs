@@ -37,6 +37,7 @@ fn run() -> ExitCode {
     } else {
         cli::Cli::read(words).map(cli::commands::execute)
     };
+
     match done {
         Ok(Ok(code)) => code,
         Ok(Err(error)) => {

@@ -31,8 +31,8 @@ pub(crate) struct BackupArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The daemon must be stopped. At its next start, it fetches newer records from the other hosts. Never restore one backup on
-two hosts.
+The daemon must be stopped. At its next start, it fetches newer records from the other hosts.
+Never restore one backup on two hosts.
 
 Examples:
   weft down && weft restore weft.tar && weft up")]
@@ -51,6 +51,7 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
         !is_output || !std::io::stdout().is_terminal(),
         "the backup is binary, and contains secrets; give a file, or redirect the output"
     );
+
     let archive = match client.download("/v1/backup") {
         Err(error) if error.is_unknown_path() => {
             bail!("the running daemon is too old for backups; first run: weft restart")
@@ -60,6 +61,7 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
     if is_output {
         return Ok(std::io::stdout().write_all(&archive)?);
     }
+
     let file = args.file.display();
     save(&args.file, &archive).with_context(|| format!("can't write {file}"))?;
     let saved = json!({ "file": file.to_string(), "bytes": archive.len() });
@@ -73,6 +75,7 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
 fn save(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
     let is_special = std::fs::metadata(path).is_ok_and(|file| !file.is_file());
     ensure!(!is_special, "it is no regular file");
+
     let mut new = path.as_os_str().to_owned();
     new.push(format!(".{}.part", std::process::id()));
     let mut file = File::options()
@@ -80,9 +83,13 @@ fn save(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
         .create_new(true)
         .mode(0o600)
         .open(&new)?;
+
     let written = file.write_all(bytes).and_then(|()| file.sync_all());
     let saved = written.and_then(|()| whole_file::put_in_place(new.as_ref(), path));
-    Ok(saved.inspect_err(|_| drop(std::fs::remove_file(&new)))?)
+    if saved.is_err() {
+        let _ = std::fs::remove_file(&new);
+    }
+    Ok(saved?)
 }
 
 pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::Result<()> {
@@ -91,6 +98,7 @@ pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::
         Err(error) if error.is_not_running() => {}
         _ => bail!("weft is running on this host; first run: weft down"),
     }
+
     let file = match args.file == Path::new("-") {
         true => Path::new("/dev/stdin"),
         false => &args.file,

@@ -15,16 +15,17 @@ use super::JsonFlag;
 use crate::client::{Client, ClientError};
 use crate::show;
 
-/// How often people see how far it is.
+/// Interval at which the progress line is updated.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Exit status after ctrl-C, as in a shell.
 const INTERRUPTED: u8 = 130;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Sends TCP and UDP streams from this host's kernel to the other host and back, on the same path as containers' traffic. The other
-host's daemon answers by itself. The link between the hosts is fully loaded meanwhile, unless --most limits the rate. Where the
-hosts use esp or vxlan, udp is measured as well; containers' traffic keeps its carrier.
+Sends TCP and UDP streams from this host's kernel to the other host and back, on the same path as
+containers' traffic. The other host's daemon answers by itself. The link between the hosts is
+fully loaded meanwhile, unless --most limits the rate. Where the hosts use esp or vxlan, udp is
+measured as well; containers' traffic keeps its carrier.
 
 Examples:
   weft bench beta                   for ten seconds
@@ -34,7 +35,12 @@ pub(crate) struct BenchArgs {
     /// Name or id of the other host, from `weft peers`
     peer: String,
     /// Duration for each carrier
-    #[arg(long, value_name = "N", default_value_t = DEFAULT_SECONDS, value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SECONDS)))]
+    #[arg(
+        long,
+        value_name = "N",
+        default_value_t = DEFAULT_SECONDS,
+        value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_SECONDS))
+    )]
     seconds: u32,
     /// Limit in Mbit/s, to spare other traffic
     #[arg(long = "most", value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..))]
@@ -46,32 +52,31 @@ pub(crate) struct BenchArgs {
 enum Event {
     Measured(Result<Bench, ClientError>),
     /// Ctrl-C was pressed, or the terminal was closed.
-    Enough,
+    Interrupted,
 }
 
 pub(super) fn bench(args: BenchArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let (sender, events) = channel();
     watch_signals(sender.clone())?;
+
     let request = BenchRequest {
         peer: args.peer,
         seconds: Some(args.seconds),
         max_mbit: args.max,
     };
-    let asking = client.clone();
+    let thread_client = client.clone();
     std::thread::spawn(move || {
         // Where the hosts have two carriers, both are measured.
-        let longer = 2 * Duration::from_secs(args.seconds.into());
-        let _ = sender.send(Event::Measured(asking.post_for(
-            longer,
-            "/v1/bench",
-            &request,
-        )));
+        let duration = 2 * Duration::from_secs(args.seconds.into());
+        let measured = thread_client.post_for(duration, "/v1/bench", &request);
+        let _ = sender.send(Event::Measured(measured));
     });
+
     let is_watched = std::io::stderr().is_terminal();
     let measured = loop {
         match events.recv_timeout(POLL_INTERVAL) {
             Ok(Event::Measured(measured)) => break measured,
-            Ok(Event::Enough) => {
+            Ok(Event::Interrupted) => {
                 clear(is_watched);
                 client.delete("/v1/bench")?;
                 eprintln!("weft: aborted on both hosts");
@@ -86,6 +91,7 @@ pub(super) fn bench(args: BenchArgs, client: &Client) -> anyhow::Result<ExitCode
             Err(_) => {}
         }
     };
+
     clear(is_watched);
     show::data(args.json.json, &measured?, text);
     Ok(ExitCode::SUCCESS)
@@ -107,7 +113,7 @@ fn watch_signals(events: Sender<Event>) -> anyhow::Result<()> {
     signals.thread_block()?;
     std::thread::spawn(
         move || {
-            while signals.wait().is_ok() && events.send(Event::Enough).is_ok() {}
+            while signals.wait().is_ok() && events.send(Event::Interrupted).is_ok() {}
         },
     );
     Ok(())
@@ -129,6 +135,7 @@ fn text(bench: &Bench) -> String {
         paths.map(|(word, path)| row(measured, format!("{word} {}", bench.peer), path))
     });
     let mut text = show::table(&head, rows).unwrap_or_default() + "\n";
+
     for measured in &bench.carriers {
         if let Some(slow) = measured.idle.slow_ms {
             text += &format!("1 % of the round trips take more than {slow:.2} ms\n");
@@ -144,20 +151,20 @@ fn text(bench: &Bench) -> String {
 }
 
 fn row(measured: &Measured, path: String, direction: Direction) -> Vec<String> {
-    let ms = |latency: Latency| {
-        let median = latency.median_ms.map(|ms| format!("{ms:.2} ms"));
-        median.unwrap_or_else(|| "-".to_owned())
-    };
     vec![
         measured.carrier.clone(),
         path,
         bits(direction.mbit_per_second),
         direction.resent.to_string(),
-        ms(measured.idle),
-        ms(direction.loaded),
+        median(measured.idle),
+        median(direction.loaded),
         format!("{} %", direction.loss_percent),
         format!("{}/s", thousands(direction.packets_per_second)),
     ]
+}
+
+fn median(latency: Latency) -> String {
+    show::or_dash(latency.median_ms.map(|ms| format!("{ms:.2} ms")))
 }
 
 fn bits(mbit: f64) -> String {

@@ -26,14 +26,16 @@ pub(crate) enum NetworkCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Containers in the same network reach each other by address and by name. Between networks, only services and published ports are
-reachable. Hosts reach all containers. Containers without a network are in \"default\".
+Containers in the same network reach each other by address and by name. Between networks, only
+services and published ports are reachable. Hosts reach all containers. Containers without a
+network are in \"default\".
 
 Examples:
   weft network create blue                          4,094 addresses in the default range
   weft network create big --size /16                65,534
   weft network create lab --subnet 10.40.0.0/20     exactly these addresses
-  weft network create back --internal               databases that only their clients in it may reach
+  weft network create back --internal               databases that only their clients in it may \
+                                                    reach
   weft network create quiet --no-multicast          no multicast and broadcast packets
   weft run --network blue --name web -- CMD...")]
 pub(crate) struct NetworkArgs {
@@ -118,10 +120,12 @@ pub(crate) enum NodeCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-weft answers only hosts that have the cluster's secret or an invitation. After you removed a stolen host, replace the secret, so that
-weft looks closed to that host as well. Connections continue. Invitations made before become invalid.
+weft answers only hosts that have the cluster's secret or an invitation. After you removed a
+stolen host, replace the secret, so that weft looks closed to that host as well. Connections
+continue. Invitations made before become invalid.
 
-Nodes that are down get the new secret when they return. Until all nodes have it, the old one works as well.
+Nodes that are down get the new secret when they return. Until all nodes have it, the old one
+works as well.
 
 Examples:
   weft node rekey --cluster
@@ -139,9 +143,10 @@ pub(crate) struct NodeRekeyArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The other nodes end their connections to it within seconds. Its addresses are reclaimed once a majority of its voters agree, which running
-nodes do automatically; the smaller half of a split can't do it, nor can one of two nodes. If the node is destroyed and
-there is no such majority, --force reclaims the addresses anyway. If both halves of a split do so, one of them wins, and
+The other nodes end their connections to it within seconds. Its addresses are reclaimed once a
+majority of its voters agree, which running nodes do automatically; the smaller half of a split
+can't do it, nor can one of two nodes. If the node is destroyed and there is no such majority,
+--force reclaims the addresses anyway. If both halves of a split do so, one of them wins, and
 containers of the other get new addresses.
 
 Examples:

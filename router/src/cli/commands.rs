@@ -58,6 +58,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         }
         _ => {}
     }
+
     let reads_all = matches!(cli.command, Command::Up(_) | Command::Restart(_));
     let file = match FileConfig::load(cli.config.as_deref()) {
         // The running daemon uses the configuration that it read at its start.
@@ -72,6 +73,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         file_flag: cli.config.map(std::path::absolute).transpose()?,
         run_dir_flag: cli.run_dir,
     };
+
     match cli.command {
         Command::Up(args) => lifecycle::up(*args, environment),
         Command::Restart(args) => lifecycle::restart(&args, &environment).map(done),
@@ -114,7 +116,7 @@ fn is_absent(config: Option<&Path>) -> bool {
 /// Runs an internal command. None of these reads the configuration file.
 pub(crate) fn execute_inner(command: &Inner) -> anyhow::Result<ExitCode> {
     match command {
-        Inner::Background => background_half(),
+        Inner::Background => run_daemon(),
         Inner::RunInside(args) => run::inside(args),
         Inner::DemoPart(part) => demo::run_part(part).map(done),
         Inner::DockerDoor => docker::serve().map(done),
@@ -172,7 +174,7 @@ fn done(_: ()) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn background_half() -> anyhow::Result<ExitCode> {
+fn run_daemon() -> anyhow::Result<ExitCode> {
     if background::become_daemon(weft_daemon::run)? {
         Ok(ExitCode::SUCCESS)
     } else {
@@ -212,6 +214,7 @@ fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
         cancel: args.cancel,
     };
     let removed: Removed = client.post("/v1/nodes/remove", &request)?;
+
     show::data(args.json.json, &removed, |removed| {
         if args.cancel {
             return format!("{} ({}) stays a member", removed.name, removed.node);
@@ -230,11 +233,13 @@ fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()> {
         true => client.get(route)?,
         false => client.post(route, &())?,
     };
+
     show::data(args.json.json, &rekeying, |rekeying| {
         match rekeying.waiting_for.join(", ") {
             names if names.is_empty() => "all nodes have the cluster's present secret".to_owned(),
             names => format!(
-                "waiting for {names}: until it has the new secret or is removed, the old one works as well"
+                "waiting for {names}: until it has the new secret or is removed, the old one \
+                 works as well"
             ),
         }
     });
@@ -245,9 +250,11 @@ fn path(args: &PathArgs, client: &Client) -> anyhow::Result<()> {
     let Some(peer) = &args.peer else {
         return mesh::mesh(args.json, client);
     };
+
     let rows: Vec<PeerRow> = client.get("/v1/peers")?;
-    let is_it = |row: &&PeerRow| refers_to_node(peer, &row.name, &row.node);
-    let row = rows.iter().find(is_it);
+    let row = rows
+        .iter()
+        .find(|row| refers_to_node(peer, &row.name, &row.node));
     let row = row.with_context(|| format!("there is no other node {peer}; see: weft peers"))?;
     show::data(args.json.json, row, show::paths);
     Ok(())
@@ -272,6 +279,7 @@ fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
         };
         return super::external::attach(&args.external, request_for, args.json.json, client);
     }
+
     let found = args.target.find()?.context(
         "specify what to attach: --netns, --pid, --container, --outside, --lan or --wireguard",
     )?;
@@ -293,12 +301,13 @@ fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
         own_name_servers: true,
         engine,
     };
-    let there = match args.ifname {
+
+    let existing = match args.ifname {
         None => attached_before(&found, &request, client)?,
         Some(_) => None,
     };
-    let attached = match there {
-        Some(there) => there,
+    let attached = match existing {
+        Some(existing) => existing,
         None => client.post("/v1/attach", &request)?,
     };
     show::data(args.json.json, &attached, show::attached);
@@ -315,29 +324,36 @@ fn attached_before(
     let network = wanted.network.clone().unwrap_or_else(default_network);
     let taken = usual_ifnames().take_while(|name| *name != wanted.ifname);
     let mut which = taken.flat_map(|name| found.which(&name));
-    let there = which.find_map(|which| {
-        let there = client.post::<Attached>("/v1/check", &CheckRequest { which });
-        there.ok().filter(|there| there.network == network)
+    let existing = which.find_map(|which| {
+        let checked = client.post::<Attached>("/v1/check", &CheckRequest { which });
+        checked.ok().filter(|attached| attached.network == network)
     });
-    let Some(there) = there else {
+    let Some(existing) = existing else {
         return Ok(None);
     };
+
     let rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
-    let row = rows.iter().find(|row| row.id == there.id);
-    let labels = row.map(|row| &row.labels);
-    let has = |(key, value)| labels.is_some_and(|labels| labels.get(key) == Some(value));
-    let is_same = wanted.names.iter().all(|name| there.names.contains(name))
-        && wanted.ip.is_none_or(|ip| ip == there.ip)
-        && wanted.labels.iter().all(has);
+    let row = rows.iter().find(|row| row.id == existing.id);
+    let has_labels = wanted
+        .labels
+        .iter()
+        .all(|(key, value)| row.is_some_and(|row| row.labels.get(key) == Some(value)));
+    let is_same = wanted
+        .names
+        .iter()
+        .all(|name| existing.names.contains(name))
+        && wanted.ip.is_none_or(|ip| ip == existing.ip)
+        && has_labels;
     if !is_same {
         bail!(
-            "it is already in network {network} with other names, labels or another address; to change them, first run: \
-            weft detach {}; to attach a second interface, add: --ifname {}",
-            there.id,
+            "it is already in network {network} with other names, labels or another address; to \
+             change them, first run: weft detach {}; to attach a second interface, add: --ifname \
+             {}",
+            existing.id,
             wanted.ifname
         );
     }
-    Ok(Some(there))
+    Ok(Some(existing))
 }
 
 /// Finds an endpoint of this host by its id or name.
@@ -345,6 +361,7 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
     if let Ok(id) = name.as_str().parse() {
         return Ok(id);
     }
+
     let rows: Vec<EndpointRow> = client.get("/v1/endpoints")?;
     let (own, others): (Vec<_>, Vec<_>) = rows
         .iter()
@@ -365,7 +382,7 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
 }
 
 fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
-    let meant: Vec<Vec<Which>> = match (&args.id, args.target.find()?) {
+    let interfaces: Vec<Vec<Which>> = match (&args.id, args.target.find()?) {
         (Some(id), _) => vec![vec![Which::Id(own_endpoint(id, client)?)]],
         (None, Some(found)) => {
             let named = args.ifname.clone().map(|name| vec![name]);
@@ -373,13 +390,15 @@ fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
             names.iter().map(|name| found.which(name)).collect()
         }
         (None, None) => bail!(
-            "specify what to detach: an endpoint's id or name from `weft ps`, or --netns, --pid or --container"
+            "specify what to detach: an endpoint's id or name from `weft ps`, or --netns, --pid \
+             or --container"
         ),
     };
+
     let mut detached = Detached { ids: Vec::new() };
     // Only the first interface that weft attached is removed.
-    for which in meant {
-        for which in which {
+    for references in interfaces {
+        for which in references {
             let gone: Detached = client.post("/v1/detach", &DetachRequest { which })?;
             detached.ids.extend(gone.ids);
         }
@@ -387,6 +406,7 @@ fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
             break;
         }
     }
+
     show::data(args.json.json, &detached, |detached| {
         if detached.ids.is_empty() {
             return "nothing was attached there".to_owned();
@@ -428,8 +448,10 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
 }
 
 fn print_notes(service: &ServiceSpec, client: &Client) {
-    let mut addresses =
-        BTreeSet::from_iter(service.published().filter_map(|(place, _)| place.addr));
+    let mut addresses: BTreeSet<_> = service
+        .published()
+        .filter_map(|(published, _)| published.addr)
+        .collect();
     addresses.retain(|address| !weft_host::publish::is_here(*address));
     if !addresses.is_empty()
         && let Ok(nodes) = client.get::<Vec<NodeRow>>("/v1/nodes")
@@ -443,6 +465,7 @@ fn print_notes(service: &ServiceSpec, client: &Client) {
             );
         }
     }
+
     for note in doctor::notes_on(service) {
         eprintln!("weft: note: {note}");
     }
@@ -457,6 +480,7 @@ fn note_older_nodes(spec: &ServiceSpec, client: &Client) {
         (false, true) => "the description is not shown",
         (false, false) => return,
     };
+
     // The service is created already, so a failure here is not the command's.
     let status = client.get::<Status>("/v1/status").ok();
     let older = status.map(|status| status.held_back_by).unwrap_or_default();

@@ -30,9 +30,10 @@ pub(crate) struct LimitArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-All hosts stop sending new connections to the backends. The command waits until every live host has confirmed this, and until the
-open connections have ended or the time limit is reached. The containers keep running. Other services stop using them as well. A
-backend still gets new connections while no other one is healthy.
+All hosts stop sending new connections to the backends. The command waits until every live host
+has confirmed this, and until the open connections have ended or the time limit is reached. The
+containers keep running. Other services stop using them as well. A backend still gets new
+connections while no other one is healthy.
 
 Examples:
   weft service drain web                      the backends on this host
@@ -53,8 +54,9 @@ pub(crate) struct ServiceDrainArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Services send no new connections to the node's containers while other backends are healthy. This also applies to containers that
-start there later, and after a restart, until you run the command with --undo.
+Services send no new connections to the node's containers while other backends are healthy. This
+also applies to containers that start there later, and after a restart, until you run the command
+with --undo.
 
 Examples:
   weft node drain; reboot
@@ -72,8 +74,9 @@ pub(crate) struct NodeDrainArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Removes the container from all services like `weft service drain`, and then stops it: with docker stop or podman stop if one of them
-started it, otherwise with SIGTERM, and after ten seconds with SIGKILL.
+Removes the container from all services like `weft service drain`, and then stops it: with docker
+stop or podman stop if one of them started it, otherwise with SIGTERM, and after ten seconds with
+SIGKILL.
 
 Examples:
   weft stop web-1
@@ -144,11 +147,13 @@ pub(super) fn stop(args: StopArgs, client: &Client) -> anyhow::Result<()> {
     let StopArgs { container, common } = args;
     let drained = drain(client, ToDrain::Container(container), false, common.limit)?;
     warn_of(&drained);
+
     for row in &drained.containers {
-        end(row).with_context(|| {
+        stop_workload(row).with_context(|| {
             format!("{} gets no new connections, but is still running", row.name)
         })?;
     }
+
     show::data(common.json.json, &drained, |drained| {
         let names = drained.containers.iter();
         names.map(|row| format!("stopped {}\n", row.name)).collect()
@@ -156,33 +161,39 @@ pub(super) fn stop(args: StopArgs, client: &Client) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn end(row: &DrainedRow) -> anyhow::Result<()> {
-    if let Some(id) = &row.container {
-        let runs = |engine: &Engine| {
-            let output = engine::inspect(*engine, id).output();
-            output.is_ok_and(|output| engine::inspected(&output).is_ok())
-        };
-        let engine = Engine::ALL.into_iter().find(runs);
-        let engine =
-            engine.with_context(|| format!("neither docker nor podman knows container {id}"))?;
-        let engine = engine.program();
-        let ended = Command::new(engine)
-            .args(["stop", id])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .status()
-            .with_context(|| format!("can't run {engine}"))?;
-        if !ended.success() {
-            bail!("{engine} stop {id} failed");
-        }
-        return Ok(());
+fn stop_container(id: &str) -> anyhow::Result<()> {
+    let engine = Engine::ALL.into_iter().find(|engine| {
+        let output = engine::inspect(*engine, id).output();
+        output.is_ok_and(|output| engine::inspected(&output).is_ok())
+    });
+    let program = engine
+        .with_context(|| format!("neither docker nor podman knows container {id}"))?
+        .program();
+
+    let status = Command::new(program)
+        .args(["stop", id])
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .status()
+        .with_context(|| format!("can't run {program}"))?;
+    if !status.success() {
+        bail!("{program} stop {id} failed");
     }
+    Ok(())
+}
+
+fn stop_workload(row: &DrainedRow) -> anyhow::Result<()> {
+    if let Some(id) = &row.container {
+        return stop_container(id);
+    }
+
     let Some(pid) = row.pid else {
         bail!("weft knows no process in its network namespace; stop it yourself");
     };
     let Ok(process) = Process::open(pid) else {
         return Ok(());
     };
+
     process.terminate()?;
     if !process.ends_within(GRACE)? {
         process.kill()?;

@@ -68,7 +68,8 @@ Examples:
   weft attach --pid 4711 --name db --ip 10.32.0.50
   weft attach --container $(docker run -d --network none nginx) --name web
   weft attach --outside 192.168.1.5 --name nas       a server that this host reaches
-  weft attach --outside api.bank.example             connections to this name leave through this host
+  weft attach --outside api.bank.example             connections to this name leave through this \
+                                                     host
   weft attach --lan 192.168.1.0/24 --name office     these machines may enter through this host
   weft attach --wireguard --name phone               prints a configuration and a QR code")]
 pub(crate) struct AttachArgs {
@@ -93,7 +94,11 @@ Examples:
   weft detach --netns blue")]
 pub(crate) struct DetachArgs {
     /// Id or name of an endpoint on this host
-    #[arg(value_name = "ENDPOINT", value_parser = parse_endpoint, conflicts_with_all = ["netns", "pid", "container"])]
+    #[arg(
+        value_name = "ENDPOINT",
+        value_parser = parse_endpoint,
+        conflicts_with_all = ["netns", "pid", "container"]
+    )]
     pub(crate) id: Option<Label>,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
@@ -106,15 +111,17 @@ pub(crate) struct DetachArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The command has its own network interface (eth0) and its own name server, and otherwise runs as a normal process of the host. It
-receives weft's signals, and weft exits with its status (128 + number if a signal ended it).
+The command has its own network interface (eth0) and its own name server, and otherwise runs as a
+normal process of the host. It receives weft's signals, and weft exits with its status (128 +
+number if a signal ended it).
 
 Examples:
   weft run --name web -- python3 -m http.server 80
   weft run -- curl http://web/
   weft run --name web -p 8080:80 -- httpd -f      publish port 80 as port 8080 of every host
   weft run --name db -e PGDATA=/srv/db -- postgres
-  weft run --hostname redis-1 -- redis-server     for servers that announce their own hostname to clients")]
+  weft run --hostname redis-1 -- redis-server     for servers that announce their own hostname to \
+                                                  clients")]
 pub(crate) struct RunArgs {
     #[command(flatten)]
     pub(crate) endpoint: EndpointArgs,
@@ -132,31 +139,34 @@ pub(crate) struct RunArgs {
     pub(crate) command: Vec<OsString>,
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum LabelError {
+    #[error("write it as key=value")]
+    NotAPair,
+    #[error("a key can't contain spaces")]
+    SpaceInKey,
+    #[error("a label can't contain control characters")]
+    ControlCharacter,
+    #[error("only letters, digits and -_./ are allowed, at most 63 before and after the =")]
+    NotPlain,
+}
+
 /// Parses a container's label `K=V`.
-pub(super) fn parse_label(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_label(text: &str) -> Result<(String, String), LabelError> {
     match text.split_once('=') {
-        None | Some(("", _)) => Err("write it as key=value".to_owned()),
-        Some((key, _)) if key.contains(char::is_whitespace) => {
-            Err("a key can't contain spaces".to_owned())
-        }
-        Some(_) if text.contains(char::is_control) => {
-            Err("a label can't contain control characters".to_owned())
-        }
+        None | Some(("", _)) => Err(LabelError::NotAPair),
+        Some((key, _)) if key.contains(char::is_whitespace) => Err(LabelError::SpaceInKey),
+        Some(_) if text.contains(char::is_control) => Err(LabelError::ControlCharacter),
         Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
     }
 }
 
 /// Parses a label `K=V` that selects containers. Only short, printable values that never need
 /// quoting are allowed.
-pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text
-        .split_once('=')
-        .ok_or_else(|| "write it as key=value".to_owned())?;
+pub(super) fn parse_pair(text: &str) -> Result<(String, String), LabelError> {
+    let (key, value) = text.split_once('=').ok_or(LabelError::NotAPair)?;
     if key.is_empty() || !is_plain_label(key) || !is_plain_label(value) {
-        return Err(
-            "only letters, digits and -_./ are allowed, at most 63 before and after the ="
-                .to_owned(),
-        );
+        return Err(LabelError::NotPlain);
     }
     Ok((key.to_owned(), value.to_owned()))
 }
@@ -184,13 +194,13 @@ fn parse_env(text: &str) -> Result<(String, String), String> {
 /// Accepts the interface names that the kernel does (dev_valid_name), except those that need
 /// quoting in a shell.
 fn parse_ifname(text: &str) -> Result<String, String> {
-    let fine = (1..=15).contains(&text.len())
+    let is_valid = (1..=15).contains(&text.len())
         && text
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
         && !text.starts_with(['-', '.'])
         && text != "lo";
-    if fine {
+    if is_valid {
         Ok(text.to_owned())
     } else {
         Err("must be 1 to 15 letters, digits or -_. and not lo".to_owned())

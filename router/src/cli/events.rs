@@ -14,14 +14,15 @@ use crate::show;
 const WAIT: Duration = Duration::from_secs(20);
 /// How long to retry while the daemon is being replaced.
 const TIMEOUT: Duration = Duration::from_secs(60);
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of past events with `--follow`, as in `journalctl`.
-const BEGIN: usize = 10;
+const BACKLOG: usize = 10;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Shows hosts that join, fall silent, go down and come back; path changes with their reasons; containers, services and their health;
-and all warnings of `weft status`. The last few thousand events are kept on disk. Event names never change.
+Shows hosts that join, fall silent, go down and come back; path changes with their reasons;
+containers, services and their health; and all warnings of `weft status`. The last few thousand
+events are kept on disk. Event names never change.
 
 Examples:
   weft events                         events on this host, and of other hosts as seen from here
@@ -36,7 +37,12 @@ pub(crate) struct EventsArgs {
     #[arg(long)]
     cluster: bool,
     /// Number of past events to print [default: all, with --follow 10]
-    #[arg(long, short = 'n', value_name = "N", value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
+    #[arg(
+        long,
+        short = 'n',
+        value_name = "N",
+        value_parser = RangedU64ValueParser::<usize>::new().range(1..)
+    )]
     last: Option<usize>,
     #[command(flatten)]
     json: JsonFlag,
@@ -49,10 +55,11 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
     };
     let mut found: Events = client.post("/v1/events", &request)?;
     note_missing(&found);
-    note(&mut request, &found.events);
+    advance(&mut request, &found.events);
+
     let max = args
         .last
-        .unwrap_or(if args.follow { BEGIN } else { usize::MAX });
+        .unwrap_or(if args.follow { BACKLOG } else { usize::MAX });
     let surplus = found.events.len().saturating_sub(max);
     found.events.drain(..surplus);
     if !args.follow {
@@ -65,6 +72,7 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
         });
         return Ok(());
     }
+
     request.wait_ms = u64::try_from(WAIT.as_millis())?;
     loop {
         for event in &found.events {
@@ -79,7 +87,7 @@ pub(super) fn events(args: &EventsArgs, client: &Client) -> anyhow::Result<()> {
         }
 
         found = next(client, &request)?;
-        note(&mut request, &found.events);
+        advance(&mut request, &found.events);
     }
 }
 
@@ -88,14 +96,16 @@ fn next(client: &Client, request: &EventsRequest) -> Result<Events, ClientError>
     let end = Instant::now() + TIMEOUT;
     loop {
         match client.post("/v1/events", request) {
-            Err(error) if error.may_pass() && Instant::now() < end => std::thread::sleep(AGAIN),
+            Err(error) if error.may_pass() && Instant::now() < end => {
+                std::thread::sleep(RETRY_INTERVAL)
+            }
             answer => return answer,
         }
     }
 }
 
-/// Has the next request start after these events.
-fn note(request: &mut EventsRequest, events: &[Event]) {
+/// Makes the next request start after these events.
+fn advance(request: &mut EventsRequest, events: &[Event]) {
     for event in events {
         let last = request.after.entry(event.node_id.clone()).or_default();
         *last = event.seq.max(*last);
@@ -135,7 +145,7 @@ mod tests {
         let text = "2026-01-31T09:30:00Z  alpha  node-down  beta is down";
         assert_eq!(line(&event(1)), text);
         let mut request = EventsRequest::default();
-        note(&mut request, &[event(7), event(5)]);
+        advance(&mut request, &[event(7), event(5)]);
         assert_eq!(request.after["aaaaaaaa"], 7);
     }
 }

@@ -31,21 +31,46 @@ const KEEPALIVE: u32 = 25;
 pub(crate) struct ExternalArgs {
     /// Address or DNS name of a server that containers reach through this host. For failover,
     /// attach it on several hosts
-    #[arg(long, value_name = "TARGET", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "wireguard"])]
+    #[arg(
+        long,
+        value_name = "TARGET",
+        conflicts_with_all = NAMESPACE,
+        conflicts_with_all = ["lan", "wireguard"]
+    )]
     outside: Option<OutsideTarget>,
     /// Subnet whose machines may enter through this host, with their own addresses (may be
     /// repeated)
-    #[arg(long, value_name = "SUBNET", value_parser = parse_subnet, value_delimiter = ',', conflicts_with_all = NAMESPACE, conflicts_with = "wireguard")]
+    #[arg(
+        long,
+        value_name = "SUBNET",
+        value_parser = parse_subnet,
+        value_delimiter = ',',
+        conflicts_with_all = NAMESPACE,
+        conflicts_with = "wireguard"
+    )]
     lan: Vec<IpNet>,
     /// A laptop or phone with the WireGuard app. Prints its configuration
     #[arg(long, conflicts_with_all = NAMESPACE)]
     wireguard: bool,
     /// The device's own public key [default: a new key]
-    #[arg(long, value_name = "KEY", requires = "wireguard", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "outside"])]
+    #[arg(
+        long,
+        value_name = "KEY",
+        requires = "wireguard",
+        conflicts_with_all = NAMESPACE,
+        conflicts_with_all = ["lan", "outside"]
+    )]
     public_key: Option<PublicKey>,
     /// Name or address at which the device reaches this host [default: from weft up --advertise, or
     /// an interface]
-    #[arg(long, value_name = "HOST[:PORT]", value_parser = parse_gateway, requires = "wireguard", conflicts_with_all = NAMESPACE, conflicts_with_all = ["lan", "outside"])]
+    #[arg(
+        long,
+        value_name = "HOST[:PORT]",
+        value_parser = parse_gateway,
+        requires = "wireguard",
+        conflicts_with_all = NAMESPACE,
+        conflicts_with_all = ["lan", "outside"]
+    )]
     gateway: Option<Gateway>,
 }
 
@@ -80,22 +105,29 @@ fn parse_subnet(text: &str) -> Result<IpNet, String> {
         .map_err(|_| "use a subnet such as 192.168.1.0/24".to_owned())
 }
 
-fn parse_gateway(text: &str) -> Result<Gateway, String> {
-    let host = |text: &str| match text.trim_matches(['[', ']']).parse() {
-        Ok(IpAddr::V6(ip)) => Some(format!("[{ip}]")),
-        _ => Domain::of_query(text).map(String::from),
-    };
-    let with_port = || {
+impl Gateway {
+    fn parse(text: &str) -> Option<Self> {
+        if let Some(host) = Self::parse_host(text) {
+            return Some(Self { host, port: None });
+        }
+
         let (name, port) = text.rsplit_once(':')?;
-        Some(Gateway {
-            host: host(name)?,
+        Some(Self {
+            host: Self::parse_host(name)?,
             port: Some(port.parse().ok().filter(|port| *port != 0)?),
         })
-    };
-    let gateway = host(text)
-        .map(|host| Gateway { host, port: None })
-        .or_else(with_port);
-    gateway.ok_or_else(|| {
+    }
+
+    fn parse_host(text: &str) -> Option<String> {
+        match text.trim_matches(['[', ']']).parse() {
+            Ok(IpAddr::V6(ip)) => Some(format!("[{ip}]")),
+            _ => Domain::of_query(text).map(String::from),
+        }
+    }
+}
+
+fn parse_gateway(text: &str) -> Result<Gateway, String> {
+    Gateway::parse(text).ok_or_else(|| {
         "use a full DNS name or an address, such as vpn.example.com or 203.0.113.7:6786".to_owned()
     })
 }
@@ -113,6 +145,7 @@ pub(super) fn attach(
         public_key,
         gateway,
     } = args;
+
     // The daemon never sees the private key.
     let secret = Secret::new(os_seed()?);
     let target = match outside {
@@ -124,13 +157,14 @@ pub(super) fn attach(
     };
     let request = request_for(target);
     let mut attached: ExternalAttached = client.post("/v1/external", &request)?;
-    if *wireguard {
-        choose_gateway(&mut attached, gateway.as_ref());
-    }
+
     let secret = public_key.is_none().then_some(&secret);
-    let configuration = wireguard
-        .then(|| configuration(&attached, secret))
-        .transpose()?;
+    let configuration = if *wireguard {
+        choose_gateway(&mut attached, gateway.as_ref());
+        Some(configuration(&attached, secret)?)
+    } else {
+        None
+    };
     let output = Output {
         attached,
         configuration,
@@ -141,6 +175,7 @@ pub(super) fn attach(
             .clone()
             .unwrap_or_else(|| summary(&request.target, &output.attached))
     });
+
     if *wireguard && secret.is_some() && show::output::failure().is_some() {
         let id = output.attached.id;
         let which = Which::Id(id);
@@ -150,7 +185,10 @@ pub(super) fn attach(
         anyhow::bail!("the device is not attached, because its private key could not be saved");
     }
 
-    if let Some(configuration) = output.configuration.filter(|_| secret.is_some() && !json) {
+    if let Some(configuration) = output.configuration
+        && secret.is_some()
+        && !json
+    {
         if std::io::stdout().is_terminal() {
             show::line(&qr_code(&configuration)?);
         }
@@ -158,34 +196,38 @@ pub(super) fn attach(
             "import this configuration in the WireGuard app; its private key is shown only once"
         );
     }
-    output
-        .attached
-        .warnings
-        .iter()
-        .for_each(|warning| eprintln!("warning: {warning}"));
+    for warning in &output.attached.warnings {
+        eprintln!("warning: {warning}");
+    }
     Ok(())
 }
 
 fn choose_gateway(attached: &mut ExternalAttached, chosen: Option<&Gateway>) {
     let found = attached.gateway.as_deref().unwrap_or_default();
-    let is_private = |at: SocketAddr| {
-        Outside::default()
-            .not_public()
-            .iter()
-            .any(|net| net.contains(&at.ip()))
-    };
     if let Some(Gateway { host, port }) = chosen {
         let port = port
-            .or_else(|| parse_gateway(found).ok()?.port)
+            .or_else(|| Gateway::parse(found)?.port)
             .unwrap_or(WIREGUARD_PORT);
         attached.gateway = Some(format!("{host}:{port}"));
     } else if found.is_empty() || found.parse().is_ok_and(is_private) {
-        attached.warnings.push("this host has no public address; for use from the internet, change Endpoint to one that is forwarded here".to_owned());
+        attached.warnings.push(
+            "this host has no public address; for use from the internet, \
+            change Endpoint to one that is forwarded here"
+                .to_owned(),
+        );
     }
 }
 
+fn is_private(address: SocketAddr) -> bool {
+    Outside::default()
+        .not_public()
+        .iter()
+        .any(|net| net.contains(&address.ip()))
+}
+
 fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
-    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(", ")
+    let texts: Vec<_> = items.into_iter().map(|item| item.to_string()).collect();
+    texts.join(", ")
 }
 
 /// The file never changes on the device, so it allows the whole range.
@@ -199,9 +241,11 @@ fn configuration(
     let addresses = [IpAddr::from(attached.ip)]
         .into_iter()
         .chain(attached.ip6.map(IpAddr::from));
+
     Ok(format!(
         "[Interface]\n{key}\nAddress = {}\nDNS = {}, weft.internal\nMTU = {WIREGUARD_MTU}\n\n\
-         [Peer]\nPublicKey = {}\nEndpoint = {}\nAllowedIPs = {}\nPersistentKeepalive = {KEEPALIVE}\n",
+         [Peer]\nPublicKey = {}\nEndpoint = {}\nAllowedIPs = {}\nPersistentKeepalive = \
+         {KEEPALIVE}\n",
         list(addresses.map(IpNet::from)),
         attached.dns,
         attached.gateway_key.context("the daemon sent no key")?,
@@ -241,6 +285,7 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
             list(addresses)
         );
     }
+
     let routes = addresses.iter().flat_map(|via| {
         let ranges = ranges
             .iter()
@@ -249,7 +294,8 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
     });
     format!(
         "{head}\non the LAN's router, route the cluster's range to this host:\n{}\
-         on its name server, forward the cluster's domain, as in dnsmasq.conf:\n  server=/weft.internal/{dns}\n  rebind-domain-ok=/weft.internal/",
-        String::from_iter(routes)
+         on its name server, forward the cluster's domain, as in \
+         dnsmasq.conf:\n  server=/weft.internal/{dns}\n  rebind-domain-ok=/weft.internal/",
+        routes.collect::<String>()
     )
 }

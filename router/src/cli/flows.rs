@@ -15,8 +15,8 @@ use crate::show;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Shows open TCP connections and UDP flows between the cluster and this host's containers and programs. The kernel counts them
-anyway, so measuring costs nothing extra.
+Shows open TCP connections and UDP flows between the cluster and this host's containers and
+programs. The kernel counts them anyway, so measuring costs nothing extra.
 
 Examples:
   weft flows                      flows between containers, services and hosts
@@ -32,14 +32,21 @@ pub(crate) struct FlowsArgs {
     #[arg(long, conflicts_with_all = ["by", "sort", "of"])]
     placement: bool,
     /// Only suggestions that save at least this much latency
-    #[arg(long = "least-gain", value_name = "TIME", default_value = "1ms", requires = "placement", value_parser = gain)]
+    #[arg(
+        long = "least-gain",
+        value_name = "TIME",
+        default_value = "1ms",
+        requires = "placement",
+        value_parser = gain
+    )]
     min_gain: Duration,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Like `weft flows`, with rates instead of totals, until ctrl-C. REFUSED is the number of attempts to connect since the last
-refresh that a policy refused. With very many connections, the interval is extended to keep CPU usage below 2 %.
+Like `weft flows`, with rates instead of totals, until ctrl-C. REFUSED is the number of attempts
+to connect since the last refresh that a policy refused. With very many connections, the interval
+is extended to keep CPU usage below 2 %.
 
 Examples:
   weft top
@@ -65,6 +72,7 @@ pub(super) fn flows(args: &FlowsArgs, client: &Client) -> anyhow::Result<()> {
         let request = PlacementRequest { min_gain_ms };
         return placement::placement(&request, args.json, client);
     }
+
     let rows: Vec<FlowRow> = client.get("/v1/flows")?;
     let lines = lines(&rows, &[], &args.choice, None);
     show::data(args.json.json, &lines, |lines| table(lines));
@@ -82,6 +90,7 @@ pub(super) fn top(args: &TopArgs, client: &Client) -> anyhow::Result<()> {
     if left == Some(0) {
         return Ok(());
     }
+
     let show = |lines: Vec<Line>| {
         if !args.json.json && std::io::stdout().is_terminal() {
             // Clears the screen (ECMA-48).
@@ -93,6 +102,7 @@ pub(super) fn top(args: &TopArgs, client: &Client) -> anyhow::Result<()> {
         } else {
             show::data(false, &lines, |lines| table(lines));
         }
+
         left = left.map(|left| left - 1);
         left != Some(0) && !show::output::is_lost()
     };
@@ -110,6 +120,7 @@ fn table(lines: &[Line]) -> String {
     if is_top {
         head.extend(["NEW", "REFUSED"]);
     }
+
     let cells = lines.iter().map(|line| {
         let rtt = line
             .rtt_ms

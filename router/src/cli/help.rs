@@ -4,9 +4,9 @@
 use clap::Command;
 
 /// Longer lines are hard to read.
-const WIDEST: usize = 120;
+const MAX_WIDTH: usize = 120;
 /// Width without a terminal.
-const USUAL: usize = 100;
+const DEFAULT_WIDTH: usize = 100;
 /// Indent of an explanation that doesn't fit beside its example.
 const INDENT: &str = "      ";
 
@@ -29,17 +29,19 @@ pub(crate) fn for_screen(command: Command) -> Command {
         .ok()
         .and_then(|text| text.parse().ok());
     let terminal = terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
-    let width = terminal.or(columns).unwrap_or(USUAL).min(WIDEST);
+    let width = terminal.or(columns).unwrap_or(DEFAULT_WIDTH).min(MAX_WIDTH);
     grouped(for_width(command.term_width(width), width), width)
 }
 
 /// Replaces clap's list of commands, which has only one heading, by [`GROUPS`].
 fn grouped(command: Command, width: usize) -> Command {
     let styles = command.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let lengths = command.get_subcommands().map(|c| c.get_name().len());
     let longest = lengths.max().unwrap_or_default();
     let indent = " ".repeat(longest + 4);
+
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (heading, names) in GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
@@ -64,8 +66,9 @@ pub(crate) fn for_width(command: Command, width: usize) -> Command {
         Some(text) => command.after_help(text),
         None => command,
     };
+
     // Beside long flags, only a few words would fit in a line.
-    let is_narrow = width < USUAL && !command.has_subcommands();
+    let is_narrow = width < DEFAULT_WIDTH && !command.has_subcommands();
     let command = command.next_line_help(is_narrow);
     command.mut_subcommands(|below| for_width(below, width))
 }
@@ -83,10 +86,15 @@ fn block_of(block: &str, width: usize) -> String {
     if !block.contains("\n  ") {
         return filled(block, "", width);
     }
+
     let fits = block.lines().all(|line| line.chars().count() <= width);
     let lines = block.lines().map(|line| match line.rsplit_once("  ") {
-        Some((example, output)) if !fits && !example.trim().is_empty() => {
-            format!("{}\n{}", example.trim_end(), filled(output, INDENT, width))
+        Some((example, explanation)) if !fits && !example.trim().is_empty() => {
+            format!(
+                "{}\n{}",
+                example.trim_end(),
+                filled(explanation, INDENT, width)
+            )
         }
         _ => line.to_owned(),
     });

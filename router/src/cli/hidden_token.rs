@@ -18,9 +18,14 @@ pub(super) fn hide(source: &str) {
     if !replace(&mut argv, source) {
         return;
     }
-    let (Ok(program), Ok(token)) = (std::env::current_exe(), in_memory(source)) else {
+
+    let Ok(program) = std::env::current_exe() else {
         return;
     };
+    let Ok(token) = in_memory(source) else {
+        return;
+    };
+
     // Returns only with an error: then the invitation is used as it was given.
     let _ = Command::new(program)
         .arg0(&argv[0])
@@ -34,10 +39,9 @@ fn replace(argv: &mut [OsString], source: &str) -> bool {
     if !source.contains(weft_core::token::PREFIX) {
         return false;
     }
-    let (alone, joined) = (
-        OsString::from(source),
-        OsString::from(format!("--join={source}")),
-    );
+
+    let alone = OsString::from(source);
+    let joined = OsString::from(format!("--join={source}"));
     for word in &mut *argv {
         if *word == alone {
             *word = "-".into();

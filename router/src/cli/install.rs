@@ -86,11 +86,9 @@ const EXAMPLES: [(&str, &str); 14] = [
     ("weft.toml", include_str!("../../../examples/weft.toml")),
 ];
 const DOCUMENTATION: &str = "share/doc/weft";
-/// Tells Docker the socket of its driver while no daemon runs. The first directory is for packages.
-const DOCKER_SPEC: [&str; 2] = [
-    "/usr/lib/docker/plugins/weft.spec",
-    "/etc/docker/plugins/weft.spec",
-];
+/// Files that tell Docker the socket of its driver while no daemon runs.
+const PACKAGED_DOCKER_SPEC: &str = "/usr/lib/docker/plugins/weft.spec";
+const LOCAL_DOCKER_SPEC: &str = "/etc/docker/plugins/weft.spec";
 const DOCKER_SPEC_TEXT: &[u8] = b"unix:///run/weft-docker.sock\n";
 const OPENRC_SCRIPT: &str = include_str!("../../../examples/weft.openrc");
 /// Path of the program in the units, which is replaced by the real one.
@@ -120,8 +118,9 @@ const PACKAGE_MANAGERS: [(&str, &str); 5] = [
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Copies this program to /usr/local/bin, and installs its service unit, shell completions and manual pages. With systemd or OpenRC, \
-weft then starts at each boot if this host is in a cluster. The package nftables is installed if it is missing.
+Copies this program to /usr/local/bin, and installs its service unit, shell completions and
+manual pages. With systemd or OpenRC, weft then starts at each boot if this host is in a cluster.
+The package nftables is installed if it is missing.
 
 Examples:
   sudo ~/.cargo/bin/weft install      after cargo install
@@ -145,19 +144,36 @@ impl InstallArgs {
     }
 }
 
-/// File to install.
-struct Placed {
+struct InstallFile {
     path: PathBuf,
     bytes: Vec<u8>,
     mode: u32,
+}
+
+impl InstallFile {
+    fn data(path: PathBuf, bytes: impl Into<Vec<u8>>) -> Self {
+        Self {
+            path,
+            bytes: bytes.into(),
+            mode: 0o644,
+        }
+    }
+
+    fn executable(path: PathBuf, bytes: impl Into<Vec<u8>>) -> Self {
+        Self {
+            mode: 0o755,
+            ..Self::data(path, bytes)
+        }
+    }
 }
 
 pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     if args.remove {
         return remove(&args.prefix);
     }
+
     let root = args.root.as_deref().unwrap_or(Path::new("/"));
-    for Placed { path, bytes, mode } in files(&args.prefix)? {
+    for InstallFile { path, bytes, mode } in files(&args.prefix)? {
         let path = root.join(path.strip_prefix("/").unwrap_or(&path));
         let directory = path.parent().unwrap_or(root);
         fs::create_dir_all(directory)
@@ -169,6 +185,7 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     }
     show::line(&format!("installed weft in {}/bin", args.prefix.display()));
     add_nftables()?;
+
     if openrc::runs_here() {
         let script = OPENRC_SCRIPT.replace(PROGRAM, &installed(&args.prefix));
         whole_file::replace(Path::new(openrc::SCRIPT), script.as_bytes(), 0o755)?;
@@ -188,10 +205,12 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
     if Path::new(DEFAULT_STATE_DIR).join("identity.key").exists() {
         bail!("this host is in a cluster; first leave it: weft reset");
     }
+
     if let Err(error) = docker::forget_networks() {
         eprintln!("weft: note: {error:#}; remove them with: docker network rm NAME");
     }
     service::remove();
+
     let files = files(prefix)?.into_iter().map(|file| file.path);
     let others = [BEFORE, openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
     for path in files.chain(others) {
@@ -202,6 +221,7 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
             _ => {}
         }
     }
+
     // After `weft reset`, these directories hold only logs and measurements.
     for directory in [DEFAULT_STATE_DIR, DEFAULT_RUN_DIR] {
         let _ = fs::remove_dir_all(directory);
@@ -216,44 +236,43 @@ fn installed(prefix: &Path) -> String {
     prefix.join("bin/weft").display().to_string()
 }
 
-fn files(prefix: &Path) -> anyhow::Result<Vec<Placed>> {
+fn files(prefix: &Path) -> anyhow::Result<Vec<InstallFile>> {
     let program = fs::read("/proc/self/exe").context("can't read this program")?;
-    let mut all = vec![("bin/weft".to_owned(), program, 0o755)];
+    let mut files = vec![InstallFile::executable(prefix.join("bin/weft"), program)];
+
     for (name, text) in UNITS {
         let unit = text.replace(PROGRAM, &installed(prefix));
-        let path = format!("lib/systemd/system/{name}");
-        all.push((path, unit.into_bytes(), 0o644));
+        let path = prefix.join("lib/systemd/system").join(name);
+        files.push(InstallFile::data(path, unit));
     }
-    let [of_packages, of_administrators] = DOCKER_SPEC;
     let spec = if prefix == Path::new("/usr") {
-        of_packages
+        PACKAGED_DOCKER_SPEC
     } else {
-        of_administrators
+        LOCAL_DOCKER_SPEC
     };
-    all.push((spec.to_owned(), DOCKER_SPEC_TEXT.to_vec(), 0o644));
+    files.push(InstallFile::data(spec.into(), DOCKER_SPEC_TEXT));
+
     for (shell, path) in [
         (Shell::Bash, "share/bash-completion/completions/weft"),
         (Shell::Zsh, "share/zsh/site-functions/_weft"),
         (Shell::Fish, "share/fish/vendor_completions.d/weft.fish"),
     ] {
-        all.push((path.to_owned(), completions(shell), 0o644));
+        files.push(InstallFile::data(prefix.join(path), completions(shell)));
     }
-    let pages = manual()?.into_iter();
-    all.extend(pages.map(|(name, page)| (format!("share/man/man1/{name}"), page, 0o644)));
-    all.extend(EXAMPLES.map(|(path, text)| {
-        let path = format!("{DOCUMENTATION}/examples/{path}");
-        (path, text.as_bytes().to_vec(), 0o644)
-    }));
-    for (command, place) in PLUGINS {
+    for (name, page) in manual()? {
+        let path = prefix.join("share/man/man1").join(name);
+        files.push(InstallFile::data(path, page));
+    }
+    for (name, text) in EXAMPLES {
+        let path = prefix.join(DOCUMENTATION).join("examples").join(name);
+        files.push(InstallFile::data(path, text));
+    }
+
+    for (command, path) in PLUGINS {
         let script = format!("#!/bin/sh\nexec {} {command} \"$@\"\n", installed(prefix));
-        all.push((place.to_owned(), script.into_bytes(), 0o755));
+        files.push(InstallFile::executable(prefix.join(path), script));
     }
-    let placed = all.into_iter().map(|(path, bytes, mode)| Placed {
-        path: prefix.join(path),
-        bytes,
-        mode,
-    });
-    Ok(placed.collect())
+    Ok(files)
 }
 
 /// A shell's completion script.
@@ -269,6 +288,7 @@ fn manual() -> anyhow::Result<Vec<(String, Vec<u8>)>> {
     let command = Cli::command().disable_help_subcommand(true);
     let mut command = help::for_width(command, 72);
     command.build();
+
     let mut all = vec![command];
     let mut pages = Vec::new();
     while let Some(command) = all.pop() {
@@ -282,20 +302,24 @@ fn manual() -> anyhow::Result<Vec<(String, Vec<u8>)>> {
     Ok(pages)
 }
 
+fn is_installed(program: &str) -> bool {
+    ["/usr/bin", "/usr/sbin", "/sbin", "/bin"]
+        .iter()
+        .any(|dir| Path::new(dir).join(program).exists())
+}
+
 fn add_nftables() -> anyhow::Result<()> {
     if weft_kernel::nft::binary().is_some() {
         return Ok(());
     }
-    let has = |program: &str| {
-        let places = ["/usr/bin", "/usr/sbin", "/sbin", "/bin"];
-        places
-            .iter()
-            .any(|dir| Path::new(dir).join(program).exists())
-    };
-    let found = PACKAGE_MANAGERS.iter().find(|(program, _)| has(program));
+
+    let found = PACKAGE_MANAGERS
+        .iter()
+        .find(|(program, _)| is_installed(program));
     let Some((_, install)) = found else {
         bail!("nft is missing: install the package nftables");
     };
+
     show::line("installing the package nftables");
     let done = Command::new("sh").args(["-c", install]).output()?;
     if !done.status.success() {

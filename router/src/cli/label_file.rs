@@ -11,7 +11,8 @@ use super::endpoint_args::parse_label;
 
 /// Like [`bare`], but keeps a quote at the end that closes one inside the text.
 fn unquoted(text: &str) -> &str {
-    let (trimmed, bare) = (text.trim(), bare(text));
+    let trimmed = text.trim();
+    let bare = bare(text);
     if trimmed.starts_with(bare) && !bare.is_empty() && trimmed.ends_with(['"', '\'']) {
         trimmed
     } else {
@@ -27,10 +28,11 @@ pub(super) fn read(path: &Path) -> anyhow::Result<BTreeMap<String, String>> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let at = |why: String| anyhow!("{}: line {}: {why}", path.display(), number + 1);
         let (key, value) = line.split_once('=').unwrap_or((line, ""));
-        let (key, value) =
-            parse_label(&format!("{}={}", bare(key), unquoted(value))).map_err(at)?;
+        let (key, value) = parse_label(&format!("{}={}", bare(key), unquoted(value)))
+            .map_err(|error| at(error.to_string()))?;
         if let Some(other) = labels.insert(key.clone(), value.clone())
             && other != value
         {

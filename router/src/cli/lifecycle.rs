@@ -13,7 +13,7 @@ use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
 use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
 use weft_model::ErrorKind;
-use weft_model::control::{FindRequest, Status, Warning};
+use weft_model::control::{FindRequest, Status};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 
 use super::environment::{Environment, need_root};
@@ -26,8 +26,9 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitCode> {
     let json = args.json.json;
-    let (on, program) = (args.on, args.program);
-    if let Some(invitation) = args.join.as_deref().filter(|_| on.is_empty()) {
+    if args.on.is_empty()
+        && let Some(invitation) = &args.join
+    {
         hidden_token::hide(invitation);
     }
     let options = Options {
@@ -36,9 +37,10 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         join: args.join,
         ..args.options
     };
-    if !on.is_empty() {
-        return up_on_hosts(on, options, program, json);
+    if !args.on.is_empty() {
+        return up_on_hosts(args.on, options, args.program, json);
     }
+
     let by_service = options.foreground && service::is_above();
     let mut config = options
         .clone()
@@ -48,6 +50,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         join: config.join.as_ref().map(|token| token.expose().to_owned()),
         ..options
     };
+
     need_root("weft up")?;
     if by_service {
         // The administrator may have started the service directly, after a `weft down`.
@@ -69,6 +72,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
         };
         config = all.check(file, &kernel_hostname())?;
     }
+
     let client = Client::new(&config.run_dir);
     if let Some(status) = daemon_status(&client)? {
         if let Some(token) = &config.join
@@ -89,13 +93,15 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             Some(config) => replace(&client, config, json)?,
             None => show::data(json, &already_up(status), |summary| {
                 format!(
-                    "weft is already up on this host: {} in cluster {}; see: weft status, or weft restart",
+                    "weft is already up on this host: {} in cluster {}; see: weft status, or weft \
+                     restart",
                     summary.name, summary.cluster
                 )
             }),
         }
         return Ok(ExitCode::SUCCESS);
     }
+
     if config.options.foreground {
         return run_in_foreground(config, json);
     }
@@ -117,6 +123,7 @@ fn up_on_hosts(
     if flags.name.is_some() && on.len() > 1 {
         bail!("--name can't be used with several hosts; without it, each uses its own host name");
     }
+
     // Invalid flags are reported before any host is contacted.
     let checked = flags
         .clone()
@@ -134,6 +141,7 @@ fn run_in_foreground(config: UpConfig, json: bool) -> anyhow::Result<ExitCode> {
     unblock_signals()?;
     background::prepare_run_dir(&config.run_dir)?;
     logfile::init(None, &config.log, config.options.log_json)?;
+
     let ready = match json {
         true => Ready::terminal(|summary| show::up(summary, true)),
         false => Ready::terminal(|summary| show::up(summary, false)),
@@ -167,6 +175,7 @@ fn unblock_signals() -> anyhow::Result<()> {
 fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> anyhow::Result<bool> {
     let cluster = token::Token::parse(token.expose())?.body().cluster;
     let is_other = cluster.to_string() != status.cluster;
+
     let token = token.expose().to_owned();
     let found: Result<serde_json::Value, _> = client.post("/v1/nodes/find", &FindRequest { token });
     match found {
@@ -180,8 +189,8 @@ fn is_for_another_cluster(client: &Client, token: &Token, status: &Status) -> an
         }
         Err(error) if error.is_unknown_path() => {
             eprintln!(
-                "weft: note: the running daemon is older than this program and can't read addresses from an invitation; \
-                first run: weft restart"
+                "weft: note: the running daemon is older than this program and can't read \
+                 addresses from an invitation; first run: weft restart"
             );
             Ok(false)
         }
@@ -199,21 +208,24 @@ fn move_to_other_cluster(
     let current: Options = client.get("/v1/asked")?;
     if current.foreground && !service::runs(status.pid) {
         bail!(
-            "weft runs in the foreground on this host, under a service manager or in a terminal: stop it there, then start it \
-            with --join and the token"
+            "weft runs in the foreground on this host, under a service manager or in a terminal: \
+             stop it there, then start it with --join and the token"
         );
     }
+
     let wanted = Options {
         foreground: false,
         ..options.over(&current)
     };
     let file = FileConfig::load(wanted.file.as_deref())?;
     let config = wanted.check(file, &kernel_hostname())?;
+
     // A handover would keep the addresses of the old cluster. The kernel keeps the containers'
     // connections.
     let daemon = Pid::from_raw(i32::try_from(status.pid)?);
     nix::sys::signal::kill(daemon, Signal::SIGTERM).context("can't stop the running daemon")?;
     wait_for_end(status.pid)?;
+
     start_daemon(&config, client, json).or_else(|error| {
         let own = UpConfig {
             join: None,
@@ -252,6 +264,7 @@ fn with_new_flags(
             status.range
         );
     }
+
     let given = Options {
         range: None,
         name: given.name.filter(|name| *name != status.name),
@@ -265,6 +278,7 @@ fn with_new_flags(
     let file = FileConfig::load(wanted.file.as_deref())?;
     let now = current.check(file.clone(), &kernel_hostname())?;
     let wanted = wanted.check(file, &kernel_hostname())?;
+
     if wanted.state_dir != now.state_dir {
         bail!(
             "weft runs with the state directory {}; to use another one, first run: weft down",
@@ -276,8 +290,9 @@ fn with_new_flags(
     }
     if is_in_foreground && !service::runs(status.pid) {
         bail!(
-            "weft runs in the foreground on this host, under a service manager or in a terminal, so flags can't be changed from \
-            here: set them there or in /etc/weft/weft.toml, and restart it there, for example with systemctl restart weft"
+            "weft runs in the foreground on this host, under a service manager or in a terminal, \
+             so flags can't be changed from here: set them there or in /etc/weft/weft.toml, and \
+             restart it there, for example with systemctl restart weft"
         );
     }
     Ok(Some(wanted))
@@ -300,10 +315,11 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
             return show_running(&client, args.json.json);
         }
         bail!(
-            "weft runs in the foreground on this host, under a service manager or in a terminal: restart it there, for example \
-            with systemctl restart weft"
+            "weft runs in the foreground on this host, under a service manager or in a terminal: \
+             restart it there, for example with systemctl restart weft"
         );
     }
+
     current.run_dir = Some(environment.run_dir()?);
     let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
     let config = current.check(file, &kernel_hostname())?;
@@ -366,11 +382,13 @@ fn daemon_status(client: &Client) -> anyhow::Result<Option<Status>> {
 
 pub(super) fn down(environment: &Environment, args: &DownArgs) -> anyhow::Result<()> {
     need_root("weft down")?;
-    let (state_dir, run_dir) = (environment.state_dir(&args.state)?, environment.run_dir()?);
+    let state_dir = environment.state_dir(&args.state)?;
+    let run_dir = environment.run_dir()?;
     let client = Client::new(&run_dir);
     if is_ephemeral(&client) {
         return reset(environment, args);
     }
+
     confirm_disconnect(&client, "until weft is up again", args.yes)?;
     let flags = take_down(&client, &state_dir, &run_dir, ", its state is kept")?;
     service::stay_down(&run_dir, &state_dir)?;
@@ -398,12 +416,15 @@ fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result
     if rows.is_empty() {
         return Ok(());
     }
+
     eprintln!("These containers on this host lose their network {until}:");
-    rows.iter()
-        .for_each(|row| eprintln!("  {}", show::attachment(row)));
+    for row in &rows {
+        eprintln!("  {}", show::attachment(row));
+    }
     if yes || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
     }
+
     eprint!("Continue? [y/N] ");
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;
@@ -421,21 +442,19 @@ fn take_down(
     run_dir: &Path,
     remark: &str,
 ) -> anyhow::Result<Vec<String>> {
-    let status = match daemon_status(client)? {
-        Some(status) => status,
-        None => {
-            let leftovers = weft_daemon::remove_leftovers(state_dir, run_dir)?;
-            if let Some(assumed) = leftovers.assumed {
-                eprintln!("weft: note: {assumed}");
-            }
-            show::line(if leftovers.found {
-                "weft was not running; removed what an earlier run left in the kernel"
-            } else {
-                "weft is not running, and there is nothing to remove"
-            });
-            return Ok(Vec::new());
+    let Some(status) = daemon_status(client)? else {
+        let leftovers = weft_daemon::remove_leftovers(state_dir, run_dir)?;
+        if let Some(assumed) = leftovers.assumed {
+            eprintln!("weft: note: {assumed}");
         }
+        show::line(if leftovers.found {
+            "weft was not running; removed what an earlier run left in the kernel"
+        } else {
+            "weft is not running, and there is nothing to remove"
+        });
+        return Ok(Vec::new());
     };
+
     let current: Option<Options> = client.get("/v1/asked").ok();
     let empty = serde_json::json!({});
     match client.post::<serde_json::Value>("/v1/down", &empty) {
@@ -447,6 +466,7 @@ fn take_down(
         }
         Err(error) => return Err(error.into()),
     }
+
     show::line(&format!(
         "weft is down; its interfaces, routes and rules are removed{remark}"
     ));
@@ -461,7 +481,8 @@ fn wait_for_end(pid: u32) -> anyhow::Result<()> {
     while is_alive(pid) {
         if begun.elapsed() > EXIT_TIMEOUT {
             bail!(
-                "the daemon (pid {pid}) removed everything but does not exit; end it with: kill {pid}"
+                "the daemon (pid {pid}) removed everything but does not exit; end it with: kill \
+                 {pid}"
             );
         }
         std::thread::sleep(Duration::from_millis(10));
@@ -482,11 +503,14 @@ fn is_alive(pid: u32) -> bool {
 
 pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Result<()> {
     need_root("weft reset")?;
-    let (state_dir, run_dir) = (environment.state_dir(&args.state)?, environment.run_dir()?);
+    let state_dir = environment.state_dir(&args.state)?;
+    let run_dir = environment.run_dir()?;
     let client = Client::new(&run_dir);
     confirm_disconnect(&client, "permanently", args.yes)?;
+
     leave_cluster(&client)?;
     take_down(&client, &state_dir, &run_dir, "")?;
+
     // After a reset, the service waits for the next `weft up`.
     service::leave_down()?;
     weft_daemon::forget(&state_dir)
@@ -500,16 +524,17 @@ pub(super) fn reset(environment: &Environment, args: &DownArgs) -> anyhow::Resul
 fn leave_cluster(client: &Client) -> anyhow::Result<()> {
     let Some(status) = daemon_status(client)? else {
         eprintln!(
-            "weft: note: weft is not running, so this node remains a member of the cluster. Unless a copy of it runs elsewhere, \
-            remove it from another node: weft node rm"
+            "weft: note: weft is not running, so this node remains a member of the cluster. \
+             Unless a copy of it runs elsewhere, remove it from another node: weft node rm"
         );
         return Ok(());
     };
-    let is_copied = |warning: &Warning| warning.code == "clone-of-this-node";
-    if status.warning_details.iter().any(is_copied) {
+    let mut warnings = status.warning_details.iter();
+    if warnings.any(|warning| warning.code == "clone-of-this-node") {
         eprintln!("weft: note: this node runs twice, so it remains a member for the other copy");
         return Ok(());
     }
+
     let left = client.post::<serde_json::Value>("/v1/leave", &serde_json::json!({}));
     match left {
         Ok(_) if status.nodes > 1 => {

@@ -25,23 +25,21 @@ fn text(mesh: &Mesh, screen: usize) -> String {
     if mesh.hosts.len() < 2 {
         return "no other nodes; to invite one: weft token".to_owned();
     }
+
     let table = Table::new(mesh);
     let full = table.grid(&mesh.hosts, |connection| Some(full_cell(connection)));
-    let (grid, remarks) = if fits(&full, screen) {
-        (full, table.remarks(false))
-    } else {
-        let names = numbers(mesh.hosts.len());
-        let short = table.grid(&names, |connection| connection.rtt_ms.map(milliseconds));
-        if fits(&short, screen) {
-            (
-                short,
-                "round-trip times in milliseconds\n".to_owned() + &table.remarks(true),
-            )
-        } else {
-            (table.bands(screen), table.legend() + &table.remarks(true))
-        }
-    };
-    format!("{grid}\n{remarks}")
+    if fits(&full, screen) {
+        return format!("{full}\n{}", table.remarks(false));
+    }
+
+    let remarks = table.remarks(true);
+    let names = numbers(mesh.hosts.len());
+    let short = table.grid(&names, |connection| connection.rtt_ms.map(milliseconds));
+    if fits(&short, screen) {
+        return format!("{short}\nround-trip times in milliseconds\n{remarks}");
+    }
+
+    format!("{}\n{}{remarks}", table.bands(screen), table.legend())
 }
 
 fn fits(grid: &str, screen: usize) -> bool {
@@ -64,6 +62,7 @@ fn full_cell(connection: &HostPath) -> String {
     let Some(carrier) = &connection.carrier else {
         return "unreachable".to_owned();
     };
+
     let rtt = connection
         .rtt_ms
         .map(|ms| format!("{} ms ", milliseconds(ms)));
@@ -126,12 +125,15 @@ impl<'a> Table<'a> {
                 .map(|to| self.cell(from, to, text_of));
             rows.push(std::iter::once(name).chain(cells).collect());
         }
+
         let width = |column: usize| {
             let cells = rows.iter().map(|row| row[column].chars().count());
             cells.max().unwrap_or_default()
         };
         let widths: Vec<usize> = (0..=heads.len()).map(width).collect();
-        let line = |row: &Vec<String>| {
+
+        let mut text = String::new();
+        for row in &rows {
             let cells = row.iter().zip(&widths).enumerate();
             let cells = cells.map(|(column, (cell, width))| {
                 if column > 0 && is_numbered {
@@ -140,9 +142,10 @@ impl<'a> Table<'a> {
                     format!("{cell:<width$}")
                 }
             });
-            cells.collect::<Vec<_>>().join("  ").trim_end().to_owned() + "\n"
-        };
-        rows.iter().map(line).collect()
+            text += cells.collect::<Vec<_>>().join("  ").trim_end();
+            text.push('\n');
+        }
+        text
     }
 
     /// Table with two characters for each pair: the band of the round-trip time, and `!` for loss.
@@ -150,35 +153,42 @@ impl<'a> Table<'a> {
     fn bands(&self, screen: usize) -> String {
         let hosts = &self.mesh.hosts;
         let longest = hosts.iter().map(|name| name.chars().count()).max();
-        let label = longest.unwrap_or_default() + 5;
-        let at_once = (screen.saturating_sub(label) / 2).max(1);
+        let label_width = longest.unwrap_or_default() + 5;
+        let columns_per_part = (screen.saturating_sub(label_width) / 2).max(1);
+
         let columns: Vec<usize> = (0..hosts.len()).collect();
-        let part = |columns: &[usize]| {
-            let digits = |digit: usize| {
-                let heads = columns.iter().map(|column| {
-                    let number = format!("{:>3}", column + 1);
-                    format!("{} ", &number[digit..=digit])
-                });
-                let digits = heads.collect::<String>();
-                format!("{:label$}{}", "", digits.trim_end())
-            };
-            let heads = (0..3).map(digits).filter(|line| !line.trim().is_empty());
-            let rows = hosts.iter().enumerate().map(|(number, from)| {
-                let cells = columns.iter().map(|to| self.sign(from, &hosts[*to]));
-                let cells = cells.collect::<String>();
-                let name = format!("{:>3} {from}", number + 1);
-                format!("{name:<label$}{}", cells.trim_end())
-            });
-            heads
-                .chain(rows)
-                .map(|line| line + "\n")
-                .collect::<String>()
-        };
-        columns
-            .chunks(at_once)
-            .map(part)
-            .collect::<Vec<_>>()
-            .join("\n")
+        let parts: Vec<_> = columns
+            .chunks(columns_per_part)
+            .map(|columns| self.band_columns(columns, label_width))
+            .collect();
+        parts.join("\n")
+    }
+
+    /// Formats some columns of [`Self::bands`]. Their numbers are written from top to bottom.
+    fn band_columns(&self, columns: &[usize], label_width: usize) -> String {
+        let mut text = String::new();
+        for digit in 0..3 {
+            let mut digits = String::new();
+            for column in columns {
+                let number = format!("{:>3}", column + 1);
+                digits += &number[digit..=digit];
+                digits.push(' ');
+            }
+            if !digits.trim().is_empty() {
+                text += &format!("{:label_width$}{}\n", "", digits.trim_end());
+            }
+        }
+
+        let hosts = &self.mesh.hosts;
+        for (number, from) in hosts.iter().enumerate() {
+            let cells: String = columns
+                .iter()
+                .map(|to| self.sign(from, &hosts[*to]))
+                .collect();
+            let name = format!("{:>3} {from}", number + 1);
+            text += &format!("{name:<label_width$}{}\n", cells.trim_end());
+        }
+        text
     }
 
     fn sign(&self, from: &str, to: &str) -> String {
@@ -201,10 +211,13 @@ impl<'a> Table<'a> {
             .filter_map(|connection| connection.rtt_ms)
         {
             let (min, max) = bands.entry(band(ms)).or_insert((ms, ms));
-            (*min, *max) = (min.min(ms), max.max(ms));
+            *min = min.min(ms);
+            *max = max.max(ms);
         }
+
         let bands = bands.iter().map(|(band, (min, max))| {
-            let (min, max) = (milliseconds(*min), milliseconds(*max));
+            let min = milliseconds(*min);
+            let max = milliseconds(*max);
             if min == max {
                 format!("{band}: {min} ms")
             } else {
@@ -228,28 +241,28 @@ impl<'a> Table<'a> {
         let mut text = String::new();
         if all {
             text += &self.carriers();
-            text += &self.some(|connection| {
+            text += &self.first_remarks(|connection| {
                 let loss = connection.loss_percent.filter(|loss| *loss > 0)?;
                 Some(format!(
                     "{} to {}: {loss} % lost",
                     connection.from, connection.to
                 ))
             });
-            text += &self.some(|connection| {
+            text += &self.first_remarks(|connection| {
                 let is_cut = connection.carrier.is_none();
                 is_cut.then(|| format!("{} can't reach {}", connection.from, connection.to))
             });
         }
-        text += &self.some(|connection| {
-            let (from, to) = (&connection.from, &connection.to);
-            let relay = connection.relay.as_ref();
-            let through = relay.map(|relay| format!("{from} reaches {to} through {relay}"));
-            through.or_else(|| {
-                connection
-                    .tcp
-                    .then(|| format!("{from} reaches {to} over TCP"))
-            })
+
+        text += &self.first_remarks(|connection| {
+            let HostPath { from, to, .. } = connection;
+            match &connection.relay {
+                Some(relay) => Some(format!("{from} reaches {to} through {relay}")),
+                None if connection.tcp => Some(format!("{from} reaches {to} over TCP")),
+                None => None,
+            }
         });
+
         let hosts = self.mesh.hosts.len();
         if self.connections.len() < hosts.saturating_sub(self.mesh.silent.len()) * (hosts - 1) {
             text += "a dot means that two hosts have no session, because nothing needs one\n";
@@ -279,7 +292,8 @@ impl<'a> Table<'a> {
         let Some((usual, _)) = counts.iter().max_by_key(|(_, count)| **count) else {
             return String::new();
         };
-        let others = self.some(|connection| {
+
+        let others = self.first_remarks(|connection| {
             let carrier = connection
                 .carrier
                 .as_deref()
@@ -294,7 +308,7 @@ impl<'a> Table<'a> {
     }
 
     /// Lists the first remarks, and the number of the others.
-    fn some(&self, text_of: impl Fn(&HostPath) -> Option<String>) -> String {
+    fn first_remarks(&self, text_of: impl Fn(&HostPath) -> Option<String>) -> String {
         let all: Vec<String> = self.mesh.paths.iter().filter_map(text_of).collect();
         let more = all.len().saturating_sub(MAX_REMARKS);
         let mut text: String = all

@@ -14,12 +14,13 @@ const MAX: usize = 6;
 pub(crate) enum MulticastCommand {
     /// List the groups that containers have joined, on all hosts
     #[command(after_help = "\
-Containers of a network get each other's multicast and broadcast packets, on all hosts. PACKETS counts those that this host's
-containers sent or got.
+Containers of a network get each other's multicast and broadcast packets, on all hosts. PACKETS
+counts those that this host's containers sent or got.
 
 Related commands:
   weft network set default --multicast off      disable it in a network
-  weft why web 239.1.2.3                         which containers get the packets of web to this group
+  weft why web 239.1.2.3                         which containers get the packets of web to this \
+                                                 group
   weft tap web                                   show packets, also those to groups")]
     Ls(JsonFlag),
 }
@@ -51,6 +52,7 @@ fn text(view: &MulticastView) -> String {
     });
     let groups =
         table(&head, cells).unwrap_or_else(|| "no container has joined a group".to_owned());
+
     let excess = view.excess.iter().map(|excess| {
         format!(
             "\n{} sent too much: {} packets were dropped",
@@ -64,6 +66,7 @@ fn members(members: &[GroupMember]) -> String {
     if members.is_empty() {
         return "none".to_owned();
     }
+
     let named = members.iter().take(MAX);
     let mut named: Vec<String> = named
         .map(|member| format!("{} on {}", member.name, member.node))

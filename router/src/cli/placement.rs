@@ -25,6 +25,7 @@ fn text(placement: &Placement) -> String {
     if placement.hints.len() > 1 {
         text += "\nEach suggestion assumes that those above it are followed.\n";
     }
+
     let bytes = show::bytes(placement.bytes);
     text += &format!("\nBased on {bytes} in {}.\n", placement.counted);
     for (host, why) in &placement.silent {
@@ -44,7 +45,8 @@ fn sentences(hint: &Hint) -> String {
         ..
     } = hint;
     format!(
-        "{container} on {node}: {share_percent} % of its traffic is with {with}, {} away ({} in total)\n  \
+        "{container} on {node}: {share_percent} % of its traffic is with {with}, {} away ({} in \
+         total)\n  \
         on {to_node}, its average latency would be {} instead of {}\n",
         ms(hint.rtt_ms),
         show::bytes(hint.bytes),

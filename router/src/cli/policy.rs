@@ -69,18 +69,20 @@ pub(crate) struct ApplyArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-FROM and TO select containers by name (of a container or a service), by label (tier=web), or by network (network=blue). Commas
+FROM and TO select containers by name (of a container or a service), by label (tier=web), or by \
+network (network=blue). Commas
 join conditions that must all hold. TO may also be:
   api.example.com    a name outside of the cluster
   *.example.com      all names below one, at any depth
   203.0.113.0/24     addresses outside of the cluster
   @internet          public addresses: no LAN, host of the cluster or metadata service
   @host/h2           the programs of a host, on the ports that it opens (weft up --allow-host)
-TO may end in the ports on which the servers listen: db:5432, web:80,443, dns:53/udp, sip:10000-10100/udp. Without a port, all
+TO may end in the ports on which the servers listen: db:5432, web:80,443, dns:53/udp, \
+sip:10000-10100/udp. Without a port, all
 traffic is meant.
 
-Rules apply between all networks. A network needs them if it is internal (weft network create --internal), or if it enforces its
-policy (weft policy enforce).
+Rules apply between all networks. A network needs them if it is internal (weft network create
+--internal), or if it enforces its policy (weft policy enforce).
 
 Examples:
   weft policy allow web db:5432
@@ -101,8 +103,9 @@ pub(crate) struct RuleArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Under an enforced policy, a network's containers still reach the name server and their host's allowed ports, hosts still reach them, and published
-ports still accept clients from outside the cluster. All other traffic needs a rule: weft policy allow.")]
+Under an enforced policy, a network's containers still reach the name server and their host's
+allowed ports, hosts still reach them, and published ports still accept clients from outside the
+cluster. All other traffic needs a rule: weft policy allow.")]
 pub(crate) struct NetworkArgs {
     /// Name of the network
     network: NetworkName,
@@ -111,12 +114,6 @@ pub(crate) struct NetworkArgs {
 }
 
 pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()> {
-    let set = |args: NetworkArgs, mode| {
-        let network = args.network;
-        let set: ModeSpec = client.post("/v1/policy/mode", &ModeSpec { network, mode })?;
-        show::data(args.json.json, &set, mode_text);
-        Ok(())
-    };
     match command {
         PolicyCommand::Allow(RuleArgs { from, to, json }) => {
             let rows = each_rule(client, &from, to, PolicyChange::Allow)?;
@@ -130,11 +127,10 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
             show::data(json.json, &policy, list);
         }
         PolicyCommand::Explain(RuleArgs { from, to, json }) => {
-            let explain = |rule: &Rule| client.post("/v1/policy/explain", rule);
             let all: Vec<Explanation> = to
                 .rules(&from)
                 .iter()
-                .map(explain)
+                .map(|rule| client.post("/v1/policy/explain", rule))
                 .collect::<Result<_, _>>()?;
             show_each(json.json, &all, explained);
             if !all.iter().all(|explanation| explanation.allowed) {
@@ -144,10 +140,17 @@ pub(super) fn run(command: PolicyCommand, client: &Client) -> anyhow::Result<()>
         PolicyCommand::Suggest(args) => suggest(args, client)?,
         PolicyCommand::Export => show::line(&exported(&client.get("/v1/policy")?)),
         PolicyCommand::Apply(args) => apply(&args, client)?,
-        PolicyCommand::Watch(args) => return set(args, PolicyMode::Watch),
-        PolicyCommand::Enforce(args) => return set(args, PolicyMode::Enforce),
-        PolicyCommand::Off(args) => return set(args, PolicyMode::Off),
+        PolicyCommand::Watch(args) => set_mode(args, PolicyMode::Watch, client)?,
+        PolicyCommand::Enforce(args) => set_mode(args, PolicyMode::Enforce, client)?,
+        PolicyCommand::Off(args) => set_mode(args, PolicyMode::Off, client)?,
     }
+    Ok(())
+}
+
+fn set_mode(args: NetworkArgs, mode: PolicyMode, client: &Client) -> anyhow::Result<()> {
+    let network = args.network;
+    let applied: ModeSpec = client.post("/v1/policy/mode", &ModeSpec { network, mode })?;
+    show::data(args.json.json, &applied, mode_text);
     Ok(())
 }
 
@@ -158,7 +161,7 @@ fn each_rule(
     to: ServersByPort,
     change: fn(Rule) -> PolicyChange,
 ) -> anyhow::Result<Vec<RuleRow>> {
-    let rules = BTreeSet::from_iter(to.rules(from));
+    let rules: BTreeSet<_> = to.rules(from).into_iter().collect();
     let request = PolicyChanges {
         changes: rules.into_iter().map(change).collect(),
         ..PolicyChanges::default()
@@ -171,7 +174,7 @@ fn show_each<T: serde::Serialize>(json: bool, all: &Vec<T>, words: fn(&T) -> Str
     match &all[..] {
         [one] => show::data(json, one, words),
         _ => show::data(json, all, |all| {
-            Vec::from_iter(all.iter().map(words)).join("\n")
+            all.iter().map(words).collect::<Vec<_>>().join("\n")
         }),
     }
 }
@@ -189,6 +192,7 @@ fn suggest(args: NetworkArgs, client: &Client) -> anyhow::Result<()> {
             args.network
         );
     }
+
     for (host, why) in &found.silent {
         eprintln!("weft: note: {host} did not answer, so its containers' rules are missing: {why}");
     }
@@ -200,42 +204,34 @@ fn suggest(args: NetworkArgs, client: &Client) -> anyhow::Result<()> {
 
 fn mode_of(policy: &PolicyView, network: &NetworkName) -> anyhow::Result<PolicyMode> {
     let known = policy.networks.iter().find(|set| set.network == *network);
-    let missing = || format!("there is no network \"{network}\"; see: weft network ls");
-    Ok(known.with_context(missing)?.mode)
+    known
+        .map(|spec| spec.mode)
+        .with_context(|| format!("there is no network \"{network}\"; see: weft network ls"))
 }
 
 /// Rules come first and are removed last, so that no wanted traffic is ever refused.
 fn changes(now: PolicyFile, wanted: PolicyFile) -> Vec<PolicyChange> {
-    let added = wanted
-        .rules
-        .difference(&now.rules)
-        .cloned()
-        .map(PolicyChange::Allow);
-    let removed = now
-        .rules
-        .difference(&wanted.rules)
-        .cloned()
-        .map(PolicyChange::Remove);
-    let is_new = |set: &&ModeSpec| !now.modes.contains(set);
-    let set = wanted.modes.iter().filter(is_new).cloned();
-    let is_named = |set: &ModeSpec| {
-        wanted
-            .modes
-            .iter()
-            .any(|other| other.network == set.network)
-    };
-    let ended = now
-        .modes
-        .iter()
-        .filter(|set| !is_named(set))
-        .map(|set| ModeSpec {
-            network: set.network.clone(),
-            mode: PolicyMode::Off,
-        });
-    added
-        .chain(set.chain(ended).map(PolicyChange::Mode))
-        .chain(removed)
-        .collect()
+    let mut changes = Vec::new();
+    for rule in wanted.rules.difference(&now.rules) {
+        changes.push(PolicyChange::Allow(rule.clone()));
+    }
+
+    for spec in &wanted.modes {
+        if !now.modes.contains(spec) {
+            changes.push(PolicyChange::Mode(spec.clone()));
+        }
+    }
+    for ModeSpec { network, .. } in now.modes {
+        if !wanted.modes.iter().any(|spec| spec.network == network) {
+            let mode = PolicyMode::Off;
+            changes.push(PolicyChange::Mode(ModeSpec { network, mode }));
+        }
+    }
+
+    for rule in now.rules.difference(&wanted.rules) {
+        changes.push(PolicyChange::Remove(rule.clone()));
+    }
+    changes
 }
 
 fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
@@ -245,14 +241,16 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
     };
     let wanted = PolicyFile::parse(&text);
     let wanted = wanted.with_context(|| args.file.display().to_string())?;
+
     let policy: PolicyView = client.get("/v1/policy")?;
-    let unchanged = || format!("{}: nothing was changed", args.file.display());
     for ModeSpec { network, .. } in &wanted.modes {
-        mode_of(&policy, network).with_context(unchanged)?;
+        mode_of(&policy, network)
+            .with_context(|| format!("{}: nothing was changed", args.file.display()))?;
     }
     for note in &wanted.notes {
         eprintln!("weft: note: {note}");
     }
+
     let changes = changes(PolicyFile::of(policy.clone()), wanted);
     for change in &changes {
         if let PolicyChange::Mode(ModeSpec { network, mode }) = change {
@@ -264,6 +262,7 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
             }
         }
     }
+
     let request = PolicyChanges {
         changes,
         dry_run: args.dry_run,
@@ -285,6 +284,7 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
             eprintln!("weft: warning: the rule \"{rule}\": {note}");
         }
     }
+
     show::data(args.json.json, &request.changes, |changes| changed(changes));
     Ok(())
 }

@@ -15,8 +15,9 @@ const TIMEOUT: Duration = Duration::from_millis(800);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-For keepalived and load balancers: it ends within a second. A host is not ready while weft is stopped or stuck, and while the
-host is drained, cut off or removed. With --metrics, the path /ready answers the same with status 200 or 503.
+For keepalived and load balancers: it ends within a second. A host is not ready while weft is
+stopped or stuck, and while the host is drained, cut off or removed. With --metrics, the path
+/ready answers the same with status 200 or 503.
 
 Exit status: 0 if this host is ready, 1 otherwise.")]
 pub(crate) struct ReadyArgs {

@@ -13,9 +13,10 @@ use crate::{doctor, show};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The archive contains the output of `weft doctor`, `weft status` and other commands, the last events, the end of the log, the
-configuration, and the kernel's interfaces, routes and rules. It never contains keys, invitations, values of labels or public
-addresses, but it does contain names and private addresses. Check its content before you share it.
+The archive contains the output of `weft doctor`, `weft status` and other commands, the last
+events, the end of the log, the configuration, and the kernel's interfaces, routes and rules. It
+never contains keys, invitations, values of labels or public addresses, but it does contain names
+and private addresses. Check its content before you share it.
 
 Examples:
   weft report
@@ -46,6 +47,7 @@ pub(super) fn report(
     args: &ReportArgs,
 ) -> anyhow::Result<()> {
     need_root("weft report")?;
+
     let requested = Options {
         state_dir: args.state.state_dir.clone(),
         run_dir: run_dir.clone(),
@@ -58,6 +60,7 @@ pub(super) fn report(
         config: Some(config.unwrap_or(Path::new(DEFAULT_FILE))),
         diagnosis: &doctor::examine(config, requested),
     };
+
     let file = args.output.clone().unwrap_or_else(report::usual_name);
     let names = report::write(&file, &sources)?;
     show::data(args.json.json, &Written { file, names }, |written| {

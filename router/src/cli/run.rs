@@ -8,10 +8,11 @@
 //!   │ ─── resolv.conf's path ── orders ▶ mounts it over /etc/resolv.conf, becomes CMD
 //!   │ ◀── end of file, or an error ─────
 //!   │ repeats the mount if the host replaces its file
-//!   │ forwards signals until it ends (on SIGTERM, drains first); detaches it; exits with its status
+//!   │ forwards signals until it ends (on SIGTERM, drains first)
+//!   │ detaches it; exits with its status
 //! ```
 
-mod farewell;
+mod graceful_stop;
 mod resolv_conf;
 
 use std::ffi::{OsStr, OsString};
@@ -37,7 +38,7 @@ use weft_model::objects::{AttachRequest, Attached, DetachRequest, Detached, Targ
 use crate::cli::RunArgs;
 use crate::cli::service::labels;
 use crate::client::Client;
-use farewell::Farewell;
+use graceful_stop::GracefulStop;
 
 /// Internal command of the child process in the new namespace.
 pub(crate) const INSIDE: &str = "run-inside";
@@ -85,13 +86,14 @@ pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Re
             return Err(error);
         }
     };
-    let mut farewell = Farewell::prepare(args, client, &attached, inside.child.id());
+
+    let mut graceful_stop = GracefulStop::prepare(args, client, &attached, inside.child.id());
     let netns = File::open(format!("/proc/{}/ns/net", inside.child.id()));
     let result = inside
         .proceed(&attached, run_dir)
         .and_then(|started| match started {
-            Started::Running => wait_forwarding(&mut inside.child, &signals, &mut farewell),
-            Started::Refused(code, text) => {
+            Started::Running => wait_forwarding(&mut inside.child, &signals, &mut graceful_stop),
+            Started::Refused(Refusal { code, text }) => {
                 eprintln!("weft: {text}");
                 let _ = inside.child.wait();
                 Ok(ExitCode::from(code))
@@ -100,6 +102,7 @@ pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Re
     if result.is_err() {
         inside.abandon();
     }
+
     if let Ok(netns) = netns {
         connections::let_close(netns.as_fd());
     }
@@ -110,7 +113,12 @@ pub(crate) fn run(args: &RunArgs, client: &Client, run_dir: &Path) -> anyhow::Re
 fn attach(args: &RunArgs, client: &Client, pid: u32) -> anyhow::Result<Attached> {
     let endpoint = &args.endpoint;
     let mut names = endpoint.names.clone();
-    names.extend(args.hostname.clone().filter(|name| !names.contains(name)));
+    if let Some(hostname) = &args.hostname
+        && !names.contains(hostname)
+    {
+        names.push(hostname.clone());
+    }
+
     let request = AttachRequest {
         target: Target::Pid(pid),
         names,
@@ -162,7 +170,14 @@ struct Inside {
 
 enum Started {
     Running,
-    Refused(u8, String),
+    Refused(Refusal),
+}
+
+/// Why the command was not executed.
+struct Refusal {
+    /// Exit status.
+    code: u8,
+    text: String,
 }
 
 impl Inside {
@@ -174,6 +189,7 @@ impl Inside {
             nix::unistd::pipe2(OFlag::O_CLOEXEC).context("can't make a pipe")?;
         inherit_over_exec(&its_status)?;
         inherit_over_exec(&its_orders)?;
+
         let mut command = Command::new("/proc/self/exe");
         command
             .arg0("weft")
@@ -196,6 +212,7 @@ impl Inside {
             orders: Some(File::from(orders)),
         };
         drop((its_status, its_orders));
+
         let mut buffer = [0; READY.len()];
         let received = inside.status.read_exact(&mut buffer);
         if received.is_err() || buffer != READY {
@@ -230,13 +247,17 @@ impl Inside {
             .context("the order was given already")?
             .write_all(&[resolv_conf.as_os_str().as_bytes(), b"\n"].concat())
             .context("the command's process is gone")?;
+
         let mut message = String::new();
         self.status.read_to_string(&mut message)?;
         // Without a message, the descriptor was closed because the command was executed.
         let Some((code, text)) = message.split_once(' ') else {
             return Ok(Started::Running);
         };
-        Ok(Started::Refused(code.parse().unwrap_or(1), text.to_owned()))
+        Ok(Started::Refused(Refusal {
+            code: code.parse().unwrap_or(1),
+            text: text.to_owned(),
+        }))
     }
 
     fn abandon(&mut self) {
@@ -254,13 +275,14 @@ fn inherit_over_exec(fd: &OwnedFd) -> anyhow::Result<()> {
 fn wait_forwarding(
     child: &mut Child,
     signals: &SignalFd,
-    farewell: &mut Option<Farewell>,
+    graceful_stop: &mut Option<GracefulStop>,
 ) -> anyhow::Result<ExitCode> {
     let pid = Pid::from_raw(i32::try_from(child.id()).context("impossible process id")?);
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(exit_code(status));
         }
+
         let Some(info) = signals.read_signal()? else {
             continue;
         };
@@ -273,9 +295,9 @@ fn wait_forwarding(
             && !from_terminal
         {
             if signal == Signal::SIGTERM
-                && let Some(farewell) = farewell.take()
+                && let Some(stop) = graceful_stop.take()
             {
-                farewell.begin();
+                stop.begin();
                 continue;
             }
             // Fails if the command has just ended.
@@ -301,7 +323,8 @@ pub(crate) fn inside(args: &InsideArgs) -> anyhow::Result<ExitCode> {
     // Reopened with close-on-exec, so that the command does not inherit them.
     let mut status = take_over(args.status_fd, File::options().write(true))?;
     let mut orders = take_over(args.orders_fd, File::options().read(true))?;
-    let ended = enter_namespaces(args.parent, args.hostname.as_deref()).and_then(|()| {
+
+    let prepared = enter_namespaces(args.parent, args.hostname.as_deref()).and_then(|()| {
         status.write_all(READY)?;
         let mut path = String::new();
         (&mut orders).take(4096).read_to_string(&mut path)?;
@@ -309,16 +332,20 @@ pub(crate) fn inside(args: &InsideArgs) -> anyhow::Result<ExitCode> {
         let path = path.strip_suffix('\n').context("weft run has given up")?;
         resolv_conf::mount_over_host(Path::new(path))
     });
-    let refusal = match ended {
-        Err(error) => (1, weft_host::error::one_line(&error)),
+
+    let Refusal { code, text } = match prepared {
+        Err(error) => Refusal {
+            code: 1,
+            text: weft_host::error::one_line(&error),
+        },
         Ok(()) => {
             let (program, rest) = split(&args.command)?;
             let error = Command::new(program).args(rest).exec();
             cant_execute(program, &error)
         }
     };
-    let _ = status.write_all(format!("{} {}", refusal.0, refusal.1).as_bytes());
-    Ok(ExitCode::from(refusal.0))
+    let _ = status.write_all(format!("{code} {text}").as_bytes());
+    Ok(ExitCode::from(code))
 }
 
 fn take_over(fd: RawFd, options: &std::fs::OpenOptions) -> anyhow::Result<File> {
@@ -334,6 +361,7 @@ fn enter_namespaces(parent: i32, hostname: Option<&str>) -> anyhow::Result<()> {
     if nix::unistd::getppid().as_raw() != parent {
         bail!("weft run is gone");
     }
+
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
         .context("can't create a network namespace (this requires root with CAP_SYS_ADMIN)")?;
     if let Some(name) = hostname {
@@ -341,6 +369,7 @@ fn enter_namespaces(parent: i32, hostname: Option<&str>) -> anyhow::Result<()> {
         unshare(CloneFlags::CLONE_NEWUTS).context(doing)?;
         std::fs::write("/proc/sys/kernel/hostname", name).context(doing)?;
     }
+
     // Mounts in this namespace must not appear outside; mounts from outside may still appear here.
     mount(
         None::<&str>,
@@ -360,9 +389,10 @@ pub(crate) fn exec(command: &[OsString], client: &Client) -> anyhow::Result<Exit
         .with_context(|| format!("can't open weft's namespace {}", path.display()))?;
     setns(netns, CloneFlags::CLONE_NEWNET)
         .with_context(|| format!("can't enter weft's namespace {}", path.display()))?;
+
     let (program, rest) = split(command)?;
     let error = Command::new(program).args(rest).exec();
-    let (code, text) = cant_execute(program, &error);
+    let Refusal { code, text } = cant_execute(program, &error);
     eprintln!("weft: {text}");
     Ok(ExitCode::from(code))
 }
@@ -374,13 +404,11 @@ fn split(command: &[OsString]) -> anyhow::Result<(&OsStr, &[OsString])> {
     Ok((program, rest))
 }
 
-fn cant_execute(program: &OsStr, error: &std::io::Error) -> (u8, String) {
+fn cant_execute(program: &OsStr, error: &std::io::Error) -> Refusal {
     let code = match error.kind() {
         ErrorKind::NotFound => NOT_FOUND,
         _ => NOT_EXECUTABLE,
     };
-    (
-        code,
-        format!("can't execute {}: {error}", program.to_string_lossy()),
-    )
+    let text = format!("can't execute {}: {error}", program.to_string_lossy());
+    Refusal { code, text }
 }

@@ -38,6 +38,7 @@ fn health(present: Option<HealthCheck>, args: &HealthArgs) -> anyhow::Result<Opt
     if !args.is_given() {
         return Ok(present);
     }
+
     let given = args.health.clone().map(HealthCheck::new);
     let mut next = match (present, given) {
         (Some(present), Some(given)) => HealthCheck {
@@ -48,6 +49,7 @@ fn health(present: Option<HealthCheck>, args: &HealthArgs) -> anyhow::Result<Opt
             .or(given)
             .context("there is no health check to change: add --health")?,
     };
+
     next.port = args.health_port.or(next.port);
     next.interval_ms = args.health_interval.unwrap_or(next.interval_ms);
     let usual = next.timeout_ms.min(next.interval_ms);
@@ -80,6 +82,7 @@ pub(crate) fn created(args: &ServiceArgs) -> anyhow::Result<ServiceSpec> {
     let mut ports = service_ports(&args.ports)?;
     publish(&mut ports, &args.publish)?;
     let health = health(None, &args.health)?;
+
     Ok(ServiceSpec {
         selector: selector(&args.select)?,
         description: args.description.clone(),
@@ -115,16 +118,21 @@ pub(crate) fn updated(
         && !args.no_select;
     if untouched {
         bail!(
-            "nothing to change: give --port, --publish, --no-publish, --publish-from, --no-publish-from, --select, --no-select, \
-             --health, --no-health, \
-             --when-unready, --affinity, --no-affinity, --prefer, --weight, --no-weight, --proxy-protocol, --no-proxy-protocol or \
-             --description"
+            "nothing to change: give --port, --publish, --no-publish, --publish-from, \
+             --no-publish-from, --select, --no-select, --health, --no-health, --when-unready, \
+             --affinity, --no-affinity, --prefer, --weight, --no-weight, --proxy-protocol, \
+             --no-proxy-protocol or --description"
         );
     }
+
     let mut next = present;
     if !args.ports.is_empty() {
-        let keep = args.publish.is_empty() && !args.no_publish;
-        next.ports = replaced_ports(&next.ports, service_ports(&args.ports)?, keep)?;
+        let ports = service_ports(&args.ports)?;
+        next.ports = if args.publish.is_empty() && !args.no_publish {
+            with_publications(&next.ports, ports)?
+        } else {
+            ports
+        };
     }
     if args.no_publish || !args.publish.is_empty() {
         for port in &mut next.ports {
@@ -141,9 +149,11 @@ pub(crate) fn updated(
         }
         next.publish_from = Some(args.publish_from.clone());
     }
+
     if args.no_select || !args.select.is_empty() {
         next.selector = selector(&args.select)?;
     }
+
     next.health = if args.no_health {
         Some(HealthCheck::new(Check::None))
     } else {
@@ -154,6 +164,7 @@ pub(crate) fn updated(
         .as_ref()
         .is_some_and(|health| health.check != Check::None);
     next.when_unready = when_unready(&args.health, has_check)?.or(next.when_unready);
+
     let mut choice = args.choice.over(next.choice);
     if args.no_affinity {
         choice.affinity_secs = 0;
@@ -162,6 +173,7 @@ pub(crate) fn updated(
         choice.weights.clear();
     }
     next.choice = Some(choice);
+
     if args.proxy_protocol || args.no_proxy_protocol {
         next.proxy_protocol = Some(args.proxy_protocol);
     }
@@ -173,12 +185,11 @@ pub(crate) fn updated(
 
 /// Moves published ports to the new list of ports. A published port that no longer has a target is
 /// an error, because it would silently stop answering.
-fn replaced_ports(
+fn with_publications(
     old: &[ServicePort],
     mut new: Vec<ServicePort>,
-    keep: bool,
 ) -> anyhow::Result<Vec<ServicePort>> {
-    for before in old.iter().filter(|_| keep) {
+    for before in old {
         for at in &before.publish {
             let stored = ContainerPorts {
                 proto: before.proto,
@@ -189,7 +200,8 @@ fn replaced_ports(
             };
             if !publish_at(&mut new, stored) {
                 bail!(
-                    "port {} is published: add --publish or --no-publish to say whether it stays so",
+                    "port {} is published: add --publish or --no-publish to say whether it stays \
+                     so",
                     before.span()
                 );
             }
@@ -214,17 +226,19 @@ fn publish(ports: &mut Vec<ServicePort>, publications: &[ContainerPorts]) -> any
         if publications[..nth].contains(publication) {
             continue;
         }
+
         let ContainerPorts {
             addr, proto, count, ..
         } = *publication;
         let at = Span::new(proto, publication.port, count);
-        let is_near =
-            |other: &&ContainerPorts| addr.is_none() || other.addr.is_none() || other.addr == addr;
-        let before = publications[..nth].iter().filter(is_near);
+        let before = publications[..nth]
+            .iter()
+            .filter(|other| addr.is_none() || other.addr.is_none() || other.addr == addr);
         let mut before = before.map(|other| Span::new(other.proto, other.port, other.count));
         if let Some(port) = before.find_map(|other| other.meets(&at)) {
             bail!("--publish uses port {port}/{proto} twice");
         }
+
         if !publish_at(ports, *publication) {
             let inside = Span::new(proto, publication.target, count);
             bail!("--publish {publication}: the service has no such port; add --port {inside}");
@@ -243,6 +257,7 @@ pub(crate) fn labels(endpoint: &EndpointArgs) -> anyhow::Result<BTreeMap<String,
     if !endpoint.allow_from.is_empty() {
         labels.insert(ALLOW_FROM_LABEL.to_owned(), endpoint.allow_from.join(","));
     }
+
     let limits = Limits {
         egress: endpoint.limit_egress,
         ingress: endpoint.limit_ingress,

@@ -43,29 +43,45 @@ pub(crate) enum ServiceCommand {
 Backends are all live endpoints named like the service, or those with the labels given by --select.
 
 Examples:
-  weft service create web --port 80                          the name web and one address for all of them
+  weft service create web --port 80                          the name web and one address for all \
+                                                             of them
   weft service create web --port 80:8000                     the backends listen on 8000
   weft service create web --port 80 --publish 8080:80        and port 8080 on every host
   weft service create resolver --port 53/udp --port 53 --publish 192.0.2.1:53:53/udp
   weft service create sip --port 10000-20000/udp --publish 10000-20000:10000-20000/udp
   weft service create api --port 443 --select tier=front --select ring=2
-  weft service create web --port 80 --health http:/ready     only backends that answer there get connections
-  weft service create db --port 5432 --health http:/primary --health-port 8008 --when-unready refuse    only the leader
+  weft service create web --port 80 --health http:/ready     only backends that answer there get \
+                                                             connections
+  weft service create db --port 5432 --health http:/primary --health-port 8008 --when-unready \
+  refuse    only the leader
   weft service create shop --port 80 --affinity 30m          a client stays with its backend
-  weft service create db --port 5432 --prefer local          those of the client's own host come first
-  weft service create mail --port 25 --publish 25:25 --proxy-protocol    for backends that read the PROXY protocol")]
+  weft service create db --port 5432 --prefer local          those of the client's own host come \
+                                                             first
+  weft service create mail --port 25 --publish 25:25 --proxy-protocol    for backends that read \
+                                                                         the PROXY protocol")]
 pub(crate) struct ServiceArgs {
     /// Name of the service
     pub(crate) name: ServiceName,
     /// Port or port range (8000-8010), optionally with the backends' own port and the protocol (may
     /// be repeated)
-    #[arg(long = "port", value_name = "P[:TARGET][/udp]", required = true, value_parser = parse_ports)]
+    #[arg(
+        long = "port",
+        value_name = "P[:TARGET][/udp]",
+        required = true,
+        value_parser = parse_ports
+    )]
     pub(crate) ports: Vec<ServicePort>,
     /// Publish one of its ports on every host (may be repeated)
     #[arg(long = "publish", value_name = "[ADDR:]P:PORT[/udp]")]
     pub(crate) publish: Vec<ContainerPorts>,
     /// Admit only these outside clients to its published ports (may be repeated)
-    #[arg(long, value_name = "ADDR[/LEN]", value_delimiter = ',', value_parser = parse_source, requires = "publish")]
+    #[arg(
+        long,
+        value_name = "ADDR[/LEN]",
+        value_delimiter = ',',
+        value_parser = parse_source,
+        requires = "publish"
+    )]
     pub(crate) publish_from: Vec<IpNet>,
     /// Use the endpoints with this label as backends (may be repeated)
     #[arg(long = "select", value_name = "K=V", value_parser = parse_pair)]
@@ -127,10 +143,12 @@ pub(crate) struct ChoiceArgs {
 #[command(after_help = "\
 Examples:
   weft service update web --publish 8081:80      published on 8081 and nowhere else
-  weft service update admin --publish-from 198.51.100.0/24    its published ports for these clients only
+  weft service update admin --publish-from 198.51.100.0/24    its published ports for these \
+                                                              clients only
   weft service update web --no-publish           reached by name only
   weft service update web --weight web=9 --weight canary=1    one connection in ten goes to a canary
-  weft service update web --port 80:9000         other ports; publications of ports that stay are kept")]
+  weft service update web --port 80:9000         other ports; publications of ports that stay are \
+                                                 kept")]
 pub(crate) struct ServiceUpdateArgs {
     /// Name of the service
     pub(crate) name: ServiceName,
@@ -144,7 +162,13 @@ pub(crate) struct ServiceUpdateArgs {
     #[arg(long, conflicts_with = "publish")]
     pub(crate) no_publish: bool,
     /// Admit only these outside clients to its published ports; replaces the list
-    #[arg(long, value_name = "ADDR[/LEN]", value_delimiter = ',', value_parser = parse_source, conflicts_with = "no_publish")]
+    #[arg(
+        long,
+        value_name = "ADDR[/LEN]",
+        value_delimiter = ',',
+        value_parser = parse_source,
+        conflicts_with = "no_publish"
+    )]
     pub(crate) publish_from: Vec<IpNet>,
     /// Admit all outside clients again
     #[arg(long, conflicts_with = "publish_from")]
@@ -172,7 +196,10 @@ pub(crate) struct ServiceUpdateArgs {
     #[arg(long, conflicts_with = "proxy_protocol")]
     pub(crate) no_proxy_protocol: bool,
     /// Remove the health check
-    #[arg(long, conflicts_with_all = ["health", "health_port", "health_interval", "health_timeout"])]
+    #[arg(
+        long,
+        conflicts_with_all = ["health", "health_port", "health_interval", "health_timeout"]
+    )]
     pub(crate) no_health: bool,
     /// Description, one line; an empty text removes it
     #[arg(long, value_name = "TEXT")]
@@ -224,7 +251,6 @@ fn parse_millis(text: &str) -> Result<u32, String> {
     u32::try_from(time.as_millis()).map_err(|_| "must be at most one hour".to_owned())
 }
 
-/// For clap.
 fn parse_source(text: &str) -> Result<IpNet, String> {
     let text = text.trim();
     let net = text
@@ -234,7 +260,6 @@ fn parse_source(text: &str) -> Result<IpNet, String> {
         .map_err(|_| "use an address or a range, such as 198.51.100.0/24".to_owned())
 }
 
-/// For clap.
 fn parse_check(text: &str) -> Result<Check, String> {
     match text.parse() {
         Ok(Check::None) => Err("use --no-health instead".to_owned()),

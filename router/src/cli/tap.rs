@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -28,8 +28,8 @@ const FLUSH: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Captures the unencrypted packets of a container on this host, or those to and from another host. It requires root, and is recorded
-as an event (weft events).
+Captures the unencrypted packets of a container on this host, or those to and from another host.
+It requires root, and is recorded as an event (weft events).
 
 Examples:
   weft tap web                               a line for each packet
@@ -56,10 +56,12 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
     if to_stdout && io::stdout().is_terminal() {
         bail!("can't write pcap to a terminal: pipe it to tcpdump -nr -, or write it to a file");
     }
+
     let tap: Tap = client.post("/v1/tap", &request)?;
     let weft_netns = weft_kernel::WeftNetns::open(&tap.netns)?;
     let (socket, device) = weft_netns.run(|| open(tap.device.as_deref()))??;
     eprintln!("weft: capturing packets of {}, until ctrl-C", tap.of);
+
     let mut out: Box<dyn Sink> = match &args.pcap {
         None => Box::new(Lines),
         Some(_) if to_stdout => Box::new(Pcap::begin(io::stdout())?),
@@ -69,10 +71,11 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
             Box::new(Pcap::begin(made)?)
         }
     };
+
     let mut left = args.count;
     let mut frame = vec![0; LONGEST];
     while left != Some(0) {
-        let (length, at) = match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame) {
+        let (length, ifindex) = match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame) {
             Ok((length, from)) => (length, from.map(|from| from.ifindex())),
             Err(error) if is_pause(error) => {
                 out.flush()?;
@@ -80,13 +83,18 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
             }
             Err(error) => return Err(error).context("can't read packets"),
         };
+
         let frame = &frame[..length];
-        let is_it = |mac: &[u8; 6]| frame.starts_with(mac) || frame.get(6..12) == Some(mac);
-        let is_group = frame.first().is_some_and(|first| first & 1 == 1);
-        let is_to_it = is_group && device.is_some() && at == device;
-        if !is_to_it && !tap.macs.iter().any(is_it) {
+        let has_target_mac = tap
+            .macs
+            .iter()
+            .any(|mac| frame.starts_with(mac) || frame.get(6..12) == Some(mac));
+        let is_multicast = frame.first().is_some_and(|first| first & 1 == 1);
+        let is_multicast_to_target = is_multicast && device.is_some() && ifindex == device;
+        if !is_multicast_to_target && !has_target_mac {
             continue;
         }
+
         match out.put(frame) {
             // The program that reads the output has exited.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
@@ -172,35 +180,52 @@ impl Sink for Lines {
 
 /// Formats a packet, such as `10.32.0.5:4000 > 10.47.0.9:80 tcp, 60 bytes`.
 fn describe(frame: &[u8]) -> String {
-    read(frame).unwrap_or_else(|| format!("{} bytes, not an IP packet", frame.len()))
+    describe_ip(frame).unwrap_or_else(|| format!("{} bytes, not an IP packet", frame.len()))
 }
 
-fn read(frame: &[u8]) -> Option<String> {
+struct IpHeader {
+    from: IpAddr,
+    to: IpAddr,
+    protocol: u8,
+    /// Offset of the payload in the packet.
+    payload: usize,
+}
+
+impl IpHeader {
+    fn parse(ethertype: [u8; 2], packet: &[u8]) -> Option<Self> {
+        match ethertype {
+            [0x08, 0x00] => Some(Self {
+                from: bytes_at::<4>(packet, 12)?.into(),
+                to: bytes_at::<4>(packet, 16)?.into(),
+                protocol: *packet.get(9)?,
+                payload: usize::from(packet.first()? & 15) * 4,
+            }),
+            [0x86, 0xdd] => Some(Self {
+                from: bytes_at::<16>(packet, 8)?.into(),
+                to: bytes_at::<16>(packet, 24)?.into(),
+                protocol: *packet.get(6)?,
+                payload: 40,
+            }),
+            _ => None,
+        }
+    }
+}
+
+fn bytes_at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
+    bytes.get(offset..)?.first_chunk().copied()
+}
+
+fn describe_ip(frame: &[u8]) -> Option<String> {
     let packet = frame.get(14..)?;
-    let (from, to, protocol, header): (IpAddr, IpAddr, u8, usize) = match frame.get(12..14)? {
-        [0x08, 0x00] => {
-            let ip = |at: usize| {
-                Some(Ipv4Addr::from(
-                    <[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?,
-                ))
-            };
-            let header = usize::from(packet.first()? & 15) * 4;
-            (ip(12)?.into(), ip(16)?.into(), *packet.get(9)?, header)
-        }
-        [0x86, 0xdd] => {
-            let ip = |at: usize| {
-                Some(Ipv6Addr::from(
-                    <[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?,
-                ))
-            };
-            (ip(8)?.into(), ip(24)?.into(), *packet.get(6)?, 40)
-        }
-        _ => return None,
-    };
-    let port = |at: usize| {
-        let port = packet.get(header + at..header + at + 2)?;
-        Some(u16::from_be_bytes([port[0], port[1]]))
-    };
+    let IpHeader {
+        from,
+        to,
+        protocol,
+        payload,
+    } = IpHeader::parse(bytes_at(frame, 12)?, packet)?;
+    let source_port = bytes_at(packet, payload).map(u16::from_be_bytes);
+    let target_port = bytes_at(packet, payload + 2).map(u16::from_be_bytes);
+
     let length = packet.len();
     let what = match protocol {
         6 => "tcp".to_owned(),
@@ -208,10 +233,10 @@ fn read(frame: &[u8]) -> Option<String> {
         1 | 58 => "icmp".to_owned(),
         other => format!("protocol {other}"),
     };
-    Some(match (protocol, port(0), port(2)) {
+    Some(match (protocol, source_port, target_port) {
         (6 | 17, Some(source), Some(target)) => {
-            let (from, to) = ((from, source).into(), (to, target).into());
-            let (from, to): (std::net::SocketAddr, std::net::SocketAddr) = (from, to);
+            let from = SocketAddr::new(from, source);
+            let to = SocketAddr::new(to, target);
             format!("{from} > {to} {what}, {length} bytes")
         }
         _ => format!("{from} > {to} {what}, {length} bytes"),

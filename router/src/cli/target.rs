@@ -1,7 +1,7 @@
 //! Finds the network namespace for `--netns`, `--pid` and `--container`.
 
 use std::io::ErrorKind;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use anyhow::{Context, bail};
@@ -23,6 +23,14 @@ pub(crate) struct Found {
 }
 
 impl Found {
+    fn namespace(target: Target) -> Self {
+        Self {
+            target: Some(target),
+            name: None,
+            container: None,
+        }
+    }
+
     /// Returns the namespace, or an error if the container is not running.
     pub(crate) fn target(&self) -> anyhow::Result<Target> {
         let target = self.target.clone();
@@ -42,32 +50,28 @@ impl Found {
     /// Returns the first free interface name. A container may have interfaces of its engine's
     /// networks.
     pub(crate) fn free_ifname(&self) -> String {
-        let netns = self.target.as_ref().map(weft_kernel::open_netns);
-        let check = || std::fs::read_to_string("/proc/thread-self/net/dev");
-        let inside = |netns: OwnedFd| weft_kernel::inside(netns.as_fd(), check).ok()?.ok();
         // If the namespace can't be opened, the daemon will report it.
-        free_in(
-            &netns
-                .and_then(Result::ok)
-                .and_then(inside)
-                .unwrap_or_default(),
-        )
+        free_in(&self.devices().unwrap_or_default())
+    }
+
+    /// Reads the list of the namespace's interfaces.
+    fn devices(&self) -> Option<String> {
+        let netns = weft_kernel::open_netns(self.target.as_ref()?).ok()?;
+        let devices = weft_kernel::inside(netns.as_fd(), || {
+            std::fs::read_to_string("/proc/thread-self/net/dev")
+        });
+        devices.ok()?.ok()
     }
 }
 
 impl TargetArgs {
     /// Returns `None` if no flag is given.
     pub(crate) fn find(&self) -> anyhow::Result<Option<Found>> {
-        let plain = |target| Found {
-            target: Some(target),
-            name: None,
-            container: None,
-        };
         if let Some(netns) = &self.netns {
-            return Ok(Some(plain(Target::Netns(netns_path(netns)?))));
+            return Ok(Some(Found::namespace(Target::Netns(netns_path(netns)?))));
         }
         if let Some(pid) = self.pid {
-            return Ok(Some(plain(Target::Pid(pid))));
+            return Ok(Some(Found::namespace(Target::Pid(pid))));
         }
         self.container.as_deref().map(container).transpose()
     }
@@ -91,6 +95,7 @@ fn netns_path(text: &str) -> anyhow::Result<String> {
     if text.is_empty() {
         bail!("--netns needs a path or a name in /run/netns");
     }
+
     let path = if text.contains('/') {
         std::path::absolute(text).with_context(|| format!("\"{text}\" is not a path"))?
     } else {
@@ -112,6 +117,7 @@ fn container(id: &str) -> anyhow::Result<Found> {
     if !engine::is_container(id) {
         bail!("\"{id}\" is not a valid container id or name");
     }
+
     let mut refusals = Vec::new();
     for engine in Engine::ALL {
         match inspect(engine, id) {
@@ -120,6 +126,7 @@ fn container(id: &str) -> anyhow::Result<Found> {
             Err(error) => refusals.push(format!("{}: {error:#}", engine.program())),
         }
     }
+
     if refusals.is_empty() {
         bail!("neither docker nor podman is installed: use --pid or --netns instead");
     }

@@ -9,14 +9,16 @@ use crate::ui::{serve, serve_on};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The page shows hosts and the paths between them, services and the health of their backends, network flows, events, and the warnings
-of `weft status` with their remedies. It can't change anything. It is served on this machine's loopback address only, and requires
-the key in the printed address.
+The page shows hosts and the paths between them, services and the health of their backends,
+network flows, events, and the warnings of `weft status` with their remedies. It can't change
+anything. It is served on this machine's loopback address only, and requires the key in the
+printed address.
 
 Examples:
   weft ui                                                  on a host of the cluster
   weft ui --on root@h1                                     from your own machine, over SSH
-  ssh -t -L 6784:127.0.0.1:6784 root@h1 weft ui --port 6784    the same from a machine without weft")]
+  ssh -t -L 6784:127.0.0.1:6784 root@h1 weft ui --port 6784    the same from a machine without \
+                                                               weft")]
 pub(crate) struct UiArgs {
     /// Show the page of this host, over SSH: `[USER@]HOST[:PORT]`
     #[arg(long, value_name = "HOST")]

@@ -13,24 +13,33 @@ Examples:
   weft up                                  create a cluster, or return to the one this host is in
   weft up --join weft1_...                 join with a token printed by `weft token`
   weft up --join @/root/token              read the token from a file; `-` reads standard input
-  weft up --on root@h1,root@h2,root@h3     from your own machine: install weft on these hosts and make them a cluster
-  weft up --trusted-subnet 10.9.0.0/24     unencrypted VXLAN to hosts in this subnet that also list it
-  weft up --advertise 203.0.113.7          other hosts connect to this address, such as a port forward
+  weft up --on root@h1,root@h2,root@h3     from your own machine: install weft on these hosts and \
+                                           make them a cluster
+  weft up --trusted-subnet 10.9.0.0/24     unencrypted VXLAN to hosts in this subnet that also \
+                                           list it
+  weft up --advertise 203.0.113.7          other hosts connect to this address, such as a port \
+                                           forward
   weft up --advertise home.example.org     other hosts look this name up (DynDNS)
-  weft up --tcp-port 443                   also accept hosts whose network allows only TCP to port 443
+  weft up --tcp-port 443                   also accept hosts whose network allows only TCP to \
+                                           port 443
   weft up --allow-host 5432                containers may connect to host.docker.internal:5432
   weft up --unset allow-host               reset this option
   weft up --foreground                     for a service manager or a container
 
-Options can also be set in /etc/weft/weft.toml (port = 6783, advertise = [\"...\"], ...) or in the environment. Flags override
-the environment, which overrides the file.")]
+Options can also be set in /etc/weft/weft.toml (port = 6783, advertise = [\"...\"], ...) or in
+the environment. Flags override the environment, which overrides the file.")]
 pub(crate) struct UpArgs {
     /// Join with an invitation: the token itself, @FILE, or - for standard input
     #[arg(long, value_name = "TOKEN|@FILE|-")]
     pub(crate) join: Option<String>,
     /// Set up these hosts over SSH as one cluster; this machine is not changed. Comma-separated
     /// `[USER@]HOST[:PORT]`
-    #[arg(long, value_name = "HOST", value_delimiter = ',', conflicts_with_all = ["foreground", "rebind"])]
+    #[arg(
+        long,
+        value_name = "HOST",
+        value_delimiter = ',',
+        conflicts_with_all = ["foreground", "rebind"]
+    )]
     pub(crate) on: Vec<String>,
     /// Program to install on the hosts of --on that have no weft [default: this program]
     #[arg(long, value_name = "FILE", requires = "on")]

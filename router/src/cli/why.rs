@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use weft_model::Proto;
-use weft_model::diagnostics::{Step, Why, WhyRequest};
+use weft_model::diagnostics::{Why, WhyRequest};
 
 use super::JsonFlag;
 use crate::client::Client;
@@ -12,9 +12,10 @@ use crate::show;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Follows a packet on both hosts: name resolution, access between networks, services, routes, the tunnel, and the program that
-listens. Then it sends a test packet from A. A and B are containers, hosts, services or addresses, as listed by `weft ps`,
-`weft node ls` and `weft service ls`. It changes nothing.
+Follows a packet on both hosts: name resolution, access between networks, services, routes, the
+tunnel, and the program that listens. Then it sends a test packet from A. A and B are containers,
+hosts, services or addresses, as listed by `weft ps`, `weft node ls` and `weft service ls`. It
+changes nothing.
 
 Examples:
   weft why client web:80         from container client to port 80 of web
@@ -25,7 +26,8 @@ Examples:
   weft why client 224.0.0.251    which containers get multicast packets to this group
   weft why 192.0.2.9 h2:8080     from a client outside the cluster to a published port
 
-Exit status: 0 if it works, 1 if not; the last lines then say what is broken, where, and how to fix it.")]
+Exit status: 0 if it works, 1 if not; the last lines then say what is broken, where, and how to
+fix it.")]
 pub(crate) struct WhyArgs {
     /// Client: a container, host or address
     #[arg(value_name = "A")]
@@ -54,6 +56,7 @@ pub(super) fn why(args: WhyArgs, client: &Client) -> anyhow::Result<ExitCode> {
         proto,
     };
     let why: Why = client.post("/v1/why", &request)?;
+
     show::data(args.json.json, &why, words);
     Ok(if why.works {
         ExitCode::SUCCESS
@@ -63,14 +66,14 @@ pub(super) fn why(args: WhyArgs, client: &Client) -> anyhow::Result<ExitCode> {
 }
 
 fn words(why: &Why) -> String {
-    let row = |step: &Step| {
+    let steps = why.steps.iter().map(|step| {
         let mark = if step.ok { "ok" } else { "!!" };
         [mark, &step.step, &step.place, &step.text]
             .map(str::to_owned)
             .to_vec()
-    };
-    let steps = why.steps.iter().map(row);
+    });
     let mut text = show::table(&["", "STEP", "WHERE", "FOUND"], steps).unwrap_or_default();
+
     text += &format!("\n{}", why.text);
     if let Some(ago) = why.since.and_then(ago) {
         text += &format!(" (since {ago})");
@@ -90,6 +93,15 @@ fn ago(since: u64) -> Option<String> {
     Some(humantime::format_duration(passed).to_string())
 }
 
+fn parse_port(text: &str) -> Result<u16, String> {
+    match text.parse() {
+        Ok(port @ 1..) => Ok(port),
+        _ => Err(format!(
+            "\"{text}\" is not a port number: write it as web:80"
+        )),
+    }
+}
+
 /// `web`, `web:80`, `web:53/udp`, `10.32.0.7:80`, `fd00::7`, `[fd00::7]:80`.
 fn parse_destination(text: &str) -> Result<Destination, String> {
     let (rest, proto) = match text.rsplit_once('/') {
@@ -98,6 +110,7 @@ fn parse_destination(text: &str) -> Result<Destination, String> {
         Some((_, other)) => return Err(format!("\"{other}\" is neither tcp nor udp")),
         None => (text, None),
     };
+
     let (who, port) = match rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((ip, "")) => (ip, None),
         Some((ip, port)) => (ip, Some(port.strip_prefix(':').unwrap_or(port))),
@@ -107,13 +120,8 @@ fn parse_destination(text: &str) -> Result<Destination, String> {
             None => (rest, None),
         },
     };
-    let number = |port: &str| match port.parse::<u16>() {
-        Ok(port) if port > 0 => Ok(port),
-        _ => Err(format!(
-            "\"{port}\" is not a port number: write it as web:80"
-        )),
-    };
-    let port = port.map(number).transpose()?;
+    let port = port.map(parse_port).transpose()?;
+
     if who.is_empty() {
         return Err("the name is missing: write it as web:80".to_owned());
     }
@@ -129,6 +137,8 @@ fn parse_destination(text: &str) -> Result<Destination, String> {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::diagnostics::Step;
+
     use super::*;
 
     #[test]

@@ -14,13 +14,16 @@ const JOIN: &str = "--join";
 /// Removes spaces, quotes and line ends from WEFT_ variables, which files of environment variables
 /// may leave, and unsets empty ones.
 pub(crate) fn clean_environment() {
-    let ours = |name: &OsString| name.as_encoded_bytes().starts_with(b"WEFT_");
-    for (name, value) in std::env::vars_os().filter(|(name, _)| ours(name)) {
+    for (name, value) in std::env::vars_os() {
+        if !name.as_encoded_bytes().starts_with(b"WEFT_") {
+            continue;
+        }
         let Some(text) = value.to_str() else { continue };
         let bare = typed::bare(text);
         if bare == text && !text.is_empty() {
             continue;
         }
+
         if bare.is_empty() {
             // SAFETY: called first, while the process has a single thread.
             unsafe { std::env::remove_var(name) };
@@ -52,6 +55,7 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
         joined.extend(words);
         return joined;
     }
+
     for word in words {
         append(&mut joined, word);
     }
@@ -60,10 +64,13 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
 
 fn append(joined: &mut Vec<OsString>, word: OsString) {
     let is_flag = word.as_encoded_bytes().starts_with(b"-");
-    let last = joined.last_mut().filter(|_| !is_flag);
-    let Some(last) = last else {
+    if is_flag {
+        return joined.push(word);
+    }
+    let Some(last) = joined.last_mut() else {
         return joined.push(word);
     };
+
     let before = last.to_string_lossy();
     if before.ends_with(',') {
         last.push(word);

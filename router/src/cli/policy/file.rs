@@ -42,9 +42,11 @@ impl PolicyFile {
                 added.with_context(|| format!("line {number}"))?;
             }
         }
+
         if file == Self::default() {
             bail!(
-                "it has no rules, so nothing was changed; to remove a rule, use: weft policy rm FROM TO"
+                "it has no rules, so nothing was changed; to remove a rule, use: weft policy rm \
+                 FROM TO"
             );
         }
         Ok(file)
@@ -70,10 +72,12 @@ impl PolicyFile {
         let Some(earlier) = self.modes.iter_mut().find(|set| set.network == network) else {
             return self.modes.push(ModeSpec { network, mode });
         };
+
         let before = std::mem::replace(&mut earlier.mode, mode);
         if before != mode {
             self.notes.push(format!(
-                "the file has both \"{before} {network}\" and \"{mode} {network}\"; the later line counts"
+                "the file has both \"{before} {network}\" and \"{mode} {network}\"; the later \
+                 line counts"
             ));
         }
     }

@@ -29,10 +29,11 @@ pub(super) fn suggested(
             modes.map(|ModeSpec { network, mode }| format!("weft policy {mode} {network}")),
         );
     }
-    lines.extend(found.since.get(network).map(|since| {
+
+    if let Some(since) = found.since.get(network) {
         let since = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(*since));
-        format!("# recorded since {since}")
-    }));
+        lines.push(format!("# recorded since {since}"));
+    }
     lines.push(match found.rules.is_empty() {
         true => "# all recorded connections have a rule".to_owned(),
         false => "# suggested".to_owned(),
@@ -52,6 +53,7 @@ fn suggestion(row: &UnmatchedRow) -> String {
         row.rule.command("allow"),
         row.connections
     );
+
     if row.refused {
         return format!("# {line}; refused, because the client is in another network");
     }
@@ -80,6 +82,7 @@ pub(super) fn exported(policy: &PolicyView) -> String {
         };
         text += &format!("# {container} on {node} declares: {clients}{limit}\n");
     }
+
     match text.trim_end() {
         "" => "# no rules".to_owned(),
         text => text.to_owned(),
@@ -89,7 +92,11 @@ pub(super) fn exported(policy: &PolicyView) -> String {
 pub(super) fn changed(changes: &[PolicyChange]) -> String {
     match changes {
         [] => "the policy is as in the file".to_owned(),
-        _ => Vec::from_iter(changes.iter().map(ToString::to_string)).join("\n"),
+        _ => changes
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n"),
     }
 }
 
@@ -121,7 +128,8 @@ pub(super) fn mode_text(set: &ModeSpec) -> String {
     match set.mode {
         PolicyMode::Enforce => format!("network {} refuses what no rule allows", set.network),
         PolicyMode::Watch => format!(
-            "weft records connections in network {0} that no rule allows; to see them: weft policy suggest {0}",
+            "weft records connections in network {0} that no rule allows; to see them: weft \
+             policy suggest {0}",
             set.network
         ),
         PolicyMode::Off => format!("containers of network {} reach each other", set.network),
@@ -141,6 +149,7 @@ pub(super) fn list(policy: &PolicyView) -> String {
     let rules = show::table(&["FROM", "TO", "CLIENTS", "SERVERS"], cells);
     let rules =
         rules.unwrap_or_else(|| "no rules; to add one: weft policy allow FROM TO:PORT".to_owned());
+
     let cells = policy.declarations.iter().map(|row| {
         let limit = if row.limited {
             format!(" ({LIMITED})")
@@ -154,12 +163,15 @@ pub(super) fn list(policy: &PolicyView) -> String {
         ]
     });
     let declarations = show::table(&["CONTAINER", "NODE", "DECLARED CLIENTS"], cells);
+
     let warnings = policy.rules.iter().filter_map(|row| {
-        let (rule, why) = (&row.rule, row.warning.as_ref()?);
+        let rule = &row.rule;
+        let why = row.warning.as_ref()?;
         Some(format!(
             "warning: the rule \"{rule}\" never matches: {why}\n"
         ))
     });
+
     let parts = [
         rules,
         declarations.unwrap_or_default(),
@@ -170,7 +182,7 @@ pub(super) fn list(policy: &PolicyView) -> String {
         .iter()
         .map(|part| part.trim_end())
         .filter(|part| !part.is_empty());
-    Vec::from_iter(parts).join("\n\n")
+    parts.collect::<Vec<_>>().join("\n\n")
 }
 
 fn modes(policy: &PolicyView) -> String {

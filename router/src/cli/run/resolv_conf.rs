@@ -34,6 +34,7 @@ pub(super) fn write(path: &Path, attached: &Attached) -> anyhow::Result<()> {
     let mut search = weft_host::system::host_addresses::resolv_conf().search;
     search.retain(|domain| *domain != attached.domain);
     search.insert(0, attached.domain.clone());
+
     let text = format!("nameserver {}\nsearch {}\n", attached.dns, search.join(" "));
     whole_file::replace(path, text.as_bytes(), 0o644)
         .context("can't write the command's resolv.conf")
@@ -63,15 +64,18 @@ fn keep_mounted(command: u32, path: &Path, attached: &Attached) -> anyhow::Resul
         // The command has ended.
         return Ok(());
     };
+
     // A thread can enter a mount namespace only if it shares its root directory with no other
     // thread.
     unshare(CloneFlags::CLONE_FS)?;
     setns(namespace, CloneFlags::CLONE_NEWNS)?;
+
     // The kernel reports changes of the mounts as an exceptional condition of this file
     // (proc_pid_mountinfo(5)).
     let mounts = File::open("/proc/thread-self/mountinfo")?;
     let changes = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
     changes.add(&mounts, EpollEvent::new(EpollFlags::EPOLLPRI, 0))?;
+
     let mut known = present_mounts()?;
     let mut retry = None;
     loop {
@@ -83,15 +87,18 @@ fn keep_mounted(command: u32, path: &Path, attached: &Attached) -> anyhow::Resul
             Ok(_) | Err(Errno::EINTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         let present = present_mounts()?;
         let is_gone = |at: &Path| present.get(at) < known.get(at);
         if !known.keys().any(|at| is_gone(at)) {
             retry = None;
             continue;
         }
+
         let is_missing = |at: &Path| is_gone(at) || !known.contains_key(at);
         let repeated = write(path, attached).and_then(|()| mount_missing(path, is_missing));
         let _ = fs::remove_file(path);
+
         let present = present_mounts()?;
         // A resolver that restarts creates its directory again. The file may now be elsewhere.
         let is_awaited = |at: &Path| repeated.is_err() || is_of_resolver(at);
@@ -115,14 +122,19 @@ fn present_mounts() -> anyhow::Result<Mounts> {
         .lines()
         .filter_map(|line| line.split(' ').nth(4))
         .collect();
+
     let hidden = HOST_RESOLVERS.iter().map(PathBuf::from);
-    let places = hidden.chain(fs::canonicalize(RESOLV_CONF));
-    let count = |at: &Path| points.iter().filter(|point| Path::new(point) == at).count();
-    let counted = places.map(|at| (count(&at), at));
-    Ok(counted
-        .filter(|(count, _)| *count > 0)
-        .map(|(count, at)| (at, count))
-        .collect())
+    let mut mounts = Mounts::new();
+    for path in hidden.chain(fs::canonicalize(RESOLV_CONF)) {
+        let count = points
+            .iter()
+            .filter(|point| Path::new(point) == path)
+            .count();
+        if count > 0 {
+            mounts.insert(path, count);
+        }
+    }
+    Ok(mounts)
 }
 
 /// Mounts the file over the host's, and empty directories over those of the host's resolvers, where
@@ -132,6 +144,7 @@ fn mount_missing(resolv_conf: &Path, is_missing: impl Fn(&Path) -> bool) -> anyh
         fs::read(resolv_conf).with_context(|| format!("can't read {}", resolv_conf.display()))?;
     // Before hiding the directories, because the file may be a link into one of them.
     let target = fs::canonicalize(RESOLV_CONF).or_else(|_| link_target())?;
+
     let hidden = HOST_RESOLVERS.iter().map(Path::new);
     for hidden in hidden.filter(|dir| dir.is_dir()) {
         if is_missing(hidden) {
@@ -149,6 +162,7 @@ fn mount_missing(resolv_conf: &Path, is_missing: impl Fn(&Path) -> bool) -> anyh
                 .with_context(|| format!("can't write {}", target.display()));
         }
     }
+
     if !is_missing(&target) {
         return Ok(());
     }
@@ -167,6 +181,7 @@ fn link_target() -> anyhow::Result<PathBuf> {
     let link = fs::read_link(RESOLV_CONF).with_context(|| {
         format!("{RESOLV_CONF} does not exist; an empty file is enough: touch {RESOLV_CONF}")
     })?;
+
     let joined = Path::new("/etc").join(link);
     let mut whole = PathBuf::from("/");
     for part in joined.components().skip(1) {

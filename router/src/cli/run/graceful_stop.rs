@@ -10,14 +10,14 @@ use crate::cli::drain::{drain, warn_of};
 use crate::client::Client;
 use crate::process::Process;
 
-pub(super) struct Farewell {
+pub(super) struct GracefulStop {
     client: Client,
     endpoint: EndpointId,
     limit: Duration,
     command: Process,
 }
 
-impl Farewell {
+impl GracefulStop {
     /// Returns `None` if draining is disabled or the command has ended.
     pub(super) fn prepare(
         args: &RunArgs,
@@ -25,7 +25,11 @@ impl Farewell {
         attached: &Attached,
         pid: u32,
     ) -> Option<Self> {
-        let command = Process::open(pid).ok().filter(|_| !args.drain.is_zero())?;
+        if args.drain.is_zero() {
+            return None;
+        }
+
+        let command = Process::open(pid).ok()?;
         Some(Self {
             client: client.clone(),
             endpoint: attached.id,
