@@ -24,12 +24,12 @@ use crate::stuck;
 /// 10,000 services a tenth.
 const MAX_ANSWER: usize = 64 << 20;
 /// Timeout of requests that only read.
-const TO_READ: Duration = Duration::from_secs(15);
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of requests that change something. Other nodes may have to agree or release addresses,
 /// and a daemon that has just started may wait half a minute for them before it writes anything.
-const TO_WRITE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which the user is told what a request waits for.
-const PROMPT: Duration = Duration::from_secs(1);
+const NOTICE_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClientError {
@@ -44,12 +44,13 @@ pub(crate) enum ClientError {
     Denied(PathBuf),
     /// The daemon accepted the connection, but didn't answer in time.
     #[error(
-        "weft{process} did not answer within {seconds} s, for an unknown reason; see weft.log in the run directory"
+        "weft{process} did not answer within {seconds} s, for an unknown reason; see weft.log in \
+         the run directory"
     )]
     Timeout { process: String, seconds: f64 },
     /// The daemon can't answer, for this reason.
     #[error("{0}")]
-    Stuck(String),
+    Stuck(stuck::Cause),
     /// The daemon refused the request.
     #[error("{}", .0.error)]
     Remote(ErrorBody),
@@ -75,7 +76,7 @@ impl ClientError {
 
     /// Whether the daemon doesn't know the requested path, because it is older than this program.
     pub(crate) fn is_unknown_path(&self) -> bool {
-        matches!(self, Self::Remote(output) if output.kind == ErrorKind::NotFound)
+        matches!(self, Self::Remote(error) if error.kind == ErrorKind::NotFound)
     }
 
     pub(crate) fn is_not_running(&self) -> bool {
@@ -111,7 +112,7 @@ impl Client {
 
     /// POST whose answer is a file.
     pub(crate) fn download(&self, path: &str) -> Result<Bytes, ClientError> {
-        self.exchange(TO_WRITE, Method::POST, path, Bytes::new())
+        self.exchange(WRITE_TIMEOUT, Method::POST, path, Bytes::new())
     }
 
     pub(crate) fn post<T: DeserializeOwned>(
@@ -130,7 +131,7 @@ impl Client {
         path: &str,
         body: &impl Serialize,
     ) -> Result<T, ClientError> {
-        self.call_within(TO_WRITE + longer, Method::POST, path, encode(body))
+        self.call_within(WRITE_TIMEOUT + longer, Method::POST, path, encode(body))
     }
 
     pub(crate) fn put<T: DeserializeOwned>(
@@ -155,21 +156,22 @@ impl Client {
         body: &impl Serialize,
         mut each: impl FnMut(T) -> bool,
     ) -> Result<(), ClientError> {
-        let timeout = every + TO_WRITE;
-        let late = |_| self.timed_out(timeout);
+        let timeout = every + WRITE_TIMEOUT;
         self.runtime()?.block_on(async {
             let begun = self.begin(Method::POST, path, encode(body));
-            let answer = tokio::time::timeout(timeout, begun).await.map_err(late)??;
+            let answer = tokio::time::timeout(timeout, begun)
+                .await
+                .map_err(|_| self.timed_out(timeout))??;
             let request = format!("POST {path}");
             if !answer.status().is_success() {
-                return whole(&request, answer).await.map(drop);
+                return read_body(&request, answer).await.map(drop);
             }
 
             let mut lines = answer.lines(usize::MAX);
             loop {
                 let line = tokio::time::timeout(timeout, lines.next())
                     .await
-                    .map_err(late)?
+                    .map_err(|_| self.timed_out(timeout))?
                     .map_err(|e| self.lost(std::io::Error::other(e)))?
                     .ok_or_else(|| self.lost(Io::UnexpectedEof.into()))?;
                 let line = serde_json::from_slice(&line).map_err(|e| ClientError::Answer {
@@ -190,8 +192,8 @@ impl Client {
         body: Bytes,
     ) -> Result<T, ClientError> {
         let timeout = match method {
-            Method::GET => TO_READ,
-            _ => TO_WRITE,
+            Method::GET => READ_TIMEOUT,
+            _ => WRITE_TIMEOUT,
         };
         self.call_within(timeout, method, path, body)
     }
@@ -228,51 +230,52 @@ impl Client {
         body: Bytes,
     ) -> Result<Bytes, ClientError> {
         self.runtime()?.block_on(async {
-            tokio::time::timeout(timeout, self.exchange_telling(method, path, body))
+            tokio::time::timeout(timeout, self.fetch_with_notice(method, path, body))
                 .await
                 .unwrap_or_else(|_| Err(self.timed_out(timeout)))
         })
     }
 
     /// Sends a request. If the answer takes long, prints what the daemon is waiting for.
-    async fn exchange_telling(
+    async fn fetch_with_notice(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
     ) -> Result<Bytes, ClientError> {
         let only_reads = method == Method::GET;
-        let answer = self.exchange_inside(method, path, body);
+        let answer = self.fetch(method, path, body);
         tokio::pin!(answer);
-        if let Ok(answer) = tokio::time::timeout(PROMPT, &mut answer).await {
+        if let Ok(answer) = tokio::time::timeout(NOTICE_AFTER, &mut answer).await {
             return answer;
         }
-        let status = self.exchange_inside(Method::GET, "/v1/status", Bytes::new());
-        let output = tokio::time::timeout(PROMPT, status).await;
-        // A request for a change waits in the socket and takes effect later, so it must not fail
-        // early.
-        match output.is_err().then(|| stuck::cause(self.pid()?)).flatten() {
-            Some(cause) if only_reads => return Err(ClientError::Stuck(cause)),
-            Some(cause) => eprintln!("weft: {cause}"),
-            None => {}
+
+        let status = self.fetch(Method::GET, "/v1/status", Bytes::new());
+        let status = tokio::time::timeout(NOTICE_AFTER, status).await;
+        if status.is_err()
+            && let Some(cause) = self.pid().and_then(stuck::cause)
+        {
+            // A request for a change waits in the socket and takes effect later, so it must not
+            // fail early.
+            if only_reads {
+                return Err(ClientError::Stuck(cause));
+            }
+            eprintln!("weft: {cause}");
         }
-        let status = output.ok().and_then(Result::ok);
-        let status = status.and_then(|output| serde_json::from_slice::<Status>(&output).ok());
-        if let Some(starting) = status.and_then(|status| status.starting) {
+
+        if let Ok(Ok(body)) = status
+            && let Ok(status) = serde_json::from_slice::<Status>(&body)
+            && let Some(starting) = status.starting
+        {
             eprintln!("weft: {}", starting.text);
         }
         answer.await
     }
 
-    async fn exchange_inside(
-        &self,
-        method: Method,
-        path: &str,
-        body: Bytes,
-    ) -> Result<Bytes, ClientError> {
+    async fn fetch(&self, method: Method, path: &str, body: Bytes) -> Result<Bytes, ClientError> {
         let request = format!("{method} {path}");
         let answer = self.begin(method, path, body).await?;
-        whole(&request, answer).await
+        read_body(&request, answer).await
     }
 
     /// Sends a request and waits for the answer's head.
@@ -285,6 +288,7 @@ impl Client {
         let stream = UnixStream::connect(&self.socket)
             .await
             .map_err(|source| self.refused(source))?;
+
         let request_line = format!("{method} {path}");
         let request = Request::builder()
             .method(method)
@@ -343,20 +347,21 @@ impl Client {
 }
 
 /// Reads the body of an answer, or returns the daemon's error.
-async fn whole(request: &str, mut answer: Response) -> Result<Bytes, ClientError> {
-    let no_sense = |detail| ClientError::Answer {
+async fn read_body(request: &str, mut answer: Response) -> Result<Bytes, ClientError> {
+    let unreadable = |detail| ClientError::Answer {
         request: request.to_owned(),
         detail,
     };
     let status = answer.status();
     let body = answer.read_body(MAX_ANSWER).await;
-    let body = body.map_err(|e| no_sense(e.to_string()))?.to_bytes();
+    let body = body.map_err(|e| unreadable(e.to_string()))?.to_bytes();
     if status.is_success() {
         return Ok(body);
     }
+
     Err(match serde_json::from_slice::<ErrorBody>(&body) {
         Ok(error) => ClientError::Remote(error),
-        Err(_) => no_sense(format!("HTTP status {status}")),
+        Err(_) => unreadable(format!("HTTP status {status}")),
     })
 }
 

@@ -2,34 +2,49 @@
 
 use std::fs;
 
-/// Returns the cause and the way out, or `None` if neither is visible.
-pub(crate) fn cause(pid: i32) -> Option<String> {
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Cause {
+    #[error("weft (pid {pid}) is stopped by a signal; to continue it: kill -CONT {pid}")]
+    Stopped { pid: i32 },
+    #[error(
+        "weft (pid {pid}) has used all {limit} of its file descriptors; to give it more: \
+         prlimit --pid {pid} --nofile={suggested}"
+    )]
+    OutOfDescriptors {
+        pid: i32,
+        limit: usize,
+        suggested: usize,
+    },
+}
+
+/// Returns `None` if the kernel shows no cause.
+pub(crate) fn cause(pid: i32) -> Option<Cause> {
     let read = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
     let open = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count();
     diagnose(pid, &read("status"), &read("limits"), open)
 }
 
 /// `status` and `limits` are the files of proc(5).
-fn diagnose(pid: i32, status: &str, limits: &str, open: usize) -> Option<String> {
-    let field = |text: &str, name: &str| {
-        let mut words = text
-            .lines()
-            .find_map(|line| line.strip_prefix(name))?
-            .split_whitespace();
-        words.next().map(str::to_owned)
-    };
+fn diagnose(pid: i32, status: &str, limits: &str, open: usize) -> Option<Cause> {
     if field(status, "State:")? == "T" {
-        return Some(format!(
-            "weft (pid {pid}) is stopped by a signal; to continue it: kill -CONT {pid}"
-        ));
+        return Some(Cause::Stopped { pid });
     }
+
     let limit: usize = field(limits, "Max open files")?.parse().ok()?;
-    (open >= limit).then(|| {
-        format!(
-            "weft (pid {pid}) has used all {limit} of its file descriptors; to give it more: prlimit --pid {pid} --nofile={}",
-            (2 * open).max(1024)
-        )
+    if open < limit {
+        return None;
+    }
+    Some(Cause::OutOfDescriptors {
+        pid,
+        limit,
+        suggested: (2 * open).max(1024),
     })
+}
+
+/// Returns the first word after `name`, which begins a line.
+fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    rest.split_whitespace().next()
 }
 
 #[cfg(test)]
@@ -41,6 +56,7 @@ mod tests {
         let limits = "Max processes  9  9  processes\nMax open files   600   4096   files\n";
         let cause = |state: &str, open| {
             diagnose(7, &format!("Name:\tweft\nState:\t{state}\n"), limits, open)
+                .map(|cause| cause.to_string())
         };
         assert!(cause("T (stopped)", 20).unwrap().ends_with("kill -CONT 7"));
         assert!(
