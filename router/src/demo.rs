@@ -44,12 +44,14 @@ pub(crate) fn run(options: &DemoOptions) -> anyhow::Result<()> {
         testbed.clean_up();
         return Err(error);
     }
+
     let mut story = story::Story {
         testbed,
         figures: story::Figures::default(),
         output: tell::Output::new(options.json),
     };
     let outcome = story.tell(options.keep);
+
     story.line("");
     story.line("Removing everything.");
     let left = story.testbed.clean_up();
@@ -59,6 +61,7 @@ pub(crate) fn run(options: &DemoOptions) -> anyhow::Result<()> {
     } else {
         story.line(&format!("could not be removed: {}", left.join(", ")));
     }
+
     story.figures.leftovers = left;
     if options.json {
         println!("{}", serde_json::to_string_pretty(&story.figures)?);

@@ -11,7 +11,7 @@ use weft_model::objects::Engine;
 use super::testbed::{DIRECTORY, PART, Testbed, spawn};
 
 /// Empty archive (tar(5)).
-const NOTHING: [u8; 1024] = [0; 1024];
+const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 /// Directories of programs and libraries on various distributions.
 const LIBRARIES: [&str; 5] = ["/usr", "/lib", "/lib32", "/lib64", "/nix"];
 /// podman's defaults are above the hard limits of many virtual machines and containers, where it
@@ -28,9 +28,10 @@ impl Testbed {
     pub(crate) fn start_container(&mut self, engine: Engine, site: &str) -> anyhow::Result<String> {
         let name = name();
         let image = self.dir.join("image.tar");
-        std::fs::write(&image, NOTHING)?;
+        std::fs::write(&image, EMPTY_ARCHIVE)?;
         self.engine(engine, &["import", &image.to_string_lossy(), &name])?;
         self.container = Some(engine);
+
         let program = std::env::current_exe()?;
         let program = program.to_string_lossy();
         let present = LIBRARIES.iter().filter(|path| Path::new(path).exists());
@@ -38,6 +39,7 @@ impl Testbed {
         let mounts: Vec<String> = mounts
             .map(|path| format!("--volume={path}:{path}:ro"))
             .collect();
+
         let mut run = vec!["run", "--detach", "--network=none", "--name", &name];
         run.push("--security-opt=label=disable");
         run.extend(ULIMITS);

@@ -54,6 +54,7 @@ impl Net {
         let router = &self.router;
         ip(&format!("netns add {router}"))?;
         inside(router, || fs::write("/proc/sys/net/ipv4/ip_forward", "1"))?;
+
         for site in &self.sites {
             let Site {
                 name,
@@ -85,9 +86,13 @@ impl Net {
     /// Removes the namespaces and all processes in them. Returns what could not be removed.
     pub(crate) fn remove(&self) -> Vec<String> {
         let sites = self.sites.iter().map(|site| &site.netns);
-        let all = sites.chain([&self.router]);
-        let left = all.filter(|netns| remove_netns(netns).is_err());
-        left.cloned().collect()
+        let mut left = Vec::new();
+        for netns in sites.chain([&self.router]) {
+            if remove_netns(netns).is_err() {
+                left.push(netns.clone());
+            }
+        }
+        left
     }
 }
 

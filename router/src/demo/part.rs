@@ -72,8 +72,10 @@ fn serve(name: &str, node: &str) -> anyhow::Result<()> {
     // On Linux, this also accepts IPv4, unless disabled.
     let listener = TcpListener::bind("[::]:80").or_else(|_| TcpListener::bind("0.0.0.0:80"))?;
     println!("ready");
+
     for stream in listener.incoming() {
-        let (name, node) = (name.to_owned(), node.to_owned());
+        let name = name.to_owned();
+        let node = node.to_owned();
         let stream = stream?;
         std::thread::spawn(move || answer(&name, &node, stream));
     }
@@ -85,6 +87,7 @@ fn answer(name: &str, node: &str, stream: TcpStream) -> anyhow::Result<()> {
     let client = stream.peer_addr()?.ip().to_canonical();
     stream.set_nodelay(true)?;
     let mut stream = BufReader::new(stream);
+
     loop {
         let request = head(&mut stream)?;
         let writer = stream.get_mut();
@@ -94,6 +97,7 @@ fn answer(name: &str, node: &str, stream: TcpStream) -> anyhow::Result<()> {
                 writer.write_all(&[b'x'; CHUNK])?;
             }
         }
+
         let body = format!("{GREETING} {name} on {node} to {client}\n");
         let length = body.len();
         let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}");
@@ -134,6 +138,7 @@ fn connect(server: &str, timeout: Duration) -> anyhow::Result<BufReader<TcpStrea
             break;
         }
     }
+
     let stream = outcome?;
     stream.set_read_timeout(Some(timeout))?;
     stream.set_nodelay(true)?;
@@ -155,6 +160,7 @@ fn latency(server: &str) -> anyhow::Result<()> {
         ask(&mut stream)?;
         all.push(start.elapsed().as_micros());
     }
+
     all.sort_unstable();
     println!("{}", all[REQUESTS / 2]);
     Ok(())
@@ -163,13 +169,16 @@ fn latency(server: &str) -> anyhow::Result<()> {
 fn load(server: &str) -> anyhow::Result<()> {
     let mut stream = connect(server, TIMEOUT)?;
     write!(stream.get_mut(), "GET /load HTTP/1.1\r\nHost: demo\r\n\r\n")?;
-    let (start, mut bytes) = (Instant::now(), 0);
+
+    let start = Instant::now();
+    let mut bytes = 0;
     let mut buffer = vec![0; CHUNK];
     while start.elapsed() < DOWNLOAD {
         let length = stream.get_mut().read(&mut buffer)?;
         ensure!(length > 0, "the server closed the connection");
         bytes += length;
     }
+
     let secs = start.elapsed().as_secs_f64();
     println!("{}", bytes as f64 * 8.0 / secs / 1e6);
     Ok(())

@@ -50,11 +50,13 @@ impl Figures {
         vec![
             format!("hosts ready after            {} s", ups.join(", ")),
             format!(
-                "HTTP request                 {} us (median, one connection, host to host, encrypted)",
+                "HTTP request                 {} us (median, one connection, host to host, \
+                 encrypted)",
                 self.round_trip_micros
             ),
             format!(
-                "download                     {:.1} Gbit/s (both hosts and the router share this machine)",
+                "download                     {:.1} Gbit/s (both hosts and the router share this \
+                 machine)",
                 self.mbit_per_second / 1000.0
             ),
             format!(
@@ -64,7 +66,8 @@ impl Figures {
                 self.wire.readable
             ),
             format!(
-                "failure of a host            detected after {:.1} s, service complete after {:.1} s",
+                "failure of a host            detected after {:.1} s, service complete after \
+                 {:.1} s",
                 self.death_secs, self.recovery_secs
             ),
         ]
@@ -85,6 +88,7 @@ impl Story {
         self.bring_up()?;
         let laptop = &self.testbed.site("laptop").addr;
         let wire = Wire::watch(&self.testbed.net.router, laptop)?;
+
         self.serve()?;
         self.resolve()?;
         self.ask_the_vip()?;
@@ -94,6 +98,7 @@ impl Story {
         self.measure()?;
         self.look_at_the_wire(wire.count())?;
         self.lose_a_host()?;
+
         if keep {
             self.wait_for_ctrl_c();
         }
@@ -131,6 +136,7 @@ impl Story {
             self.testbed.start_daemon(host, token.as_deref())?;
             self.figures.up_secs.push(start.elapsed().as_secs_f64());
         }
+
         self.testbed
             .wait_until("all three hosts see each other", || {
                 self.all_see(&HOSTS, HOSTS.len())
@@ -163,6 +169,7 @@ impl Story {
             );
             self.testbed.start_server(host, &name)?;
         }
+
         self.run("gamma", "service create web --port 80 --publish 8080:80")?;
         self.testbed
             .wait_until("every host knows both backends", || {
@@ -218,6 +225,7 @@ impl Story {
         for (node, count) in &self.figures.vip {
             self.success(&format!("{count:>2} responses from {node}"));
         }
+
         ensure!(
             self.figures.vip.len() == 2,
             "all responses came from one backend"
@@ -246,11 +254,10 @@ impl Story {
         self.typed("alpha", &format!("weft {attach}"));
         self.testbed.weft("alpha", &attach)?;
         self.wait_for_name("nas")?;
+
         self.typed("gamma", "weft run -- GET http://nas/");
-        let (response, alpha) = (
-            self.testbed.part("gamma", "get nas:80 1")?,
-            &self.testbed.site("alpha").addr,
-        );
+        let response = self.testbed.part("gamma", "get nas:80 1")?;
+        let alpha = &self.testbed.site("alpha").addr;
         ensure!(
             parse(response.trim()).is_some_and(|(_, client)| client == alpha),
             "the server did not see alpha's address: {response}"
@@ -275,6 +282,7 @@ impl Story {
                 clients.all(|(_, client)| client == laptop),
                 "a server did not see the client's address {laptop}: {responses}"
             );
+
             self.figures
                 .published
                 .insert(host.to_owned(), nodes.values().sum());
@@ -287,6 +295,7 @@ impl Story {
                 from.join(", ")
             ));
         }
+
         by_node(&self.ask_port("gamma", "127.0.0.1", 4)?)?;
         self.success("http://127.0.0.1:8080/ works on gamma itself, too");
         Ok(())
@@ -303,6 +312,7 @@ impl Story {
         let Some(engine) = self.testbed.find_engine() else {
             return Ok(());
         };
+
         let program = engine.program();
         self.chapter(&format!("A {program} container joins the network"));
         let name = match self.testbed.start_container(engine, "alpha") {
@@ -314,13 +324,15 @@ impl Story {
                 return Ok(());
             }
         };
+
         self.typed("alpha", &format!("{program} run -d --name {name} IMAGE"));
         self.run("alpha", &format!("attach --container {name} --name shop"))?;
         self.wait_for_name("shop")?;
         by_node(&self.testbed.part("gamma", "get shop:80 1")?)?;
         self.success("http://shop/ works in a container on gamma");
         self.note(&format!(
-            "If weft runs on the machine itself, `{program} run --network weft` does this automatically."
+            "If weft runs on the machine itself, `{program} run --network weft` does this \
+             automatically."
         ));
         self.figures.engine = Some(program);
         Ok(())
@@ -335,6 +347,7 @@ impl Story {
         let mbit = self.testbed.part("gamma", "load web-alpha:80")?.parse()?;
         self.figures.round_trip_micros = micros;
         self.figures.mbit_per_second = mbit;
+
         self.success(&format!("HTTP request: {micros} us (median)"));
         let gbit = mbit / 1000.0;
         self.success(&format!("download: {gbit:.1} Gbit/s, encrypted"));
@@ -356,13 +369,17 @@ impl Story {
             others == 0,
             "{others} packets between the hosts were not encrypted by weft"
         );
+
         self.success(&format!(
             "{datagrams} packets to UDP port 6783, {} (a burst counts as one)",
             size(bytes)
         ));
         self.success("none contains readable requests, responses or names");
         self.success("the hosts exchanged no other packets");
-        self.note("The keys come from a Noise handshake between the hosts. The laptop's plain HTTP is not counted.");
+        self.note(
+            "The keys come from a Noise handshake between the hosts. The laptop's plain \
+            HTTP is not counted.",
+        );
         Ok(())
     }
 
@@ -373,12 +390,14 @@ impl Story {
             "kill -9 of the daemon, and its network cable is disconnected",
         );
         self.testbed.crash("beta")?;
+
         let start = Instant::now();
-        let (mut recovery, mut death) = (None, None);
+        let mut recovery = None;
+        let mut death = None;
         self.testbed.wait_until(
             "the other hosts have detected the failure, and the service answers every request",
             || {
-                if recovery.is_none() && self.is_whole()? {
+                if recovery.is_none() && self.has_recovered()? {
                     recovery = Some(start.elapsed().as_secs_f64());
                 }
                 if death.is_none() && self.all_see(&["alpha", "gamma"], 2)? {
@@ -387,20 +406,24 @@ impl Story {
                 Ok(recovery.is_some() && death.is_some())
             },
         )?;
-        let (recovery, death) = (recovery.unwrap_or_default(), death.unwrap_or_default());
+        let recovery = recovery.unwrap_or_default();
+        let death = death.unwrap_or_default();
         self.figures.recovery_secs = recovery;
         self.figures.death_secs = death;
+
         let nodes = by_node(&self.ask_web()?)?;
         ensure!(
             nodes.keys().eq(["alpha"]),
             "responses from a dead backend: {nodes:?}"
         );
         self.success(&format!(
-            "http://web/ answers {QUESTIONS} of {QUESTIONS} requests from alpha; complete after {recovery:.1} s"
+            "http://web/ answers {QUESTIONS} of {QUESTIONS} requests from alpha; complete after \
+             {recovery:.1} s"
         ));
         self.success(&format!(
             "the other hosts declared beta down after {death:.1} s"
         ));
+
         for host in ["alpha", "gamma"] {
             let addr = &self.testbed.site(host).addr;
             by_node(&self.ask_port("laptop", addr, 4)?)?;
@@ -411,7 +434,7 @@ impl Story {
 
     /// Whether the service answers all requests of a series immediately. They have a short timeout,
     /// so that the time of the recovery is measured precisely.
-    fn is_whole(&self) -> anyhow::Result<bool> {
+    fn has_recovered(&self) -> anyhow::Result<bool> {
         let responses = self.testbed.part("gamma", "get web:80 8 250")?;
         Ok(responses.lines().all(|response| parse(response).is_some()))
     }
@@ -426,6 +449,7 @@ impl Story {
         }
         let netns = &self.testbed.site("alpha").netns;
         self.note(&format!("ip netns exec {netns} ip route"));
+
         while !self.testbed.is_stopped() {
             std::thread::sleep(Duration::from_millis(100));
         }

@@ -71,7 +71,10 @@ impl Story {
             self.note(&line);
         }
         self.line("");
-        self.line("To do the same on real hosts: `weft up` on the first, `weft token`, `weft up --join TOKEN` on the others.");
+        self.line(
+            "To do the same on real hosts: `weft up` on the first, `weft token`, `weft up \
+            --join TOKEN` on the others.",
+        );
     }
 
     fn paint(&self, code: &str, text: &str) -> String {

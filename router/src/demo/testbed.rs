@@ -122,6 +122,7 @@ impl Testbed {
             _ => format!("run --name {name} --name web -- {PROGRAM} {serve}"),
         };
         let mut server = self.start(site, &run, &log)?;
+
         self.wait_until(&format!("{name} serves"), || {
             if let Some(status) = server.try_wait()? {
                 let error = fs::read_to_string(log.with_extension("err"))?;
@@ -157,12 +158,14 @@ impl Testbed {
     /// Removes everything, and returns what is left.
     pub(crate) fn clean_up(&mut self) -> Vec<String> {
         // Further signals are ignored.
-        if !std::mem::take(&mut self.stop).load(Ordering::Relaxed) {
+        let was_interrupted = std::mem::take(&mut self.stop).load(Ordering::Relaxed);
+        if !was_interrupted {
             for site in ["alpha", "beta", "gamma"] {
                 // Remaining elements are removed below.
                 let _ = self.weft(site, "down");
             }
         }
+
         let mut left: Vec<String> = self.remove_container().into_iter().collect();
         let netns = self.net.remove().into_iter();
         left.extend(netns.map(|netns| format!("namespace {netns}")));
@@ -173,12 +176,14 @@ impl Testbed {
     fn start(&self, site: &str, command: &str, log: &Path) -> anyhow::Result<Child> {
         let dir = self.dir.join(site);
         // Settings for this machine's own daemon must not apply to the demo.
-        let is_foreign = |name: &std::ffi::OsStr| !name.as_encoded_bytes().starts_with(b"WEFT_");
+        let inherited =
+            std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"WEFT_"));
+
         let mut weft = Command::new(PROGRAM);
         weft.args(command.split(' '))
             .current_dir(&dir)
             .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| is_foreign(name)))
+            .envs(inherited)
             .env("WEFT_RUN_DIR", self.run_dir(site))
             .env("WEFT_STATE_DIR", dir.join("state"));
         net::inside(&self.site(site).netns, || spawn(&mut weft, log))
@@ -204,6 +209,7 @@ impl Testbed {
                 bail!("`{what}` did not finish within {} s", LIMIT.as_secs());
             }
         }
+
         Ok(Output {
             status: child.wait()?,
             stdout: fs::read(log.with_extension("out"))?,
@@ -229,10 +235,13 @@ fn sweep() {
         // Errors are ignored: the next demo tries again.
         let _ = remove_netns(&netns);
     }
+
     let temp = std::env::temp_dir();
     for dir in orphans(&temp, DIRECTORY).iter().map(|name| temp.join(name)) {
-        let is_own = |meta: fs::Metadata| meta.is_dir() && meta.uid() == 0;
-        if dir.symlink_metadata().is_ok_and(is_own) {
+        if dir
+            .symlink_metadata()
+            .is_ok_and(|meta| meta.is_dir() && meta.uid() == 0)
+        {
             remove_directory(&dir);
         }
     }
@@ -241,10 +250,16 @@ fn sweep() {
 /// Removes a demo's directory, and weft's network namespaces of the nodes in it. Returns what could
 /// not be removed.
 fn remove_directory(dir: &Path) -> Vec<String> {
-    let sites = fs::read_dir(dir).into_iter().flatten().flatten();
-    let netns = sites.filter_map(|site| weft_daemon::weft_netns_of(&site.path().join("state")));
-    let left = netns.filter(|netns| remove_netns(netns).is_err());
-    let mut left: Vec<String> = left.map(|netns| format!("namespace {netns}")).collect();
+    let mut left = Vec::new();
+    for site in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let Some(netns) = weft_daemon::weft_netns_of(&site.path().join("state")) else {
+            continue;
+        };
+        if remove_netns(&netns).is_err() {
+            left.push(format!("namespace {netns}"));
+        }
+    }
+
     if fs::remove_dir_all(dir).is_err() && dir.exists() {
         left.push(dir.display().to_string());
     }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use serde::Serialize;
 use socket2::{Domain, Socket, Type};
 
@@ -46,14 +46,15 @@ impl Wire {
         })?;
         socket.set_read_timeout(Some(Duration::from_millis(50)))?;
         socket.set_recv_buffer_size(8 << 20)?;
-        let count = Arc::default();
+
+        let count: Arc<Mutex<Count>> = Arc::default();
         let shared = Arc::downgrade(&count);
         std::thread::spawn(move || {
             let mut buffer = vec![0; 1 << 16];
             while let Some(count) = shared.upgrade() {
                 // Errors are timeouts and disconnected interfaces.
                 if let Ok(length) = socket.read(&mut buffer) {
-                    check(&buffer[..length], outside.octets(), &mut lock(&count));
+                    check(&buffer[..length], outside.octets(), &mut count.lock());
                 }
             }
         });
@@ -62,25 +63,23 @@ impl Wire {
 
     /// Returns the traffic so far.
     pub(crate) fn count(&self) -> Count {
-        *lock(&self.0)
+        *self.0.lock()
     }
 }
 
-fn lock(count: &Mutex<Count>) -> MutexGuard<'_, Count> {
-    count.lock()
-}
-
 fn check(frame: &[u8], outside: [u8; 4], count: &mut Count) {
-    let Some(packet) = frame
-        .get(14..)
-        .filter(|p| frame[12..14] == [0x08, 0x00] && p.len() >= 20)
-    else {
+    let Some(packet) = frame.get(14..) else {
         return;
     };
+    if frame[12..14] != [0x08, 0x00] || packet.len() < 20 {
+        return;
+    }
+
     let foreign = packet[12..16] == outside || packet[16..20] == outside;
     if foreign || packet[8] != FRESH_TTL {
         return;
     }
+
     let header = usize::from(packet[0] & 0xf) * 4;
     let port = packet
         .get(header + 2..header + 4)
