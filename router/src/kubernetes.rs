@@ -100,38 +100,46 @@ pub(crate) fn run(args: &NodeArgs) -> Result<ExitCode> {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o700))
             .with_context(|| format!("can't protect {directory}"))?;
     }
+
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?
-        .block_on(async {
-            let (mut signals, mut invitation) = (Signals::listen()?, None);
-            loop {
-                let mut daemon = start(invitation.take()).await?;
-                tokio::select! {
-                    ended = daemon.wait() => bail!("the daemon has ended ({})", ended?),
-                    () = signals.received() => {}
-                    other = maintain(args, &secret) => invitation = Some(other),
-                }
-                if let Some(pid) = daemon.id() {
-                    kill(Pid::from_raw(pid.try_into()?), Signal::SIGTERM)?;
-                }
-                daemon.wait().await?;
-                if invitation.is_none() {
-                    return Ok(ExitCode::SUCCESS);
-                }
-            }
-        })
+        .block_on(supervise(args, &secret))
+}
+
+/// Runs the daemon until a signal arrives, and restarts it to join another cluster.
+async fn supervise(args: &NodeArgs, secret: &SecretClient) -> Result<ExitCode> {
+    let mut signals = Signals::listen()?;
+    let mut invitation = None;
+    loop {
+        let mut daemon = start(invitation.take()).await?;
+        tokio::select! {
+            ended = daemon.wait() => bail!("the daemon has ended ({})", ended?),
+            () = signals.received() => {}
+            other = maintain(args, secret) => invitation = Some(other),
+        }
+
+        if let Some(pid) = daemon.id() {
+            kill(Pid::from_raw(pid.try_into()?), Signal::SIGTERM)?;
+        }
+        daemon.wait().await?;
+        if invitation.is_none() {
+            return Ok(ExitCode::SUCCESS);
+        }
+    }
 }
 
 async fn start(invitation: Option<Token>) -> Result<Child> {
     let mut command = Command::new(std::env::current_exe()?);
-    command
-        .args(["up", "--foreground", "--kube-proxy"])
-        .args(invitation.as_ref().map(|_| "--join=-"));
+    command.args(["up", "--foreground", "--kube-proxy"]);
+    if invitation.is_some() {
+        command.arg("--join=-");
+    }
     let mut daemon = command
         .stdin(Stdio::piped())
         .spawn()
         .context("can't start the daemon")?;
+
     if let (Some(mut input), Some(invitation)) = (daemon.stdin.take(), invitation) {
         input.write_all(invitation.text().as_bytes()).await?;
     }
@@ -141,7 +149,8 @@ async fn start(invitation: Option<Token>) -> Result<Child> {
 /// Returns only with an invitation that this node has to follow. The daemon works without the API
 /// server.
 async fn maintain(args: &NodeArgs, secret: &SecretClient) -> Token {
-    let (mut is_installed, mut reported) = (false, None);
+    let mut is_installed = false;
+    let mut reported = None;
     loop {
         tokio::time::sleep(if is_installed {
             RESYNC_INTERVAL
@@ -149,6 +158,7 @@ async fn maintain(args: &NodeArgs, secret: &SecretClient) -> Token {
             JOIN_INTERVAL
         })
         .await;
+
         let outcome = match reconcile(secret).await {
             Ok(Some(invitation)) => return invitation,
             Ok(None) if is_installed => Ok(()),
@@ -158,8 +168,11 @@ async fn maintain(args: &NodeArgs, secret: &SecretClient) -> Token {
             Err(error) => Err(error),
         };
         is_installed |= outcome.is_ok();
+
         let failure = outcome.err().map(|error| format!("{error:#}"));
-        if let Some(failure) = failure.as_ref().filter(|_| failure != reported) {
+        if failure != reported
+            && let Some(failure) = &failure
+        {
             eprintln!("weft: warning: {failure}");
         }
         reported = failure;
@@ -169,8 +182,8 @@ async fn maintain(args: &NodeArgs, secret: &SecretClient) -> Token {
 /// Returns `None` if the Secret is for this node's cluster.
 async fn reconcile(secret: &SecretClient) -> Result<Option<Token>> {
     let own = with_daemon(|client| {
-        let (status, nodes): (Status, Vec<NodeRow>) =
-            (client.get("/v1/status")?, client.get("/v1/nodes")?);
+        let status: Status = client.get("/v1/status")?;
+        let nodes: Vec<NodeRow> = client.get("/v1/nodes")?;
         let up = nodes
             .into_iter()
             .filter(|node| node.liveness != Liveness::Down)
@@ -182,6 +195,7 @@ async fn reconcile(secret: &SecretClient) -> Result<Option<Token>> {
         })
     })
     .await?;
+
     loop {
         let (version, invitation) = secret.read().await?;
         match next_step(
@@ -192,8 +206,8 @@ async fn reconcile(secret: &SecretClient) -> Result<Option<Token>> {
             Step::Stay => return Ok(None),
             Step::Join => return Ok(invitation),
             Step::Conflict => bail!(
-                "this node is in cluster {}, but the Secret invites to another one; store an invitation of the right cluster there, \
-                 from: weft token --reusable",
+                "this node is in cluster {}, but the Secret invites to another one; store an \
+                 invitation of the right cluster there, from: weft token --reusable",
                 own.cluster
             ),
             Step::Invite => {
@@ -221,15 +235,22 @@ fn install_plugin(args: &NodeArgs) -> Result<()> {
     const FILE: &str = "10-weft.conflist";
     let plugin = fs::read(std::env::current_exe()?.with_file_name("weft-cni"))?;
     whole_file::replace(&args.cni_bin.join("weft-cni"), &plugin, 0o755)?;
+
     let capabilities =
         json!({"portMappings": true, "bandwidth": true, "io.kubernetes.cri.pod-annotations": true});
-    let plugin = json!({"type": "weft-cni", "network": args.network, "kubernetes": true, "capabilities": capabilities});
+    let plugin = json!({
+        "type": "weft-cni",
+        "network": args.network,
+        "kubernetes": true,
+        "capabilities": capabilities,
+    });
     let configuration = json!({"cniVersion": "1.0.0", "name": "weft", "plugins": [plugin]});
     whole_file::replace(
         &args.cni_conf.join(FILE),
         format!("{configuration:#}\n").as_bytes(),
         0o644,
     )?;
+
     for entry in fs::read_dir(&args.cni_conf)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.as_str() < FILE
@@ -238,7 +259,8 @@ fn install_plugin(args: &NodeArgs) -> Result<()> {
                 .any(|end| name.ends_with(end))
         {
             eprintln!(
-                "weft: warning: pods use the CNI configuration {name}, which comes before {FILE}; remove it from this node"
+                "weft: warning: pods use the CNI configuration {name}, which comes before {FILE}; \
+                 remove it from this node"
             );
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! weft up --on h1,h2 ──ssh──▶ h1: install, up, token ──┐
-//!          ▲                                           │  the token is passed only by standard input
+//!          ▲                                           │  token: only by standard input
 //!          └──────────────────────ssh──▶ h2: install, up --join - ◀──┘
 //! ```
 
@@ -26,7 +26,8 @@ pub(crate) use upgrade::{BEFORE, UpgradeArgs, upgrade};
 /// Connects to each host. One after the other, because ssh may ask questions. Returns the names of
 /// hosts that can't be reached.
 fn connect<'a>(ssh: &'a Ssh, names: &[String]) -> anyhow::Result<(Vec<Host<'a>>, Vec<String>)> {
-    let (mut hosts, mut missing): (Vec<Host<'a>>, Vec<String>) = Default::default();
+    let mut hosts = Vec::new();
+    let mut missing = Vec::new();
     for (index, name) in names.iter().enumerate() {
         if names[..index].contains(name) {
             bail!("{name} is given twice");

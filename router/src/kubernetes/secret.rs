@@ -35,13 +35,9 @@ pub(super) struct SecretClient {
 
 impl SecretClient {
     pub(super) fn new(account: &Path, name: &str) -> Result<Self> {
-        let variable = |name| {
-            std::env::var(name).with_context(|| format!("this command must run in a pod: {name}"))
-        };
-        let (host, port) = (
-            variable("KUBERNETES_SERVICE_HOST")?,
-            variable("KUBERNETES_SERVICE_PORT")?,
-        );
+        let host = pod_variable("KUBERNETES_SERVICE_HOST")?;
+        let port = pod_variable("KUBERNETES_SERVICE_PORT")?;
+
         Ok(Self {
             account: account.to_owned(),
             authority: if host.contains(':') {
@@ -63,21 +59,24 @@ impl SecretClient {
             .call(Method::GET, String::new())
             .await?
             .context("the API server reports a conflict")?;
+
         let text = String::from_utf8(
             BASE64.decode(secret["data"][KEY].as_str().unwrap_or_default().as_bytes())?,
         )?;
-        let invitation = (!text.trim().is_empty())
-            .then(|| Token::parse(&text))
-            .transpose();
-        Ok((
-            secret["metadata"]["resourceVersion"].clone(),
-            invitation.context("the Secret's invitation")?,
-        ))
+        let invitation = if text.trim().is_empty() {
+            None
+        } else {
+            Some(Token::parse(&text).context("the Secret's invitation")?)
+        };
+        Ok((secret["metadata"]["resourceVersion"].clone(), invitation))
     }
 
     /// Returns false if the Secret has changed since this version.
     pub(super) async fn replace(&self, version: &Value, invitation: &str) -> Result<bool> {
-        let patch = json!({"metadata": {"resourceVersion": version}, "data": {KEY: BASE64.encode(invitation.as_bytes())}});
+        let patch = json!({
+            "metadata": {"resourceVersion": version},
+            "data": {KEY: BASE64.encode(invitation.as_bytes())},
+        });
         Ok(self.call(Method::PATCH, patch.to_string()).await?.is_some())
     }
 
@@ -107,6 +106,7 @@ impl SecretClient {
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots)
             .with_no_client_auth();
+
         let stream = TcpStream::connect(&resolve_async(self.authority.clone()).await?[..]).await?;
         let stream = TlsConnector::from(Arc::new(config))
             .connect(self.server.clone(), stream)
@@ -121,10 +121,15 @@ impl SecretClient {
                 format!("Bearer {}", read(&self.account, "token")?.trim()),
             )
             .header(CONTENT_TYPE, "application/merge-patch+json");
+
         let mut response = http::send(stream, request.body(body.into())?).await?;
         let body = response.read_body(MAX_ANSWER).await?.to_bytes();
         Ok((response.status(), serde_json::from_slice(&body)?))
     }
+}
+
+fn pod_variable(name: &str) -> Result<String> {
+    std::env::var(name).with_context(|| format!("this command must run in a pod: {name}"))
 }
 
 fn read(account: &Path, name: &str) -> Result<String> {

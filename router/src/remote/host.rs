@@ -13,13 +13,16 @@ use super::ssh::{Connection, Ssh, last_words};
 /// Path to which `weft install` copies the program.
 pub(super) const PROGRAM: &str = "/usr/local/bin/weft";
 /// Prints facts as `name=value`. Contains nothing that csh or fish would expand within quotes.
-const FACTS: &str = r#"
+const FACTS: &str = concat!(
+    r#"
 echo "uid=$(id -u)"; echo "machine=$(uname -m)"; echo "system=$(uname -s)"
-if sudo -n true 2>/dev/null; then echo sudo=free; elif command -v sudo >/dev/null; then echo sudo=asks; fi
+if sudo -n true 2>/dev/null; then echo sudo=free; "#,
+    r#"elif command -v sudo >/dev/null; then echo sudo=asks; fi
 for weft in /usr/local/bin/weft /usr/bin/weft; do
     if [ -x $weft ]; then echo "weft=$weft"; break; fi
 done
-"#;
+"#
+);
 /// Installs a program from standard input, if it can be executed on the host.
 const RECEIVE: &str =
     r#"mkdir -p /usr/local/bin && cat > "$0.new" && chmod 755 "$0.new" && "$0.new" --version"#;
@@ -67,6 +70,7 @@ impl<'a> Host<'a> {
         if fact("system") != "Linux" {
             bail!("weft needs Linux, but the host runs {}", fact("system"));
         }
+
         let root = match (fact("uid"), fact("sudo")) {
             ("0", _) => Root::Itself,
             (_, "free") => Root::Sudo,
@@ -76,6 +80,7 @@ impl<'a> Host<'a> {
             }
             _ => bail!("weft needs root there: use another user, or install sudo"),
         };
+
         let host = Self {
             name: name.to_owned(),
             connection,
@@ -132,8 +137,10 @@ impl<'a> Host<'a> {
         program.check(&self.machine)?;
         let receive = format!("sh -c {} {PROGRAM}", quoted(RECEIVE));
         self.as_root(&receive, &program.bytes).context(
-            "this program can't run there; build a static one with packaging/deb, and pass it with --program",
+            "this program can't run there; build a static one with packaging/deb, and pass it \
+             with --program",
         )?;
+
         self.as_root(&format!("{PROGRAM}.new install"), &[])?;
         self.as_root(&format!("rm -f {PROGRAM}.new"), &[])?;
         self.weft = Some(PROGRAM.to_owned());
@@ -151,6 +158,7 @@ impl<'a> Host<'a> {
             code: String,
             text: String,
         }
+
         // The exit status is 1 if there are findings.
         let text = self.weft("doctor --json || true", &[]).unwrap_or_default();
         let diagnosis = serde_json::from_str::<Diagnosis>(&text);

@@ -44,7 +44,8 @@ impl Program {
     pub(super) fn check(&self, machine: &str) -> anyhow::Result<()> {
         if self.machine() != machine {
             bail!(
-                "the host's processor is {machine}, but {} is for {}; pass a suitable program with --program",
+                "the host's processor is {machine}, but {} is for {}; pass a suitable program \
+                 with --program",
                 self.path.display(),
                 self.machine()
             );

@@ -48,6 +48,7 @@ impl<'a> Connection<'a> {
             ssh,
             destination: destination(name)?,
         };
+
         let log = ssh.directory.join("log");
         let mut command = connection.command(&["-o", "ControlMaster=yes", "-f", "-N"]);
         // Standard error is a file, because a pipe would stay open as long as the connection.
@@ -84,6 +85,7 @@ impl<'a> Connection<'a> {
             .stderr(Stdio::piped())
             .spawn()
             .context("can't run ssh")?;
+
         let mut stdin = child.stdin.take().expect("stdin was asked to be a pipe");
         // A command that doesn't read its input reports why itself.
         let _ = stdin.write_all(input);
@@ -115,6 +117,7 @@ fn destination(name: &str) -> anyhow::Result<Vec<String>> {
     if host.is_empty() || name.starts_with('-') || name.contains(char::is_whitespace) {
         bail!("\"{name}\" is not a valid host: write it as for ssh, such as root@203.0.113.7");
     }
+
     let mut args = Vec::new();
     if let Some(port) = port {
         let number: u16 = port

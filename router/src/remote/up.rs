@@ -45,6 +45,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let ssh = Ssh::new()?;
     let program = Program::read(request.program.as_deref())?;
     let (mut hosts, missing) = connect(&ssh, &request.on)?;
+
     let mut rows = Vec::new();
     let mut members: Vec<(usize, Status)> = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -54,6 +55,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
         }
     }
     check_same_cluster(&hosts, &members)?;
+
     let is_new = members.is_empty() && request.token.is_none();
     if is_new && !missing.is_empty() {
         bail!(
@@ -61,6 +63,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
             missing.join(", ")
         );
     }
+
     for index in 0..hosts.len() {
         if members.iter().any(|(member, _)| *member == index) {
             continue;
@@ -94,6 +97,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
             }
         }
     }
+
     rows.extend(
         missing
             .iter()
@@ -101,6 +105,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     );
     rows.sort_by_key(|row| request.on.iter().position(|name| *name == row.host));
     show::data(request.json, &rows, |rows| super::table_of(rows));
+
     if rows.iter().all(|row| row.up) {
         return Ok(ExitCode::SUCCESS);
     }
@@ -114,6 +119,7 @@ fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
     if status.is_some() || host.weft.is_none() || !host.has_state() {
         return Ok(status);
     }
+
     report(&host.name, "starting weft");
     host.weft("up", &[]).with_context(|| host.name.clone())?;
     host.status()
@@ -127,9 +133,11 @@ fn check_same_cluster(hosts: &[Host<'_>], members: &[(usize, Status)]) -> anyhow
         .iter()
         .find(|(_, other)| other.cluster != status.cluster);
     if let Some((other, _)) = other {
-        let (first, other) = (&hosts[*first].name, &hosts[*other].name);
+        let first = &hosts[*first].name;
+        let other = &hosts[*other].name;
         bail!(
-            "{first} and {other} are in different clusters; to move {other}, first run there: weft reset"
+            "{first} and {other} are in different clusters; to move {other}, first run there: \
+             weft reset"
         );
     }
     Ok(())
@@ -153,6 +161,7 @@ fn start(
     for text in host.findings().values() {
         report(&host.name, text);
     }
+
     let mut args = vec!["up".to_owned()];
     args.extend(flags.flags());
     args.extend(flags.name.as_ref().map(|name| format!("--name {name}")));
@@ -166,6 +175,7 @@ fn start(
             args.extend(flags.range.map(|range| quoted(&format!("--range={range}"))));
         }
     }
+
     host.weft(&args.join(" "), token.unwrap_or_default().as_bytes())?;
     host.status()?.context("weft is no longer running")
 }

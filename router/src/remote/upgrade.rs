@@ -27,9 +27,9 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Upgrades one host after the other: copies the program, replaces the running daemon without breaking connections, and continues once \
-that host sees all nodes again and `weft doctor` reports nothing new. Otherwise, the old program is restored, and the remaining \
-hosts are not changed.
+Upgrades one host after the other: copies the program, replaces the running daemon without
+breaking connections, and continues once that host sees all nodes again and `weft doctor` reports
+nothing new. Otherwise, the old program is restored, and the remaining hosts are not changed.
 
 Examples:
   weft upgrade --on root@h1,root@h2            to the version of this program
@@ -60,6 +60,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     if !missing.is_empty() {
         bail!("can't reach {}: nothing was changed", missing.join(", "));
     }
+
     let mut rows = Vec::new();
     for host in &mut hosts {
         let done = replace(host, program.as_ref());
@@ -73,6 +74,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
             up: true,
         });
     }
+
     show::data(args.json.json, &rows, |rows| super::table_of(rows));
     Ok(ExitCode::SUCCESS)
 }
@@ -90,32 +92,36 @@ fn replace(
             host.name
         ),
     }
+
     let before = host.status()?;
     let before = before.context("weft is not running there; start it with: weft up")?;
     let known = host.findings();
+
     let Some(program) = program else {
-        let retained = host.as_root(&format!("test -e {BEFORE}"), &[]);
-        retained.context("there is no previous program")?;
+        host.as_root(&format!("test -e {BEFORE}"), &[])
+            .context("there is no previous program")?;
         copy(host, BEFORE, PROGRAM)?;
         return Ok((change_over(host, &before, &known)?, "went back"));
     };
     if runs(host, &before, &program.digest()) {
         return Ok((before, "had it already"));
     }
+
     report(&host.name, "copying the program");
     copy(host, PROGRAM, BEFORE)?;
     host.install(program)?;
-    let changed = nothing_new(host, &known).and_then(|()| change_over(host, &before, &known));
+
+    let changed = check_findings(host, &known).and_then(|()| change_over(host, &before, &known));
     if let Err(error) = changed {
         report(
             &host.name,
             "problems with the new program; restoring the old one",
         );
         copy(host, BEFORE, PROGRAM)?;
-        let goes_on = host
+        let old_daemon_runs = host
             .status()?
             .is_some_and(|status| status.pid == before.pid);
-        if !goes_on {
+        if !old_daemon_runs {
             host.weft("restart || /usr/local/bin/weft up", &[])?;
         }
         return Err(error);
@@ -127,18 +133,19 @@ fn replace(
 fn change_over(host: &Host<'_>, before: &Status, known: &DoctorWarnings) -> anyhow::Result<Status> {
     report(&host.name, "restarting");
     host.weft("restart", &[])?;
-    let status = well_again(host, before)?;
-    nothing_new(host, known)?;
+    let status = wait_for_nodes(host, before)?;
+    check_findings(host, known)?;
     Ok(status)
 }
 
-fn nothing_new(host: &Host<'_>, known: &DoctorWarnings) -> anyhow::Result<()> {
-    let found = host.findings();
-    let is_new = |code: &str| code != RESTART_PENDING && !known.contains_key(code);
-    match found.iter().find(|(code, _)| is_new(code)) {
-        Some((_, text)) => bail!("{text}"),
-        None => Ok(()),
+/// Fails if `weft doctor` reports a problem that is not among the `known` ones.
+fn check_findings(host: &Host<'_>, known: &DoctorWarnings) -> anyhow::Result<()> {
+    for (code, text) in host.findings() {
+        if code != RESTART_PENDING && !known.contains_key(&code) {
+            bail!("{text}");
+        }
     }
+    Ok(())
 }
 
 /// Copies a program atomically.
@@ -154,7 +161,7 @@ fn runs(host: &Host<'_>, status: &Status, digest: &str) -> bool {
     output.is_ok_and(|output| output.starts_with(digest))
 }
 
-fn well_again(host: &Host<'_>, before: &Status) -> anyhow::Result<Status> {
+fn wait_for_nodes(host: &Host<'_>, before: &Status) -> anyhow::Result<Status> {
     let begun = Instant::now();
     loop {
         let status = host.status()?.context("weft is no longer running")?;
