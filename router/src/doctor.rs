@@ -43,8 +43,10 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
     };
     // A running daemon is not affected by a configuration that became invalid.
     let config = config.or_else(|| requested.check(FileConfig::default(), "host").ok());
-    findings.extend(here::lacks());
-    let mut notes: Vec<Warning> = here::slows().into_iter().collect();
+
+    findings.extend(here::missing_features());
+    let mut notes: Vec<Warning> = here::missing_fast_path().into_iter().collect();
+
     let answer = config.as_ref().map(ask);
     let running = matches!(answer, Some(Ok(_)));
     match (answer, &config) {
@@ -66,7 +68,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
             findings.push(DoctorWarning::Starting { step }.to_warning());
         }
         (Some(Err(error)), Some(config)) if error.is_not_running() => {
-            findings.extend(here::in_the_way(config));
+            findings.extend(here::obstacles(config));
         }
         (Some(Err(error)), _) => {
             let why = error.to_string();
@@ -74,6 +76,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
         }
         (None, _) => {}
     }
+
     Diagnosis {
         well: findings.is_empty(),
         running,
@@ -116,14 +119,16 @@ pub(crate) fn words(diagnosis: &Diagnosis) -> String {
     for finding in &diagnosis.findings {
         text += &format!("{}: {}\n", finding.code, finding.text);
         // Most texts contain the remedy already.
-        let remedy = finding.remedy.as_ref();
-        if let Some(remedy) = remedy.filter(|remedy| !finding.text.contains(*remedy)) {
+        if let Some(remedy) = &finding.remedy
+            && !finding.text.contains(remedy)
+        {
             text += &format!("    {remedy}\n");
         }
     }
     for note in &diagnosis.notes {
         text += &format!("note: {}\n", note.text);
     }
+
     text += &match (diagnosis.findings.len(), diagnosis.running) {
         (0, true) => "no problems found".to_owned(),
         (0, false) => {

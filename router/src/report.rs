@@ -67,6 +67,7 @@ pub(crate) fn write(to: &Path, sources: &Sources<'_>) -> anyhow::Result<Vec<Stri
         redaction: Redaction::default(),
         names: Vec::new(),
     };
+
     let filled = archive.fill(sources).and_then(|()| archive.finish());
     if filled.is_err() {
         let _ = std::fs::remove_file(to);
@@ -93,6 +94,7 @@ impl Archive {
         let system = run(&["uname", "-srvm"]) + &run(&["cat", "/etc/os-release"]);
         self.add("system.txt", &format!("weft {version}\n{system}"))?;
         self.add_json("doctor.json", &serde_json::to_value(sources.diagnosis)?)?;
+
         let client = Client::new(sources.run_dir);
         let mut weft_netns = None;
         for answer in ANSWERS {
@@ -102,11 +104,13 @@ impl Archive {
             weft_netns = weft_netns.or_else(|| Some(reply.get("netns")?.as_str()?.to_owned()));
             self.add_json(&format!("{answer}.json"), &reply)?;
         }
+
         let log = tail(&logfile::path(sources.run_dir));
         self.add("weft.log", &log.unwrap_or_else(|error| error.to_string()))?;
         if let Some(Ok(text)) = sources.config.map(std::fs::read_to_string) {
             self.add("weft.toml", &text)?;
         }
+
         let weft_netns = weft_netns.and_then(|name| WeftNetns::open(&name).ok());
         for (name, command) in COMMANDS {
             self.add(&format!("host/{name}.txt"), &run(command))?;
@@ -130,6 +134,7 @@ impl Archive {
         header.set_mode(0o600);
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
         header.set_mtime(now.unwrap_or_default().as_secs());
+
         let path = format!("weft-report/{name}");
         self.builder
             .append_data(&mut header, &path, text.as_bytes())?;

@@ -43,6 +43,7 @@ fn up_text(summary: &Summary) -> String {
         Origin::Joined => "joined cluster",
         Origin::Returned => "is back in cluster",
     };
+
     let mut text = format!("weft is up: {} {did} {}\n\n", summary.name, summary.cluster);
     text += &facts(&[
         ("node", format!("{} ({})", summary.name, summary.node)),
@@ -56,15 +57,16 @@ fn up_text(summary: &Summary) -> String {
     ]);
     text += &starting(summary.starting.as_ref());
     text += &warnings(&summary.warnings);
+
     text += match summary.origin {
         Origin::Founded => {
-            "\nNext:\n  weft token                       print an invitation for another host\n  weft run --name web -- CMD...    run a command on the network under the name web\n"
+            "\nNext:\n  weft token                       print an invitation for another host\n"
         }
         Origin::Joined | Origin::Returned => {
-            "\nNext:\n  weft peers                       list the other nodes\n  weft run --name web -- CMD...    run a command on the network under the name web\n"
+            "\nNext:\n  weft peers                       list the other nodes\n"
         }
     };
-    text
+    text + "  weft run --name web -- CMD...    run a command on the network under the name web\n"
 }
 
 fn range(summary: &Summary) -> String {
@@ -116,11 +118,13 @@ pub(crate) fn status(status: &Status) -> String {
             ),
         ),
     ]);
+
     text += &starting(status.starting.as_ref());
     if !status.held_back_by.is_empty() {
         let names: Vec<&str> = status.held_back_by.iter().map(Label::as_str).collect();
         text += &format!(
-            "{:<14}{}: features that all nodes must support stay off until these are upgraded to this version\n",
+            "{:<14}{}: features that all nodes must support stay off until these are upgraded to \
+             this version\n",
             "older weft",
             names.join(", ")
         );
@@ -145,6 +149,7 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
     if wide {
         head.extend(["NODE", "HANDSHAKE", "MTU", "DROPPED", "OFFLOADS"]);
     }
+
     let cells = rows.iter().map(|row| {
         let mut cells = vec![
             row.name.to_string(),
@@ -175,6 +180,7 @@ pub(crate) fn peers(rows: &[PeerRow], wide: bool) -> String {
     let Some(text) = table(&head, cells) else {
         return "no other nodes; to invite one: weft token".to_owned();
     };
+
     let reasons: String = rows.iter().filter_map(why_not_better).collect();
     let mut reasons = reasons + &carriers(rows);
     reasons.extend(rows.iter().filter_map(why_classical));
@@ -212,6 +218,7 @@ fn why_not_better(row: &PeerRow) -> Option<String> {
     if is_best || row.idle || row.paths.is_empty() {
         return None;
     }
+
     let name = &row.name;
     let what = match &row.relay {
         _ if is_down => format!("{name} is down"),
@@ -219,6 +226,7 @@ fn why_not_better(row: &PeerRow) -> Option<String> {
         None if row.tcp => format!("{name} is reached over TCP, because UDP gets no answer"),
         None => format!("{name} is unreachable"),
     };
+
     let tried: Vec<String> = row
         .paths
         .iter()
@@ -234,6 +242,7 @@ fn why_not_better(row: &PeerRow) -> Option<String> {
         })
         .collect();
     let tried = tried.join(", ");
+
     Some(if !tried.is_empty() {
         let also = if is_down { "" } else { "also " };
         format!("{what}; {also}tried: {tried}\n")
@@ -252,6 +261,7 @@ pub(crate) fn paths(row: &PeerRow) -> String {
         "-" => format!("{} is unreachable", row.name),
         carrier => format!("{} is reached by {carrier}: {}", row.name, row.carrier_why),
     };
+
     let head = ["PATH", "RTT", "LOSS", "MTU", ""];
     let cells = row.paths.iter().map(|known| {
         let loss = known.loss_percent.map(|percent| format!("{percent} %"));
@@ -321,7 +331,10 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
         "ENDPOINT", "NAMES", "ADDRESS", "NETWORK", "NODE", "PORTS", "LABELS",
     ];
     let has_state = rows.iter().any(|row| row.lost || row.state.is_some());
-    head.extend(has_state.then_some("STATE"));
+    if has_state {
+        head.push("STATE");
+    }
+
     let cells = rows.iter().map(|row| {
         let names = match row.kind {
             EndpointKind::Host => "(host)".to_owned(),
@@ -337,6 +350,7 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
         } else {
             row.state.map_or("-", |state| state.word()).to_owned()
         };
+
         let mut cells = vec![
             row.id.to_string(),
             names,
@@ -346,7 +360,9 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
             list(&row.ports),
             labels(&row.labels),
         ];
-        cells.extend(has_state.then_some(state));
+        if has_state {
+            cells.push(state);
+        }
         cells
     });
     table(&head, cells).unwrap_or_else(|| {
@@ -362,13 +378,16 @@ fn labels(all: &Labels) -> String {
         ![PUBLISH_LABEL, HEALTH_LABEL, ENGINE_HEALTH_LABEL].contains(&key.as_str())
             && !key.starts_with("weft.outside.")
     });
+
     let others = all.clone().filter(|(key, _)| !is_interpreted(key));
-    let mut shown =
-        Vec::from_iter(others.filter(|(key, value)| is_plain_label(key) && is_plain_label(value)));
+    let mut shown: Vec<_> = others
+        .filter(|(key, value)| is_plain_label(key) && is_plain_label(value))
+        .collect();
     shown.sort_by_key(|(key, value)| key.len() + value.len());
     shown.truncate(MAX_SHOWN);
     shown.extend(all.clone().filter(|(key, _)| is_interpreted(key)));
     shown.sort();
+
     match (all.count() - shown.len(), pairs(shown.into_iter())) {
         (0, shown) => shown,
         (more, shown) => format!("{shown} ({more} more)"),
@@ -394,8 +413,9 @@ pub(crate) fn nodes(rows: &[NodeRow]) -> String {
         "HOST ADDRESSES",
         "OWNS",
     ];
-    let mut rows = Vec::from_iter(rows);
+    let mut rows: Vec<_> = rows.iter().collect();
     rows.sort_by_key(|row| &row.name);
+
     let cells = rows.into_iter().map(|row| {
         let me = if row.me { " *" } else { "" };
         vec![
@@ -563,6 +583,7 @@ pub(crate) fn bytes(count: u64) -> String {
     if count < 1024 {
         return format!("{count} B");
     }
+
     let mut value = count as f64 / 1024.0;
     let mut unit = 0;
     while value >= 1023.95 && unit + 1 < UNITS.len() {
@@ -577,8 +598,11 @@ fn duration(seconds: f64) -> String {
     if seconds < 60.0 {
         return format!("{:.0} s", seconds.max(0.0).floor());
     }
+
     let whole = seconds as u64;
-    let (days, hours, minutes) = (whole / 86_400, whole / 3_600 % 24, whole / 60 % 60);
+    let days = whole / 86_400;
+    let hours = whole / 3_600 % 24;
+    let minutes = whole / 60 % 60;
     match (days, hours) {
         (0, 0) => format!("{minutes} min {} s", whole % 60),
         (0, _) => format!("{hours} h {minutes} min"),

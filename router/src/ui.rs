@@ -1,7 +1,7 @@
 //! `weft ui`: shows the cluster in a browser. The page can't change anything.
 //!
 //! ```text
-//! browser --HTTP on loopback, with a key--> weft ui --control socket: fixed list of requests--> daemon
+//! browser --HTTP on loopback, with a key--> weft ui --control socket: fixed requests--> daemon
 //!    '--------- forwarded by SSH for another host ---------'
 //! ```
 //!

@@ -10,28 +10,27 @@ use weft_model::objects::Published;
 use super::warning::DoctorWarning;
 
 /// Missing kernel features and programs.
-pub(super) fn lacks() -> Vec<Warning> {
-    let missing = weft_kernel::preflight();
-    let finding = |missing: weft_kernel::Missing| DoctorWarning::HostLacks {
-        what: missing.what.to_owned(),
-        found: missing.found,
-        remedy: missing.remedy.to_owned(),
-    };
-    missing
+pub(super) fn missing_features() -> Vec<Warning> {
+    weft_kernel::preflight()
         .into_iter()
-        .map(|m| finding(m).to_warning())
+        .map(|missing| DoctorWarning::HostLacks {
+            what: missing.what.to_owned(),
+            found: missing.found,
+            remedy: missing.remedy.to_owned(),
+        })
+        .map(|finding| finding.to_warning())
         .collect()
 }
 
 /// Missing features that only affect performance.
-pub(super) fn slows() -> Option<Warning> {
+pub(super) fn missing_fast_path() -> Option<Warning> {
     let why = weft_kernel::bpf_error()?.to_string();
     Some(DoctorWarning::NoFastPath { why }.to_warning())
 }
 
 /// Reasons why `weft up` would fail, or other hosts couldn't reach this one.
-pub(super) fn in_the_way(config: &UpConfig) -> Vec<Warning> {
-    let mut found: Vec<Warning> = taken(config)
+pub(super) fn obstacles(config: &UpConfig) -> Vec<Warning> {
+    let mut found: Vec<Warning> = taken_ports(config)
         .iter()
         .map(DoctorWarning::to_warning)
         .collect();
@@ -55,10 +54,13 @@ fn refusal(config: &UpConfig) -> Option<DoctorWarning> {
     }
 }
 
-fn taken(config: &UpConfig) -> Vec<DoctorWarning> {
-    let finding = |(proto, port)| {
-        let owner = port_holder(Published::one(proto, None, port))?;
-        Some(DoctorWarning::PortTaken { port, proto, owner })
-    };
-    config.ports().into_iter().filter_map(finding).collect()
+fn taken_ports(config: &UpConfig) -> Vec<DoctorWarning> {
+    config
+        .ports()
+        .into_iter()
+        .filter_map(|(proto, port)| {
+            let owner = port_holder(Published::one(proto, None, port))?;
+            Some(DoctorWarning::PortTaken { port, proto, owner })
+        })
+        .collect()
 }

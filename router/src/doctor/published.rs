@@ -23,6 +23,7 @@ pub(super) fn past_firewall<'a>(
     if requested.is_empty() {
         return Vec::new();
     }
+
     let closed = Host::current().and_then(|host| {
         if host.relays_published()? {
             // These ports are really blocked.
@@ -39,13 +40,16 @@ pub(super) fn past_firewall<'a>(
             _ => None,
         })
         .collect();
-    let in_vain = ports.into_iter().filter(|(port, _)| closed.contains(port));
-    let finding = |((proto, port), service): ((Proto, u16), &ServiceSpec)| {
-        DoctorWarning::PublishedPastFirewall {
-            service: service.name.clone(),
-            proto,
-            port,
-        }
-    };
-    in_vain.map(finding).collect()
+
+    ports
+        .into_iter()
+        .filter(|(port, _)| closed.contains(port))
+        .map(
+            |((proto, port), service)| DoctorWarning::PublishedPastFirewall {
+                service: service.name.clone(),
+                proto,
+                port,
+            },
+        )
+        .collect()
 }

@@ -11,24 +11,30 @@ use super::warning::DoctorWarning;
 
 pub(super) fn findings(status: &Status, peers: &[PeerRow]) -> Vec<Warning> {
     let mut all = status.warning_details.clone();
-    let has = |code: &str| {
-        status
-            .warning_details
-            .iter()
-            .any(|found| found.code == code)
-    };
-    if has("removed") {
+    if has_warning(status, "removed") {
         // All other findings are consequences of the removal.
         all.retain(|found| found.code == "removed");
         return all;
     }
+
     // If no node answers, the problem is most likely this host.
-    let peers = if has("cut-off") { &[] } else { peers };
+    let peers = if has_warning(status, "cut-off") {
+        &[]
+    } else {
+        peers
+    };
     // Replaced below by findings that include the addresses that were tried.
     all.retain(|found| found.code != "host-down");
     all.extend(seen(status, peers).iter().map(DoctorWarning::to_warning));
     all.extend(names(status).map(|finding| finding.to_warning()));
     all
+}
+
+fn has_warning(status: &Status, code: &str) -> bool {
+    status
+        .warning_details
+        .iter()
+        .any(|warning| warning.code == code)
 }
 
 /// Findings from the status and the list of peers.
@@ -39,6 +45,7 @@ fn seen(status: &Status, peers: &[PeerRow]) -> Vec<DoctorWarning> {
             runs: status.version.clone(),
         });
     }
+
     let down = peers.iter().filter(|peer| peer.liveness == Liveness::Down);
     found.extend(down.map(|peer| DoctorWarning::PeerDown {
         node: peer.name.clone(),

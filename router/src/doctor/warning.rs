@@ -91,7 +91,8 @@ impl fmt::Display for DoctorWarning {
             }
             DoctorWarning::PortTaken { port, proto, owner } => write!(
                 f,
-                "{port}/{proto}, weft's port for other hosts, is in use by {owner}: stop it, or choose another --port"
+                "{port}/{proto}, weft's port for other hosts, is in use by {owner}: stop it, or \
+                 choose another --port"
             ),
             DoctorWarning::PublishedPastFirewall {
                 service,
@@ -99,16 +100,19 @@ impl fmt::Display for DoctorWarning {
                 port,
             } => write!(
                 f,
-                "port {port}/{proto} of service {service} is reachable although the firewall's INPUT rules block it: published ports \
-                 bypass INPUT. To apply these rules: weft up --respect-firewall. To allow only one network: nft 'add table inet \
-                 published; add chain inet published first {{ type filter hook prerouting priority -150; }}; add rule inet \
-                 published first fib daddr type local {proto} dport {port} ip saddr 192.0.2.0/24 accept; add rule inet \
-                 published first fib daddr type local {proto} dport {port} drop'"
+                "port {port}/{proto} of service {service} is reachable although the firewall's \
+                 INPUT rules block it: published ports bypass INPUT. To apply these rules: weft up \
+                 --respect-firewall. To allow only one network: nft 'add table inet published; add \
+                 chain inet published first {{ type filter hook prerouting priority -150; }}; add \
+                 rule inet published first fib daddr type local {proto} dport {port} ip saddr \
+                 192.0.2.0/24 accept; add rule inet published first fib daddr type local {proto} \
+                 dport {port} drop'"
             ),
             DoctorWarning::NoFastPath { why } => write!(
                 f,
-                "BPF programs can't be loaded ({why}), so traffic between containers takes more CPU time; in an unprivileged \
-                container this is normal, and weft works without them"
+                "BPF programs can't be loaded ({why}), so traffic between containers takes more \
+                 CPU time; in an unprivileged container this is normal, and weft works without \
+                 them"
             ),
             DoctorWarning::Starting { step } => {
                 write!(f, "weft is starting: {step}; try again in a moment")
@@ -121,22 +125,25 @@ impl fmt::Display for DoctorWarning {
             }
             DoctorWarning::RestartPending { runs } => write!(
                 f,
-                "the running daemon is version {runs}, this program is {}; to switch without breaking connections: weft restart",
+                "the running daemon is version {runs}, this program is {}; to switch without \
+                 breaking connections: weft restart",
                 env!("CARGO_PKG_VERSION")
             ),
             DoctorWarning::PeerDown { node, tried } if tried.is_empty() => write!(
                 f,
-                "{node} is down, and no address of it is known; if it is permanently gone: weft node rm {node}"
+                "{node} is down, and no address of it is known; if it is permanently gone: weft \
+                 node rm {node}"
             ),
             DoctorWarning::PeerDown { node, tried } => write!(
                 f,
-                "{node} is down: no answer from {}. Check that it is running and that no firewall drops UDP between the hosts. \
-                 If it is permanently gone: weft node rm {node}",
+                "{node} is down: no answer from {}. Check that it is running and that no firewall \
+                 drops UDP between the hosts. If it is permanently gone: weft node rm {node}",
                 tried.join(", ")
             ),
             DoctorWarning::NamesSilent { why } => write!(
                 f,
-                "containers on this host can't resolve names: {why}; to restart the daemon: weft restart"
+                "containers on this host can't resolve names: {why}; to restart the daemon: weft \
+                 restart"
             ),
         }
     }

@@ -20,18 +20,19 @@ impl Redaction {
     /// Redacts labels. Other texts are redacted later by [`Self::text`].
     pub(super) fn json(&self, value: Value) -> Value {
         match value {
-            Value::Object(fields) => {
-                let field = |(name, value): (String, Value)| {
+            Value::Object(fields) => fields
+                .into_iter()
+                .map(|(name, value)| {
                     let value = match (name.as_str(), value) {
-                        ("labels", Value::Object(labels)) => {
-                            labels.into_iter().map(label).collect()
-                        }
+                        ("labels", Value::Object(labels)) => labels
+                            .into_iter()
+                            .map(|(name, value)| label(name, value))
+                            .collect(),
                         (_, value) => self.json(value),
                     };
                     (name, value)
-                };
-                fields.into_iter().map(field).collect()
-            }
+                })
+                .collect(),
             Value::Array(all) => all.into_iter().map(|value| self.json(value)).collect(),
             plain => plain,
         }
@@ -41,11 +42,10 @@ impl Redaction {
         let mut shown = String::with_capacity(text.len());
         let mut rest = text;
         while !rest.is_empty() {
-            let of_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | ':' | '_' | '-');
-            let end = rest.find(|c| !of_word(c)).unwrap_or(rest.len());
+            let end = rest.find(|c| !is_word_char(c)).unwrap_or(rest.len());
             let (word, behind) = rest.split_at(end);
             shown += &self.word(word);
-            let next = behind.find(of_word).unwrap_or(behind.len());
+            let next = behind.find(is_word_char).unwrap_or(behind.len());
             shown += &behind[..next];
             rest = &behind[next..];
         }
@@ -56,6 +56,7 @@ impl Redaction {
         if let Some(at) = word.find(PREFIX) {
             return format!("{}(invitation)", &word[..at]);
         }
+
         // `203.0.113.7:6783`, `203.0.113.7.`
         let bare = word.trim_end_matches(['.', ':']);
         let (ip, rest) = match bare.parse::<IpAddr>() {
@@ -65,6 +66,7 @@ impl Redaction {
                 _ => return word.to_owned(),
             },
         };
+
         if is_public(ip) {
             self.name(ip) + rest
         } else {
@@ -74,12 +76,18 @@ impl Redaction {
 
     fn name(&mut self, ip: IpAddr) -> String {
         let number = self.addresses.len() + 1;
-        let name = || format!("(public-{number})");
-        self.addresses.entry(ip).or_insert_with(name).clone()
+        self.addresses
+            .entry(ip)
+            .or_insert_with(|| format!("(public-{number})"))
+            .clone()
     }
 }
 
-fn label((name, value): (String, Value)) -> (String, Value) {
+fn is_word_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '.' | ':' | '_' | '-')
+}
+
+fn label(name: String, value: Value) -> (String, Value) {
     if name.starts_with(OWN_LABELS) {
         (name, value)
     } else {

@@ -17,7 +17,10 @@ const DESCRIPTION_WIDTH: usize = 40;
 pub(crate) fn services(rows: &[ServiceRow]) -> String {
     let described = rows.iter().any(|row| row.spec.description.is_some());
     let mut head = vec!["NAME", "ADDRESS", "PORTS", "PUBLISHED", "BACKENDS"];
-    head.extend(described.then_some("DESCRIPTION"));
+    if described {
+        head.push("DESCRIPTION");
+    }
+
     let cells = rows.iter().map(|row| {
         let description = row.spec.description.as_deref().unwrap_or("-");
         let mut cells = vec![
@@ -27,17 +30,20 @@ pub(crate) fn services(rows: &[ServiceRow]) -> String {
             published(row),
             backends(row),
         ];
-        cells.extend(described.then(|| beginning(description)));
+        if described {
+            cells.push(beginning(description));
+        }
         cells
     });
     let Some(table) = table(&head, cells) else {
         return "no services; to create one: weft service create NAME --port P".to_owned();
     };
+
     let conflicts = rows.iter().flat_map(|row| {
         let name = &row.spec.name;
         row.conflicts
             .iter()
-            .map(move |stored| format!("{name}, {stored}\n"))
+            .map(move |conflict| format!("{name}, {conflict}\n"))
     });
     let conflicts: String = conflicts.collect();
     if conflicts.is_empty() {
@@ -57,6 +63,7 @@ fn backends(row: &ServiceRow) -> String {
     if others.is_empty() {
         return used;
     }
+
     let others = others
         .into_iter()
         .map(|(state, count)| format!("{count} {state}"));
@@ -71,7 +78,8 @@ fn state(backend: &BackendRow) -> &'static str {
     }
 }
 
-/// Formats a backend, such as `10.32.0.7     web on alpha: failing for 3 min 2 s (port 80: connection refused)`.
+/// Formats a backend, such as
+/// `10.32.0.7     web on alpha: failing for 3 min 2 s (port 80: connection refused)`.
 fn backend(row: &BackendRow) -> String {
     let since = row
         .for_secs
@@ -84,6 +92,7 @@ fn backend(row: &BackendRow) -> String {
         1 => String::new(),
         weight => format!(", share {weight}"),
     };
+
     let about = format!(
         "{} on {}: {}{}{share}{}",
         row.name,
@@ -156,6 +165,7 @@ pub(crate) fn service(row: &ServiceRow) -> String {
         ("backends", list(&row.backends)),
     ]);
     text.extend(row.states.iter().map(backend));
+
     if let Some(sources) = &row.spec.publish_from {
         text += &facts(&[("published for", list(sources))]);
     }
@@ -176,6 +186,7 @@ pub(crate) fn service(row: &ServiceRow) -> String {
     if let Some(description) = &row.spec.description {
         text += &facts(&[("description", description.clone())]);
     }
+
     for conflict in &row.conflicts {
         text += &format!("warning: {conflict}\n");
     }
@@ -216,22 +227,28 @@ fn published(row: &ServiceRow) -> String {
     }
 }
 
-/// `weft service drain` and `weft node drain`.
-pub(crate) fn drained(drained: &Drained, undo: bool) -> String {
-    let what = |row: &DrainedRow| match (undo, row.draining) {
+fn drain_state(row: &DrainedRow, undo: bool) -> &'static str {
+    match (undo, row.draining) {
         (true, true) => {
-            "still gets no new connections: its host and the container itself were drained, and each must be undone"
+            "still gets no new connections: its host and the container itself were drained, and \
+             each must be undone"
         }
         (true, false) => "gets new connections again",
         (false, _) if row.only_healthy => {
             "still gets new connections, because no other backend is healthy"
         }
         (false, _) => "gets no new connections",
-    };
-    let rows = drained.containers.iter();
-    let mut text: String = rows
-        .map(|row| format!("{} ({}) on {} {}\n", row.name, row.ip, row.node, what(row)))
-        .collect();
+    }
+}
+
+/// `weft service drain` and `weft node drain`.
+pub(crate) fn drained(drained: &Drained, undo: bool) -> String {
+    let mut text = String::new();
+    for row in &drained.containers {
+        let state = drain_state(row, undo);
+        text += &format!("{} ({}) on {} {state}\n", row.name, row.ip, row.node);
+    }
+
     if drained.containers.is_empty() {
         text.push_str("no containers run there now; new ones will be drained as well\n");
     }

@@ -25,6 +25,7 @@ fn fitted(screen: usize, head: &[&str], rows: impl Iterator<Item = Vec<String>>)
     if all.len() == 1 {
         return None;
     }
+
     let widths = widths(screen, &all);
     let mut text = String::new();
     for row in &all {
@@ -46,19 +47,15 @@ fn fitted(screen: usize, head: &[&str], rows: impl Iterator<Item = Vec<String>>)
 /// Widths of the columns: those of their widest cells. If the table is too wide, the cells with
 /// most room for wrapping are wrapped.
 fn widths(screen: usize, rows: &[Vec<String>]) -> Vec<usize> {
-    let columns = rows.first().map_or(0, Vec::len);
-    let widest = |measure: fn(&str) -> usize| -> Vec<usize> {
-        let column = |i: usize| rows.iter().map(|row| measure(&row[i])).max();
-        (0..columns).map(|i| column(i).unwrap_or(0)).collect()
-    };
-    let mut widths = widest(length);
-    let min = widest(|cell| {
+    let mut widths = column_maxima(rows, length);
+    let min = column_maxima(rows, |cell| {
         parts(cell)
             .map(|part| length(part.trim_end()))
             .max()
             .unwrap_or(0)
     });
-    let between = BETWEEN.len() * columns.saturating_sub(1);
+
+    let between = BETWEEN.len() * widths.len().saturating_sub(1);
     loop {
         let excess = (widths.iter().sum::<usize>() + between).saturating_sub(screen);
         let slack = widths.iter().zip(&min).map(|(width, min)| width - min);
@@ -67,6 +64,13 @@ fn widths(screen: usize, rows: &[Vec<String>]) -> Vec<usize> {
             _ => return widths,
         }
     }
+}
+
+fn column_maxima(rows: &[Vec<String>], measure: fn(&str) -> usize) -> Vec<usize> {
+    let columns = rows.first().map_or(0, Vec::len);
+    (0..columns)
+        .map(|i| rows.iter().map(|row| measure(&row[i])).max().unwrap_or(0))
+        .collect()
 }
 
 fn length(text: &str) -> usize {

@@ -22,12 +22,14 @@ pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode
     let port = port.map_or_else(free_port, Ok)?;
     let status = Command::new("ssh").args(words(host, port)?).status();
     let status = status.context("can't run ssh: is the package openssh-client installed?")?;
+
     match status.code() {
         Some(0) => Ok(ExitCode::SUCCESS),
         Some(NOT_FOUND) => bail!("weft is not installed on {host}: weft up --on {host}"),
         Some(WRONG_USAGE) => {
             bail!(
-                "the weft on {host} is too old for this page; to upgrade it: weft upgrade --on {host}"
+                "the weft on {host} is too old for this page; to upgrade it: weft upgrade --on \
+                 {host}"
             )
         }
         Some(SSH_FAILED) => bail!("the connection to {host} failed"),
@@ -45,6 +47,7 @@ fn words(host: &str, port: u16) -> anyhow::Result<Vec<String>> {
     if host.is_empty() || host.starts_with('-') || host.contains(char::is_whitespace) {
         bail!("\"{host}\" is not a valid host: write it as for ssh, such as root@203.0.113.7");
     }
+
     let forward = format!("127.0.0.1:{port}:127.0.0.1:{port}");
     let there = format!("sh -c {} {port}", quoted(THERE));
     let words = [

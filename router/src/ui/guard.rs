@@ -43,6 +43,7 @@ pub(super) fn is_own(headers: &HeaderMap) -> bool {
     let (Some(host), None) = (hosts.next(), hosts.next()) else {
         return false;
     };
+
     let host = host.to_str().unwrap_or_default();
     let is_own_page = |origin: &[u8]| origin.strip_prefix(b"http://") == Some(host.as_bytes());
     is_loopback(host)

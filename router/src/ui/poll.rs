@@ -55,28 +55,32 @@ pub(super) struct PollReply {
 
 /// Queries the daemon. Returns an error if the daemon as a whole does not answer.
 pub(super) fn poll(client: &Client, request: &PollRequest) -> Result<PollReply, ClientError> {
-    let mut check = PollReply {
+    let mut reply = PollReply {
         parts: BTreeMap::new(),
         events: Vec::new(),
         missing: BTreeMap::new(),
         failed: BTreeMap::new(),
     };
+
     match events(client, request) {
         Ok(events) => {
             let surplus = events.events.len().saturating_sub(MAX_EVENTS);
-            check.events = events.events.into_iter().skip(surplus).collect();
-            check.missing = events.missing;
+            reply.events = events.events.into_iter().skip(surplus).collect();
+            reply.missing = events.missing;
         }
-        Err(error) => check.without("events", error)?,
+        Err(error) => reply.without("events", error)?,
     }
+
     let requested = PARTS.iter().chain(request.flows.then_some(&FLOWS));
     for &(name, path) in requested {
         match client.get(path) {
-            Ok(answer) => drop(check.parts.insert(name, answer)),
-            Err(error) => check.without(name, error)?,
+            Ok(answer) => {
+                reply.parts.insert(name, answer);
+            }
+            Err(error) => reply.without(name, error)?,
         }
     }
-    Ok(check)
+    Ok(reply)
 }
 
 fn events(client: &Client, poll: &PollRequest) -> Result<Events, ClientError> {
@@ -94,7 +98,7 @@ impl PollReply {
     fn without(&mut self, name: &'static str, error: ClientError) -> Result<(), ClientError> {
         match &error {
             ClientError::Answer { .. } => {}
-            ClientError::Remote(output) if output.kind != ErrorKind::Unavailable => {}
+            ClientError::Remote(body) if body.kind != ErrorKind::Unavailable => {}
             _ => return Err(error),
         }
         self.failed.insert(name, error.to_string());

@@ -29,16 +29,16 @@ const PORT: u16 = 6784;
 /// Limit for connections. A browser opens up to six.
 const MAX_CLIENTS: usize = 64;
 /// Limit for concurrent requests. Each page sends one at a time.
-const MAX_LOOKS: usize = 8;
+const MAX_POLLS: usize = 8;
 /// Timeout for the head of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit for the size of a request, in bytes. It contains a number for each host of the cluster.
-const MAX_QUESTION: usize = 256 * 1024;
+const MAX_REQUEST: usize = 256 * 1024;
 
 struct Ui {
     client: Client,
     key: Key,
-    looks: Semaphore,
+    polls: Semaphore,
 }
 
 /// Serves the page until ctrl-C.
@@ -49,6 +49,7 @@ pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
         Err(error) => eprintln!("weft: note: {error}"),
         Ok(_) => {}
     }
+
     let listener = listen(port)?;
     listener.set_nonblocking(true)?;
     let at = listener.local_addr()?;
@@ -57,14 +58,18 @@ pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
     let ui = Arc::new(Ui {
         client,
         key,
-        looks: Semaphore::new(MAX_LOOKS),
+        polls: Semaphore::new(MAX_POLLS),
     });
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener)?;
-        eprintln!("Open this address in a browser. It contains the key: whoever has it can view the cluster until you press ctrl-C.");
+        eprintln!(
+            "Open this address in a browser. It contains the key: whoever has it can view \
+            the cluster until you press ctrl-C."
+        );
         show::line(&address);
         if show::output::is_lost() {
             return Ok(());
@@ -75,6 +80,7 @@ pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
             ended = tokio::signal::ctrl_c() => ended.map_err(anyhow::Error::from),
         }
     })?;
+
     // Requests may still wait for the daemon.
     runtime.shutdown_background();
     Ok(())
@@ -94,12 +100,13 @@ fn listen(port: Option<u16>) -> anyhow::Result<TcpListener> {
 }
 
 async fn accept(listener: &tokio::net::TcpListener, router: Router) {
-    let places = Arc::new(Semaphore::new(MAX_CLIENTS));
-    while let Ok(place) = places.clone().acquire_owned().await {
+    let permits = Arc::new(Semaphore::new(MAX_CLIENTS));
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
+
         let service = TowerToHyperService::new(router.clone());
         tokio::spawn(async move {
             // Browsers may close connections at any time.
@@ -108,7 +115,7 @@ async fn accept(listener: &tokio::net::TcpListener, router: Router) {
                 .header_read_timeout(HEADER_TIMEOUT)
                 .serve_connection(TokioIo::new(stream), service)
                 .await;
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -117,7 +124,7 @@ fn router(ui: Arc<Ui>) -> Router {
     Router::new()
         .route("/look", post(answer))
         .fallback(get(file))
-        .layer(DefaultBodyLimit::max(MAX_QUESTION))
+        .layer(DefaultBodyLimit::max(MAX_REQUEST))
         .layer(from_fn(guarded))
         .with_state(ui)
 }
@@ -132,6 +139,7 @@ async fn guarded(request: Request, next: Next) -> Response {
             "only weft ui's own page on this machine may connect",
         )
     };
+
     for (name, value) in files::HEADERS {
         let value = HeaderValue::from_static(value);
         response.headers_mut().insert(name, value);
@@ -159,13 +167,14 @@ async fn answer(
         Ok(Json(request)) => request,
         Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.body_text()),
     };
-    let Ok(_place) = ui.looks.try_acquire() else {
+    let Ok(_permit) = ui.polls.try_acquire() else {
         let why = "too many pages are open; close some of them";
         return refusal(StatusCode::TOO_MANY_REQUESTS, why);
     };
+
     let client = ui.client.clone();
     match tokio::task::spawn_blocking(move || poll(&client, &request)).await {
-        Ok(Ok(check)) => Json(check).into_response(),
+        Ok(Ok(reply)) => Json(reply).into_response(),
         Ok(Err(error)) => refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }
