@@ -1,7 +1,7 @@
 //! `weft attach --lan`.
 
 use ipnet::IpNet;
-use weft_lab::{Host, Lab};
+use weft_lab::{Container, Host, Lab, Spawned};
 
 use super::{Client, attach, prints, reboot, serve, text, weft};
 use crate::labels::words;
@@ -11,24 +11,26 @@ fn subnets(machine: &Host) -> String {
         .addrs()
         .into_iter()
         .map(|ip| IpNet::new_assert(ip, if ip.is_ipv4() { 24 } else { 64 }));
-    Vec::from_iter(subnets.map(|subnet| subnet.trunc().to_string())).join(",")
+    let subnets: Vec<_> = subnets.map(|subnet| subnet.trunc().to_string()).collect();
+    subnets.join(",")
 }
 
 #[test]
 fn machines_enter_with_their_own_addresses_and_under_the_policy() {
     let lab = Lab::new("lan");
-    let (cloud, office) = (lab.subnet("cloud"), lab.subnet("office"));
+    let cloud = lab.subnet("cloud");
+    let office = lab.subnet("office");
     let hosts = [lab.host("h1", &cloud), lab.host("h2", &office)];
-    let (pc, db) = (lab.client("pc", &office), lab.client("db", &cloud));
+    let pc = lab.client("pc", &office);
+    let db = lab.client("db", &cloud);
     let _servers = [&pc, &db].map(serve);
     lab.cluster(&hosts);
+
     let [h1, h2] = &hosts;
     weft(h1, "network create blue").ok();
-    let (web, near, blue) = (
-        h1.serve("web", &[]),
-        h2.serve("near", &[]),
-        h1.serve_in("blue", "blue"),
-    );
+    let web = h1.serve("web", &[]);
+    let near = h2.serve("near", &[]);
+    let blue = h1.serve_in("blue", "blue");
     weft(h1, "service create near --port 80 --publish 8080:80").ok();
     weft(
         h1,
@@ -37,95 +39,160 @@ fn machines_enter_with_their_own_addresses_and_under_the_policy() {
     .ok();
     weft(h1, "service create blue --port 80").ok();
     attach(h1, &format!("--outside {} --name db", db.v4()));
-    let advice = weft(h2, &format!("attach --lan {} --name office", subnets(&pc))).ok();
-    println!("{advice}");
-    advice
-        .lines()
-        .filter(|line| line.contains("ip route"))
-        .for_each(|line| drop(pc.command(line).ok()));
-    pc.write_resolv_conf(&format!(
-        "search weft.internal\nnameserver {}\n",
-        text(&h2.status()["dns"])
-    ));
 
-    for server in [&web, &near] {
-        pc.reaches(&lab, server.ip(), server.name(), pc.v4());
-        pc.reaches(&lab, format!("[{}]", server.ip6()), server.name(), pc.v6());
-        pc.reaches(
-            &lab,
-            format!("-4 {}", server.name()),
-            server.name(),
-            pc.v4(),
+    let office = Office {
+        lab: &lab,
+        h1,
+        h2,
+        pc: &pc,
+        web: &web,
+        near: &near,
+        blue: &blue,
+    };
+    office.attach_as_advised();
+    office.machines_enter_with_their_own_addresses();
+    office.other_networks_stay_hidden();
+    office.other_traffic_is_unchanged();
+    office.why_explains_both_directions();
+    office.watching_suggests_a_rule();
+    office.enforcing_leaves_only_published_ports();
+    office.a_rule_admits_the_lan();
+    office.the_lan_survives_a_reboot();
+    office.detaching_ends_its_connections();
+}
+
+/// A LAN with the machine `pc` and the gateway `h2`. Each step builds on the earlier ones.
+struct Office<'a> {
+    lab: &'a Lab,
+    h1: &'a Host,
+    h2: &'a Host,
+    pc: &'a Host,
+    /// On `h1`.
+    web: &'a Container,
+    /// On the gateway.
+    near: &'a Container,
+    /// On `h1`, in another network.
+    blue: &'a Container,
+}
+
+impl Office<'_> {
+    fn attach_as_advised(&self) {
+        let Self { h2, pc, .. } = *self;
+        let advice = weft(h2, &format!("attach --lan {} --name office", subnets(pc))).ok();
+        println!("{advice}");
+
+        for line in advice.lines().filter(|line| line.contains("ip route")) {
+            pc.command(line).ok();
+        }
+        pc.write_resolv_conf(&format!(
+            "search weft.internal\nnameserver {}\n",
+            text(&h2.status()["dns"])
+        ));
+    }
+
+    fn machines_enter_with_their_own_addresses(&self) {
+        let Self { lab, h1, pc, .. } = *self;
+        for server in [self.web, self.near] {
+            pc.reaches(lab, server.ip(), server.name(), pc.v4());
+            pc.reaches(lab, format!("[{}]", server.ip6()), server.name(), pc.v6());
+            pc.reaches(lab, format!("-4 {}", server.name()), server.name(), pc.v4());
+        }
+        pc.reaches(lab, "-6 blue", "blue", pc.v6());
+        pc.reaches(lab, "db", "db", h1.v4());
+        pc.command("curl -sf -m 20 -o /dev/null web/bytes/3000000")
+            .ok();
+    }
+
+    fn other_networks_stay_hidden(&self) {
+        let Self { pc, blue, .. } = *self;
+        assert_eq!(pc.get(blue.ip()), None);
+        assert_eq!(pc.command("dig +short blue.blue.weft.internal").ok(), "");
+    }
+
+    fn other_traffic_is_unchanged(&self) {
+        let Self { h2, pc, near, .. } = *self;
+        self.web.reaches(self.lab, pc.v4(), "pc", self.h1.v4());
+
+        pc.command("ip address add 192.168.99.9/32 dev eth0").ok();
+        h2.command("ip route add 192.168.99.9 dev eth0").ok();
+        assert_eq!(
+            pc.get(format!("--interface 192.168.99.9 {}", near.ip())),
+            None
         );
     }
-    pc.reaches(&lab, "-6 blue", "blue", pc.v6());
-    pc.reaches(&lab, "db", "db", h1.v4());
-    pc.command("curl -sf -m 20 -o /dev/null web/bytes/3000000")
-        .ok();
-    assert_eq!(pc.get(blue.ip()), None);
-    assert_eq!(pc.command("dig +short blue.blue.weft.internal").ok(), "");
-    // Neither direction of other traffic changes.
-    web.reaches(&lab, pc.v4(), "pc", h1.v4());
-    pc.command("ip address add 192.168.99.9/32 dev eth0").ok();
-    h2.command("ip route add 192.168.99.9 dev eth0").ok();
-    assert_eq!(
-        pc.get(format!("--interface 192.168.99.9 {}", near.ip())),
-        None
-    );
-    prints(
-        &lab,
-        h1,
-        &format!("why {} web:80", pc.v4()),
-        "reaches web:80",
-    );
-    prints(&lab, h1, "why web office:80", "only replies");
 
-    weft(h2, "policy watch default").ok();
-    pc.reaches(&lab, web.ip(), "web", pc.v4());
-    prints(&lab, h1, "policy suggest default", "office web:80");
-    let hold = || {
-        let hold = pc.spawn_tool("hold", &["hold", &format!("{}:80", web.ip())]);
-        weft_lab::wait_for_answers(&lab, &hold);
-        hold
-    };
-    let mut open = hold();
-    prints(&lab, h1, "flows", "office");
-    weft(h2, "policy enforce default").ok();
-    lab.wait("the open connection ends", 30, || open.ended().is_some());
-    for to in [
-        &web.ip().to_string(),
-        &near.ip().to_string(),
-        "web",
-        "near",
-        "blue",
-        "db",
-    ] {
-        assert_eq!(pc.get(to), None, "{to}");
+    fn why_explains_both_directions(&self) {
+        let Self { lab, h1, pc, .. } = *self;
+        prints(
+            lab,
+            h1,
+            &format!("why {} web:80", pc.v4()),
+            "reaches web:80",
+        );
+        prints(lab, h1, "why web office:80", "only replies");
     }
-    pc.reaches(&lab, format!("{}:8080", h2.v4()), "near", pc.v4());
-    prints(
-        &lab,
-        h1,
-        "why office web:80",
-        "weft policy allow office web:80",
-    );
-    weft(h2, "policy allow office web:80").ok();
-    pc.reaches(&lab, "-4 web", "web", pc.v4());
 
-    reboot(h2);
-    pc.reaches(&lab, web.ip(), "web", pc.v4());
-    let _open = hold();
-    weft(h2, "detach office").ok();
-    assert_eq!(pc.get(web.ip()), None);
-    assert_eq!(
-        h2.command(&format!(
-            "conntrack -L -p tcp -s {} -d {}",
-            pc.v4(),
-            web.ip()
-        ))
-        .ok(),
-        ""
-    );
+    fn watching_suggests_a_rule(&self) {
+        let Self { lab, h1, pc, .. } = *self;
+        weft(self.h2, "policy watch default").ok();
+        pc.reaches(lab, self.web.ip(), "web", pc.v4());
+        prints(lab, h1, "policy suggest default", "office web:80");
+    }
+
+    fn enforcing_leaves_only_published_ports(&self) {
+        let Self { lab, h2, pc, .. } = *self;
+        let mut open = self.hold_connection();
+        prints(lab, self.h1, "flows", "office");
+
+        weft(h2, "policy enforce default").ok();
+        lab.wait("the open connection ends", 30, || open.ended().is_some());
+        for to in [
+            &self.web.ip().to_string(),
+            &self.near.ip().to_string(),
+            "web",
+            "near",
+            "blue",
+            "db",
+        ] {
+            assert_eq!(pc.get(to), None, "{to}");
+        }
+        pc.reaches(lab, format!("{}:8080", h2.v4()), "near", pc.v4());
+    }
+
+    fn a_rule_admits_the_lan(&self) {
+        let Self { lab, h1, pc, .. } = *self;
+        prints(
+            lab,
+            h1,
+            "why office web:80",
+            "weft policy allow office web:80",
+        );
+        weft(self.h2, "policy allow office web:80").ok();
+        pc.reaches(lab, "-4 web", "web", pc.v4());
+    }
+
+    fn the_lan_survives_a_reboot(&self) {
+        let Self { lab, h2, pc, .. } = *self;
+        reboot(h2);
+        pc.reaches(lab, self.web.ip(), "web", pc.v4());
+    }
+
+    fn detaching_ends_its_connections(&self) {
+        let Self { h2, pc, web, .. } = *self;
+        let _open = self.hold_connection();
+
+        weft(h2, "detach office").ok();
+        assert_eq!(pc.get(web.ip()), None);
+        let list = format!("conntrack -L -p tcp -s {} -d {}", pc.v4(), web.ip());
+        assert_eq!(h2.command(&list).ok(), "");
+    }
+
+    fn hold_connection(&self) -> Spawned {
+        let server = format!("{}:80", self.web.ip());
+        let hold = self.pc.spawn_tool("hold", &["hold", &server]);
+        weft_lab::wait_for_answers(self.lab, &hold);
+        hold
+    }
 }
 
 #[test]
@@ -145,7 +212,13 @@ fn bird_announces_the_range_from_two_hosts() {
             &words(&format!("bird -f -c {dir}/bird.conf -s {dir}/bird.ctl")),
         )
     };
-    let sessions = [h1, h2].map(|host| format!("protocol bgp {{ local as 65000; neighbor {} as 65001; error wait time 1, 1; ipv4 {{ import all; export none; }}; }}\n", host.v4()));
+    let sessions = [h1, h2].map(|host| {
+        format!(
+            "protocol bgp {{ local as 65000; neighbor {} as 65001; error wait time 1, 1; \
+             ipv4 {{ import all; export none; }}; }}\n",
+            host.v4()
+        )
+    });
     let _router = bird(
         &router,
         "protocol device {}\nprotocol kernel { merge paths; ipv4 { export all; }; }\n".to_owned()
