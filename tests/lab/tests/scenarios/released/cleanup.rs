@@ -104,3 +104,51 @@ fn hosts_of_0_4_0_read_and_continue_a_log_with_a_gap() {
         services.contains("shop") && services.contains("blog")
     });
 }
+
+/// After a gap, sequences are far beyond 32 bits.
+#[test]
+fn hosts_before_0_4_0_read_and_continue_a_log_with_a_gap() {
+    for release in [Release::First, Release::Second, Release::Third] {
+        let lab = Lab::new("released-early-gaps");
+        let subnet = lab.subnet("a");
+        let [h1, h2] = ["h1", "h2"].map(|name| lab.host(name, &subnet));
+        h2.install(release);
+        lab.cluster(&[h1.clone(), h2.clone()]);
+
+        let backup = h1.dir().join("weft.tar").display().to_string();
+        h1.weft(&["backup", &backup]).ok();
+        create_and_share(&lab, &h1, &h2, "shop");
+        h1.weft(&["down"]).ok();
+        h1.isolate();
+        h1.weft(&["restore", &backup]).ok();
+        h1.up(&[]);
+        lab.wait("it accepts commands alone", 90, || {
+            h1.weft(&["service", "create", "blog", "--port", "80"])
+                .is_ok()
+        });
+
+        h1.reconnect();
+        lab.wait("both have both services", 120, || {
+            has_service(&h1, "shop") && has_service(&h2, "blog")
+        });
+
+        h1.weft(&["down"]).ok();
+        h1.install(release);
+        h1.up(&[]);
+        create_and_share(&lab, &h1, &h2, "wiki");
+        assert!(has_service(&h1, "shop") && has_service(&h1, "blog"));
+    }
+}
+
+fn has_service(host: &Host, name: &str) -> bool {
+    host.weft(&["service", "ls"]).ok().contains(name)
+}
+
+fn create_and_share(lab: &Lab, writer: &Host, reader: &Host, name: &str) {
+    writer
+        .weft(&["service", "create", name, "--port", "80"])
+        .ok();
+    lab.wait("the other host has the service", 30, || {
+        has_service(reader, name)
+    });
+}
