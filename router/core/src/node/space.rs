@@ -6,7 +6,7 @@
 //! [`Space`] decides, and returns the objects to write. It learns of its own records like of all
 //! others, in [`Space::update`].
 
-mod claims;
+pub(super) mod claims;
 mod destroyed;
 pub(super) mod donations;
 mod inheritance;

@@ -100,7 +100,7 @@ impl Roster {
         all.find(|id| self.verdict.revoked.contains_key(id))
     }
 
-    fn admitter_of(&self, id: &NodeId) -> Option<NodeId> {
+    pub(crate) fn admitter_of(&self, id: &NodeId) -> Option<NodeId> {
         self.admissions_of(id).next().map(|link| link.issuer)
     }
 

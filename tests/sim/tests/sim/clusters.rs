@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 108] = [
+const MENDED: [(u64, usize); 109] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -113,6 +113,7 @@ const MENDED: [(u64, usize); 108] = [
     (61_496_157_865_508, 7),
     (68_372_551_965_311, 10),
     (910_251, 6),
+    (41_843_207_350_659, 6),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.

@@ -10,6 +10,7 @@ use crate::node::durable::{AddressRequest, Then};
 use crate::node::io::{Answer, CommandError, Output, Request, fail};
 use crate::node::purpose::{PendingAttach, Purpose, Reuse};
 use crate::node::requests::Caller;
+use crate::node::space::claims::Giver;
 use crate::node::space::donations::Donation;
 use crate::node::space::{Space, SpaceRequest, ring_of};
 use crate::roster::Rights;
@@ -30,10 +31,7 @@ impl Cluster {
 
         let fallen_back = self.space.take_fallen_back(&self.replica);
         self.claim(now, fallen_back, out);
-        let orphaned = self
-            .space
-            .granted_to_strangers(now, self.has_caught_up(), &self.replica);
-        self.claim(now, orphaned, out);
+        self.claim_from_strangers(now, out);
 
         for vote in self.space.missing_promises(&self.replica) {
             let _ = self.put(now, &Object::Vote(vote), Vec::new(), out);
@@ -71,6 +69,23 @@ impl Cluster {
                 .ring()
                 .takeover(start, last, self.replica.id(), false);
             let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
+        }
+    }
+
+    fn claim_from_strangers(&mut self, now: Now, out: &mut Vec<Output>) {
+        for giver in [Giver::ThisNode, Giver::Destroyed] {
+            // Several members may have declared a node destroyed.
+            let force = matches!(giver, Giver::Destroyed);
+            let parts =
+                self.space
+                    .granted_to_strangers(now, giver, self.has_caught_up(), &self.replica);
+            for (start, last) in parts {
+                let grant = self
+                    .space
+                    .ring()
+                    .takeover(start, last, self.replica.id(), force);
+                let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
+            }
         }
     }
 

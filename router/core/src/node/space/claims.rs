@@ -12,7 +12,7 @@ use crate::node::changes::Changes;
 use crate::node::peers::Peers;
 use crate::node::replica::Replica;
 use crate::roster::Status;
-use weft_model::objects::{Endpoint, Liveness};
+use weft_model::objects::{Endpoint, Liveness, Vote};
 use weft_model::waits::Wait;
 use weft_model::warning::ClusterWarning;
 use weft_model::{NetworkName, NodeId, Now};
@@ -24,6 +24,28 @@ const CONFIRMED_LOSS_TIMEOUT: Duration = Duration::from_secs(2);
 const LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Most pieces of the range that a node claims at a time.
 const MAX_CLAIMS: usize = 64;
+
+/// The nodes whose grants this node may take back.
+#[derive(Clone, Copy)]
+pub(in crate::node) enum Giver {
+    ThisNode,
+    /// Nodes that this one has declared destroyed, and that were admitted on a void branch. Their
+    /// chains never arrive, so the ring can't learn that their grants are void.
+    Destroyed,
+}
+
+impl Giver {
+    fn includes(self, id: &NodeId, replica: &Replica) -> bool {
+        match self {
+            Self::ThisNode => *id == replica.id(),
+            Self::Destroyed => {
+                let roster = replica.roster();
+                let is_void = *id != roster.founder() && roster.admitter_of(id).is_none();
+                is_void && replica.own_vote(id).gone == Some(Vote::BY_FORCE)
+            }
+        }
+    }
+}
 
 impl Space {
     /// Returns addresses that fell back to a removed node. A removal names the last valid record of
@@ -54,6 +76,7 @@ impl Space {
     pub(in crate::node) fn granted_to_strangers(
         &mut self,
         now: Now,
+        giver: Giver,
         has_caught_up: bool,
         replica: &Replica,
     ) -> Vec<Interval> {
@@ -61,10 +84,9 @@ impl Space {
             return Vec::new();
         }
 
-        let me = replica.id();
         let donations = replica.catalog.grants();
         let donations = donations.iter().filter(|(by, grant)| {
-            *by == me && replica.roster().status(&grant.to) == Status::Unknown
+            replica.roster().status(&grant.to) == Status::Unknown && giver.includes(by, replica)
         });
         let parts = donations.flat_map(|(_, grant)| {
             let owned = self.ring.parts(&grant.to);
