@@ -133,6 +133,11 @@ impl State {
             let Some(queue) = self.waiting.get_mut(&client) else {
                 continue;
             };
+            // Each slot for a query that has gone would return by one more nested call.
+            while queue.front().is_some_and(oneshot::Sender::is_closed) {
+                queue.pop_front();
+                self.all_waiting -= 1;
+            }
             let next = queue.pop_front();
             if queue.is_empty() {
                 self.waiting.remove(&client);
