@@ -142,9 +142,7 @@ impl Catalog {
         self.gaps.save(&mut batch);
 
         // More records of that state, or of a running copy, may follow this one.
-        if self.first_own.is_some() || record.generation() > self.generation {
-            batch.append(self.leave_gap(wall));
-        }
+        batch.append(self.leave_gap(wall));
         batch
     }
 
