@@ -25,6 +25,8 @@ use weft_model::{NodeId, Now, Secret};
 
 /// Tries along each path after which a handshake counts towards the host's budget.
 const FREE_ROUNDS: u32 = 3;
+/// Stretch from which all handshakes count. Its own would leave such a host no time to answer any.
+const STARVED_STRETCH: u32 = 8;
 
 /// The ways to send a handshake initiation.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -93,7 +95,8 @@ impl Sessions {
         dial.next = now.plus(pause + self.registry.grace());
 
         let is_unpromising = path.is_none() && (dial.is_for_silence || rounds >= FREE_ROUNDS);
-        if is_unpromising && !self.registry.spend(now, Cost::Handshake, urgency) {
+        let is_budgeted = is_unpromising || self.registry.stretch >= STARVED_STRETCH;
+        if is_budgeted && !self.registry.spend(now, Cost::Handshake, urgency) {
             // The next check of the links wakes this host anyway.
             dial.next = self.next_poll.max(now).plus(POLL);
             return;

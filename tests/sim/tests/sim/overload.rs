@@ -10,6 +10,8 @@ const NEAR: Duration = Duration::from_micros(300);
 const IPV4_HEADERS: u64 = 28;
 /// Seconds over which rates are measured.
 const WINDOW: u64 = 10;
+/// Seconds that the calm must last. Starved hosts send little, and notice failures late.
+const CALM_FOR: u64 = 60;
 
 #[derive(Clone, Copy, Debug)]
 enum Disturbance {
@@ -113,11 +115,18 @@ fn calm_after(case: Case, limit: u64) -> Option<u64> {
     }
 
     disturb(&mut cluster, case.disturbance, case.seconds);
-    let calm = (0..=limit).step_by(WINDOW as usize).find(|_| {
+    let mut calm = Some(0);
+    let mut elapsed = 0;
+    while calm.is_some_and(|since| elapsed < since + CALM_FOR) {
         let was_well = is_well(&mut cluster);
         let rate = run(&mut cluster, WINDOW);
-        was_well && rate < rest * 1.5 && is_well(&mut cluster)
-    });
+        elapsed += WINDOW;
+
+        let is_calm = was_well && rate < rest * 1.5 && is_well(&mut cluster);
+        if !is_calm {
+            calm = (elapsed <= limit).then_some(elapsed);
+        }
+    }
     println!("{case:?}: calm after {calm:?} s");
     calm
 }
