@@ -74,7 +74,8 @@ fn lacks(shell: &Shell, record: &Record) -> bool {
 fn is_revoked(record: &Record, roster: &Roster) -> bool {
     match roster.status(&record.writer()) {
         Status::Member(_) => false,
-        Status::Revoked(last, _) => record.sequence() > last,
+        // A node whose admission is void has no rights, also if it was removed besides.
+        Status::Revoked(last, rights) => record.sequence() > last || rights.0 == 0,
         Status::Unknown => true,
     }
 }

@@ -136,8 +136,18 @@ pub(super) fn keeps_its_space(
         .iter()
         .filter(|(start, _)| known.ring.owner((*start).into()) != Some(me))
     {
-        let mut grants = known.catalog.grants().into_iter();
-        if !grants.any(|(by, grant)| by == me && (grant.start..=grant.last).contains(start)) {
+        let mut grants = known.catalog.grants();
+        grants.retain(|(_, grant)| (grant.start..=grant.last).contains(start));
+        grants.sort_by_key(|(_, grant)| (grant.epoch, grant.version));
+
+        // Grants arrive in any order, and the last one is void while one before it is missing.
+        let is_incomplete = grants.last().is_some_and(|(_, last)| {
+            last.to == me
+                && !grants
+                    .iter()
+                    .any(|(_, grant)| grant.version + 1 == last.version)
+        });
+        if !is_incomplete && !grants.iter().any(|(by, _)| *by == me) {
             lines.push(format!(
                 "{host} lost addresses: {}",
                 history(known.catalog, *start)

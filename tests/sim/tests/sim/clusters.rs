@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 109] = [
+const MENDED: [(u64, usize); 111] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -114,6 +114,8 @@ const MENDED: [(u64, usize); 109] = [
     (68_372_551_965_311, 10),
     (910_251, 6),
     (41_843_207_350_659, 6),
+    (41_843_207_351_265, 4),
+    (41_843_207_351_934, 9),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.
