@@ -47,6 +47,7 @@ table inet weft {
     ct status dnat ct state established,related counter accept
   }
   chain probe_refuse { type filter hook input priority filter; policy accept;
+    limit rate over 20/second accept
     meta l4proto tcp reject with tcp reset
   }
   chain probe_snat { type nat hook postrouting priority srcnat; policy accept;
@@ -165,7 +166,7 @@ fn in_scratch_namespace(found_nft: bool) -> Vec<Missing> {
             what: "nf_tables with NAT, connection tracking, fib, hash and reject",
             found: error.to_string(),
             remedy: "use a kernel with CONFIG_NF_TABLES_INET and the nft_* modules (modprobe \
-                nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_reject_inet)",
+                nf_tables nft_ct nft_nat nft_masq nft_fib_inet nft_hash nft_limit nft_reject_inet)",
         });
     }
     missing
