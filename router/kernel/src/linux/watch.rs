@@ -196,17 +196,18 @@ fn report(source: &Source, on_event: &impl Fn(KernelEvent)) {
     };
 
     match (&source.subject, notified) {
-        (Subject::Changes { event, besides }, Notifications::Messages(messages)) => {
+        (_, Notifications::Messages(messages)) if messages.is_empty() => {}
+        (
+            Subject::Changes { event, besides },
+            Notifications::Messages(messages) | Notifications::Overflow(messages),
+        ) => {
             let mut specific: Vec<_> = messages.iter().filter_map(besides).collect();
             specific.dedup();
             for event in specific {
                 on_event(event);
             }
-            if !messages.is_empty() {
-                on_event(event.clone());
-            }
+            on_event(event.clone());
         }
-        (Subject::Changes { event, .. }, Notifications::Overflow(_)) => on_event(event.clone()),
         (Subject::EspPorts, Notifications::Messages(messages)) => {
             // There is one notification per packet. The last one is current.
             let ports: BTreeMap<_, _> = messages.iter().filter_map(xfrm::read_mapping).collect();
