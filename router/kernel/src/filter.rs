@@ -60,8 +60,8 @@
 //!   cluster claims ([`weft_model::claims`]) and ignore the rest.
 //!
 //! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and
-//! `postrouting`. So each hook has at most one chain there. Chains of type `nat` only see the first
-//! packet of a connection.
+//! `postrouting`. So each hook has at most one chain there, apart from `base_redirects` on hosts
+//! with kube-proxy. Chains of type `nat` only see the first packet of a connection.
 
 mod connection_limit;
 mod ended;

@@ -61,11 +61,15 @@ pub(super) fn second_pass(table: &mut Table, local: &LocalFacts) -> Vec<String> 
 /// Returns the rules that accept outside clients of a NodePort with `externalTrafficPolicy: Local`.
 /// The host forwards only translated connections.
 pub(super) fn node_ports(table: &mut Table, view: &View, local: &LocalFacts) -> Vec<String> {
+    if !local.kube_proxy {
+        return Vec::new();
+    }
+
     let pods: Vec<_> = view
         .own_pods()
         .filter(|ip| view.internal_network(*ip).is_none())
         .collect();
-    if !local.kube_proxy || pods.is_empty() {
+    if pods.is_empty() {
         return Vec::new();
     }
 
