@@ -83,7 +83,7 @@ pub struct EspState {
 }
 
 impl EspState {
-    pub fn trouble_with(&self, peer: PeerNumber) -> Option<&str> {
+    pub fn problem_with(&self, peer: PeerNumber) -> Option<&str> {
         let found = self.problem.iter().find(|(number, _)| *number == peer);
         found.map(|(_, text)| text.as_str())
     }

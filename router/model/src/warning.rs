@@ -73,8 +73,7 @@ pub enum ClusterWarning {
     CreatedTwice {
         object: Named,
         /// Writer of the object in force.
-        #[serde(rename = "kept")]
-        retained: Node,
+        kept: Node,
         /// Writer of the other one.
         lost: Node,
     },
@@ -334,14 +333,10 @@ impl fmt::Display for ClusterWarning {
                      {old} while the nodes were disconnected"
                 )
             }
-            ClusterWarning::CreatedTwice {
-                object,
-                retained,
-                lost,
-            } => write!(
+            ClusterWarning::CreatedTwice { object, kept, lost } => write!(
                 f,
                 "{object} was created twice while the nodes were disconnected: the one of node \
-                 {retained} is in effect, the one of node {lost} is not; update or remove it to \
+                 {kept} is in effect, the one of node {lost} is not; update or remove it to \
                  resolve this"
             ),
             ClusterWarning::ServicesParted {

@@ -150,7 +150,7 @@ impl Peer {
             return (Carrier::Udp, Why::SmallPath(self.mtu()));
         }
 
-        let sealing = match esp.trouble_with(self.facts.number) {
+        let sealing = match esp.problem_with(self.facts.number) {
             Some(problem) => Err(Why::EspRefused(problem.to_owned())),
             None if self.is_keyed() => Ok(()),
             None => Err(Why::EspKeys),

@@ -118,7 +118,7 @@ impl Upkeep {
         for duplicate in all {
             let warning = ClusterWarning::CreatedTwice {
                 object: (&duplicate.object).into(),
-                retained: replica.describe_node(&duplicate.winner),
+                kept: replica.describe_node(&duplicate.winner),
                 lost: replica.describe_node(&duplicate.lost),
             };
             self.warn_once(warning, out);

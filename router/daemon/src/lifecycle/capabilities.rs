@@ -44,10 +44,10 @@ pub(super) fn drop_unneeded() -> io::Result<()> {
         }
     }
 
-    let retained = CapabilitySets {
+    let reduced = CapabilitySets {
         effective: current.effective & needed,
         permitted: current.permitted & needed,
         inheritable: current.inheritable & needed,
     };
-    Ok(set_capabilities(None, retained)?)
+    Ok(set_capabilities(None, reduced)?)
 }

@@ -11,7 +11,7 @@ use crate::view::View;
 use crate::{NodeId, Proto};
 
 /// Published ports with their services.
-pub type Places<'a> = BTreeMap<Published, (&'a Service, ForwardedPorts)>;
+pub type PublishedPorts<'a> = BTreeMap<Published, (&'a Service, ForwardedPorts)>;
 
 /// Why a port of the hosts can't be published.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ pub fn reserved_of(span: Span) -> Option<(u16, Reserved)> {
 
 /// All published ports with their services. If several services publish the same one, the first one
 /// by name gets it, on every node alike. Ports of single containers come last.
-pub fn published(view: &View) -> Places<'_> {
+pub fn published(view: &View) -> PublishedPorts<'_> {
     assign(view.publishing())
 }
 
 /// Like [`published`], for any host. Each host prefers its own containers.
-pub fn published_on<'a>(view: &'a View, node: &NodeId) -> Places<'a> {
+pub fn published_on<'a>(view: &'a View, node: &NodeId) -> PublishedPorts<'a> {
     if *node == view.me {
         return published(view);
     }
@@ -70,7 +70,7 @@ pub fn published_on<'a>(view: &'a View, node: &NodeId) -> Places<'a> {
 }
 
 /// Whether containers compete for a port, so that hosts may give it to different ones.
-pub fn has_rivals(view: &View) -> bool {
+pub fn has_port_conflicts(view: &View) -> bool {
     let assigned = published(view);
     let mut requested = BTreeSet::new();
     for service in &view.container_ports {
@@ -85,7 +85,7 @@ pub fn has_rivals(view: &View) -> bool {
 }
 
 /// Gives each port to the first service that requests it.
-fn assign<'a>(services: impl Iterator<Item = &'a Service>) -> Places<'a> {
+fn assign<'a>(services: impl Iterator<Item = &'a Service>) -> PublishedPorts<'a> {
     let mut assigned = BTreeMap::new();
     let mut ranges: Vec<Published> = Vec::new();
     for service in services {

@@ -197,20 +197,6 @@ impl JoinResponder {
         }
     }
 
-    /// Handles a control frame of a joining node that the carrier decrypted.
-    pub fn handle_opened(
-        &mut self,
-        now: Now,
-        local_index: u32,
-        from: UnderlayAddr,
-        frame: Frame<'_>,
-        out: &mut Vec<JoinEvent>,
-    ) {
-        if let Err(reason) = self.on_frame(now, local_index, from, frame, out) {
-            self.drops.count(reason);
-        }
-    }
-
     /// Sends the decision to a joining node. Repeated initiations get the same answer. A refusal is
     /// not kept: the next initiation leads to a new [`JoinEvent::Request`].
     pub fn answer(&mut self, handle: JoinHandle, verdict: Verdict, out: &mut Vec<JoinEvent>) {

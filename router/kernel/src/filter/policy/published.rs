@@ -12,7 +12,9 @@ use weft_model::admissions::Admissions;
 use weft_model::layout::{HOST_VETH_FAR, VETH_PREFIX};
 use weft_model::nftables::{Family, Table};
 use weft_model::objects::{Endpoint, ForwardedPorts, Span};
-use weft_model::reach::{Places, has_rivals, published, published_backends, published_on};
+use weft_model::reach::{
+    PublishedPorts, has_port_conflicts, published, published_backends, published_on,
+};
 use weft_model::rules;
 use weft_model::view::View;
 
@@ -24,7 +26,7 @@ use crate::filter::both;
 pub(super) fn add(table: &mut Table, view: &View, admissions: &Admissions) -> Vec<String> {
     let mut chains = Table::default();
     // Unless services compete for a port, all hosts publish the same ports.
-    let common = if has_rivals(view) {
+    let common = if has_port_conflicts(view) {
         None
     } else {
         Some(ports_chain(&mut chains, view, admissions, &published(view)))
@@ -61,7 +63,7 @@ fn ports_chain(
     chains: &mut Table,
     view: &View,
     admissions: &Admissions,
-    places: &Places<'_>,
+    places: &PublishedPorts<'_>,
 ) -> Option<String> {
     let mut places: Vec<_> = places.iter().collect();
     // Ports at one address come first, and among them single ports.
