@@ -1,6 +1,14 @@
 //! weft: one encrypted network with names, virtual addresses and published ports for containers on
 //! several hosts.
 
+#![cfg_attr(
+    test,
+    allow(
+        clippy::from_iter_instead_of_collect,
+        reason = "tests may name the collection first"
+    )
+)]
+
 mod cli;
 mod client;
 mod demo;

@@ -5,6 +5,13 @@
 //! source of randomness is the seed that the caller provides. `clippy.toml` beside this crate and
 //! `tests/run` enforce this.
 
+#![cfg_attr(
+    test,
+    allow(
+        clippy::from_iter_instead_of_collect,
+        reason = "tests may name the collection first"
+    )
+)]
 #![forbid(unsafe_code)]
 
 pub mod carriers;

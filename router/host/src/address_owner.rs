@@ -56,6 +56,7 @@ impl<'a> Addresses<'a> {
 }
 
 /// Returns the name of an endpoint. A host's own endpoint has the host's name.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn called(view: &View, endpoint: &Endpoint) -> String {
     match endpoint.role() {
         Role::Host => node_name(view, &endpoint.node).to_string(),

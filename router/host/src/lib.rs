@@ -8,6 +8,14 @@
 //!
 //! Each part gets only the handles that it uses. weft-daemon creates and connects them.
 
+#![cfg_attr(
+    test,
+    allow(
+        clippy::from_iter_instead_of_collect,
+        reason = "tests may name the collection first"
+    )
+)]
+
 pub mod address_owner;
 pub mod attach;
 pub mod config;

@@ -94,6 +94,7 @@ pub fn containers<'a>(
     endpoints.filter(move |e| has_multicast(e) && e.network == *network)
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn has_multicast(endpoint: &Endpoint) -> bool {
     match endpoint.role() {
         Role::Container => true,

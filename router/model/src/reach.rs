@@ -430,6 +430,7 @@ pub(crate) fn is_never_routed(ip: IpAddr) -> bool {
 }
 
 /// Applies the policy. All traffic passes through here, so new rules belong here.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn permit(view: &View, from: &Party<'_>, destination: Destination<'_>) -> Reach {
     match (from, destination) {
         (_, Destination::Published(service, entrance, traffic)) => {
@@ -598,6 +599,7 @@ fn to_service(view: &View, from: &Endpoint, service: &Service, traffic: Traffic)
 
 /// Hosts answer echo requests. Their other ports are only for their own processes, unless they open
 /// them.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn to_host(view: &View, from: &Endpoint, node: NodeId, traffic: Traffic) -> Reach {
     match traffic {
         _ if from.is_host() && from.node == node => Ok(Open::Itself),

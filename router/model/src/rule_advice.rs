@@ -276,6 +276,7 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
 
 /// Returns the destination of a rule for traffic to this address. `None` for unused addresses of
 /// the cluster.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> {
     if let Some((service, at_vip)) = service_at(view, to, traffic) {
         let ports = match at_vip {

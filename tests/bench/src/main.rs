@@ -1,6 +1,11 @@
 //! Compares weft with alternatives. Each candidate runs in its own lab; docs/benchmarks.md has a
 //! section for each comparison.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
+
 mod clients;
 mod contest;
 mod deployments;

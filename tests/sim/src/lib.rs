@@ -8,6 +8,10 @@
 //! and minimizes failures. [`ageing`] runs one cluster for a year, and also demands progress and
 //! bounded state.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
 #![forbid(unsafe_code)]
 
 pub mod ageing;

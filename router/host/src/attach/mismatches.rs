@@ -9,6 +9,7 @@ use weft_model::view::View;
 use crate::containers::attachments::{Attachment, Attachments};
 
 /// Endpoints of this host without an attachment, including those that are being attached.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn orphans(view: &View, attachments: &Attachments) -> Vec<EndpointId> {
     let stored: BTreeSet<EndpointId> = attachments.ids().collect();
     let attached = view.own_endpoints().filter(|e| match e.role() {

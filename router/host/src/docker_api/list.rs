@@ -39,6 +39,7 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
 }
 
 /// Outside targets and WireGuard devices have all their labels in their records.
+#[deny(clippy::wildcard_enum_match_arm)]
 fn external_details(view: &View) -> BTreeMap<EndpointId, Arc<Details>> {
     listed(view)
         .filter(|e| match e.role() {

@@ -66,6 +66,7 @@ pub(super) enum Refusal {
     },
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision, Refusal> {
     if !view.may_publish(&view.me) {
         return Err(Refusal::NoRight);
@@ -124,6 +125,7 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
 
 /// Returns the members for which this endpoint can't be an ordinary container. They would drop the
 /// packets of a LAN, and connect to a target's name directly while its gateways are down.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
     let hosts: Vec<&str> = view
         .lacking(Abilities::EXTERNAL)

@@ -41,6 +41,7 @@ pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) ->
 }
 
 /// Sends a test to the real address of an outside target. Returns `None` for other endpoints.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn target(view: &View, endpoint: &Endpoint, traffic: Traffic) -> Option<Step> {
     let state = match endpoint.role() {
         Role::Outside(server) => &server.state,

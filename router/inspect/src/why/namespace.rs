@@ -36,6 +36,7 @@ pub(super) enum Namespace {
 impl Namespace {
     /// Opens the namespace of an endpoint, or says why it can't be opened.
     pub(super) fn of(tracer: &Tracer, endpoint: &Endpoint) -> Result<Self, Fault> {
+        #[deny(clippy::wildcard_enum_match_arm)]
         match endpoint.role() {
             Role::Container => {}
             Role::Host | Role::Outside(_) | Role::Lan(_) | Role::Device(_) => {

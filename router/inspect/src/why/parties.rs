@@ -188,6 +188,7 @@ fn to_host(view: &View, host: &Member, traffic: Option<Traffic>) -> Option<Recei
 }
 
 /// Describes an endpoint and its location.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
     let ip = endpoint.ip;
     let host = node_name(view, &endpoint.node);
@@ -205,6 +206,7 @@ pub(super) fn in_words(view: &View, endpoint: &Endpoint) -> String {
 }
 
 /// Short form of an endpoint's location, for the place of a fault.
+#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn place(view: &View, endpoint: &Endpoint) -> String {
     let host = node_name(view, &endpoint.node);
     match endpoint.role() {

@@ -384,6 +384,7 @@ impl Asked<'_> {
         }
     }
 
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn host_closed(&self, node: NodeId) -> Fault {
         let port = port_text(self.traffic).and_then(|port| match self.sender {
             Sender::Endpoint(from) => Some(match from.role() {

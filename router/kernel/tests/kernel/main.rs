@@ -2,6 +2,10 @@
 //! with weft's namespace and containers, and removes it in any case. The tests need root and fail
 //! without it.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
 // The lint knows test functions, but not their helpers.
 #![allow(clippy::unwrap_used)]
 

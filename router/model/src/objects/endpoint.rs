@@ -232,6 +232,7 @@ impl Endpoint {
     }
 
     /// Settings of a host. Empty for other endpoints, whatever their labels say.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn host_settings(&self) -> &HostSettings {
         static EMPTY: HostSettings = HostSettings {
             open_ports: OpenPorts::new(),

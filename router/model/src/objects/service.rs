@@ -164,6 +164,7 @@ impl Service {
     }
 
     /// Whether `endpoint` is one of its backends.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn selects(&self, endpoint: &Endpoint) -> bool {
         match endpoint.role() {
             Role::Container | Role::Outside(_) | Role::Device(_) => {}

@@ -8,6 +8,7 @@ use crate::objects::{Endpoint, Liveness, Role, Service};
 impl View {
     /// Returns the view for names and policies, in which awaited endpoints still exist. Outside
     /// targets and LANs are not added, because they move to other gateways.
+    #[deny(clippy::wildcard_enum_match_arm)]
     pub fn with_awaited(self: &Arc<Self>) -> Arc<Self> {
         if self.awaited.is_empty() {
             return self.clone();

@@ -8,6 +8,8 @@
 //! JSON of types that only the daemon has is copied from the previous version and changed by hand
 //! where it grew. The daemon's tests check that the release writes it like that.
 
+#![allow(clippy::too_many_lines, reason = "a test reads best in one piece")]
+
 mod disk;
 mod json;
 mod messages;

@@ -1,5 +1,9 @@
 //! Scenarios: the real programs in the lab, one file per topic. As root: `tests/run lab`.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
 // The whole file is test code, but the lint recognizes only functions marked as tests.
 #![allow(clippy::unwrap_used)]
 

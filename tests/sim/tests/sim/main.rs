@@ -1,5 +1,9 @@
 //! Whole clusters in virtual time, from fixed seeds.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
 // Helpers may panic as tests do; clippy exempts only `#[test]` functions.
 #![allow(clippy::unwrap_used)]
 

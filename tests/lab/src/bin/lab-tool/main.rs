@@ -2,6 +2,11 @@
 //! addresses, clients with a chosen source port, senders of invalid datagrams, a small resolver.
 //! With one program the lab needs no interpreter and no particular netcat.
 
+#![allow(
+    clippy::from_iter_instead_of_collect,
+    reason = "tests may name the collection first"
+)]
+
 mod busy;
 mod bytes;
 mod crowd;

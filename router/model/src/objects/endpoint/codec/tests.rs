@@ -115,6 +115,7 @@ fn any_external() -> impl Strategy<Value = External> {
     prop_oneof![outside, lan, device]
 }
 
+#[deny(clippy::wildcard_enum_match_arm)]
 fn external_of(endpoint: &Endpoint) -> Option<External> {
     match endpoint.role() {
         Role::Host | Role::Container => None,
