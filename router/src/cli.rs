@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use weft_host::config::typed;
+use weft_host::config::typed::{self, TimeError};
 
 use crate::show::JsonFlag;
 pub(crate) use cluster_args::{DnsCommand, NetworkCommand, NodeCommand, NodeRekeyArgs, NodeRmArgs};
@@ -385,10 +385,13 @@ pub(crate) struct DemoArgs {
     pub(crate) json: JsonFlag,
 }
 
-fn parse_ttl(text: &str) -> Result<Duration, String> {
+fn parse_ttl(text: &str) -> Result<Duration, TimeError> {
     let ttl = typed::time(text, "30m, 1h or 2days")?;
     if ttl < Duration::from_secs(1) || ttl > Duration::from_secs(30 * 86_400) {
-        return Err("must be between one second and 30 days".to_owned());
+        return Err(TimeError::OutOfRange {
+            min: "one second",
+            max: "30 days",
+        });
     }
     Ok(ttl)
 }

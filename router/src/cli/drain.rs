@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
-use weft_host::config::typed;
+use weft_host::config::typed::{self, TimeError};
 use weft_host::engine;
 use weft_model::ServiceName;
 use weft_model::objects::{DrainRequest, Drained, DrainedRow, Engine, ToDrain};
@@ -88,12 +88,12 @@ pub(crate) struct StopArgs {
     common: LimitArgs,
 }
 
-pub(crate) fn parse_limit(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_limit(text: &str) -> Result<Duration, TimeError> {
     let limit = typed::time(text, "30s, 5m or 1h")?;
     if limit <= Duration::from_secs(86_400) {
         Ok(limit)
     } else {
-        Err("must be at most one day".to_owned())
+        Err(TimeError::TooLong { max: "one day" })
     }
 }
 

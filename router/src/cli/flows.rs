@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Args;
-use weft_host::config::typed;
+use weft_host::config::typed::{self, TimeError};
 use weft_inspect::flows::lines::{Choice, Line, TopRequest, lines};
 use weft_model::diagnostics::placement::PlacementRequest;
 use weft_model::flows::FlowRow;
@@ -146,15 +146,18 @@ fn table(lines: &[Line]) -> String {
     show::table(&head, cells).unwrap_or_else(|| "no open connections".to_owned())
 }
 
-fn every(text: &str) -> Result<Duration, String> {
+fn every(text: &str) -> Result<Duration, TimeError> {
     let time = typed::time(text, "2s")?;
     if time >= Duration::from_millis(100) && time <= Duration::from_secs(3600) {
         Ok(time)
     } else {
-        Err("must be between 100ms and 1h".to_owned())
+        Err(TimeError::OutOfRange {
+            min: "100ms",
+            max: "1h",
+        })
     }
 }
 
-fn gain(text: &str) -> Result<Duration, String> {
+fn gain(text: &str) -> Result<Duration, TimeError> {
     typed::time(text, "500us or 5ms")
 }

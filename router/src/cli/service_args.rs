@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 use ipnet::IpNet;
-use weft_host::config::typed;
+use weft_host::config::typed::{self, TimeError};
 use weft_model::objects::{
     Check, ContainerPorts, MAX_WEIGHT, Prefer, ServicePort, WhenUnready, parse_ports,
 };
@@ -208,11 +208,14 @@ pub(crate) struct ServiceUpdateArgs {
     pub(crate) json: JsonFlag,
 }
 
-fn parse_affinity(text: &str) -> Result<u32, String> {
+fn parse_affinity(text: &str) -> Result<u32, TimeError> {
     let time = typed::time(text, "30s, 10m or 3h")?;
     match u32::try_from(time.as_secs()) {
         Ok(secs @ 1..) => Ok(secs),
-        _ => Err("must be between one second and one week".to_owned()),
+        _ => Err(TimeError::OutOfRange {
+            min: "one second",
+            max: "one week",
+        }),
     }
 }
 
@@ -246,9 +249,9 @@ fn parse_weight(text: &str) -> Result<(Label, u16), String> {
     }
 }
 
-fn parse_millis(text: &str) -> Result<u32, String> {
+fn parse_millis(text: &str) -> Result<u32, TimeError> {
     let time = typed::time(text, "500ms, 5s or 1m")?;
-    u32::try_from(time.as_millis()).map_err(|_| "must be at most one hour".to_owned())
+    u32::try_from(time.as_millis()).map_err(|_| TimeError::TooLong { max: "one hour" })
 }
 
 fn parse_source(text: &str) -> Result<IpNet, String> {

@@ -66,13 +66,30 @@ pub(crate) fn word<T: FromStr>(text: &str) -> Result<T, T::Err> {
     bare(text).to_lowercase().parse()
 }
 
+/// Reason why a duration is refused.
+#[derive(Debug, PartialEq, thiserror::Error)]
+pub enum TimeError {
+    #[error("{error}; write it as {example}")]
+    Malformed {
+        error: humantime::DurationError,
+        example: &'static str,
+    },
+    #[error("must be between {min} and {max}")]
+    OutOfRange {
+        min: &'static str,
+        max: &'static str,
+    },
+    #[error("must be at most {max}")]
+    TooLong { max: &'static str },
+}
+
 /// Parses a duration such as `30s` or `1h`. `example` is part of the error message.
-pub fn time(text: &str, example: &str) -> Result<Duration, String> {
+pub fn time(text: &str, example: &'static str) -> Result<Duration, TimeError> {
     let bare = bare(text);
     // humantime reads a capital M as months.
     let read = humantime::parse_duration(bare)
         .or_else(|error| humantime::parse_duration(&bare.to_lowercase()).map_err(|_| error));
-    read.map_err(|error| format!("{error}; write it as {example}"))
+    read.map_err(|error| TimeError::Malformed { error, example })
 }
 
 /// Parses a log filter: levels, each for everything or for a module (`weft=debug`).
