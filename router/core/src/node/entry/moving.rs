@@ -6,7 +6,7 @@ use crate::catalog::Catalog;
 use crate::former::Former;
 use crate::roster::Roster;
 use crate::store::{Batch, Stored, Table};
-use weft_model::objects::{BoundName, Endpoint, is_declared};
+use weft_model::objects::{BoundName, Endpoint, PolicyMode, default_network, is_declared};
 use weft_model::{AddressPlan, Generation, NetworkName, NodeId, ServiceName, WallMicros};
 
 /// Why a host can't leave its cluster for another one. The text continues a sentence that begins
@@ -29,6 +29,8 @@ pub(in crate::node) enum MoveError {
     Name(BoundName),
     #[error("has policy rules")]
     Rules,
+    #[error("enforces its policy")]
+    Enforced,
 }
 
 /// State that a host takes along to another cluster.
@@ -112,6 +114,7 @@ pub(in crate::node) fn check_movable(
     }
 
     let has_rules = !catalog.rules().is_empty();
+    let settings = catalog.network_settings(&default_network());
     let services = catalog.services();
     let service = services.iter().find(|s| !is_declared(&s.spec));
     match (service, catalog.networks().first(), catalog.names().first()) {
@@ -119,6 +122,7 @@ pub(in crate::node) fn check_movable(
         (_, Some(network), _) => Err(MoveError::Network(network.name.clone())),
         (_, _, Some(bound)) => Err(MoveError::Name(bound.name.clone())),
         (None, None, None) if has_rules => Err(MoveError::Rules),
+        (None, None, None) if settings.policy == PolicyMode::Enforce => Err(MoveError::Enforced),
         (None, None, None) => Ok(()),
     }
 }
