@@ -274,6 +274,12 @@ impl Allocator {
         Ok(())
     }
 
+    /// Whether an address is assigned, but in no record yet.
+    pub(crate) fn is_only_reserved(&self, ip: Ipv4Addr) -> bool {
+        let ip = u32::from(ip);
+        self.reserved.contains(&ip) && !self.used.contains(ip)
+    }
+
     /// Releases an assigned address, which then rests before it is assigned again.
     pub fn release(&mut self, ip: Ipv4Addr, now: Now) -> Batch {
         let mut batch = Batch::new();

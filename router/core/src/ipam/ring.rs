@@ -218,7 +218,7 @@ impl Ring {
     /// The grant by which the owner gives `start..=last` to another node.
     pub(crate) fn grant(&self, start: u32, last: u32, to: NodeId) -> Grant {
         let covered = self.overlapping(start, last);
-        // A faulty member may have set the highest version. It must not spread to other parts.
+        // A faulty member may have set the highest version, which no grant can exceed.
         let versions = covered.iter().filter_map(|(_, p)| p.version.checked_add(1));
         Grant {
             start,

@@ -285,6 +285,10 @@ impl Space {
         (owners_changed, batch)
     }
 
+    pub(super) fn is_only_reserved(&self, ip: Ipv4Addr) -> bool {
+        self.allocator.is_only_reserved(ip)
+    }
+
     /// Computes the ring again if anything that it depends on changed.
     fn update_ring(&mut self, meta: &Meta, catalog: &Catalog) -> bool {
         let roster = meta.roster.revision();

@@ -475,8 +475,7 @@ impl Cluster {
         refused: &Service,
         out: &mut Vec<Output>,
     ) {
-        let services = self.replica.catalog.services();
-        if services.iter().any(|service| service.vip == refused.vip) {
+        if !self.space.is_only_reserved(refused.vip) {
             return;
         }
 
