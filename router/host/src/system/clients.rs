@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::fd::AsFd;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -14,6 +14,7 @@ use tracing::{debug, warn};
 
 /// Timeout for the head of a request. A client on an overloaded machine may need seconds.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Extension of each request with the client's process id. It is 0 for a process that the daemon
 /// can't see.
@@ -76,6 +77,7 @@ impl Clients {
     pub async fn serve(self, listener: &UnixListener, router: Router) {
         let slots = Arc::new(Semaphore::new(self.limit));
         let mut shares = NetnsShares::default();
+        let mut warned_at: Option<Instant> = None;
         loop {
             let Ok(slot) = slots.clone().acquire_owned().await else {
                 return;
@@ -85,7 +87,13 @@ impl Clients {
                     let share = self.netns_limit.map(|limit| shares.take(&stream, limit));
                     let Ok(share) = share.transpose() else {
                         // A client that waited for its share would occupy a slot.
-                        debug!("a container has too many clients of the {}", self.socket);
+                        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                            warned_at = Some(Instant::now());
+                            warn!(
+                                "refusing clients of the {}: too many from one network namespace",
+                                self.socket
+                            );
+                        }
                         continue;
                     };
 
