@@ -2,7 +2,6 @@
 //! connect to the addresses of names in policy rules. The addresses of other names identify sites
 //! in `weft policy suggest`, and let connections continue that are older than their rule.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -105,25 +104,28 @@ fn merge(
     is_opened
 }
 
-/// Removes the addresses beyond `limit`: first expired addresses, and then those that expire next
-/// for the container with the most addresses.
+/// Removes the addresses beyond `limit`, at the cost of the containers with the most. Expired
+/// addresses go first, but keep a quarter of the room, because open connections may need them.
 fn evict(known: &mut BTreeMap<IpAddr, Use>, limit: usize, now: u64) {
     let (mut usable, mut expired): (Vec<_>, Vec<_>) = known
         .iter()
         .map(|(ip, usage)| (*usage, *ip))
         .partition(|(usage, _)| usage.until > now);
 
-    let mut evicted = fair_share::shrink(
-        &mut usable,
-        limit,
-        |(usage, _)| usage.owner,
-        |(usage, _)| usage.until,
-    );
-    expired.sort_unstable_by_key(|entry| Reverse(*entry));
-    evicted.extend(expired.into_iter().skip(limit - usable.len()));
-
-    for (_, ip) in evicted {
-        known.remove(&ip);
+    let usable_room = usable.len().min(limit - expired.len().min(limit / 4));
+    for (entries, room) in [
+        (&mut usable, usable_room),
+        (&mut expired, limit - usable_room),
+    ] {
+        let evicted = fair_share::shrink(
+            entries,
+            room,
+            |(usage, _)| usage.owner,
+            |(usage, _)| usage.until,
+        );
+        for (_, ip) in evicted {
+            known.remove(&ip);
+        }
     }
 }
 
@@ -450,12 +452,11 @@ mod tests {
         assert_eq!(usable.len(), MAX_ADDRESSES);
         assert!(usable.is_superset(&[ONE, OTHER, shared].into()));
 
-        // Expired addresses take no room from usable ones.
+        // Open connections may still use the expired addresses.
         lookups.add(noisy(&flood), 200);
-        assert_eq!(
-            lookups.usable(&view(wildcard), 200)[&name(wildcard)].len(),
-            MAX_ADDRESSES
-        );
+        let known = &lookups.of_rules[&name(wildcard)];
+        assert_eq!(known.len(), MAX_ADDRESSES);
+        assert!(known.contains_key(&ONE) && known.contains_key(&OTHER));
     }
 
     #[test]
