@@ -23,7 +23,7 @@ impl Refused {
     pub(super) fn check(&mut self, view: &View, rows: &UnmatchedRows) -> Option<EventKind> {
         let reported = self.reported.get_or_insert_with(|| counts(rows));
         // Connections in a network that is only watched were not refused.
-        for row in rows.values().filter(|row| !is_enforced(view, row)) {
+        for row in rows.values().filter(|row| !in_closed_network(view, row)) {
             reported.insert(row.rule.clone(), row.connections);
         }
 
@@ -55,7 +55,7 @@ fn counts(rows: &UnmatchedRows) -> BTreeMap<Rule, u64> {
         .collect()
 }
 
-fn is_enforced(view: &View, row: &UnmatchedRow) -> bool {
+fn in_closed_network(view: &View, row: &UnmatchedRow) -> bool {
     let mut networks = row.networks.iter();
     networks.any(|name| view.network(name.as_str()).is_some_and(|n| n.is_closed()))
 }

@@ -38,12 +38,14 @@ pub(super) fn refused_flows(
 ) -> Vec<(FlowRow, u64)> {
     unmatched
         .iter()
-        .filter(|(unmatched, _)| is_enforced(all, unmatched.from) || is_enforced(all, unmatched.to))
+        .filter(|(unmatched, _)| {
+            in_closed_network(all, unmatched.from) || in_closed_network(all, unmatched.to)
+        })
         .map(|(unmatched, count)| (flow(all, unmatched), *count))
         .collect()
 }
 
-fn is_enforced(all: &Addresses, ip: IpAddr) -> bool {
+fn in_closed_network(all: &Addresses, ip: IpAddr) -> bool {
     let endpoint = all.endpoint(ip);
     let network = endpoint.and_then(|endpoint| all.view.network(endpoint.network.as_str()));
     network.is_some_and(|network| network.is_closed())
