@@ -29,6 +29,12 @@ separate_topics=(apps:: engines:: large::sessions overload:: packages:: released
 # Number of scenarios that run in parallel.
 lab_threads=${WEFT_LAB_THREADS:-6}
 
+# Prints the arguments that leave out the tests of slow.txt, one per line.
+skip_slow() {
+    [[ -z $mode ]] && ((${#filters[@]} == 0)) || return 0
+    sed -n 's/^[a-z]/--skip=&/p' tests/gate/slow.txt
+}
+
 step_fmt() { cargo fmt --all --check; }
 
 step_scripts() {
@@ -61,8 +67,10 @@ step_build() {
 step_download() { packaging/need "${lab_packages[@]}" "${engine_packages[@]}" && tests/engines bookworm; }
 
 step_units() {
+    local slow
+    mapfile -t slow < <(skip_slow)
     packaging/need "${compiler_packages[@]}" || return
-    cargo test "${workspace[@]}" --no-fail-fast -- "${filters[@]}"
+    cargo test "${workspace[@]}" --no-fail-fast -- "${slow[@]}" "${filters[@]}"
 }
 
 # Runs the tests that need root but no daemon. Those that use private items are ignored tests of their crates.
@@ -75,7 +83,8 @@ step_kernel() {
 }
 
 step_lab() {
-    local slow=()
+    local slow
+    mapfile -t slow < <(skip_slow)
     [[ -z $mode ]] || slow=(--include-ignored --skip ::measure_)
     needs_root && packaging/need "${lab_packages[@]}" || return
     if [[ ${WEFT_LAB_PROFILE:-} =~ systemd|podman ]]; then engines_of bookworm || return; fi
@@ -88,8 +97,9 @@ step_engines() {
     for suite in ${WEFT_ENGINES:-${suites[*]}}; do
         echo "round: WEFT_ENGINES=$suite"
         engines_of "$suite" || return
+        mapfile -t flags < <(skip_slow)
         # Each engine is a program of a hundred megabytes that waits for the disk.
-        flags=(--test-threads 2 --skip packages::)
+        flags+=(--test-threads 2 --skip packages::)
         [[ -z $mode ]] || flags+=(--include-ignored)
         # Podman supports external network drivers since 4.5.
         [[ $suite != bookworm ]] || flags+=(--skip by_netavark)
