@@ -68,7 +68,7 @@ impl Policy {
             let PolicyChange::Allow(rule) = change else {
                 continue;
             };
-            let row = new_row(&view, rule);
+            let row = new_row(&view, rule, &request.changes);
             // No release has stored such a rule, so no exported file has one.
             let is_inside =
                 matches!(&rule.to.at, Selector::Outside(net) if is_in_cluster(&view, net));
@@ -235,7 +235,7 @@ fn row(view: &View, rule: &Rule) -> RuleRow {
     }
 }
 
-fn new_row(view: &View, rule: &Rule) -> RuleRow {
+fn new_row(view: &View, rule: &Rule, changes: &[PolicyChange]) -> RuleRow {
     let mut notes = notes(view, rule);
     let has_underscore = |rule: &Rule| matches!(rule.to.at, Selector::Domain(_));
     let others = view
@@ -243,7 +243,8 @@ fn new_row(view: &View, rule: &Rule) -> RuleRow {
         .iter()
         .filter(|other| has_underscore(other) != has_underscore(rule));
     let replaced = others.filter(|other| other.from == rule.from && other.key() == rule.key());
-    notes.extend(replaced.map(|other| format!("it replaces the rule \"{other}\"")));
+    let unasked = replaced.filter(|&other| !changes.contains(&PolicyChange::Remove(other.clone())));
+    notes.extend(unasked.map(|other| format!("it replaces the rule \"{other}\"")));
     RuleRow {
         notes,
         ..row(view, rule)
