@@ -44,6 +44,19 @@ use super::relays::Relays;
 use crate::containers::Containers;
 use crate::warning::DaemonWarning;
 
+/// Reason why a health check can't connect to a server that expects a header.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error("can't send a PROXY protocol header: {0}")]
+    NoListener(String),
+    #[error("the container has just ended")]
+    Ended,
+    #[error("the daemon is stopping")]
+    Stopping,
+    #[error("port {port}: {error}")]
+    Server { port: u16, error: io::Error },
+}
+
 /// Directory in the run directory with a file for each container with rules. The file holds the
 /// port of its listener.
 const DIRECTORY: &str = "proxied";
@@ -352,21 +365,23 @@ impl ProxyListeners {
 
     /// Connects to a container's server for a health check. Waits until it is known whether clients
     /// can connect, too.
-    pub(crate) async fn ask(&self, id: EndpointId, port: u16) -> Result<TcpStream, String> {
+    pub(crate) async fn connect(
+        &self,
+        id: EndpointId,
+        port: u16,
+    ) -> Result<TcpStream, ConnectError> {
         let mut all = self.all.subscribe();
         let access = match all.wait_for(|all| all.contains_key(&id)).await {
             Ok(all) => match all.get(&id) {
                 Some(Ok(listener)) => listener.access().clone(),
-                Some(Err(why)) => {
-                    return Err(format!("can't send a PROXY protocol header: {why}"));
-                }
-                None => return Err("the container has just ended".to_owned()),
+                Some(Err(why)) => return Err(ConnectError::NoListener(why.to_string())),
+                None => return Err(ConnectError::Ended),
             },
-            Err(_) => return Err("the daemon is stopping".to_owned()),
+            Err(_) => return Err(ConnectError::Stopping),
         };
 
         let server = access.server(port, &header::of_our_own()).await;
-        server.map_err(|error| format!("port {port}: {error}"))
+        server.map_err(|error| ConnectError::Server { port, error })
     }
 
     /// Whether the rules of a container still redirect to a listener of this daemon.

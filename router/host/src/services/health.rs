@@ -2,6 +2,7 @@
 
 mod check;
 pub mod engine;
+mod failure;
 mod schedule;
 mod tls;
 
@@ -13,13 +14,14 @@ use weft_core::node::Command;
 use weft_model::view::View;
 
 use super::Services;
+use failure::Failure;
 use schedule::{DueCheck, Schedule};
 
 /// Checks this host's backends for as long as the daemon lives.
 pub async fn watch(services: Services) {
     let mut views = services.core.watch();
     let mut schedule = Schedule::default();
-    let mut running: JoinSet<(DueCheck, Result<(), String>)> = JoinSet::new();
+    let mut running: JoinSet<(DueCheck, Result<(), Failure>)> = JoinSet::new();
     loop {
         let view = views.borrow_and_update().clone();
         if let Some(view) = view {
@@ -48,7 +50,7 @@ async fn sleep_until(next: Option<Instant>) {
     }
 }
 
-async fn perform(services: Services, due: DueCheck) -> (DueCheck, Result<(), String>) {
+async fn perform(services: Services, due: DueCheck) -> (DueCheck, Result<(), Failure>) {
     let answer = check::perform(&services, &due).await;
     (due, answer)
 }

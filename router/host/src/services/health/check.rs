@@ -12,6 +12,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::spawn_blocking;
 use weft_model::objects::{Check, HealthCheck};
 
+use super::failure::Failure;
 use super::schedule::DueCheck;
 use super::{engine, tls};
 use crate::services::Services;
@@ -28,7 +29,7 @@ const UNIMPLEMENTED: &str = "12";
 const NOT_FOUND: &str = "5";
 
 /// Performs the check with its timeout. Returns the reason for a failure.
-pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), String> {
+pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), Failure> {
     let HealthCheck {
         check, timeout_ms, ..
     } = &due.health;
@@ -37,7 +38,7 @@ pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), S
         match check {
             Check::Engine => engine::healthy(&services.containers, due.key.0).await,
             Check::Tcp => match is_backlog_full(services, due).await {
-                Some(true) => Err("the server accepts no more connections".to_owned()),
+                Some(true) => Err(Failure::BacklogFull),
                 Some(false) => Ok(()),
                 // Rules in the container may redirect the port.
                 None => connect(services, due).await.map(drop),
@@ -48,14 +49,14 @@ pub(super) async fn perform(services: &Services, due: &DueCheck) -> Result<(), S
             }
             Check::Grpc { service } => grpc(services, due, service).await,
             Check::None => Ok(()),
-            Check::Other(check) => Err(format!(
-                "weft on its host does not support the check {check}; upgrade it"
-            )),
+            Check::Other(check) => Err(Failure::Unsupported(check.to_string())),
         }
     };
 
     let answer = tokio::time::timeout(timeout, answer).await;
-    answer.unwrap_or_else(|_| Err(format!("no answer within {timeout_ms} ms")))
+    answer.unwrap_or(Err(Failure::Timeout {
+        millis: *timeout_ms,
+    }))
 }
 
 /// Returns whether the queue of the server's listener is full, or `None` without a listener. The
@@ -82,11 +83,11 @@ async fn is_backlog_full(services: &Services, due: &DueCheck) -> Option<bool> {
 }
 
 /// Connects over IPv4, or else over IPv6. Most servers listen on both, some on one.
-async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, SocketAddr), String> {
-    let port = due.port.ok_or("the service has no TCP port")?;
+async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, SocketAddr), Failure> {
+    let port = due.port.ok_or(Failure::NoPort)?;
     if due.wants_header {
         let relays = services.publisher.relays().await;
-        let stream = relays.proxy_listeners().ask(due.key.0, port).await?;
+        let stream = relays.proxy_listeners().connect(due.key.0, port).await?;
         return Ok((stream, SocketAddr::new(due.ip.into(), port)));
     }
 
@@ -96,11 +97,14 @@ async fn connect(services: &Services, due: &DueCheck) -> Result<(TcpStream, Sock
         Err(error) => error,
     };
 
-    let view = services.core.view().ok_or("the daemon is stopping")?;
+    let view = services.core.view().ok_or(Failure::Stopping)?;
     let to = SocketAddr::from((view.plan.v6(due.ip), port));
     match open(to, &due.health.check).await {
         Ok(stream) => Ok((stream, to)),
-        Err(_) => Err(format!("port {port}: {ipv4_error}")),
+        Err(_) => Err(Failure::Connect {
+            port,
+            error: ipv4_error,
+        }),
     }
 }
 
@@ -122,24 +126,27 @@ async fn get(
     due: &DueCheck,
     tls: bool,
     path: &str,
-) -> Result<StatusCode, String> {
+) -> Result<StatusCode, Failure> {
     let (stream, to) = connect(services, due).await?;
     let request = Request::get(path)
         .header(HOST, to.to_string())
         .header(USER_AGENT, AGENT)
         .header(CONNECTION, "close")
         .body(Bytes::new())
-        .map_err(|error| format!("can't request {path}: {error}"))?;
+        .map_err(|error| Failure::HttpRequest {
+            path: path.to_owned(),
+            error,
+        })?;
 
     let answer = if tls {
         http::send(tls::wrap(stream, &due.key.1).await?, request).await
     } else {
         http::send(stream, request).await
     };
-    Ok(answer.map_err(no_http)?.status())
+    Ok(answer?.status())
 }
 
-fn judge_status(status: StatusCode, wanted: Option<u16>) -> Result<(), String> {
+fn judge_status(status: StatusCode, wanted: Option<u16>) -> Result<(), Failure> {
     let number = status.as_u16();
     let is_fine = match wanted {
         Some(wanted) => number == wanted,
@@ -148,31 +155,30 @@ fn judge_status(status: StatusCode, wanted: Option<u16>) -> Result<(), String> {
     if is_fine {
         Ok(())
     } else {
-        Err(format!("status {status}"))
+        Err(Failure::HttpStatus(status))
     }
 }
 
-fn no_http(error: hyper::Error) -> String {
-    format!("no valid HTTP response: {error}")
-}
-
-async fn grpc(services: &Services, due: &DueCheck, service: &str) -> Result<(), String> {
+async fn grpc(services: &Services, due: &DueCheck, service: &str) -> Result<(), Failure> {
     let (stream, to) = connect(services, due).await?;
     check_grpc(stream, to, service).await
 }
 
 /// <https://grpc.io/docs/guides/health-checking/>
-async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<(), String> {
+async fn check_grpc(stream: TcpStream, to: SocketAddr, service: &str) -> Result<(), Failure> {
     let request = Request::post(format!("http://{to}/grpc.health.v1.Health/Check"))
         .header(CONTENT_TYPE, "application/grpc")
         .header(TE, "trailers")
         .header(USER_AGENT, AGENT)
         .body(Bytes::from(grpc_request(service)))
-        .map_err(|error| format!("can't check {service}: {error}"))?;
+        .map_err(|error| Failure::GrpcRequest {
+            service: service.to_owned(),
+            error,
+        })?;
 
-    let mut answer = http::send_http2(stream, request).await.map_err(no_http)?;
+    let mut answer = http::send_http2(stream, request).await?;
     let body = answer.read_body(MAX_ANSWER).await;
-    let body = body.map_err(|error| format!("no valid gRPC response: {error}"))?;
+    let body = body.map_err(Failure::GrpcResponse)?;
 
     // Errors may be in the headers, without a body.
     let status = body
@@ -209,20 +215,16 @@ fn grpc_request(service: &str) -> Vec<u8> {
 }
 
 /// Evaluates `HealthCheckResponse { ServingStatus status = 1; }`, where 1 is `SERVING`.
-fn judge_grpc(service: &str, status: Option<&str>, body: &[u8]) -> Result<(), String> {
+fn judge_grpc(service: &str, status: Option<&str>, body: &[u8]) -> Result<(), Failure> {
     match status {
         None | Some("0") => match body.get(5..) {
             Some([0x08, 1, ..]) => Ok(()),
-            Some([0x08, 2, ..]) => Err("status NOT_SERVING".to_owned()),
-            _ => Err("status is not SERVING".to_owned()),
+            Some([0x08, 2, ..]) => Err(Failure::NotServing),
+            _ => Err(Failure::UnknownServingStatus),
         },
-        Some(UNIMPLEMENTED) => {
-            Err("the server does not implement grpc.health.v1.Health".to_owned())
-        }
-        Some(NOT_FOUND) => Err(format!(
-            "the server does not know the service \"{service}\""
-        )),
-        Some(other) => Err(format!("gRPC status {other}")),
+        Some(UNIMPLEMENTED) => Err(Failure::GrpcUnimplemented),
+        Some(NOT_FOUND) => Err(Failure::GrpcUnknownService(service.to_owned())),
+        Some(other) => Err(Failure::GrpcStatus(other.to_owned())),
     }
 }
 
@@ -238,9 +240,14 @@ mod tests {
 
     use super::*;
 
+    fn as_text(result: Result<(), Failure>) -> Result<(), String> {
+        result.map_err(|failure| failure.to_string())
+    }
+
     #[test]
     fn status_must_be_200_to_399_or_the_configured_one() {
-        let judge = |status, wanted| judge_status(StatusCode::from_u16(status).unwrap(), wanted);
+        let judge =
+            |status, wanted| as_text(judge_status(StatusCode::from_u16(status).unwrap(), wanted));
         assert_eq!(judge(204, None), Ok(()));
         assert_eq!(judge(302, None), Ok(()));
         assert_eq!(judge(503, Some(503)), Ok(()));
@@ -254,12 +261,12 @@ mod tests {
         assert_eq!(grpc_request(""), [0, 0, 0, 0, 0]);
         assert_eq!(grpc_request("ab"), [0, 0, 0, 0, 4, 0x0a, 2, b'a', b'b']);
         assert_eq!(grpc_request(&"x".repeat(190))[5..8], [0x0a, 0xbe, 0x01]);
-        let judge = |number| judge_grpc("", Some("0"), &[0, 0, 0, 0, 2, 0x08, number]);
+        let judge = |number| as_text(judge_grpc("", Some("0"), &[0, 0, 0, 0, 2, 0x08, number]));
         assert_eq!(judge(1), Ok(()));
         assert!(judge(2).unwrap_err().contains("NOT_SERVING"));
         assert!(judge(3).is_err() && judge_grpc("", None, &[]).is_err());
         assert!(
-            judge_grpc("a", Some("5"), &[])
+            as_text(judge_grpc("a", Some("5"), &[]))
                 .unwrap_err()
                 .contains("\"a\"")
         );

@@ -8,6 +8,7 @@ use tokio::process::Command;
 use weft_model::EndpointId;
 use weft_model::objects::Engine;
 
+use super::failure::Failure;
 use crate::containers::Containers;
 use crate::engine::presence;
 
@@ -33,22 +34,21 @@ struct Run {
 }
 
 /// Returns the reason if the engine does not consider the container healthy.
-pub(super) async fn healthy(containers: &Containers, endpoint: EndpointId) -> Result<(), String> {
+pub(super) async fn healthy(containers: &Containers, endpoint: EndpointId) -> Result<(), Failure> {
     let container = containers.engine_id(endpoint);
-    let container = container.ok_or("the container was not started by an engine")?;
+    let container = container.ok_or(Failure::NoEngine)?;
 
     for engine in Engine::ALL {
         if let Some(state) = inspect(engine, &container).await {
             return judge(state);
         }
     }
-    Err("neither docker nor podman knows the container".to_owned())
+    Err(Failure::UnknownToEngines)
 }
 
-fn judge(state: State) -> Result<(), String> {
+fn judge(state: State) -> Result<(), Failure> {
     let health = state.health.filter(|health| !health.status.is_empty());
-    let health = health
-        .ok_or("the engine has no health check for this container; add one with --health-cmd")?;
+    let health = health.ok_or(Failure::NoEngineCheck)?;
     if health.status == "healthy" {
         return Ok(());
     }
@@ -56,8 +56,11 @@ fn judge(state: State) -> Result<(), String> {
     let last = health.log.and_then(|mut runs| runs.pop());
     let output = last.map(|run| run.output.trim().to_owned());
     match output.filter(|output| !output.is_empty()) {
-        Some(output) => Err(format!("{}: {output}", health.status)),
-        None => Err(health.status),
+        Some(output) => Err(Failure::EngineOutput {
+            status: health.status,
+            output,
+        }),
+        None => Err(Failure::EngineStatus(health.status)),
     }
 }
 
@@ -88,7 +91,7 @@ mod tests {
     use super::*;
 
     fn says(state: &str) -> Result<(), String> {
-        judge(serde_json::from_str(state).unwrap())
+        judge(serde_json::from_str(state).unwrap()).map_err(|failure| failure.to_string())
     }
 
     #[test]

@@ -16,6 +16,8 @@ use weft_model::objects::{CheckResult, Condition, Endpoint, HealthCheck, Service
 use weft_model::view::View;
 use weft_model::{Backoff, EndpointId, ServiceName};
 
+use super::failure::Failure;
+
 pub(super) type Key = (EndpointId, ServiceName);
 
 /// First interval of checks for backends that are starting or have just failed. It is doubled after
@@ -166,7 +168,7 @@ impl Schedule {
     }
 
     /// Handles the result of a check. It is ignored if the check has changed since it started.
-    pub(super) fn record(&mut self, now: Instant, due: &DueCheck, answer: Result<(), String>) {
+    pub(super) fn record(&mut self, now: Instant, due: &DueCheck, answer: Result<(), Failure>) {
         if let Some(watched) = self.watched.get_mut(&due.key)
             && watched.running == Some(due.number)
         {
@@ -258,7 +260,7 @@ impl Watched {
         })
     }
 
-    fn record(&mut self, now: Instant, answer: Result<(), String>) {
+    fn record(&mut self, now: Instant, answer: Result<(), Failure>) {
         self.running = None;
         let interval = Duration::from_millis(self.health.interval_ms.into());
         match answer {
@@ -275,7 +277,7 @@ impl Watched {
                     Condition::Starting => FAILURES_AT_START,
                     _ => FAILURES,
                 };
-                let found = CheckResult::failing(&why);
+                let found = CheckResult::failing(&why.to_string());
                 let last = std::mem::replace(&mut self.last_why, found.why.clone());
                 let may_report = self.result.condition != Condition::Failing || last == found.why;
                 if self.failures >= tolerated && may_report {
@@ -338,7 +340,7 @@ mod tests {
         loop {
             now = schedule.deadline().unwrap().max(now);
             for due in schedule.due_checks(now) {
-                schedule.record(now, &due, answer.clone());
+                schedule.record(now, &due, answer.clone().map_err(Failure::EngineStatus));
             }
             if let [condition] = reported(schedule, view)[..] {
                 return (now, condition);
@@ -447,7 +449,11 @@ mod tests {
         for why in ["503", "404", "404", "404"] {
             now = schedule.deadline().unwrap().max(now);
             let due = schedule.due_checks(now).remove(0);
-            schedule.record(now, &due, Err(format!("status {why}")));
+            schedule.record(
+                now,
+                &due,
+                Err(Failure::EngineStatus(format!("status {why}"))),
+            );
             reported.push(schedule.changes(&failing).len());
         }
         assert_eq!(reported, [0, 0, 1, 1]);

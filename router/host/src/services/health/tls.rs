@@ -16,6 +16,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use weft_model::ServiceName;
 
+use super::failure::Failure;
+
 static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
     let provider = crate::system::tls::provider();
     let config = ClientConfig::builder_with_provider(provider.clone())
@@ -31,13 +33,12 @@ static CONFIG: LazyLock<Arc<ClientConfig>> = LazyLock::new(|| {
 pub(super) async fn wrap(
     stream: TcpStream,
     service: &ServiceName,
-) -> Result<TlsStream<TcpStream>, String> {
-    let name = ServerName::try_from(format!("{service}.weft.internal"));
-    let name = name.map_err(|error| error.to_string())?;
+) -> Result<TlsStream<TcpStream>, Failure> {
+    let name = ServerName::try_from(format!("{service}.weft.internal"))?;
     let connected = TlsConnector::from(CONFIG.clone())
         .connect(name, stream)
         .await;
-    connected.map_err(|error| format!("TLS failed: {error}"))
+    connected.map_err(Failure::Tls)
 }
 
 /// Accepts every certificate whose key the server has.
