@@ -1,5 +1,6 @@
 //! Answers queries of other members.
 
+use anyhow::Context;
 use tokio::sync::Semaphore;
 use weft_host::members::fit;
 use weft_host::policy::routes;
@@ -12,61 +13,55 @@ use crate::Daemon;
 static SLOTS: Semaphore = Semaphore::const_new(8);
 
 impl Daemon {
-    /// Answers a query from another member. An error is the text that is sent to that member.
+    /// Answers a query from another member. The text of an error is sent to that member.
     pub(crate) async fn answer_member(
         &self,
         from: NodeId,
         question: Vec<u8>,
-    ) -> Result<Vec<u8>, String> {
+    ) -> anyhow::Result<Vec<u8>> {
         let question = serde_json::from_slice(&question)
-            .map_err(|_| "an older weft runs here, which does not know the query".to_owned())?;
+            .context("an older weft runs here, which does not know the query")?;
 
         match question {
             Question::CheckPath(check) => {
-                let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
-                let seen = self.tracer().await.check_for_member(check).await;
-                seen.map(fit).map_err(|error| error.to_string())
+                let _slot = SLOTS.acquire().await?;
+                let seen = self.tracer().await.check_for_member(check).await?;
+                Ok(fit(seen))
             }
             Question::Events { after } => Ok(self.event_log.events_for_member(after)),
             Question::Paths { after } => Ok(self.peers().paths_for_member(after).await),
             Question::Traffic { after } => {
-                let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
+                let _slot = SLOTS.acquire().await?;
                 let traffic = self.flows().traffic_for_member(after).await;
-                traffic.map_err(|error| error.0.text)
+                Ok(traffic.map_err(|error| error.0)?)
             }
             Question::Open { endpoint } => {
-                let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
-                self.services().open_for_member(endpoint).await
+                let _slot = SLOTS.acquire().await?;
+                let open = self.services().open_for_member(endpoint).await;
+                Ok(open.map_err(|error| error.0)?)
             }
             Question::Unmatched { after } => Ok(self.policy().unmatched_for_member(after.as_ref())),
             Question::Routes { after } => {
-                let _slot = SLOTS.acquire().await.map_err(|error| error.to_string())?;
-                let view = self.core.current_view().map_err(|error| error.0.text)?;
+                let _slot = SLOTS.acquire().await?;
+                let view = self.core.current_view().map_err(|error| error.0)?;
                 Ok(routes::for_member(&self.containers, view, after).await)
             }
-            Question::Bench(far_end) => {
-                let served = self.bencher().serve(far_end).await;
-                served.map_err(|refusal| refusal.to_string())
-            }
+            Question::Bench(far_end) => Ok(self.bencher().serve(far_end).await?),
             Question::Details { endpoint, offset } => {
-                let view = self.core.current_view().map_err(|error| error.0.text)?;
+                let view = self.core.current_view().map_err(|error| error.0)?;
                 let part = weft_host::docker_api::details_for_member(
                     &view,
                     &self.containers,
                     from,
                     endpoint,
                     offset,
-                );
-                encode(&part.map_err(|refusal| refusal.to_string())?)
+                )?;
+                Ok(serde_json::to_vec(&part)?)
             }
             Question::Readers => {
-                let readers = self.docker_api.readers().await;
-                encode(&readers.map_err(|refusal| refusal.to_string())?)
+                let readers = self.docker_api.readers().await?;
+                Ok(serde_json::to_vec(&readers)?)
             }
         }
     }
-}
-
-fn encode(answer: &impl serde::Serialize) -> Result<Vec<u8>, String> {
-    serde_json::to_vec(answer).map_err(|error| error.to_string())
 }

@@ -358,7 +358,8 @@ async fn handle_notice(daemon: &Arc<Daemon>, notice: Notice) -> Result<()> {
         Notice::Drain(ask, id, begins) => {
             let daemon = daemon.clone();
             tokio::spawn(async move {
-                let refusal = daemon.services().drain_for_other(id, begins).await.err();
+                let drained = daemon.services().drain_for_other(id, begins).await;
+                let refusal = drained.err().map(|reason| reason.to_string());
                 daemon.core.tell(Message::InForce(ask, refusal));
             });
         }
@@ -366,6 +367,7 @@ async fn handle_notice(daemon: &Arc<Daemon>, notice: Notice) -> Result<()> {
             let daemon = daemon.clone();
             tokio::spawn(async move {
                 let seen = daemon.answer_member(from, question).await;
+                let seen = seen.map_err(|refusal| refusal.to_string());
                 daemon.core.tell(Message::Seen(ask, seen));
             });
         }

@@ -146,11 +146,11 @@ impl Attacher {
                 Ok(Some((netns, ifname))) => return self.finish(id, netns, ifname).await,
                 Ok(None) => {}
                 Err(error) if errors == MAX_ERRORS => {
-                    warn!(endpoint = %id, error, "can't configure the container's interface");
+                    warn!(endpoint = %id, %error, "can't configure the container's interface");
                     return;
                 }
                 Err(error) => {
-                    debug!(endpoint = %id, error, "can't configure the container's interface yet");
+                    debug!(endpoint = %id, %error, "can't configure the container's interface yet");
                     errors += 1;
                 }
             }
@@ -190,7 +190,7 @@ impl Attacher {
         &self,
         sandbox: &str,
         ip: Ipv4Addr,
-    ) -> Result<Option<(OwnedFd, String)>, String> {
+    ) -> anyhow::Result<Option<(OwnedFd, String)>> {
         let Ok(view) = self.core.current_view() else {
             return Ok(None);
         };
@@ -203,8 +203,7 @@ impl Attacher {
             let found = complete_engine_veth(&netns, &view.plan, &view.networks, ip)?;
             Ok::<_, weft_kernel::KernelError>(found.map(|ifname| (netns, ifname)))
         });
-        let configured = configure.await.map_err(|error| error.to_string())?;
-        configured.map_err(|error| error.to_string())
+        Ok(configure.await??)
     }
 
     async fn finish(&self, id: EndpointId, netns: OwnedFd, ifname: String) {

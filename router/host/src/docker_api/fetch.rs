@@ -17,7 +17,7 @@ use super::{QueryRefusal, RETRY_INTERVAL, list};
 use crate::address_owner::node_name;
 use crate::containers::Containers;
 use crate::core_thread::Core;
-use crate::members::plain;
+use crate::members::{QueryError, plain};
 use crate::warning::stack::StackWarning;
 
 /// Longest text of one container's details. JSON needs six bytes for a control character.
@@ -32,6 +32,17 @@ const BATCH: usize = 16;
 const WARNING_DELAY: Duration = Duration::from_secs(10);
 
 pub(super) type Key = (NodeId, EndpointId);
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    /// Shared by all containers of a batch after a timeout.
+    #[error(transparent)]
+    Query(#[from] Arc<QueryError>),
+    #[error("the details of a container changed while they were read, or are too long")]
+    Inconsistent,
+    #[error("the details of a container are unreadable")]
+    Unreadable,
+}
 
 /// Answers [`Question::Details`]. Labels can hold secrets, so members with fewer rights get none.
 pub fn details_for_member(
@@ -80,13 +91,10 @@ pub(super) struct Assembly {
 
 impl Assembly {
     /// Returns the details after the last part.
-    pub(super) fn add(&mut self, part: &DetailsPart) -> Result<Option<Details>, String> {
+    pub(super) fn add(&mut self, part: &DetailsPart) -> Result<Option<Details>, FetchError> {
         let revision = *self.revision.get_or_insert(part.revision);
         if revision != part.revision || part.text.is_empty() || part.length > MAX_TEXT {
-            return Err(
-                "the details of a container changed while they were read, or are too long"
-                    .to_owned(),
-            );
+            return Err(FetchError::Inconsistent);
         }
 
         self.text += &part.text;
@@ -95,11 +103,11 @@ impl Assembly {
         }
         serde_json::from_str(&self.text)
             .map(Some)
-            .map_err(|_| "the details of a container are unreadable".to_owned())
+            .map_err(|_| FetchError::Unreadable)
     }
 }
 
-async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Details, String> {
+async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Details, FetchError> {
     let mut assembly = Assembly::default();
     loop {
         let question = Question::Details {
@@ -107,7 +115,7 @@ async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Detail
             offset: assembly.text.len(),
         };
         let answer = core.ask_with_retry(node, &question).await;
-        let part = answer.map_err(|error| error.to_string())?;
+        let part = answer.map_err(Arc::new)?;
         if let Some(details) = assembly.add(&part)? {
             return Ok(details);
         }
@@ -117,14 +125,14 @@ async fn fetch(core: &Core, node: NodeId, endpoint: EndpointId) -> Result<Detail
 struct Failure {
     since: Instant,
     last: Instant,
-    why: String,
+    why: FetchError,
 }
 
 struct Outcome {
     key: Key,
     /// The revision in the container's record when the transfer began.
     revision: u64,
-    answer: Result<Details, String>,
+    answer: Result<Details, FetchError>,
 }
 
 /// Keeps the details of all listed containers. Outdated ones stay until the new ones have arrived.
@@ -257,7 +265,7 @@ impl Fetcher {
             .into_iter()
             .map(|(node, why)| StackWarning::ListIncomplete {
                 node: node_name(view, node),
-                why: plain(why.clone()),
+                why: plain(why.to_string()),
             })
             .collect()
     }

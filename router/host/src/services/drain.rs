@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-use weft_core::node::Command;
+use weft_core::node::{Command, CommandError};
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
     Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
@@ -18,9 +18,11 @@ use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, Label, NodeId, Proto, refers_to_node};
 
 use super::Services;
+use super::proxies::LateProxies;
 use crate::address_owner::node_name;
 use crate::containers::attachments::Attachment;
 use crate::error::ApiError;
+use crate::reconcile::thread::ApplyError;
 use crate::system::connections::POLL_INTERVAL;
 
 /// Timeout for confirmations. Hosts that die while it waits are detected within this time and
@@ -30,6 +32,19 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Connections that started before the last confirmation may arrive up to this much later.
 const DELIVERY_DELAY: Duration = Duration::from_millis(200);
+
+/// Reason why a drained container may still get new connections.
+#[derive(Debug, thiserror::Error)]
+pub enum Unconfirmed {
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    #[error(transparent)]
+    Kernel(#[from] ApplyError),
+    #[error("{} still sends new connections there, because it runs an older weft", .0.join(", "))]
+    OlderHosts(Vec<String>),
+    #[error(transparent)]
+    Proxies(#[from] LateProxies),
+}
 
 impl Services {
     pub async fn drain(&self, request: DrainRequest) -> Result<Drained, ApiError> {
@@ -63,7 +78,11 @@ impl Services {
         } else {
             let begin = Instant::now();
             let limit = Duration::from_millis(limit_ms);
-            unconfirmed = unconfirmed.or(self.wait_for_proxies(&view, limit).await.err());
+            unconfirmed = unconfirmed.or(self
+                .wait_for_proxies(&view, limit)
+                .await
+                .err()
+                .map(Unconfirmed::from));
             self.wait_for_connections(&chosen, limit.saturating_sub(begin.elapsed()))
                 .await
         };
@@ -76,7 +95,7 @@ impl Services {
                 .map(|e| self.drained_row(&view, e))
                 .collect(),
             open,
-            unconfirmed,
+            unconfirmed: unconfirmed.map(|reason| reason.to_string()),
         })
     }
 
@@ -92,45 +111,38 @@ impl Services {
 
     /// Drains a container of this host, or all of them, at the request of another member. Doesn't
     /// wait for open connections.
-    pub async fn drain_for_other(&self, id: EndpointId, begins: bool) -> Result<(), String> {
-        let drained = self.core.command(Command::Drain { id, begins }).await;
-        drained.map_err(|error| error.text)?;
+    pub async fn drain_for_other(&self, id: EndpointId, begins: bool) -> Result<(), Unconfirmed> {
+        self.core.command(Command::Drain { id, begins }).await?;
         self.in_force_everywhere().await
     }
 
     /// Waits until all live hosts apply what this one has written. Returns an error with the names
     /// of hosts that may not apply it.
-    pub(crate) async fn in_force_everywhere(&self) -> Result<(), String> {
+    async fn in_force_everywhere(&self) -> Result<(), Unconfirmed> {
         let end = Instant::now() + CONFIRM_TIMEOUT;
-        self.kernel
-            .apply()
-            .await
-            .map_err(|error| error.to_string())?;
+        self.kernel.apply().await?;
         while let Err(error) = self.core.command(Command::Confirm).await {
             if Instant::now() >= end {
-                return Err(error.text);
+                return Err(error.into());
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
 
-        let view = self.core.current_view().map_err(|error| error.0.text)?;
+        let view = self.core.current_view().map_err(|error| error.0)?;
         let older = view.lacking(Abilities::HEALTH);
         let older = older.filter(|member| member.liveness != Liveness::Down);
-        let names: Vec<&str> = older.map(|member| member.name.as_str()).collect();
+        let names: Vec<String> = older.map(|member| member.name.to_string()).collect();
         if names.is_empty() {
             Ok(())
         } else {
-            Err(format!(
-                "{} still sends new connections there, because it runs an older weft",
-                names.join(", ")
-            ))
+            Err(Unconfirmed::OlderHosts(names))
         }
     }
 
     /// Counts open connections of services to one or all containers of this host, for another
     /// member.
-    pub async fn open_for_member(&self, id: Option<EndpointId>) -> Result<Vec<u8>, String> {
-        let view = self.core.current_view().map_err(|error| error.0.text)?;
+    pub async fn open_for_member(&self, id: Option<EndpointId>) -> Result<Vec<u8>, ApiError> {
+        let view = self.core.current_view()?;
         let requested = view
             .own_endpoints()
             .filter(|e| id.is_none_or(|id| e.id == id));

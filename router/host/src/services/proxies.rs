@@ -17,6 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Traefik applies a list up to two seconds after it has read it (`providersThrottleDuration`).
 const APPLY_DELAY: Duration = Duration::from_secs(3);
 
+#[derive(Debug, thiserror::Error)]
+#[error("a client of --docker-api on {} has not read the change", hosts.join(", "))]
+pub struct LateProxies {
+    hosts: Vec<String>,
+}
+
 /// Hosts that are up and serve the list.
 pub(super) fn hosts(view: &View) -> impl Iterator<Item = NodeId> {
     let hosts = view
@@ -35,7 +41,7 @@ impl Services {
         &self,
         view: &View,
         limit: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), LateProxies> {
         let mut waits = JoinSet::new();
         for node in hosts(view) {
             let services = self.clone();
@@ -56,10 +62,7 @@ impl Services {
         if late.is_empty() {
             return Ok(());
         }
-        Err(format!(
-            "a client of --docker-api on {} has not read the change",
-            late.join(", ")
-        ))
+        Err(LateProxies { hosts: late })
     }
 
     /// Returns whether the host has subscribers.
