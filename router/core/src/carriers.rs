@@ -37,7 +37,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 
 use crate::crypto::Random;
-pub use devices::Devices;
+pub use devices::{DeviceDown, Devices};
 pub use esp::{Esp, SessionKeys};
 #[cfg(feature = "fuzz")]
 pub(crate) use messages::reencode;
@@ -190,7 +190,7 @@ pub fn choose(
     };
 
     if let Err(problem) = devices.to(ends.theirs) {
-        return (Carrier::Udp, Why::Device(problem.clone()));
+        return (Carrier::Udp, Why::Device(problem.to_string()));
     }
     match offered {
         None => return (Carrier::Udp, Why::PeerNotOpen),

@@ -89,7 +89,7 @@ impl Pair {
     }
 
     /// Sets the state of the host's only VXLAN device.
-    fn device(&mut self, end: usize, state: Result<(), String>) {
+    fn device(&mut self, end: usize, state: Result<(), DeviceDown>) {
         let mut devices = Devices::default();
         if self.at[end].contains(':') {
             devices.v6 = state
@@ -254,7 +254,10 @@ fn vxlan_stays_in_use_for_a_while_if_the_peers_daemon_is_silent() {
 fn the_peer_learns_when_a_device_goes_down_and_up() {
     let mut pair = Pair::new([NET, NET]);
     pair.pass(Duration::from_secs(10));
-    pair.device(1, Err("its filter does not stand".into()));
+    pair.device(
+        1,
+        Err(DeviceDown::Refused("its filter does not stand".into())),
+    );
     assert_eq!(pair.carriers(), BOTH_UDP, "at once");
     assert_eq!(pair.why(0), Why::PeerNotOpen);
     assert!(matches!(pair.why(1), Why::Device(_)));
@@ -438,7 +441,7 @@ proptest! {
                 Op::Pass(millis) => pair.pass(Duration::from_millis(millis.into())),
                 Op::Block(blocked) => pair.open = !blocked,
                 Op::Lossy(lossy) => pair.lossy = lossy,
-                Op::Device(end, up) => pair.device(end, if up { Ok(()) } else { Err("down".into()) }),
+                Op::Device(end, up) => pair.device(end, if up { Ok(()) } else { Err(DeviceDown::NotUpYet) }),
                 Op::Connect(generation) => pair.connect(generation.into()),
                 Op::Disconnect(end) => pair.set(end, vec![]),
                 Op::Garble(end, bytes) => {

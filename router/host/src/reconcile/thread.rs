@@ -17,6 +17,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tracing::{debug, warn};
+use weft_core::carriers::DeviceDown;
 use weft_dns::Lookup;
 use weft_kernel::{
     GroThread, Host, HostPlan, HostState, KernelWarning, NetnsPlan, Part, Refused, Rules,
@@ -220,7 +221,7 @@ impl Kernel {
         }
     }
 
-    /// What the rules for outside destinations mean on this host now.
+    /// Returns the addresses that rules for outside destinations select on this host now.
     pub fn outside(&self, view: &View) -> Outside {
         let lans = self.status().lans;
         let names = self.lookups.lock().usable(view, seconds());
@@ -406,7 +407,7 @@ impl Worker {
         }
         self.balance = Some(balance);
 
-        let rules = rules.map_err(|refused| refused.to_string());
+        let rules = rules.map_err(|refused| DeviceDown::Refused(refused.to_string()));
         self.vxlan.install_keys(&view);
         facts.vxlan = self.vxlan.reconcile(&view, rules);
         let netns = self.reconcile_netns(&view, &facts);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_carrier::{CarrierEvent, VxlanProbes};
-use weft_core::carriers::Devices;
+use weft_core::carriers::{DeviceDown, Devices};
 use weft_kernel::{
     EspPlan, EspPort, Host, InstalledEspKeys, KernelError, KernelWarning, WeftNetns, nft, plan_esp,
 };
@@ -218,7 +218,7 @@ impl VxlanDevices {
     pub(crate) fn reconcile(
         &mut self,
         view: &View,
-        rules: Result<(), String>,
+        rules: Result<(), DeviceDown>,
     ) -> BTreeSet<&'static str> {
         let Some(vxlan) = &view.vxlan else {
             // Devices of an earlier daemon have no filter any more.
@@ -231,7 +231,7 @@ impl VxlanDevices {
             if self.is_guarded() {
                 Ok(())
             } else {
-                Err("its filter is not in force".to_owned())
+                Err(DeviceDown::Unguarded)
             }
         });
         if guarded.is_ok() {
@@ -247,7 +247,7 @@ impl VxlanDevices {
         let problem = [(VXLAN_CARRIER, &devices.v4), (VXLAN_CARRIER6, &devices.v6)]
             .into_iter()
             .filter(|(device, _)| is_wanted(device, Some(vxlan)))
-            .find_map(|(_, state)| state.as_ref().err().cloned());
+            .find_map(|(_, state)| state.as_ref().err().map(DeviceDown::to_string));
         self.set_problem(problem);
 
         // Repeated in each pass, because messages are dropped while the core is overloaded.
@@ -259,16 +259,16 @@ impl VxlanDevices {
         &mut self,
         device: &'static str,
         vxlan: &VxlanView,
-        guarded: &Result<(), String>,
-    ) -> Result<Arc<VxlanProbes>, String> {
+        guarded: &Result<(), DeviceDown>,
+    ) -> Result<Arc<VxlanProbes>, DeviceDown> {
         if !is_wanted(device, Some(vxlan)) {
-            return Err("not requested yet".to_owned());
+            return Err(DeviceDown::NotRequested);
         }
 
         self.absent.remove(device);
         let state = guarded.clone().and_then(|()| {
             let index = self.weft_netns.ensure_vxlan(&self.host, device, vxlan.mac);
-            self.probes_on(device, index.map_err(|error| error.to_string())?)
+            self.probes_on(device, index.map_err(DeviceDown::refused)?)
         });
         if state.is_err() {
             self.close(device);
@@ -347,7 +347,11 @@ impl VxlanDevices {
         }
     }
 
-    fn probes_on(&mut self, device: &'static str, index: u32) -> Result<Arc<VxlanProbes>, String> {
+    fn probes_on(
+        &mut self,
+        device: &'static str,
+        index: u32,
+    ) -> Result<Arc<VxlanProbes>, DeviceDown> {
         if let Some(known) = self.up.get(device)
             && known.index == index
         {
@@ -356,9 +360,9 @@ impl VxlanDevices {
 
         let core = self.core.clone();
         let on_event = move |from, nonce| core.tell(Message::VxlanProbe(from, nonce));
-        let weft_netns = self.weft_netns.fd().map_err(|error| error.to_string())?;
+        let weft_netns = self.weft_netns.fd().map_err(DeviceDown::refused)?;
         let probes = VxlanProbes::start(&weft_netns, index, on_event);
-        let probes = Arc::new(probes.map_err(|error| format!("can't send probes: {error}"))?);
+        let probes = Arc::new(probes.map_err(|error| DeviceDown::NoProbes(error.to_string()))?);
         self.up.insert(
             device,
             UpDevice {
