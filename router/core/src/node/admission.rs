@@ -47,14 +47,21 @@ pub(super) enum UseError {
     UsedUp,
 }
 
+impl UseError {
+    pub(super) fn verdict(self) -> Verdict {
+        match self {
+            Self::Expired => Verdict::Expired,
+            Self::UsedUp => Verdict::UsedUp,
+        }
+    }
+}
+
 /// The verdict for a refusal by a token's issuer, which sends its reason only as text.
 fn issuer_refusal(why: &str) -> Verdict {
-    if why == UseError::UsedUp.to_string() {
-        Verdict::UsedUp
-    } else if why == UseError::Expired.to_string() {
-        Verdict::Expired
-    } else {
-        Verdict::Refused(format!("the member that made this token says: {why:.100}"))
+    let known = [UseError::UsedUp, UseError::Expired];
+    match known.into_iter().find(|error| error.to_string() == why) {
+        Some(error) => error.verdict(),
+        None => Verdict::Refused(format!("the member that made this token says: {why:.100}")),
     }
 }
 

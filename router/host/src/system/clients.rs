@@ -11,10 +11,11 @@ use hyper_util::service::TowerToHyperService;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use tracing::{debug, warn};
+use weft_model::{Now, Quota, TokenBucket};
 
 /// Timeout for the head of a request. A client on an overloaded machine may need seconds.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const WARNING_QUOTA: Quota = Quota::one_per(Duration::from_secs(60), 1);
 
 /// Extension of each request with the client's process id. It is 0 for a process that the daemon
 /// can't see.
@@ -77,7 +78,8 @@ impl Clients {
     pub async fn serve(self, listener: &UnixListener, router: Router) {
         let slots = Arc::new(Semaphore::new(self.limit));
         let mut shares = NetnsShares::default();
-        let mut warned_at: Option<Instant> = None;
+        let started = Instant::now();
+        let mut warnings = TokenBucket::full(Now::default());
         loop {
             let Ok(slot) = slots.clone().acquire_owned().await else {
                 return;
@@ -87,8 +89,7 @@ impl Clients {
                     let share = self.netns_limit.map(|limit| shares.take(&stream, limit));
                     let Ok(share) = share.transpose() else {
                         // A client that waited for its share would occupy a slot.
-                        if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                            warned_at = Some(Instant::now());
+                        if warnings.take(WARNING_QUOTA, Now(started.elapsed()), 1) {
                             warn!(
                                 "refusing clients of the {}: too many from one network namespace",
                                 self.socket

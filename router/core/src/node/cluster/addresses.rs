@@ -30,7 +30,7 @@ impl Cluster {
         self.witness_removals(now, out);
 
         let fallen_back = self.space.take_fallen_back(&self.replica);
-        self.claim(now, fallen_back, out);
+        self.claim(now, fallen_back, false, out);
         self.claim_from_strangers(now, out);
 
         for vote in self.space.missing_promises(&self.replica) {
@@ -62,12 +62,12 @@ impl Cluster {
     }
 
     /// Records that this node owns these parts.
-    fn claim(&mut self, now: Now, parts: Vec<Interval>, out: &mut Vec<Output>) {
+    fn claim(&mut self, now: Now, parts: Vec<Interval>, force: bool, out: &mut Vec<Output>) {
         for (start, last) in parts {
             let grant = self
                 .space
                 .ring()
-                .takeover(start, last, self.replica.id(), false);
+                .takeover(start, last, self.replica.id(), force);
             let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
         }
     }
@@ -79,13 +79,7 @@ impl Cluster {
             let parts =
                 self.space
                     .granted_to_strangers(now, giver, self.has_caught_up(), &self.replica);
-            for (start, last) in parts {
-                let grant = self
-                    .space
-                    .ring()
-                    .takeover(start, last, self.replica.id(), force);
-                let _ = self.put(now, &Object::Grant(grant), Vec::new(), out);
-            }
+            self.claim(now, parts, force, out);
         }
     }
 
@@ -106,7 +100,7 @@ impl Cluster {
         for subject in takeover.destroyed {
             self.take_by_force(now, &subject, out);
         }
-        self.claim(now, takeover.inherited, out);
+        self.claim(now, takeover.inherited, false, out);
 
         self.space.end_inheritance(inheritance);
     }

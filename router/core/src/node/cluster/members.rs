@@ -115,8 +115,7 @@ impl Cluster {
                     self.admissions.answer(handle, Verdict::Accepted);
                 }
                 Ok(batch) => self.persist(now, batch, vec![Then::AcceptJoin(handle)], out),
-                Err(UseError::Expired) => self.admissions.answer(handle, Verdict::Expired),
-                Err(_) => self.admissions.answer(handle, Verdict::UsedUp),
+                Err(error) => self.admissions.answer(handle, error.verdict()),
             };
         }
 
