@@ -159,7 +159,7 @@ pub struct Sync {
     /// The own log is complete up to `own_target`.
     own_is_known: bool,
     past: Past,
-    /// What each member is known to have.
+    /// Records that each member is known to have.
     settled: BTreeMap<NodeId, Settled>,
     reported_warnings: BTreeSet<ClusterWarning>,
     drops: BTreeMap<&'static str, u64>,
@@ -233,7 +233,7 @@ impl Sync {
         })
     }
 
-    /// What all of these members are known to have.
+    /// Returns the records that all of these members are known to have.
     pub fn settled(&self, catalog: &Catalog, members: impl Iterator<Item = NodeId>) -> Settled {
         let own = Settled {
             revision: catalog.revision(),

@@ -59,7 +59,7 @@ pub struct Why {
 /// One check along the path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// What was checked, such as `name` or `listener`. Readers must accept unknown values.
+    /// Subject of the check, such as `name` or `listener`. Readers must accept unknown values.
     pub step: String,
     /// Where it was checked.
     #[serde(rename = "where")]

@@ -95,7 +95,7 @@ pub struct LocalFacts {
     /// This host is a container in a user namespace, where the kernel permits no rules that rewrite
     /// packets.
     pub in_user_namespace: bool,
-    /// What policy rules for destinations outside of the cluster mean on this host.
+    /// Addresses on this host for the rules whose destinations are outside of the cluster.
     pub outside: Outside,
     /// Devices of the `vxlan` carrier that are up behind their filter. Others are not used.
     pub vxlan: BTreeSet<&'static str>,

@@ -79,8 +79,8 @@ pub enum Object {
     TokenUses(TokenUses),
 }
 
-/// What the writer of a cluster-wide object knew. It distinguishes an edit from a second creation
-/// with the same name.
+/// State of a cluster-wide object that its writer knew. It distinguishes an edit from a second
+/// creation with the same name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// Time and creator of the object. Edits keep them.

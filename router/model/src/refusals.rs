@@ -8,7 +8,7 @@ use crate::outside::Outside;
 use crate::reach::{Closed, Traffic, reach_with, to_container};
 use crate::view::View;
 
-/// What the policies of a view refuse.
+/// Connections that the policies of a view refuse.
 pub struct Refusals<'a> {
     view: &'a View,
     outside: &'a Outside,

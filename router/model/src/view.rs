@@ -113,7 +113,7 @@ pub struct View {
     pub clocks: Vec<ClusterWarning>,
     /// Warnings that this host is overloaded, or that peers don't receive its packets.
     pub strains: Vec<ClusterWarning>,
-    /// What waits for other hosts.
+    /// Operations that wait for other hosts.
     pub waits: Vec<Wait>,
     /// Use of the limits that fill up over time.
     pub usage: Vec<Usage>,

@@ -35,7 +35,7 @@ pub(crate) struct Row {
     pub(crate) name: Option<String>,
     /// Address in the cluster.
     pub(crate) address: Option<std::net::Ipv4Addr>,
-    /// What was done, or the error. Programs compare it, so the words for success never change.
+    /// The result, or the error. Programs compare it, so the words for success never change.
     pub(crate) done: String,
     /// The host is a member, and weft runs.
     pub(crate) up: bool,

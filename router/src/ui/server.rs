@@ -67,7 +67,7 @@ pub(crate) fn serve(client: Client, port: Option<u16>) -> anyhow::Result<()> {
     runtime.block_on(async {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         eprintln!(
-            "Open this address in a browser. It contains the key: whoever has it can view \
+            "Open this address in a browser. It contains the key: anyone with it can view \
             the cluster until you press ctrl-C."
         );
         show::line(&address);

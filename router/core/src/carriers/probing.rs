@@ -50,7 +50,7 @@ enum Flight {
     },
 }
 
-/// What to do now.
+/// The caller's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Send a probe over VXLAN. With `full_size` it is as long as the path MTU.

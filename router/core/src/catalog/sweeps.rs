@@ -24,7 +24,7 @@ const MAX_RETURNED: usize = 512;
 /// Number of parts that the longest sweep stays below.
 const MAX_PARTS: u64 = 64;
 
-/// What all members are known to have.
+/// Records that all members are known to have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Settled {
     /// All records up to this revision of the catalog.

@@ -40,7 +40,7 @@ pub enum BlockError {
 }
 
 impl Allocator {
-    /// Checks whether `net` can become a network, whoever owns it.
+    /// Checks whether `net` can become a network. Its owner does not matter.
     pub fn check_block(&self, net: &Ipv4Net) -> Result<(), BlockError> {
         if !self.plan.is_network(net) {
             return match from_the_start(&self.plan)

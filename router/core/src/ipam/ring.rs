@@ -23,7 +23,7 @@ use weft_model::{AddressPlan, NodeId};
 ///   its memory or lies, the first one in that order counts.
 /// - It *takes over* the part of a removed node. The writer has checked its right to do so before
 ///   ([`crate::voters`]), or did it by force, which raises the epoch. For a part that was ever
-///   taken by force the higher epoch counts, whoever owns it: both sides of a split may have taken
+///   taken by force the higher epoch counts, with any owner: both sides of a split may have taken
 ///   it. The side that lost does not get the part when the winner is removed, because its grant has
 ///   no higher version.
 #[derive(Clone, Debug, PartialEq, Eq)]

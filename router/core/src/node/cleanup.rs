@@ -23,7 +23,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Cleanup {
-    /// What all members had at the last sweep.
+    /// Records that all members had at the last sweep.
     tried: Settled,
     next_question: Now,
 }

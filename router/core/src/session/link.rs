@@ -63,7 +63,7 @@ pub(super) struct Live {
     seen: Counters,
 }
 
-/// What has passed through a session since the last check.
+/// Traffic that has passed through a session since the last check.
 #[derive(Default)]
 struct Passed {
     /// Any datagram arrived.

@@ -31,7 +31,7 @@ pub(crate) type RefusedNames = BTreeMap<(Ipv4Addr, Domain), u64>;
 /// Addresses of the names and wildcards that rules have. The form is stored on disk.
 pub(crate) type RuleAddresses = BTreeMap<Domain, BTreeMap<IpAddr, Use>>;
 
-/// What an address may be used for. The least useful one is sorted first.
+/// Permitted use of an address. The least useful one is sorted first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Use {
     /// New connections are allowed before this time, in seconds since 1970.

@@ -44,7 +44,7 @@ type Stored = (Label, IpAddr);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MoreAddresses {
     pub name: BoundName,
-    /// Creation of the name's own record. These addresses are void without it, whoever removed it.
+    /// Creation of the name's own record. Its removal by any host voids these addresses.
     pub of: Option<Birth>,
     /// At least one address.
     pub ips: Vec<IpAddr>,

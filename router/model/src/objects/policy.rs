@@ -86,7 +86,7 @@ pub struct RuleRow {
     /// Why the rule can never match, and what would.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
-    /// What the rule still lacks to take effect.
+    /// Reasons why the rule has no effect yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }
@@ -152,7 +152,7 @@ pub struct Explanation {
     /// Command that allows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<String>,
-    /// What was not checked, and other limits of the answer.
+    /// Checks that were left out, and other limits of the answer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
 }

@@ -69,7 +69,7 @@ pub struct ServiceSpec {
     /// connection. An update without it leaves it unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxy_protocol: Option<bool>,
-    /// What happens to new connections while no backend is ready. An update without it leaves it
+    /// Treatment of new connections while no backend is ready. An update without it leaves it
     /// unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub when_unready: Option<WhenUnready>,

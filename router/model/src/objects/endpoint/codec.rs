@@ -78,7 +78,7 @@ pub(super) enum ExternalRole {
     Device(Option<PublicKey>),
 }
 
-/// What a container declares about itself as a server.
+/// A container's declaration of itself as a server.
 pub(crate) struct Declaration {
     /// Name of its service, as the user wrote it.
     pub(crate) service: Option<String>,

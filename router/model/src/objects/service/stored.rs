@@ -54,7 +54,7 @@ const PORTS_OF_RECORD: usize = 16;
 pub struct ServiceExtras {
     pub name: ServiceName,
     /// Creation of the service that this belongs to. A new service with the same name doesn't
-    /// inherit it, whoever removed the old one.
+    /// inherit it, also if another host removed the old one.
     pub of: Birth,
     description: String,
     health: Option<StoredCheck>,
