@@ -150,7 +150,15 @@ impl Space {
         replica: &Replica,
         peers: &Peers,
     ) -> Option<(Wait, Vec<NodeId>)> {
-        let voters = self.succession(replica).voters(owner);
+        // Each view asks this for all members, and finding the set in force decodes many votes.
+        let succession = self.succession(replica);
+        let electorate = succession.electorate(owner)?;
+        let mut candidates = electorate.sets().flat_map(|set| &set.voters);
+        if !candidates.any(|id| peers.is_down(id)) {
+            return None;
+        }
+
+        let voters = succession.voters(owner);
         let mut silent: Vec<NodeId> = voters
             .iter()
             .copied()
