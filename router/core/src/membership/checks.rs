@@ -26,6 +26,7 @@ use weft_model::{NodeId, Now};
 
 use super::engine::Task;
 use super::ident::Ident;
+use super::pace::Pace;
 use super::wire::{Body, ReportedState};
 use super::{Membership, MembershipEvent};
 
@@ -236,7 +237,7 @@ impl Membership {
                 check.questions = check.questions.saturating_add(1);
                 let has_lasted = check
                     .suspected
-                    .is_some_and(|since| now.since(since) >= self.pace.refutation());
+                    .is_some_and(|since| now.since(since) >= self.pace_of(&check).refutation());
                 let should_report = (self.is_sparse() || check.is_quiet) && has_lasted;
 
                 if let Some(peer) = self.peers.get_mut(&id) {
@@ -256,8 +257,18 @@ impl Membership {
         }
     }
 
+    /// In a large cluster, a report makes all members shake hands with the suspect. That would
+    /// keep a slow node slow, so it gets more time.
+    fn pace_of(&self, check: &Check) -> Pace {
+        if check.is_quiet && !check.charged && self.is_sparse() {
+            self.pace.for_slow_peer()
+        } else {
+            self.pace
+        }
+    }
+
     fn verdict(&self, now: Now, check: &Check, incarnation: Incarnation) -> Verdict {
-        let silence = self.pace.silence(self.visible.len() + 1);
+        let silence = self.pace_of(check).silence(self.visible.len() + 1);
         let charge = self.pace.charge();
         let silent_for = now.since(check.since);
         if check.charged && silent_for >= charge && check.questions >= QUESTIONS {
@@ -286,7 +297,7 @@ impl Membership {
     fn question_gap(&self, check: &Check) -> Duration {
         let pursued = check.suspected.is_some() || check.charged;
         if pursued || self.is_sparse() || self.visible.len() < FEW_WATCHERS {
-            self.pace.repeat_probe()
+            self.pace_of(check).repeat_probe()
         } else {
             self.pace.watch_interval()
         }

@@ -14,6 +14,8 @@ const NEAR: Duration = Duration::from_millis(150);
 /// necessary. And a peer that was suspended shows round trips of seconds for minutes, which must
 /// not delay the detection of other deaths to a quarter of a minute.
 const MAX_STRETCH: u32 = 2;
+/// As much as a slow node stretches its own times at most.
+const SLOW_PEER_STRETCH: u32 = 8;
 
 /// All times, stretched by a small factor that follows the round-trip time and this node's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +61,13 @@ impl Pace {
             })
         } else {
             None
+        }
+    }
+
+    pub(super) fn for_slow_peer(self) -> Self {
+        Self {
+            stretch: SLOW_PEER_STRETCH,
+            ..self
         }
     }
 
