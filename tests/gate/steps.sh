@@ -114,7 +114,8 @@ step_engines() {
 step_seeds() {
     packaging/need "${compiler_packages[@]}" || return
     cargo test --locked --profile sim -p weft-sim --test sim -- --ignored "${filters[@]}" || return
-    ((${#filters[@]})) || cargo run --locked --profile sim -p weft-sim -- --fresh "${WEFT_SIM_SEEDS:-5000}"
+    # That has built the program too. `cargo run` would compile the core again, with other features.
+    ((${#filters[@]})) || "$target/sim/weft-sim" --fresh "${WEFT_SIM_SEEDS:-5000}"
 }
 
 step_released() {
