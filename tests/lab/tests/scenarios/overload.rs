@@ -8,6 +8,8 @@ use weft_lab::{CpuQuota, Host, Lab, cpu_time};
 
 /// Members accept a limited number of admissions per hour from one host.
 const HOSTS_PER_INVITER: usize = 40;
+/// Each join causes work on all hosts, which simultaneous joins share.
+const JOINS_AT_ONCE: usize = 4;
 /// Clusters with more hosts end the sessions that only their joins needed.
 const SMALL: usize = 32;
 
@@ -25,6 +27,14 @@ struct Rates {
     processors: f64,
 }
 
+/// Whether these daemons use less than 1.4 processors for a second.
+fn is_idle(pids: &[u32]) -> bool {
+    let start = Instant::now();
+    let before = cpu_time(pids);
+    sleep(Duration::from_secs(1));
+    cpu_time(pids) - before < start.elapsed().mul_f64(1.4)
+}
+
 impl Cluster {
     fn at_rest(name: &str, count: usize) -> Self {
         let lab = Lab::new(name);
@@ -33,13 +43,21 @@ impl Cluster {
             .map(|n| lab.host(&format!("h{n}"), &subnet))
             .collect();
         hosts[0].up(&[]);
-        for (number, host) in hosts.iter().enumerate().skip(1) {
-            host.join(&hosts[number / HOSTS_PER_INVITER]);
+        let mut pids = vec![hosts[0].daemon_pid()];
+        for group in hosts[1..].chunks(JOINS_AT_ONCE) {
+            let inviter = &hosts[pids.len() / HOSTS_PER_INVITER];
+            std::thread::scope(|scope| {
+                for host in group {
+                    scope.spawn(|| host.join(inviter));
+                }
+            });
+            pids.extend(group.iter().map(Host::daemon_pid));
+            lab.wait("the joins are worked off", 30, || is_idle(&pids));
+            println!("{} hosts have joined", pids.len());
         }
         lab.wait_members(&hosts);
         sleep(Duration::from_secs(if count > SMALL { 60 } else { 20 }));
 
-        let pids = hosts.iter().map(Host::daemon_pid).collect();
         Self { hosts, pids, lab }
     }
 
