@@ -58,6 +58,7 @@ use self::neighbours::Neighbours;
 use self::pace::Pace;
 use self::wire::{Body, Datagram, ReportedState};
 
+pub(crate) use self::health::batch_window;
 pub use self::wire::MAX_DATAGRAM;
 #[cfg(feature = "fuzz")]
 pub(crate) use self::wire::reencode;

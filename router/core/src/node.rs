@@ -40,6 +40,7 @@ mod waits;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 #[cfg(feature = "deviations")]
 pub use cluster::deviate::Deviation;
@@ -271,6 +272,12 @@ impl Node {
     pub fn live_members(&self) -> usize {
         self.member()
             .map_or(0, |cluster| cluster.peers().membership().alive().len() + 1)
+    }
+
+    /// Shortest time between two views that no reply depends on. A view takes time in proportion to
+    /// the cluster, for this node and for all readers.
+    pub fn update_pause(&self) -> Duration {
+        self.member().map_or(Duration::ZERO, Cluster::update_pause)
     }
 
     /// Layout of the address range; `None` before the node is a member.

@@ -9,6 +9,7 @@ use foca::{OwnedNotification, State, Timer};
 
 use weft_model::{NodeId, Now};
 
+use super::health::batch_window;
 use super::hello::{SOUGHT_FOR, digest_of};
 use super::ident::{Ident, Plain};
 use super::pace::Pace;
@@ -296,7 +297,7 @@ impl Membership {
         }
 
         let target = probe.target.id;
-        if self.is_slow(now, &target) && !self.is_sparse() {
+        if self.is_slow(now, &target) {
             let failure = probe.started.plus(self.pace.probe_period());
             self.excuse_probe(now, out);
             return self.suspect_quietly(now, target, failure);
@@ -428,7 +429,10 @@ impl Membership {
     pub(super) fn schedule_gossip(&mut self, now: Now) {
         if !self.gossip_scheduled {
             self.gossip_scheduled = true;
-            self.arm(now.plus(NEWS_DELAY * self.pace.local.pow(2)), Task::News);
+            self.arm(
+                now.plus(batch_window(NEWS_DELAY, self.pace.local)),
+                Task::News,
+            );
         }
     }
 

@@ -31,6 +31,14 @@ const RETURN: Duration = Duration::from_secs(5);
 const REPEATED: Duration = Duration::from_secs(40);
 /// Fewer members may well fail together.
 const MIN_MEMBERS: usize = 5;
+/// Most that slowness adds to a window in which work is collected.
+const MAX_WINDOW_GROWTH: Duration = Duration::from_secs(2);
+
+/// Returns how long a node with this stretch collects work that a healthy one collects for `usual`.
+/// Events reach slow nodes further apart, so a fixed window would make them handle each one alone.
+pub(crate) fn batch_window(usual: Duration, stretch: u32) -> Duration {
+    (usual * stretch.pow(2)).min(usual + MAX_WINDOW_GROWTH)
+}
 
 #[derive(Debug)]
 pub(super) struct Health {
@@ -164,6 +172,17 @@ mod tests {
             assert_eq!(health.is_isolated(at(second + 2), 15), second < 6);
             assert!(!health.is_isolated(at(second + 2), 4));
         }
+    }
+
+    #[test]
+    fn slow_nodes_collect_work_for_longer_but_not_without_limit() {
+        let millis =
+            |usual, stretch| batch_window(Duration::from_millis(usual), stretch).as_millis();
+        assert_eq!(
+            [1, 2, 8].map(|stretch| millis(25, stretch)),
+            [25, 100, 1600]
+        );
+        assert_eq!(millis(250, MAX_STRETCH), 2250);
     }
 
     #[test]

@@ -374,6 +374,7 @@ impl Cluster {
         self.peers
             .expire(now, self.replica.roster(), &mut self.changes);
         self.admissions.expire(now);
+        self.sync.set_stretch(self.peers.membership().stretch());
         self.with_sync(now, |sync, stores, out| sync.expire(now, stores, out));
 
         if self.pause.deadline().is_some_and(|at| at <= now) {

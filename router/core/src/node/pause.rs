@@ -2,12 +2,27 @@
 
 use std::time::Duration;
 
+use crate::membership::batch_window;
 use crate::roster::Roster;
 use weft_model::Now;
 
 /// Pause between two updates for other members' records, per member of a large cluster. An update
 /// takes time in proportion to the cluster, and a node that catches up gets thousands of records.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(250);
+
+/// Returns the shortest time between two updates, or zero if they are cheap. `stretch` is this
+/// node's own slowness.
+pub(super) fn between_updates(roster: &Roster, has_caught_up: bool, stretch: u32) -> Duration {
+    // A node that catches up also gets the records of all former members.
+    let is_behind = roster.is_old() && !has_caught_up;
+    if !roster.is_large() && !is_behind {
+        return Duration::ZERO;
+    }
+
+    let former = if is_behind { roster.revoked().len() } else { 0 };
+    let nodes = (roster.members().len() + former) as u32;
+    batch_window(PAUSE_PER_MEMBER * nodes, stretch)
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Pause {
@@ -27,16 +42,9 @@ impl Pause {
         now >= self.until
     }
 
-    /// Ends this pause, and begins the next one if updates are expensive.
-    pub(super) fn restart(&mut self, now: Now, roster: &Roster, has_caught_up: bool) {
+    /// Ends this pause, and begins the next one.
+    pub(super) fn restart(&mut self, now: Now, length: Duration) {
         self.is_pending = false;
-
-        // A node that catches up also gets the records of all former members.
-        let is_behind = roster.is_old() && !has_caught_up;
-        if roster.is_large() || is_behind {
-            let former = if is_behind { roster.revoked().len() } else { 0 };
-            let nodes = (roster.members().len() + former) as u32;
-            self.until = now.plus(PAUSE_PER_MEMBER * nodes);
-        }
+        self.until = now.plus(length);
     }
 }

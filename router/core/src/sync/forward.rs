@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::frame::Frame;
 use super::{MAX_DIRECT_PEERS, Sync, SyncEvent, push_records};
+use crate::membership::batch_window;
 use crate::record::Record;
 use weft_model::{NodeId, Now};
 
@@ -16,10 +17,21 @@ const PUSH_GAP: Duration = Duration::from_millis(20);
 const MAX_WAITING: usize = 64;
 
 /// Records that wait for the next push.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Outbox {
     records: Vec<Record>,
     next_push: Now,
+    gap: Duration,
+}
+
+impl Default for Outbox {
+    fn default() -> Self {
+        Self {
+            records: Vec::new(),
+            next_push: Now::default(),
+            gap: PUSH_GAP,
+        }
+    }
 }
 
 impl Outbox {
@@ -29,6 +41,11 @@ impl Outbox {
 }
 
 impl Sync {
+    /// Sets this node's own slowness. A slow node sends fewer and fuller datagrams.
+    pub(crate) fn set_stretch(&mut self, stretch: u32) {
+        self.outbox.gap = batch_window(PUSH_GAP, stretch);
+    }
+
     pub(super) fn forward(
         &mut self,
         now: Now,
@@ -55,7 +72,7 @@ impl Sync {
     pub(super) fn push_outbox(&mut self, now: Now, out: &mut Vec<SyncEvent>) {
         let outbox = &mut self.outbox;
         if outbox.deadline().is_some_and(|at| at <= now) || outbox.records.len() >= MAX_WAITING {
-            outbox.next_push = now.plus(PUSH_GAP);
+            outbox.next_push = now.plus(outbox.gap);
             let records = std::mem::take(&mut outbox.records);
             self.push_to_few(self.audience(), &records, out);
         }

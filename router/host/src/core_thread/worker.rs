@@ -72,6 +72,8 @@ pub(super) struct Worker {
     outlets: Outlets,
     /// The view has changed since it was last published.
     view_changed: bool,
+    /// Earliest time for a view that no reply or notice depends on.
+    next_view: Now,
     replies: BTreeMap<u64, oneshot::Sender<Result<Reply, CommandError>>>,
     next_reply: u64,
     /// Last readings of both clocks.
@@ -132,6 +134,7 @@ impl Worker {
             carrier,
             outlets,
             view_changed: false,
+            next_view: Now::default(),
             replies: BTreeMap::new(),
             next_reply: 0,
             clocks: Readings {
@@ -158,7 +161,9 @@ impl Worker {
         let progress = Deadline::of_loop("cluster");
         loop {
             progress.renew(HOUSEKEEPING_INTERVAL);
-            self.publish_view();
+            if self.clock.now() >= self.next_view {
+                self.publish_view();
+            }
 
             let now = self.clock.now();
             self.notice_copy(&mut out);
@@ -168,10 +173,9 @@ impl Worker {
                 self.keep_house(now, &mut out);
             }
 
-            let wake = self
-                .node
-                .deadline()
-                .map_or(housekeeping, |deadline| deadline.min(housekeeping));
+            let view_due = self.view_changed.then_some(self.next_view);
+            let deadlines = self.node.deadline().into_iter().chain(view_due);
+            let wake = deadlines.fold(housekeeping, Now::min);
             match messages.recv_timeout(wake.since(now)) {
                 Ok(first) => {
                     let waiting = std::iter::once(first).chain(messages.try_iter());
@@ -490,6 +494,7 @@ impl Worker {
             self.outlets
                 .view
                 .send_replace(self.node.view().map(Arc::new));
+            self.next_view = self.clock.now().plus(self.node.update_pause());
         }
     }
 

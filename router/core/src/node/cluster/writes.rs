@@ -4,12 +4,15 @@
 //! A write that changes nothing may be durable at once, so [`Cluster::on_catalog`] may run within
 //! any write.
 
+use std::time::Duration;
+
 use super::Cluster;
 use crate::catalog::Written;
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::node::durable::Then;
 use crate::node::io::{CommandError, Output};
+use crate::node::pause::between_updates;
 use crate::node::rekeying::{missing_acceptance, secrets_to_accept};
 use crate::roster::Issued;
 use crate::session::join::Verdict;
@@ -171,10 +174,14 @@ impl Cluster {
     /// addresses.
     pub(super) fn end_pause(&mut self, now: Now, out: &mut Vec<Output>) {
         if self.pause.deadline().is_some() {
-            self.pause
-                .restart(now, self.replica.roster(), self.has_caught_up());
+            self.pause.restart(now, self.update_pause());
             self.on_catalog(now, out);
         }
+    }
+
+    pub(in crate::node) fn update_pause(&self) -> Duration {
+        let stretch = self.peers.membership().stretch();
+        between_updates(self.replica.roster(), self.has_caught_up(), stretch)
     }
 
     /// Handles a change of the catalog: updates addresses, ring and view.
