@@ -23,7 +23,7 @@ const MAX_OTHER_ADDRESSES: usize = 32;
 /// Limit of the names that no rule has.
 const MAX_NAMES: usize = 4096;
 const MAX_CLIENTS: usize = 32;
-/// Limit of the refused names of one pass, so that a flood of them displaces few other suggestions.
+/// Limit of one container's refused names in one pass.
 const MAX_REFUSED: usize = 64;
 
 /// Number of refused queries by client and name.
@@ -73,7 +73,7 @@ struct Site {
 pub(crate) struct Lookups {
     of_rules: RuleAddresses,
     sites: BTreeMap<Domain, Site>,
-    refused: RefusedNames,
+    refused: BTreeMap<Ipv4Addr, BTreeMap<Domain, u64>>,
     /// Increases with each address that the packet filter must get.
     revision: u64,
 }
@@ -141,10 +141,7 @@ impl Lookups {
                 rules,
             } => (name, addresses, by, client, rules),
             Lookup::Refused { client, name } => {
-                let key = (client, name);
-                if self.refused.len() < MAX_REFUSED || self.refused.contains_key(&key) {
-                    *self.refused.entry(key).or_default() += 1;
-                }
+                self.add_refused(client, name);
                 return 0;
             }
         };
@@ -170,6 +167,13 @@ impl Lookups {
             self.revision
         } else {
             0
+        }
+    }
+
+    fn add_refused(&mut self, client: Ipv4Addr, name: Domain) {
+        let names = self.refused.entry(client).or_default();
+        if names.len() < MAX_REFUSED || names.contains_key(&name) {
+            *names.entry(name).or_default() += 1;
         }
     }
 
@@ -210,7 +214,15 @@ impl Lookups {
     }
 
     pub(crate) fn take_refused(&mut self) -> RefusedNames {
-        std::mem::take(&mut self.refused)
+        let mut all = RefusedNames::new();
+        for (client, names) in std::mem::take(&mut self.refused) {
+            all.extend(
+                names
+                    .into_iter()
+                    .map(|(name, queries)| ((client, name), queries)),
+            );
+        }
+        all
     }
 
     /// Returns the names by which a container may have found an address: those that it looked up,
@@ -361,6 +373,26 @@ mod tests {
             client: Some(WEB),
             rules: rules.iter().map(|rule| name(rule)).collect(),
         }
+    }
+
+    #[test]
+    fn flood_of_refused_names_hides_none_of_another_container() {
+        let mut lookups = Lookups::default();
+        let noisy = Ipv4Addr::new(10, 32, 0, 1);
+        let flood = (0..1000).map(|number| (noisy, format!("n{number}.example.com")));
+        for (client, site) in flood.chain([(WEB, API.to_owned())]) {
+            lookups.add(
+                Lookup::Refused {
+                    client,
+                    name: name(&site),
+                },
+                100,
+            );
+        }
+
+        let refused = lookups.take_refused();
+        assert_eq!(refused[&(WEB, name(API))], 1);
+        assert_eq!(refused.len(), MAX_REFUSED + 1);
     }
 
     #[test]
