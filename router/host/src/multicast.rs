@@ -40,6 +40,7 @@ use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::packets::Packets;
 use crate::reconcile::thread::Kernel;
+use crate::reconcile::unmatched::count_flows;
 use crate::warning::DaemonWarning;
 use packet::Packet;
 use port::{Dropped, Port};
@@ -49,8 +50,6 @@ use routes::Routes;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a warning remains after the last dropped packet.
 const WARNING_LIFETIME: Duration = Duration::from_secs(60);
-/// Most flows without a policy rule that are counted.
-const MAX_UNMATCHED: usize = 4096;
 /// Most packets from other hosts that wait.
 pub const QUEUE: usize = 1024;
 
@@ -241,15 +240,8 @@ impl Multicast {
         if flows.is_empty() {
             return;
         }
-        self.kernel.change(|inputs| {
-            let known = &mut inputs.unmatched;
-            if known.len() > MAX_UNMATCHED {
-                known.clear();
-            }
-            for flow in flows {
-                *known.entry(*flow).or_default() += 1;
-            }
-        });
+        self.kernel
+            .change(|inputs| count_flows(&mut inputs.unmatched, flows));
     }
 
     /// Containers of this host that have sent more than they may, with the packets that were

@@ -18,6 +18,8 @@ use super::lookups::{Lookups, RefusedNames};
 const MAX_ROWS: usize = 4096;
 /// Limit of the names that are suggested for one address.
 const MAX_SITES: usize = 8;
+/// Limit of the flows that the daemon counts itself.
+const MAX_FLOWS: usize = 4096;
 
 pub type UnmatchedRows = BTreeMap<Rule, UnmatchedRow>;
 
@@ -26,6 +28,20 @@ pub struct Recorded {
     pub rows: Arc<UnmatchedRows>,
     /// When the recording of each network began, in seconds since 1970.
     pub since: BTreeMap<NetworkName, u64>,
+}
+
+/// Counts flows that the kernel does not see. The container with the most flows loses some first.
+pub(crate) fn count_flows(counts: &mut BTreeMap<UnmatchedFlow, u64>, flows: &[UnmatchedFlow]) {
+    if counts.len() >= MAX_FLOWS {
+        // A quarter at once, so that a flood costs little for each flow.
+        let mut all: Vec<_> = std::mem::take(counts).into_iter().collect();
+        fair_share::shrink(&mut all, MAX_FLOWS / 4 * 3, |(flow, _)| flow.from, |_| 0);
+        counts.extend(all);
+    }
+
+    for flow in flows {
+        *counts.entry(*flow).or_default() += 1;
+    }
 }
 
 /// Last values of the kernel's counters, which restart when the table is replaced.
@@ -289,6 +305,24 @@ mod tests {
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId, Proto};
 
     use super::*;
+
+    #[test]
+    fn flood_of_multicast_flows_keeps_those_of_another_container() {
+        let flow = |from: u8, port: u16| UnmatchedFlow {
+            from: [10, 32, 0, from].into(),
+            to: [10, 32, 0, 9].into(),
+            proto: Proto::Udp,
+            port,
+        };
+        let mut counts = BTreeMap::new();
+        count_flows(&mut counts, &[flow(2, 5353)]);
+        for port in 1..10_000 {
+            count_flows(&mut counts, &[flow(1, port)]);
+        }
+
+        assert_eq!(counts[&flow(2, 5353)], 1);
+        assert!(counts.len() <= MAX_FLOWS);
+    }
 
     #[test]
     fn connections_are_counted_by_the_rule_that_would_allow_them() {
