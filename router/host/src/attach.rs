@@ -504,17 +504,28 @@ impl Attacher {
     /// Deletes the connection tracking entries of removed containers' addresses. This reads all
     /// entries, so concurrent callers share the next pass.
     async fn forget_connections(&self, gone: Vec<IpAddr>) -> Result<(), OperationError> {
-        self.containers.gone.lock().extend(gone);
+        self.containers.gone.lock().extend(&gone);
 
         let _one_at_a_time = self.containers.forgetting.lock().await;
         let all = std::mem::take(&mut *self.containers.gone.lock());
         if all.is_empty() {
             return Ok(());
         }
-        blocking(self.weft_netns.clone(), move |weft_netns| {
+
+        let of_others: Vec<IpAddr> = all
+            .iter()
+            .filter(|ip| !gone.contains(ip))
+            .copied()
+            .collect();
+        let outcome = blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns.forget_connections(&all).map(drop)
         })
-        .await
+        .await;
+        if outcome.is_err() {
+            // Their callers wait for the lock, and must not take this pass for a success.
+            self.containers.gone.lock().extend(of_others);
+        }
+        outcome
     }
 
     pub(crate) fn addresses_of(&self, id: EndpointId) -> Vec<IpAddr> {
