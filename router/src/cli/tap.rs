@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail};
 use clap::Args;
@@ -23,8 +23,6 @@ use crate::show;
 const LONGEST: usize = 1 << 17;
 /// Socket buffer for bursts, in bytes.
 const BUFFER: usize = 32 << 20;
-/// Interval at which output is flushed.
-const FLUSH: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -77,10 +75,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
     while left != Some(0) {
         let (length, ifindex) = match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame) {
             Ok((length, from)) => (length, from.map(|from| from.ifindex())),
-            Err(error) if is_pause(error) => {
-                out.flush()?;
-                continue;
-            }
+            Err(Errno::EINTR) => continue,
             Err(error) => return Err(error).context("can't read packets"),
         };
 
@@ -102,11 +97,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
         }
         left = left.map(|left| left - 1);
     }
-    Ok(out.flush()?)
-}
-
-fn is_pause(error: Errno) -> bool {
-    matches!(error, Errno::EINTR | Errno::EAGAIN)
+    Ok(())
 }
 
 /// Opens a packet socket for all devices of the calling thread's namespace. A frame's MAC addresses
@@ -115,7 +106,6 @@ fn is_pause(error: Errno) -> bool {
 fn open(device: Option<&str>) -> io::Result<(Socket, Option<usize>)> {
     let all = i32::from((libc::ETH_P_ALL as u16).to_be());
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(Protocol::from(all)))?;
-    socket.set_read_timeout(Some(FLUSH))?;
     // Root may exceed the host's limit, which is a hundredth of this.
     setsockopt(&socket, RcvBufForce, &BUFFER).or_else(|_| socket.set_recv_buffer_size(BUFFER))?;
     let index = device.map(if_nametoindex).transpose()?;
@@ -124,10 +114,10 @@ fn open(device: Option<&str>) -> io::Result<(Socket, Option<usize>)> {
 
 trait Sink {
     fn put(&mut self, frame: &[u8]) -> io::Result<()>;
-    fn flush(&mut self) -> io::Result<()>;
 }
 
-/// Writer for the pcap format (draft-ietf-opsawg-pcap).
+/// Writer for the pcap format (draft-ietf-opsawg-pcap). It flushes each packet, because ctrl-C ends
+/// the program at once.
 struct Pcap<W: Write>(BufWriter<W>);
 
 impl<W: Write> Pcap<W> {
@@ -140,6 +130,7 @@ impl<W: Write> Pcap<W> {
         to.write_all(&[0; 8])?;
         to.write_all(&(LONGEST as u32).to_ne_bytes())?;
         to.write_all(&1_u32.to_ne_bytes())?;
+        to.flush()?;
         Ok(Self(to))
     }
 }
@@ -152,10 +143,7 @@ impl<W: Write> Sink for Pcap<W> {
         for number in [now.as_secs() as u32, now.subsec_micros(), length, length] {
             self.0.write_all(&number.to_ne_bytes())?;
         }
-        self.0.write_all(frame)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
+        self.0.write_all(frame)?;
         self.0.flush()
     }
 }
@@ -170,10 +158,6 @@ impl Sink for Lines {
             // The cause is reported when the command ends.
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        Ok(())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
@@ -269,8 +253,8 @@ mod tests {
         let mut bytes = Vec::new();
         let mut pcap = Pcap::begin(&mut bytes).unwrap();
         pcap.put(&frame()).unwrap();
-        pcap.flush().unwrap();
-        drop(pcap);
+        // As after ctrl-C, no destructor writes the rest.
+        std::mem::forget(pcap);
         assert_eq!(bytes[..4], 0xa1b2_c3d4_u32.to_ne_bytes());
         assert_eq!(bytes.len(), 24 + 16 + frame().len());
         assert!(bytes.ends_with(&frame()));
