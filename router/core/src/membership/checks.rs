@@ -103,7 +103,8 @@ impl Membership {
             stored.id() == member.id() && stored.incarnation() <= member.incarnation()
         });
         // A watch only saves time, so a slow node waits for the charge.
-        if member.state() == State::Suspect && is_current && self.pace.local == 1 {
+        let may_watch = self.pace.local == 1 && !self.is_thrifty(now);
+        if member.state() == State::Suspect && is_current && may_watch {
             self.begin_check(now, *member.id(), member.incarnation());
         }
     }
@@ -190,7 +191,12 @@ impl Membership {
         let Some(check) = peer.check.take() else {
             return;
         };
-        peer.slow_until = now.plus(SLOW_FOR);
+
+        // A distant node answers after a quiet check has begun, but before its probe fails.
+        let is_in_time = check.is_quiet && check.suspected.is_some_and(|failure| now < failure);
+        if !is_in_time {
+            peer.slow_until = now.plus(SLOW_FOR);
+        }
 
         if check.charged && now >= peer.next_hello {
             peer.next_hello = now.plus(super::hello::HELLO_GAP);
@@ -258,7 +264,7 @@ impl Membership {
     }
 
     /// In a large cluster, a report makes all members shake hands with the suspect. That would
-    /// keep a slow node slow, so it gets more time.
+    /// keep a slow node slow, so it gets more time before the report.
     fn pace_of(&self, check: &Check) -> Pace {
         if check.is_quiet && !check.charged && self.is_sparse() {
             self.pace.for_slow_peer()
@@ -268,7 +274,9 @@ impl Membership {
     }
 
     fn verdict(&self, now: Now, check: &Check, incarnation: Incarnation) -> Verdict {
-        let silence = self.pace_of(check).silence(self.visible.len() + 1);
+        // The time after the report is the same for all suspects, so that watches cover it.
+        let delay = self.pace_of(check).refutation() - self.pace.refutation();
+        let silence = self.pace.silence(self.visible.len() + 1) + delay;
         let charge = self.pace.charge();
         let silent_for = now.since(check.since);
         if check.charged && silent_for >= charge && check.questions >= QUESTIONS {

@@ -20,6 +20,9 @@ use super::{
 
 /// How long new information waits for more before it is gossiped.
 const NEWS_DELAY: Duration = Duration::from_millis(25);
+/// A thrifty node sends one of so many gossip datagrams. foca repeats all news fifteen times, and
+/// digests find what a member has missed.
+const THRIFTY_GOSSIP: u64 = 4;
 
 /// A timer's action. One ordered map has all timers, also foca's: foca relies on their order.
 #[derive(Clone, Debug)]
@@ -227,6 +230,11 @@ impl Membership {
             Message::Ping(number) => Some(number),
             _ => None,
         };
+        let is_gossip = matches!(header.message, Message::Gossip);
+        if is_gossip && self.is_thrifty(now) && self.random.range(THRIFTY_GOSSIP) != 0 {
+            return;
+        }
+
         let to = match header.message {
             Message::Gossip => {
                 self.update_neighbours(out);

@@ -13,9 +13,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// further doubling takes twice as much.
 const LATE: Duration = Duration::from_millis(40);
 const SLOW_REPLIES: Duration = Duration::from_millis(400);
-const MAX_STRETCH: u32 = 8;
+pub(super) const MAX_STRETCH: u32 = 8;
 /// Time without a reason after which the stretch is halved.
 const RECOVERY: Duration = Duration::from_secs(3);
+/// How long a node saves work after it was slow. It has no reserves, so the full cost of the next
+/// suspicion would make it slow again.
+const CONVALESCENCE: Duration = Duration::from_secs(60);
 /// How long timers must be late before the user is warned, and punctual before the warning ends.
 const WARN_AFTER: Duration = Duration::from_secs(3);
 
@@ -31,7 +34,7 @@ const RETURN: Duration = Duration::from_secs(5);
 const REPEATED: Duration = Duration::from_secs(40);
 /// Fewer members may well fail together.
 const MIN_MEMBERS: usize = 5;
-/// Most that slowness adds to a window in which work is collected.
+/// Maximum time that a node's stretch adds to a batch window.
 const MAX_WINDOW_GROWTH: Duration = Duration::from_secs(2);
 
 /// Returns how long a node with this stretch collects work that a healthy one collects for `usual`.
@@ -49,6 +52,8 @@ pub(super) struct Health {
     stretch: u32,
     /// When the stretch last changed or was needed.
     stretch_at: Now,
+    /// When the timers were last late.
+    late_at: Option<Now>,
     is_overloaded: bool,
     /// When the timers last agreed with `is_overloaded`.
     confirmed_at: Now,
@@ -74,6 +79,7 @@ impl Health {
             rtt: Duration::ZERO,
             stretch: 1,
             stretch_at: now,
+            late_at: None,
             is_overloaded: false,
             confirmed_at: now,
             last_seen: None,
@@ -95,6 +101,9 @@ impl Health {
         }
 
         let is_late = median >= LATE;
+        if is_late {
+            self.late_at = Some(now);
+        }
         if is_late == self.is_overloaded || now.since(self.confirmed_at) >= WARN_AFTER {
             self.is_overloaded = is_late;
             self.confirmed_at = now;
@@ -132,6 +141,10 @@ impl Health {
     /// Factor for all intervals and timeouts; 1 on a healthy node.
     pub(super) fn stretch(&self) -> u32 {
         self.stretch
+    }
+
+    pub(super) fn was_late_recently(&self, now: Now) -> bool {
+        self.late_at.is_some_and(|at| now.since(at) < CONVALESCENCE)
     }
 
     pub(super) fn is_overloaded(&self) -> bool {

@@ -99,6 +99,11 @@ impl Membership {
         neighbours_among(id, self.visible.keys().copied())
     }
 
+    /// Whether this node saves work, because it is short of CPU time in a large cluster.
+    pub(super) fn is_thrifty(&self, now: Now) -> bool {
+        self.is_sparse() && self.health.was_late_recently(now)
+    }
+
     /// Whether this node regularly talks to `id`.
     pub(super) fn is_near(&self, id: &NodeId) -> bool {
         let neighbours = self.neighbours.as_ref();

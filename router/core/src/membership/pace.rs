@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use foca::{Config, PeriodicParams};
 
+use super::health;
+
 /// Largest round-trip time for which the times hold unchanged. Beyond it all times are stretched.
 const NEAR: Duration = Duration::from_millis(150);
 /// Most that the times are stretched by. Even unstretched times declare no live node dead with
@@ -14,8 +16,6 @@ const NEAR: Duration = Duration::from_millis(150);
 /// necessary. And a peer that was suspended shows round trips of seconds for minutes, which must
 /// not delay the detection of other deaths to a quarter of a minute.
 const MAX_STRETCH: u32 = 2;
-/// As much as a slow node stretches its own times at most.
-const SLOW_PEER_STRETCH: u32 = 8;
 
 /// All times, stretched by a small factor that follows the round-trip time and this node's health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,9 +64,10 @@ impl Pace {
         }
     }
 
+    /// Returns the pace of the slowest node.
     pub(super) fn for_slow_peer(self) -> Self {
         Self {
-            stretch: SLOW_PEER_STRETCH,
+            stretch: health::MAX_STRETCH,
             ..self
         }
     }

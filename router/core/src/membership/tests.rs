@@ -431,3 +431,20 @@ fn an_early_late_or_repeated_expire_is_harmless() {
     }
     (1..=3).for_each(|number| assert_eq!(wire.sees(number).len(), 2));
 }
+
+#[test]
+fn only_an_answer_after_a_failed_probe_keeps_a_node_slow() {
+    let mut wire = Wire::of(2);
+    wire.with(id(1), |machine, now, out| {
+        let failure = now.plus(Duration::from_millis(500));
+        let in_time = now.plus(Duration::from_millis(300));
+
+        machine.suspect_quietly(now, id(2), failure);
+        machine.on_seen(in_time, id(2), out);
+        assert!(!machine.is_slow(in_time, &id(2)));
+
+        machine.suspect_quietly(in_time, id(2), failure);
+        machine.on_seen(failure, id(2), out);
+        assert!(machine.is_slow(failure, &id(2)));
+    });
+}

@@ -486,7 +486,8 @@ impl Worker {
     }
 
     /// Publishes the view. Not after each message, because each update costs time for the whole
-    /// cluster, and a new member receives thousands of records in a row.
+    /// cluster, and a new member receives thousands of records in a row. Only replies and notices
+    /// cause a view before `next_view`.
     fn publish_view(&mut self) {
         if self.view_changed {
             self.view_changed = false;

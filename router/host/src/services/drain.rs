@@ -25,8 +25,8 @@ use crate::error::ApiError;
 use crate::reconcile::thread::ApplyError;
 use crate::system::connections::POLL_INTERVAL;
 
-/// Timeout for confirmations. Hosts that die while it waits are detected within this time and
-/// skipped.
+/// Timeout for confirmations. Hosts that die while it waits are skipped. Only the death of a slow
+/// host may take longer to detect, and the drain then names it as unconfirmed.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a host that could not confirm is queried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
