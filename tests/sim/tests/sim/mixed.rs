@@ -18,8 +18,17 @@ use weft_sim::figures::store::per_node_at_rest;
 /// Under every kind of fault. Each start of a host is an upgrade or a downgrade.
 #[test]
 fn clusters_of_both_keep_every_promise() {
+    keep_every_promise(0..5);
+}
+
+#[test]
+fn clusters_of_both_keep_every_promise_with_more_seeds() {
+    keep_every_promise(5..12);
+}
+
+fn keep_every_promise(seeds: std::ops::Range<u64>) {
     let mut violations = Vec::new();
-    for seed in 0..12 {
+    for seed in seeds {
         let options = Options {
             mixed: true,
             ..Options::new(3 + seed as usize % 5)

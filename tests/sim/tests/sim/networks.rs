@@ -543,9 +543,12 @@ fn attaching_to_a_network_removed_elsewhere_is_reported() {
 /// never overlap, no address may be assigned twice, and in the end all hosts agree.
 #[test]
 fn networks_never_overlap() {
-    for seed in 0..30 {
-        live(seed);
-    }
+    (0..8).for_each(live);
+}
+
+#[test]
+fn networks_never_overlap_with_more_seeds() {
+    (8..30).for_each(live);
 }
 
 fn live(seed: u64) {
