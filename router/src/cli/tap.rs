@@ -62,7 +62,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
 
     let mut out: Box<dyn Sink> = match &args.pcap {
         None => Box::new(Lines),
-        Some(_) if to_stdout => Box::new(Pcap::begin(io::stdout())?),
+        Some(_) if to_stdout => Box::new(Pcap::begin(show::output::Stdout)?),
         Some(file) => {
             let made = File::create(file);
             let made = made.with_context(|| format!("can't write {}", file.display()))?;
@@ -72,7 +72,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
 
     let mut left = args.count;
     let mut frame = vec![0; LONGEST];
-    while left != Some(0) {
+    while left != Some(0) && !show::output::is_lost() {
         let (length, ifindex) = match recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut frame) {
             Ok((length, from)) => (length, from.map(|from| from.ifindex())),
             Err(Errno::EINTR) => continue,
@@ -91,7 +91,7 @@ pub(super) fn tap(args: &TapArgs, client: &Client) -> anyhow::Result<()> {
         }
 
         match out.put(frame) {
-            // The program that reads the output has exited.
+            // The file is a named pipe, and its reader has exited.
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
             other => other?,
         }
@@ -154,10 +154,6 @@ impl Sink for Lines {
     fn put(&mut self, frame: &[u8]) -> io::Result<()> {
         let time = humantime::format_rfc3339_millis(SystemTime::now());
         show::line(&format!("{time}  {}", describe(frame)));
-        if show::output::is_lost() {
-            // The cause is reported when the command ends.
-            return Err(io::ErrorKind::BrokenPipe.into());
-        }
         Ok(())
     }
 }

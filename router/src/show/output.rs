@@ -13,6 +13,21 @@ pub(crate) fn line(text: &str) {
     }
 }
 
+/// Writer for binary output. Like [`line()`], it records an error instead of returning it.
+pub(crate) struct Stdout;
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stdout().write_all(bytes).unwrap_or_else(record_error);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush().unwrap_or_else(record_error);
+        Ok(())
+    }
+}
+
 pub(crate) fn record_error(error: io::Error) {
     let _ = ERROR.set(error);
 }

@@ -15,6 +15,7 @@ fn lost_output_is_a_failure_but_a_closed_pipe_is_not() {
         "policy export",
         "status --json",
         "events --follow",
+        "tap h1 --pcap -",
         "top",
         "ui",
         "--help",
