@@ -7,6 +7,7 @@ fn lost_output_is_a_failure_but_a_closed_pipe_is_not() {
     let lab = Lab::new("output");
     let host = lab.host("h1", &lab.subnet("a"));
     host.up(&[]);
+    let _web = host.serve("web", &[]);
     let weft = host.program("weft");
 
     for command in [
@@ -15,7 +16,7 @@ fn lost_output_is_a_failure_but_a_closed_pipe_is_not() {
         "policy export",
         "status --json",
         "events --follow",
-        "tap h1 --pcap -",
+        "tap web --pcap -",
         "top",
         "ui",
         "--help",
