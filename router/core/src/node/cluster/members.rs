@@ -15,7 +15,7 @@ use crate::node::removal::pending::{
     was_forced_here,
 };
 use crate::node::removal::{removal_warning, unconfirmed_farewell};
-use crate::roster::{Issued, Removal, RosterError};
+use crate::roster::{Issued, Removal, Rights, RosterError};
 use crate::session::handshake::Refusal;
 use crate::session::join::{JoinEvent, JoinRequest, Verdict};
 use crate::store::Batch;
@@ -502,11 +502,26 @@ impl Cluster {
         // know them all.
         let last = self.replica.catalog.state_of(subject).complete;
         let voters = live_voters(subject, self.replica.roster(), &self.peers);
+        self.adopt_objects(now, subject, last, out);
 
         let roster = &mut self.replica.meta.roster;
         let issued = roster.revoke_among(&self.replica.me, *subject, last, voters)?;
         self.publish_removal(now, issued, out);
         Ok(())
+    }
+
+    /// Keeps the services, rules, names and networks that a removal after record `last` would void.
+    fn adopt_objects(&mut self, now: Now, subject: &NodeId, last: u64, out: &mut Vec<Output>) {
+        if !self.may_write() || !self.replica.rights().has(Rights::PUBLISH) {
+            return;
+        }
+
+        let wall = self.time(now);
+        let catalog = &mut self.replica.catalog;
+        let written = catalog.adopt_objects(subject, last, &self.replica.me, wall);
+        if !written.records.is_empty() {
+            self.publish(now, written, Vec::new(), out);
+        }
     }
 
     fn publish_removal(&mut self, now: Now, mut issued: Issued, out: &mut Vec<Output>) {
