@@ -246,13 +246,16 @@ impl Log {
     /// rewritten records before it, or containers and grants would vanish until these arrive. It
     /// does not wait if the log has no room for them.
     pub(super) fn raise_floor(&mut self) -> BTreeSet<Slot> {
+        // A copy of the writer may have replaced the checkpoint by one that voids less. Nodes that
+        // never saw the first one have the records in between.
+        if let Some(floor) = self.of_kind(Kind::CHECKPOINT).filter_map(floor_of).max() {
+            self.floor = self.floor.min(floor);
+        }
+
         let due = self
             .of_kind(Kind::CHECKPOINT)
             .filter(|record| record.sequence() <= self.complete || !self.has_room_for_two());
-        let floors = due.filter_map(|record| {
-            read_checkpoint(record.value()).filter(|floor| *floor <= record.sequence())
-        });
-        match floors.max() {
+        match due.filter_map(floor_of).max() {
             Some(floor) if floor > self.floor => self.floor = floor,
             _ => return BTreeSet::new(),
         }
@@ -304,6 +307,11 @@ impl Log {
             }
         }
     }
+}
+
+/// Returns the sequence below which a valid checkpoint voids records.
+fn floor_of(checkpoint: &Record) -> Option<u64> {
+    read_checkpoint(checkpoint.value()).filter(|floor| *floor <= checkpoint.sequence())
 }
 
 pub(super) fn slot_of(record: &Record) -> Slot {
