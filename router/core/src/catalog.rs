@@ -153,6 +153,8 @@ pub struct Catalog {
     first_own: Option<u64>,
     /// Own records of this start from this sequence on are not durable yet, and must not be sent.
     unsynced: Option<u64>,
+    /// Own records by the sequence of the record that replaces them, until that one is durable.
+    displaced: BTreeMap<u64, Record>,
     /// See [`Self::needs_repair`].
     collided: bool,
     /// Own records that a copy's records have replaced. They are written again; the log's limits
@@ -188,6 +190,7 @@ impl Catalog {
             sets_revision: 0,
             first_own: None,
             unsynced: None,
+            displaced: BTreeMap::new(),
             collided: false,
             overwritten: Vec::new(),
             returned: BTreeMap::new(),

@@ -9,11 +9,20 @@ impl Catalog {
     /// The next records of [`Self::records_after`] that may be sent.
     pub(crate) fn next_records(&self, writer: &NodeId, sequence: u64, limit: usize) -> Vec<Record> {
         let log = self.logs.get(writer).into_iter();
-        log.flat_map(|log| log.after(sequence))
+        let mut records: Vec<&Record> = log
+            .flat_map(|log| log.after(sequence))
             .take_while(|record| self.may_be_sent(record))
             .take(limit)
-            .cloned()
-            .collect()
+            .collect();
+
+        // Without these, the receiver would take its log for complete, and lack their objects.
+        if *writer == self.me && self.unsynced.is_some() {
+            let displaced = self.displaced.values();
+            records.extend(displaced.filter(|r| r.sequence() > sequence && self.may_be_sent(r)));
+            records.sort_by_key(|record| record.sequence());
+            records.truncate(limit);
+        }
+        records.into_iter().cloned().collect()
     }
 
     /// Whether the record is another writer's, or durable.
@@ -42,6 +51,7 @@ impl Catalog {
     /// Marks own records up to this one as durable.
     pub(crate) fn on_synced(&mut self, record: &Record) {
         let next = record.sequence().saturating_add(1);
+        self.displaced = self.displaced.split_off(&next);
         self.unsynced = self
             .unsynced
             .map(|first| first.max(next))

@@ -488,6 +488,9 @@ impl Catalog {
         }
 
         self.first_own.get_or_insert(record.sequence());
+        if let Some(previous) = self.stored(&self.me, &slot_of(&record)) {
+            self.displaced.insert(record.sequence(), previous.clone());
+        }
         self.store(record.clone(), wall, &mut written.batch);
 
         let log = self.logs.entry(self.me).or_default();

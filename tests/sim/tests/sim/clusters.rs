@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 111] = [
+const MENDED: [(u64, usize); 114] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -116,6 +116,9 @@ const MENDED: [(u64, usize); 111] = [
     (41_843_207_350_659, 6),
     (41_843_207_351_265, 4),
     (41_843_207_351_934, 9),
+    (68_368_311_919_420, 7),
+    (68_368_311_920_382, 9),
+    (68_368_311_920_552, 3),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.

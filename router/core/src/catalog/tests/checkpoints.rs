@@ -27,3 +27,43 @@ fn a_checkpoint_waits_for_the_records_that_were_written_again() {
     insert_all(two, &all, &pair.roster, NOON);
     assert!(same(one, two));
 }
+
+#[test]
+fn checkpoint_of_a_copy_that_voids_less_applies_in_any_order() {
+    let (roster, me) = (roster(2), identity(1));
+    let mut original = catalog(1, &roster);
+    let mut copy = original.clone();
+    copy.generation = Generation(2);
+    let mut by_copy = Written::default();
+    copy.compact(&me, NOON, &mut by_copy).unwrap();
+
+    let mut by_original = Written::default();
+    for number in 1..=3 {
+        by_original = by_original.and(original.put(&endpoint(1, number), &me, NOON).unwrap());
+    }
+    let before_checkpoint = by_original.records.clone();
+    let key = endpoint(1, 3).key();
+    by_original = by_original.and(original.remove(Kind::ENDPOINT, &key, &me, NOON).unwrap());
+    original.compact(&me, NOON, &mut by_original).unwrap();
+
+    let mut reader = catalog(2, &roster);
+    insert_all(&mut reader, &by_original.records, &roster, NOON);
+    assert_eq!(reader.endpoints_of(&me.id()).count(), 2);
+    insert_all(&mut reader, &by_copy.records, &roster, NOON);
+    insert_all(&mut reader, &before_checkpoint[2..], &roster, NOON);
+    assert_eq!(reader.endpoints_of(&me.id()).count(), 3);
+}
+
+#[test]
+fn record_is_sent_until_the_one_that_replaces_it_is_durable() {
+    let me = identity(1);
+    let mut one = catalog(1, &roster(2));
+    let durable = one.put(&endpoint(1, 1), &me, NOON).unwrap().records;
+    let key = endpoint(1, 1).key();
+    let removal = one.remove(Kind::ENDPOINT, &key, &me, NOON).unwrap().records;
+
+    one.hold_back(&removal);
+    assert_eq!(one.next_records(&me.id(), 0, 10), durable);
+    one.on_synced(&removal[0]);
+    assert_eq!(one.next_records(&me.id(), 0, 10), removal);
+}
