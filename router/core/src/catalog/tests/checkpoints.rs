@@ -32,25 +32,24 @@ fn a_checkpoint_waits_for_the_records_that_were_written_again() {
 fn checkpoint_of_a_copy_that_voids_less_applies_in_any_order() {
     let (roster, me) = (roster(2), identity(1));
     let mut original = catalog(1, &roster);
+    let mut by_original = Written::default();
+    for number in 1..=3 {
+        by_original = by_original.and(original.put(&endpoint(1, number), &me, NOON).unwrap());
+    }
     let mut copy = original.clone();
     copy.generation = Generation(2);
     let mut by_copy = Written::default();
     copy.compact(&me, NOON, &mut by_copy).unwrap();
 
-    let mut by_original = Written::default();
-    for number in 1..=3 {
-        by_original = by_original.and(original.put(&endpoint(1, number), &me, NOON).unwrap());
-    }
-    let before_checkpoint = by_original.records.clone();
-    let key = endpoint(1, 3).key();
-    by_original = by_original.and(original.remove(Kind::ENDPOINT, &key, &me, NOON).unwrap());
+    let key = by_copy.records[0].key();
+    by_original = by_original.and(original.remove(Kind::ENDPOINT, key, &me, NOON).unwrap());
     original.compact(&me, NOON, &mut by_original).unwrap();
 
     let mut reader = catalog(2, &roster);
     insert_all(&mut reader, &by_original.records, &roster, NOON);
     assert_eq!(reader.endpoints_of(&me.id()).count(), 2);
+    by_copy.records.reverse();
     insert_all(&mut reader, &by_copy.records, &roster, NOON);
-    insert_all(&mut reader, &before_checkpoint[2..], &roster, NOON);
     assert_eq!(reader.endpoints_of(&me.id()).count(), 3);
 }
 
