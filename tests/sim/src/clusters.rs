@@ -109,6 +109,8 @@ struct Cluster {
     in_backup: BTreeSet<NodeId>,
     /// A host was restored from it, and this member, admitted since, is unknown to all others.
     restored_alone: bool,
+    /// The cluster's secret was replaced.
+    is_rekeyed: bool,
     /// Hosts that only they themselves consider members, and since when.
     alone: BTreeMap<usize, Now>,
     small: bool,
@@ -218,6 +220,7 @@ impl Cluster {
             clone_told: false,
             in_backup: BTreeSet::new(),
             restored_alone: false,
+            is_rekeyed: false,
             alone: BTreeMap::new(),
             small,
             is_mixed: mixed,
@@ -289,6 +292,9 @@ impl Cluster {
         // held back.
         if agreed.is_none() && self.small && !self.ledger.is_quiet() {
             agreed = self.agree().map(|took| AGREE_WITHIN + took);
+        }
+        if agreed.is_none() && self.is_rekeyed {
+            agreed = self.replace_untold_hosts().map(|took| AGREE_WITHIN + took);
         }
         if agreed.is_none() {
             self.broken()

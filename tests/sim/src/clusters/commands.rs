@@ -270,7 +270,10 @@ impl Cluster {
                 Ok(_),
             ) => {}
             // The old invitation becomes void.
-            (Subject::Rekey, Ok(_)) => self.mint(host),
+            (Subject::Rekey, Ok(_)) => {
+                self.is_rekeyed = true;
+                self.mint(host);
+            }
             (Subject::Remove(id), Ok(_)) => self.on_removed(id),
             (Subject::Remove(id), Err(error)) => self.on_not_removed(id, &error),
             (Subject::Token, Err(error)) => self.violation(format!("no invitation: {error}")),

@@ -64,6 +64,18 @@ impl Cluster {
         }
     }
 
+    /// A host that is no member and lacks the new secret gets no answer at all, so nobody tells it.
+    /// Returns how long the others take to agree without it; `None` if there is no such host.
+    pub(super) fn replace_untold_hosts(&mut self) -> Option<Duration> {
+        if !(0..self.hosts).any(|host| self.is_alone(host)) {
+            return None;
+        }
+        self.step_until(AGREE_WITHIN * 2, |cluster| {
+            cluster.see_who_is_alone();
+            cluster.is_settled() && cluster.broken().is_empty()
+        })
+    }
+
     fn is_alone(&mut self, host: usize) -> bool {
         let shell = self.world.hosts[host].machine.as_ref();
         let known = shell.and_then(|shell| Some((shell.id(), shell.node().roster()?)));
