@@ -35,6 +35,7 @@ use crate::resolve::Resolver;
 use crate::server::Sockets;
 use crate::tcp::{ACCEPT_PAUSE, MAX_QUERY, accept};
 use crate::udp::{self, Outcome};
+use crate::zone::Project;
 use crate::{Answerer, Counters, Limits, Opener, Upstreams};
 
 /// Maximum number of queries per container that wait for other servers. Further datagrams are
@@ -78,6 +79,11 @@ pub trait OtherServers: Send + Sync + 'static {
         _name: &str,
     ) -> impl Future<Output = Option<(String, SocketAddr)>> + Send {
         std::future::ready(None)
+    }
+    /// Returns the container's Compose project. It is complete once
+    /// [`Self::find_in_other_networks`] has returned.
+    fn project(&self) -> Option<Arc<Project>> {
+        None
     }
 }
 
@@ -282,7 +288,7 @@ impl<S: OtherServers> Container<S> {
 
         let resolver = &self.shared.resolver;
         let zone = resolver.names.zone();
-        let client = self.endpoints.with(|ids| zone.client_with(ids));
+        let client = self.endpoints.with(|ids| zone.client_with(ids, None));
         if let Some(ip) = client.addresses.first() {
             resolver.counters.count_dropped((*ip).into(), queries);
         }
@@ -296,7 +302,7 @@ impl<S: OtherServers> Container<S> {
 
         let names = &self.shared.resolver.names;
         let zone = names.zone();
-        let client = self.endpoints.with(|ids| zone.client_with(ids));
+        let client = self.endpoints.with(|ids| zone.client_with(ids, None));
         let by = if self.servers.is_provided(server) {
             Answerer::Engine
         } else {

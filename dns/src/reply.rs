@@ -135,6 +135,7 @@ pub(crate) fn from_zone(request: &Message, answer: Answer, revision: u64) -> Opt
                 .collect();
         }
         Answer::NoData(apex) => reply.authorities.extend(soa_of(apex, revision)),
+        Answer::Absent => reply.metadata.response_code = ResponseCode::NXDomain,
         Answer::NoName(apex) => {
             reply.metadata.response_code = ResponseCode::NXDomain;
             reply.authorities.extend(soa_of(apex, revision));

@@ -1,6 +1,7 @@
 //! The cluster's own names: a pure function of the view.
 //!
-//! `NAME.weft.internal` and `NAME` resolve to the first of these that exists:
+//! `NAME.weft.internal` and `NAME` resolve to the first of these that exists, unless `NAME` belongs
+//! to the client's Compose project (`project.rs`):
 //!
 //! 1. The service of that name: its ready containers in the client's internal networks, or its VIP.
 //! 2. The endpoints of that name in the client's networks that answer and are not draining,
@@ -33,6 +34,7 @@
 
 mod access;
 mod index;
+mod project;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -47,6 +49,8 @@ use crate::arpa::{self, Spot};
 use crate::cluster_space::ClusterSpace;
 pub(crate) use access::{Access, Client};
 use index::{Index, Reverse, prefer};
+pub use project::Project;
+use project::is_called;
 
 /// Zone of all names.
 pub const DOMAIN: &str = "weft.internal";
@@ -98,6 +102,9 @@ pub enum Answer {
     NoData(Option<String>),
     /// The name does not exist (NXDOMAIN).
     NoName(Option<String>),
+    /// The name belongs to the client's project, which has no such container now (NXDOMAIN). No
+    /// other server may be asked.
+    Absent,
     /// The name is not the cluster's: ask the host's resolvers.
     Forward,
 }
@@ -121,7 +128,7 @@ pub enum ClientKind {
     /// A container, which sees those of its networks. Empty for a container that was removed.
     Container(BTreeSet<NetworkName>),
     /// A container of this compose project.
-    Project(BTreeSet<NetworkName>, String),
+    Project(BTreeSet<NetworkName>, Arc<Project>),
     /// A Kubernetes pod. It gets only names below the cluster's domain, so that none shadows a name
     /// of Kubernetes.
     Pod(BTreeSet<NetworkName>),
@@ -245,7 +252,7 @@ impl Zone {
         }
         let mut projects = own.iter().filter_map(|e| e.project());
         if let Some(project) = projects.next() {
-            return ClientKind::Project(networks.collect(), project.to_owned());
+            return ClientKind::Project(networks.collect(), Arc::new(Project::named(project)));
         }
         ClientKind::Container(networks.collect())
     }
@@ -265,6 +272,9 @@ impl Zone {
             .collect();
         let parts: Vec<&str> = labels.iter().map(String::as_str).collect();
 
+        if let Some(answer) = self.of_project(client_kind, &parts, kind, seed) {
+            return answer;
+        }
         if let Some(found) = self.outside_name(client_kind, &parts) {
             return self.records(found, kind, seed, None);
         }
@@ -365,7 +375,9 @@ impl Zone {
                 self.service(&hyphenated(name))?;
                 return Some(Addresses::default());
             }
-            [name, network] => self.in_network(client_kind, &hyphenated(name), network),
+            [name, network @ ..] if !network.is_empty() => {
+                self.in_network(client_kind, &hyphenated(name), network)
+            }
             _ => Vec::new(),
         };
 
@@ -381,13 +393,9 @@ impl Zone {
         (!found.is_empty()).then(|| Addresses::of_endpoints(&found))
     }
 
-    fn in_network(&self, client_kind: &ClientKind, name: &str, network: &str) -> Vec<&Endpoint> {
+    fn in_network(&self, client_kind: &ClientKind, name: &str, network: &[&str]) -> Vec<&Endpoint> {
         let visible = self.index.visible(&self.view, client_kind, name);
-        let members = visible.filter(|endpoint| {
-            let own = endpoint.network.as_str();
-            // Container engines use the name `weft` for the network `default`.
-            own == network || (own == "default" && network == "weft")
-        });
+        let members = visible.filter(|endpoint| is_called(&endpoint.network, &network.join(".")));
         self.index.preferred(&self.view, client_kind, members)
     }
 

@@ -165,11 +165,22 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         services,
         published,
         publishing: local.publishing.clone(),
-        host_addrs: local.host_addrs.iter().copied().collect(),
+        host_addrs: host_addrs(view, local),
         local: here,
         sources: sources::of(view, local, &targets),
         targets: targets.into_keys().collect(),
     }
+}
+
+/// Returns the addresses at which this host's containers use its published ports.
+fn host_addrs(view: &View, local: &LocalFacts) -> BTreeSet<IpAddr> {
+    let mut addrs: BTreeSet<IpAddr> = local.host_addrs.iter().copied().collect();
+    addrs.extend(local.docker_bridge.map(IpAddr::from));
+    if let Some(ip) = local.host_ip {
+        addrs.insert(ip.into());
+        addrs.extend(local.ipv6.then(|| IpAddr::from(view.plan.v6(ip))));
+    }
+    addrs
 }
 
 fn peers(view: &View) -> BTreeSet<PeerNumber> {

@@ -37,7 +37,9 @@ pub(super) struct Redirected<S> {
 
 impl<S: OtherServers> Origin for Redirected<S> {
     fn client(&self, zone: &Zone, _: IpAddr) -> Client {
-        self.container.endpoints.with(|ids| zone.client_with(ids))
+        let project = self.container.servers.project();
+        let endpoints = &self.container.endpoints;
+        endpoints.with(|ids| zone.client_with(ids, project))
     }
 
     async fn private_reply(&self, query: &Message) -> Option<Message> {

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use hickory_proto::rr::Name;
 use weft_model::EndpointId;
 use weft_model::objects::{Domain, Endpoint};
 use weft_model::outside::{has_rule_for_name, may_look_up_all};
 
-use super::{ClientKind, Zone};
+use super::{ClientKind, Project, Zone};
 
 /// Most labels before a search domain.
 const MAX_LABELS: usize = 8;
@@ -50,10 +51,21 @@ impl Zone {
         }
     }
 
-    /// Identifies a container of this host by its endpoints.
-    pub(crate) fn client_with(&self, endpoints: &BTreeSet<EndpointId>) -> Client {
+    /// Identifies a container of this host by its endpoints. `project` is what its engine reports,
+    /// which the endpoints may lack yet.
+    pub(crate) fn client_with(
+        &self,
+        endpoints: &BTreeSet<EndpointId>,
+        project: Option<Arc<Project>>,
+    ) -> Client {
+        let client_kind = match (self.container(endpoints), project) {
+            (ClientKind::Container(networks) | ClientKind::Project(networks, _), Some(project)) => {
+                ClientKind::Project(networks, project)
+            }
+            (client_kind, _) => client_kind,
+        };
         Client {
-            client_kind: self.container(endpoints),
+            client_kind,
             addresses: self.own(endpoints).map(|endpoint| endpoint.ip).collect(),
         }
     }

@@ -1,13 +1,13 @@
 //! Indexes for frequent lookups, by name and by address.
 
 use std::collections::hash_map::RandomState;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::admissions::{admissions, clients};
-use weft_model::objects::{Domain, Endpoint, Liveness, Selector};
-use weft_model::view::View;
+use weft_model::objects::{Domain, Endpoint, Liveness, ProjectService, Selector};
+use weft_model::view::{Away, View};
 use weft_model::{Label, NetworkName, NodeId};
 
 use super::ClientKind;
@@ -20,6 +20,8 @@ use ipnet::IpNet;
 pub(super) struct Index {
     /// Hashes of container names, sorted, with the containers' positions in the view.
     containers: Vec<(u64, u32)>,
+    /// Hashes of the names that Compose projects have on any member, each with its project.
+    project_names: HashSet<u64>,
     hash: RandomState,
     /// Overlay addresses of hosts by name. Two hosts may share a name, which then resolves to both.
     pub(super) nodes: HashMap<String, Vec<Ipv4Addr>>,
@@ -70,6 +72,7 @@ impl Index {
         let down = view.members.iter().filter(|m| m.liveness == Liveness::Down);
         Self {
             containers,
+            project_names: project_names(view, &hash),
             hash,
             nodes,
             hosts,
@@ -98,13 +101,28 @@ impl Index {
         client_kind: &ClientKind,
         name: &str,
     ) -> impl Iterator<Item = &'a Endpoint> {
+        let named = self.named(view, name);
+        named.filter(move |endpoint| self.sees(client_kind, endpoint))
+    }
+
+    /// Containers of this name in all networks.
+    pub(super) fn named<'a>(
+        &self,
+        view: &'a View,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Endpoint> {
         let hash = self.hash.hash_one(name);
         let first = self.containers.partition_point(|(other, _)| *other < hash);
         let alike = self.containers[first..].iter();
         let alike = alike.take_while(move |(other, _)| *other == hash);
         let endpoints = alike.map(|(_, index)| &view.endpoints[*index as usize]);
-        endpoints
-            .filter(move |endpoint| endpoint.has_name(name) && self.sees(client_kind, endpoint))
+        endpoints.filter(move |endpoint| endpoint.has_name(name))
+    }
+
+    /// Whether a Compose project has a stopped or unreachable container of this name.
+    pub(super) fn is_project_name(&self, project: &str, name: &str) -> bool {
+        let hash = self.hash.hash_one((project, name));
+        self.project_names.contains(&hash)
     }
 
     /// Whether the client sees a container's names: in its own networks, and where a policy rule
@@ -127,7 +145,7 @@ impl Index {
         let mut preferred: Vec<&Endpoint> = endpoints.collect();
         prefer(&mut preferred, |e| client_kind.sees(&e.network));
         if let ClientKind::Project(_, project) = client_kind {
-            prefer(&mut preferred, |e| e.project() == Some(project.as_str()));
+            prefer(&mut preferred, |e| e.project() == Some(&project.name));
         }
         prefer(&mut preferred, |e| self.is_up(e));
         prefer(&mut preferred, |e| !view.is_draining(e));
@@ -142,6 +160,24 @@ impl Index {
     pub(super) fn is_host(&self, ip: Ipv4Addr) -> bool {
         self.hosts.contains(&ip)
     }
+}
+
+fn project_names(view: &View, hash: &RandomState) -> HashSet<u64> {
+    let mut hashes = HashSet::new();
+    for (_, part) in &view.projects {
+        let names = part.services.iter().flat_map(ProjectService::query_names);
+        hashes.extend(names.map(|name| hash.hash_one((part.project.as_str(), name.as_str()))));
+    }
+
+    // Older versions and other engines announce no projects.
+    for Away { endpoint, .. } in view.away.iter().filter(|away| !away.is_removed) {
+        if let Some(project) = endpoint.project() {
+            let names = endpoint.names.iter().map(Label::as_str);
+            let names = names.chain(endpoint.full_names());
+            hashes.extend(names.map(|name| hash.hash_one((project, name))));
+        }
+    }
+    hashes
 }
 
 fn targets(view: &View) -> HashMap<String, Vec<Endpoint>> {

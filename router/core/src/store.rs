@@ -13,6 +13,8 @@
 //! | 8 | address | released and resting | ipam |
 //! | 9 | a container engine's id of a network | the network | daemon |
 //! | 10 | endpoint id | the container's details | daemon |
+//! | 11 | name of a Compose project | the networks that this host keeps on weft for it | daemon |
+//! | 12 | id of a running container | the names that its project has had | daemon |
 //!
 //! Table 4 also has the format of the whole store ([`FORMAT`]): two bytes, big endian, followed by
 //! the version of weft that wrote it. A store without that row has format 1.
@@ -52,6 +54,10 @@ pub enum Table {
     EngineNetworks = 9,
     /// Labels and other details of the containers on this host.
     Details = 10,
+    /// Compose projects that `weft compose` has started on this host.
+    HeldProjects = 11,
+    /// Names that the project of each running container has had since the container started.
+    ProjectNames = 12,
 }
 
 impl Table {

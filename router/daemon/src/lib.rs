@@ -11,6 +11,7 @@ pub mod service;
 pub mod starting;
 #[cfg(test)]
 #[path = "../../host/src/vectors.rs"]
+#[expect(dead_code, reason = "the daemon has no unreleased format")]
 mod vectors;
 
 use std::path::PathBuf;

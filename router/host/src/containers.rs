@@ -4,6 +4,7 @@ pub mod attachments;
 mod locks;
 pub mod names_inside;
 pub(crate) mod private_names;
+pub(crate) mod project_names;
 
 use std::io;
 use std::net::IpAddr;

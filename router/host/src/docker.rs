@@ -8,6 +8,9 @@
 //! | `containers.rs`, `inspected.rs` | names and labels of containers, which requests lack |
 //! | `default_route.rs` | finds out through which of its networks a container reaches other hosts |
 //! | `stopped.rs` | addresses of stopped containers |
+//! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
+//! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
+//! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
 //! | `away.rs` | answers the engine while no daemon runs |
 //! | `state.rs` | networks and endpoints of the engine |
 //! | `attach.rs` | creates and removes the containers' interfaces |
@@ -18,13 +21,17 @@ pub mod containers;
 mod default_route;
 mod driver;
 pub mod engine;
+mod hosts_file;
 mod inspected;
 mod messages;
 mod networks;
 mod plugin;
 mod ports;
+pub mod projects;
+mod sidecars;
 mod state;
 mod stopped;
+mod summarize;
 mod watch;
 
 use std::sync::Arc;

@@ -35,7 +35,10 @@ use weft_model::objects::Liveness;
 use weft_model::view::View;
 
 use crate::containers::Containers;
+use crate::containers::names_inside::NamesInside;
+use crate::containers::private_names::{Listing, PrivateNames};
 use crate::core_thread::Core;
+use crate::docker::DockerState;
 use crate::system::clients::Clients;
 use crate::system::deleted::deleted;
 use crate::warning::stack::StackWarning;
@@ -86,17 +89,27 @@ enum State {
 pub struct DockerApi {
     core: Core,
     containers: Arc<Containers>,
+    docker: Arc<DockerState>,
+    /// All containers of this host's Docker.
+    engine: Arc<PrivateNames>,
     state: watch::Sender<State>,
     readers: Mutex<ReaderTable>,
     pub warnings: Reported,
 }
 
 impl DockerApi {
-    pub fn new(core: Core, containers: Arc<Containers>) -> Self {
+    pub fn new(
+        core: Core,
+        containers: Arc<Containers>,
+        docker: Arc<DockerState>,
+        names_inside: &NamesInside,
+    ) -> Self {
         let readers = Mutex::new(ReaderTable::new(Instant::now()));
         Self {
             core,
             containers,
+            docker,
+            engine: names_inside.private.clone(),
             state: watch::Sender::default(),
             readers,
             warnings: Reported::default(),
@@ -146,6 +159,7 @@ impl DockerApi {
     async fn maintain(&self) {
         let mut views = self.core.watch();
         let mut changes = self.containers.changes();
+        let mut engine_changes = self.engine.changes();
         let mut fetcher = Fetcher::new(self.core.clone(), self.containers.clone());
         let mut silence = Silence::default();
         let started = Instant::now();
@@ -163,10 +177,18 @@ impl DockerApi {
 
             let is_fetched = fetcher.update(&view);
             let unreachable = silence.update(&view, Instant::now());
-            let is_complete =
-                (is_fetched && knows_all_hosts(&view)) || started.elapsed() > START_TIMEOUT;
+            let is_known =
+                is_fetched && knows_all_hosts(&view) && self.engine.listing() != Listing::Pending;
+            let is_complete = is_known || started.elapsed() > START_TIMEOUT;
+            let local = self.engine.summaries();
             let next = |before: Option<&List>| {
-                Arc::new(List::new(&view, &fetcher.details, &unreachable, before))
+                Arc::new(List::new(
+                    &view,
+                    &fetcher.details,
+                    &local,
+                    &unreachable,
+                    before,
+                ))
             };
             self.state.send_modify(|state| match state {
                 State::Starting if is_complete => *state = State::Serving(next(None)),
@@ -180,6 +202,7 @@ impl DockerApi {
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 _ = changes.changed() => {}
+                () = engine_changes.next() => {}
                 Some(()) = fetcher.next() => {}
                 () = sleep(RETRY_INTERVAL), if needs_retry => {}
             }

@@ -1,6 +1,7 @@
 //! Queries container engines with their command-line programs.
 
 pub(crate) mod presence;
+pub(crate) mod summary;
 
 use std::collections::BTreeMap;
 use std::process::{Command, Output, Stdio};
@@ -65,14 +66,20 @@ impl Config {
     pub(crate) fn details(&self, id: &str, name: &str) -> Details {
         // Engines list each port of a range. Proxies use the lowest one.
         const MAX_EXPOSED: usize = 256;
-        let mut exposed: Vec<_> = self.exposed_ports.iter().flat_map(BTreeMap::keys).collect();
+        let exposed = self.exposed_ports.iter().flat_map(BTreeMap::keys);
+        // Compose passes `expose: ["80"]` on as it is.
+        let exposed = exposed.map(|port| match port.split_once('/') {
+            Some(_) => port.clone(),
+            None => format!("{port}/tcp"),
+        });
+        let mut exposed: Vec<String> = exposed.collect();
         exposed.sort_by_key(|port| port.len());
 
         Details {
             id: id.to_owned(),
             name: name.trim_start_matches('/').to_owned(),
             image: self.image.clone(),
-            exposed: exposed.into_iter().take(MAX_EXPOSED).cloned().collect(),
+            exposed: exposed.into_iter().take(MAX_EXPOSED).collect(),
             labels: self.labels.clone().unwrap_or_default(),
             ..Details::default()
         }

@@ -6,6 +6,7 @@ pub mod placeholders;
 pub mod proxied;
 pub(crate) mod ranges;
 pub mod relays;
+mod reservations;
 pub(crate) mod transparent;
 pub(crate) mod wanted;
 
@@ -58,8 +59,10 @@ impl Publisher {
         placeholders.update(&view, &runtime_ports);
         let publishing = placeholders.publishing();
         let conflicts = placeholders.conflicts();
+        let programs = placeholders.programs();
         drop(placeholders);
 
+        self.reserve_contested(&view, &programs);
         self.core.tell(Message::Conflicts(conflicts));
         self.kernel.change(|inputs| inputs.publishing = publishing);
         Ok(())

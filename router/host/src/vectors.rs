@@ -40,3 +40,13 @@ pub(crate) fn unchanged<T: Debug + DeserializeOwned + Serialize>(file: &str) -> 
     };
     lines(file).into_iter().map(read).collect()
 }
+
+/// Parses the line with this title of a format that no release has yet, and checks that encoding it
+/// again gives the same text.
+pub(crate) fn unreleased<T: DeserializeOwned + Serialize>(title: &str) {
+    let all = include_str!("../../../tests/vectors/unreleased.txt");
+    let (_, rest) = all.split_once(&format!("# {title}\n")).unwrap();
+    let line = rest.lines().next().unwrap();
+    let read: T = serde_json::from_str(line).unwrap();
+    assert_eq!(serde_json::to_string(&read).unwrap(), line);
+}

@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::Liveness;
+use crate::objects::{Liveness, PortReservation};
 use crate::underlay::{Offload, OffloadState};
 use crate::{ErrorKind, Label};
 
@@ -124,6 +124,9 @@ pub struct Status {
     pub starting: Option<Starting>,
     /// Changes on the host outside of weft's own table (Docker's chain, sysctls …), one per line.
     pub host_changes: Vec<String>,
+    /// Ports that this host serves only for one application, because others have wanted them too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserved_ports: Vec<PortReservation>,
     /// Warnings, one per line; empty if everything is fine.
     pub warnings: Vec<String>,
     /// The same warnings for programs, in the same order.

@@ -76,6 +76,8 @@ pub struct LocalFacts {
     pub host_ip: Option<Ipv4Addr>,
     /// Underlay addresses of the host, where its containers may use published ports.
     pub host_addrs: Vec<IpAddr>,
+    /// Address of Docker's default bridge, for which `host-gateway` stands in `--add-host`.
+    pub docker_bridge: Option<Ipv4Addr>,
     /// Addresses outside of the cluster, with their networks. They are not routed to the cluster,
     /// even if it claims them.
     pub own_networks: Vec<Ipv4Net>,

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::admissions::declared_clients;
 use crate::objects::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, Labels, MAX_WEIGHT,
-    POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError, RuleError, SERVICE_LABEL, Selector,
-    WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from, read_declared_ports,
+    POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError, REPLICATED_LABEL, RuleError, SERVICE_LABEL,
+    Selector, WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from,
+    read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName};
@@ -54,6 +55,8 @@ enum NoEffect {
     ManualService(ServiceName),
     #[error("the service has no port; name one in the label weft.ports")]
     ServiceWithoutPort,
+    #[error("its value must be true or false")]
+    NoBoolean,
     #[error("weft has no such label")]
     Unknown,
 }
@@ -187,7 +190,10 @@ impl Labelled<'_> {
                 !self.is_of_docker || has_service,
                 NoEffect::PublishWithoutService,
             ),
-            ALIAS_LABEL | NETWORK_LABEL if !self.is_of_docker => Err(NoEffect::OnlyDocker),
+            ALIAS_LABEL | NETWORK_LABEL | REPLICATED_LABEL if !self.is_of_docker => {
+                Err(NoEffect::OnlyDocker)
+            }
+            REPLICATED_LABEL => require(value.parse::<bool>().is_ok(), NoEffect::NoBoolean),
             ALIAS_LABEL => self.check_aliases(value),
             // The driver reports it, because the container may have no endpoint.
             NETWORK_LABEL => Ok(()),

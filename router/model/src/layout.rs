@@ -233,6 +233,18 @@ pub fn carriers_text(with_vxlan: bool) -> String {
     }
 }
 
+/// Returns the destinations for the routes to a container's own network through its gateway.
+///
+/// Programs such as dnsmasq treat only on-link addresses as local, so Docker's containers have their
+/// network's prefix. But nobody answers ARP on their link. The halves are more specific than the
+/// kernel's route for that prefix.
+pub fn halves(network: &ipnet::Ipv4Net) -> impl Iterator<Item = ipnet::Ipv4Net> + use<> {
+    network
+        .subnets(network.prefix_len() + 1)
+        .into_iter()
+        .flatten()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

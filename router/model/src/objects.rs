@@ -23,6 +23,8 @@ mod network;
 mod node;
 pub mod older;
 mod policy;
+mod project;
+mod reservation;
 mod service;
 mod space;
 mod sweep;
@@ -46,6 +48,8 @@ pub use name::*;
 pub use network::*;
 pub use node::*;
 pub use policy::*;
+pub use project::*;
+pub use reservation::*;
 pub use service::*;
 pub use space::*;
 pub use sweep::Sweep;
@@ -77,6 +81,24 @@ pub enum Object {
     Sweep(Sweep),
     PendingRemoval(PendingRemoval),
     TokenUses(TokenUses),
+    ProjectPart(ProjectPart),
+    PortReservation(PortReservation),
+}
+
+/// An object about this host that the daemon decides about.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Announcement {
+    Project(ProjectPart),
+    Port(PortReservation),
+}
+
+impl From<Announcement> for Object {
+    fn from(announcement: Announcement) -> Self {
+        match announcement {
+            Announcement::Project(part) => Object::ProjectPart(part),
+            Announcement::Port(reservation) => Object::PortReservation(reservation),
+        }
+    }
 }
 
 /// State of a cluster-wide object that its writer knew. It distinguishes an edit from a second
@@ -111,6 +133,8 @@ impl Object {
             Object::Sweep(_) => Kind::SWEEP,
             Object::PendingRemoval(_) => Kind::PENDING_REMOVAL,
             Object::TokenUses(_) => Kind::TOKEN_USES,
+            Object::ProjectPart(_) => Kind::PROJECT_PART,
+            Object::PortReservation(_) => Kind::PORT_RESERVATION,
         }
     }
 
@@ -134,6 +158,8 @@ impl Object {
             Object::Sweep(sweep) => vec![sweep.part],
             Object::PendingRemoval(removal) => removal.subject.0.to_vec(),
             Object::TokenUses(uses) => vec![uses.group],
+            Object::ProjectPart(part) => part.key(),
+            Object::PortReservation(reservation) => reservation.key(),
         }
     }
 
@@ -159,6 +185,8 @@ impl Object {
             Object::Sweep(v) => versioned(kind, &v.stored()),
             Object::PendingRemoval(v) => versioned(kind, v),
             Object::TokenUses(v) => versioned(kind, v),
+            Object::ProjectPart(v) => versioned(kind, v),
+            Object::PortReservation(v) => versioned(kind, v),
             Object::Service(v) => versioned(kind, &(lineage, v)),
             Object::Name(v) => versioned(kind, &(lineage, v.stored())),
             Object::Network(v) => versioned(kind, &(lineage, v.stored())),
@@ -197,6 +225,8 @@ impl Object {
             Kind::SWEEP => Object::Sweep(Sweep::read(&read(kind, value)?)?),
             Kind::PENDING_REMOVAL => Object::PendingRemoval(read(kind, value)?),
             Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
+            Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
+            Kind::PORT_RESERVATION => Object::PortReservation(read(kind, value)?),
             Kind::MORE_ADDRESSES => {
                 let (name, of, ips) = read(kind, value)?;
                 Object::MoreAddresses(MoreAddresses { name, of, ips })

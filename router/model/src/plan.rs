@@ -168,6 +168,21 @@ impl AddressPlan {
             && !fixed.iter().any(|fixed| fixed.contains(net))
     }
 
+    /// The smallest block that a network can have, and that contains `subnet`.
+    pub fn enclosing_block(&self, subnet: Ipv4Net) -> Ipv4Net {
+        let prefix_len = subnet.prefix_len().min(*self.network_sizes().end());
+        Ipv4Net::new_assert(subnet.addr(), prefix_len).trunc()
+    }
+
+    /// The blocks of this size that a network can have, and that overlap none of `taken`.
+    pub fn free_blocks(&self, prefix_len: u8, taken: &[Ipv4Net]) -> impl Iterator<Item = Ipv4Net> {
+        let blocks = self.range.subnets(prefix_len).into_iter().flatten();
+        blocks.filter(move |block| {
+            let overlaps = |other: &Ipv4Net| other.contains(block) || block.contains(other);
+            self.is_network(block) && !taken.iter().any(overlaps)
+        })
+    }
+
     fn sixteenth(&self, index: u32) -> Ipv4Net {
         let prefix = self.range.prefix_len() + 4;
         let start = u32::from(self.range.network()) + (index << (32 - u32::from(prefix)));

@@ -275,6 +275,10 @@ fn translate<'a>(
             Ok(Destination::Service(service, traffic))
         }
         Place::Inside(ip) => {
+            if let Some(published) = at_own_host(view, from, ip, to, traffic) {
+                return published;
+            }
+
             let to = endpoint(view, ip);
             let may_fail_over = to.as_ref().ok().is_none_or(|to| to.is_outside());
             if may_fail_over && let Some(replacement) = view.failovers().remove(&ip) {
@@ -285,6 +289,33 @@ fn translate<'a>(
         Place::Unused => Err(Closed::Nobody { address: to }),
         Place::Outside => outside(view, from, to, traffic),
     }
+}
+
+/// Translates a container's connection to a published port at its own host's address in the
+/// cluster, which `host.docker.internal` resolves to. `ip` is the IPv4 address for `to`.
+fn at_own_host<'a>(
+    view: &'a View,
+    from: &Party<'_>,
+    ip: Ipv4Addr,
+    to: IpAddr,
+    traffic: Traffic,
+) -> Option<Result<Destination<'a>, Closed>> {
+    let Party::Endpoint(from) = from else {
+        return None;
+    };
+    let target = view.endpoint_at(ip)?;
+    if !target.is_host() || target.node != from.node || !from.has_own_interface() {
+        return None;
+    }
+
+    let host = view.member(&from.node)?;
+    let (service, at_vip) = behind_host(view, host, to, traffic)?;
+    // A program of the host that has the port gets the connection.
+    check_entrance(view, host, service, traffic).ok()?;
+
+    let entrance = Entrance { host, address: to };
+    let service = behind_vip(view, service.vip, at_vip);
+    Some(service.map(|service| Destination::Published(service, entrance, at_vip)))
 }
 
 fn endpoint(view: &View, ip: Ipv4Addr) -> Result<&Endpoint, Closed> {
@@ -500,9 +531,11 @@ fn to_published(
     let Entrance { host, address: to } = entrance;
     let mut backends: Vec<EndpointId> = view.backends(service).iter().map(|e| e.id).collect();
 
+    let is_own_address = host.host_addrs.contains(&to) || view.overlay_ip(to).is_some();
+
     let is_listed = match from {
         Party::Outside(ip) => service.is_published_for(*ip),
-        Party::Endpoint(from) if from.node == host.id && host.host_addrs.contains(&to) => {
+        Party::Endpoint(from) if from.node == host.id && is_own_address => {
             if let Open::Service { backends: open, .. } = to_service(view, from, service, traffic)?
             {
                 backends = open;

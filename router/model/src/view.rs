@@ -19,7 +19,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
-use crate::objects::{Abilities, Kind};
+use crate::objects::{Abilities, Kind, PortReservation, ProjectPart};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, PublishConflict, Rule, Service};
 use crate::path::{Path, PathInfo};
 use crate::sorted_diff::{Change, differing};
@@ -100,6 +100,10 @@ pub struct View {
     pub advertised: BTreeMap<IpAddr, NodeId>,
     /// Published ports that hosts can't serve.
     pub conflicts: Vec<PublishConflict>,
+    /// Ports that members serve only for one application.
+    pub reservations: Vec<(NodeId, PortReservation)>,
+    /// Services and networks of Compose projects on each member, also on those that are down.
+    pub projects: Vec<(NodeId, ProjectPart)>,
     /// Removed nodes whose addresses are not free yet.
     pub blocked: Vec<Blocked>,
     /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use
@@ -176,6 +180,8 @@ impl View {
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
             conflicts: Vec::new(),
+            reservations: Vec::new(),
+            projects: Vec::new(),
             blocked: Vec::new(),
             vxlan: None,
             admissions: BTreeMap::new(),
@@ -195,10 +201,23 @@ impl View {
         services.chain(&self.container_ports)
     }
 
-    /// Whether the services equal those of the previous view. Services that are the same in memory
-    /// are not compared.
+    /// Whether the services and their right to ports equal those of the previous view. Services
+    /// that are the same in memory are not compared.
     pub fn has_same_services(&self, before: &Self) -> bool {
-        self.services == before.services && self.container_ports == before.container_ports
+        self.services == before.services
+            && self.container_ports == before.container_ports
+            && self.reservations == before.reservations
+    }
+
+    pub fn reservations_of(&self, node: NodeId) -> impl Iterator<Item = &PortReservation> {
+        let own = self.reservations.iter().filter(move |(of, _)| *of == node);
+        own.map(|(_, reservation)| reservation)
+    }
+
+    /// The parts that all members have of a Compose project.
+    pub fn parts_of(&self, project: &str) -> impl Iterator<Item = &(NodeId, ProjectPart)> {
+        let parts = self.projects.iter();
+        parts.filter(move |(_, part)| part.project == project)
     }
 
     /// Whether all members announce these abilities. Until then no node may use them.

@@ -9,8 +9,8 @@ use crate::record::Record;
 use crate::voters::Electorate;
 use weft_model::objects::{
     Birth, BoundName, Endpoint, Grant, Kind, Lineage, ManualName, Network, NetworkExtras,
-    NetworkSettings, NodeInfo, Object, PendingRemoval, PublishConflict, Rule, Scope, ServiceRecord,
-    Vote, Voters, default_network, label_key, older,
+    NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation, ProjectPart,
+    PublishConflict, Rule, Scope, ServiceRecord, Vote, Voters, default_network, label_key, older,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -150,6 +150,28 @@ impl Catalog {
             .filter(|(writer, _)| !hidden.contains(writer))
             .filter_map(|(_, object)| match object {
                 Object::PublishConflict(conflict) => Some(conflict.clone()),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// The ports that these nodes reserve.
+    pub fn reservations(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, PortReservation)> {
+        self.own_objects(Kind::PORT_RESERVATION)
+            .filter(|(writer, _)| nodes.contains(writer))
+            .filter_map(|(writer, object)| match object {
+                Object::PortReservation(reservation) => Some((writer, reservation.clone())),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// The parts of Compose projects on these nodes.
+    pub fn projects(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectPart)> {
+        self.own_objects(Kind::PROJECT_PART)
+            .filter(|(writer, _)| nodes.contains(writer))
+            .filter_map(|(writer, object)| match object {
+                Object::ProjectPart(part) => Some((writer, part.clone())),
                 _ => None,
             })
             .collect()

@@ -237,6 +237,8 @@ impl Cluster {
         let endpoints = view::validated(endpoints, replica, ring, lifecycle);
         let awaited = view::awaited(&hidden, replica, peers);
         let vip = replica.plan.container_ports4();
+        let abilities = peers.abilities(replica);
+        let announcing = view::announcing(&abilities);
 
         View {
             revision: self.changes.revision(),
@@ -254,6 +256,8 @@ impl Cluster {
             services,
             names: replica.catalog.names(),
             conflicts: replica.catalog.conflicts(&hidden),
+            reservations: replica.catalog.reservations(&announcing),
+            projects: replica.catalog.projects(&announcing),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
             policy_writers: replica.catalog.policy_writers(),
@@ -261,7 +265,7 @@ impl Cluster {
             admissions: view::admissions(replica),
             blocked: view::blocked(replica, ring),
             vxlan: peers.carriers().view(),
-            abilities: peers.abilities(replica),
+            abilities,
             clocks: clock_warnings(&self.clocks, replica),
             strains: peers.strains(replica),
             waits: all_waits(replica, peers, space),

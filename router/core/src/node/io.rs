@@ -17,8 +17,8 @@ use weft_model::carrier::EspState;
 use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
-    BoundName, CheckResult, Endpoint, EndpointKind, Groups, NameSpec, NetworkSpec, NetworkView,
-    OccupiedPort, PolicyChange, PublishedPort, Service, ServiceSpec, WriteError,
+    Announcement, BoundName, CheckResult, Endpoint, EndpointKind, Groups, NameSpec, NetworkSpec,
+    NetworkView, OccupiedPort, PolicyChange, PublishedPort, Service, ServiceSpec, WriteError,
 };
 use weft_model::path::Path;
 use weft_model::underlay::{HostName, UnderlayAddr};
@@ -356,6 +356,10 @@ pub enum Command {
     /// Create a network. The second value lists addresses in use on this host, which the network
     /// must not cover.
     CreateNetwork(NetworkSpec, Vec<InUse>),
+    /// Write a record about this host, or replace the one with the same key.
+    Announce(Announcement),
+    /// Remove such a record.
+    Retract(Announcement),
     /// Remove a network without endpoints.
     RemoveNetwork(NetworkName),
     /// Make all of these changes, or none.

@@ -13,7 +13,7 @@ use crate::ipam::Ring;
 use crate::roster::Rights;
 use crate::session::SessionInfo;
 use weft_model::layout::IPV6_MIN_MTU;
-use weft_model::objects::{Endpoint, Liveness, Member};
+use weft_model::objects::{Abilities, Endpoint, Liveness, Member};
 use weft_model::path::Path;
 use weft_model::view::{Admitted, Away, Blocked, PeerView};
 use weft_model::{Generation, NodeId, Now, PeerNumber, wire};
@@ -42,6 +42,14 @@ pub(super) fn admissions(replica: &Replica) -> BTreeMap<NodeId, Admitted> {
         (member.id, admitted)
     });
     admitted.collect()
+}
+
+/// Members whose records of Compose projects and reserved ports are up to date.
+pub(super) fn announcing(abilities: &BTreeMap<NodeId, Abilities>) -> BTreeSet<NodeId> {
+    let able = abilities
+        .iter()
+        .filter(|(_, of)| of.has(Abilities::PROJECTS));
+    able.map(|(id, _)| *id).collect()
 }
 
 /// Addresses that still belong to removed nodes.

@@ -47,6 +47,7 @@ impl Daemon {
 
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
+        others.extend(weft_host::docker::projects::second_copies(&view));
         others.extend(weft_host::publish::unheld_addresses(&view));
         if self.lacks_kube_proxy(&view) {
             others.push(DaemonWarning::Stack(StackWarning::KubeProxyOff));

@@ -26,6 +26,7 @@ use weft_host::system::clients::Clients;
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
+use weft_model::compose::{HeldProject, LeaveRequest, PlanRequest};
 use weft_model::control::{FindRequest, MAX_BODY, TokenRequest};
 use weft_model::diagnostics::WhyRequest;
 use weft_model::diagnostics::bench::BenchRequest;
@@ -33,8 +34,8 @@ use weft_model::diagnostics::placement::PlacementRequest;
 use weft_model::events::EventsRequest;
 use weft_model::objects::{
     AttachRequest, CheckRequest, DetachRequest, DrainRequest, ExternalRequest, ModeSpec,
-    MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyChanges, RemoveRequest, Rule,
-    ServiceSpec,
+    MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyChanges, ReleaseRequest,
+    RemoveRequest, Rule, ServiceSpec,
 };
 use weft_model::tap::TapRequest;
 use weft_model::{ErrorKind, Label, NameError};
@@ -143,6 +144,12 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/leave", post(leave))
         .route("/v1/networks", get(networks).post(create_network))
         .route("/v1/networks/{name}", axum::routing::delete(remove_network))
+        .route("/v1/ports/release", post(release_port))
+        .route("/v1/compose/engine", get(compose_engine))
+        .route("/v1/compose/projects/{name}", get(compose_project))
+        .route("/v1/compose/plan", post(compose_plan))
+        .route("/v1/compose/hold", post(compose_hold))
+        .route("/v1/compose/release", post(compose_release))
         .route("/v1/multicast", get(multicast).post(set_multicast))
         .route("/v1/policy", get(policy).post(add_rule))
         .route("/v1/policy/remove", post(remove_rule))
@@ -363,6 +370,41 @@ async fn create_network(daemon: Shared, Body(spec): Body<NetworkSpec>) -> Answer
 async fn remove_network(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
     daemon.services().remove_network(label(&name)?).await?;
     json(Empty {})
+}
+
+async fn release_port(daemon: Shared, Body(request): Body<ReleaseRequest>) -> Answer {
+    json(daemon.publisher().release(request.ports).await?)
+}
+
+async fn compose_engine(daemon: Shared) -> Answer {
+    json(daemon.docker_driver().engine_state().await?)
+}
+
+async fn compose_project(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
+    json(daemon.docker_driver().project_state(&name)?)
+}
+
+async fn compose_plan(daemon: Shared, Body(plan): Body<PlanRequest>) -> Answer {
+    daemon.docker_driver().plan_services(plan).await?;
+    json(Empty {})
+}
+
+async fn compose_hold(daemon: Shared, Body(project): Body<HeldProject>) -> Answer {
+    let services = daemon.services();
+    let driver = daemon.docker_driver();
+    json(to_the_end(async move { driver.hold(&services, project).await }).await?)
+}
+
+async fn compose_release(daemon: Shared, Body(request): Body<LeaveRequest>) -> Answer {
+    let driver = daemon.docker_driver();
+    json(to_the_end(async move { driver.release(request).await }).await?)
+}
+
+/// Continues even if the client disconnects, so that stopped containers start again.
+async fn to_the_end<T: Send + 'static>(
+    work: impl Future<Output = Result<T, ApiError>> + Send + 'static,
+) -> Result<T, ApiError> {
+    tokio::spawn(work).await.map_err(anyhow::Error::from)?
 }
 
 async fn multicast(daemon: Shared) -> Answer {

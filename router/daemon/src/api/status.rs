@@ -67,6 +67,7 @@ pub(super) fn status(view: &View, setup: &Setup, parts: PartStates) -> Status {
             .collect(),
         starting: starting(view, parts.now),
         host_changes,
+        reserved_ports: view.reservations_of(view.me).cloned().collect(),
         warnings: warning_details.iter().map(|w| w.text.clone()).collect(),
         warning_details,
     }

@@ -22,7 +22,7 @@ use weft_host::host_names::OwnNames;
 use weft_host::policy::confinement;
 use weft_host::publish::placeholders::Placeholders;
 use weft_host::publish::proxied;
-use weft_host::reconcile::host_facts::{addresses, underlay};
+use weft_host::reconcile::host_facts::{addresses, docker_bridge, underlay};
 use weft_host::reconcile::pace::ViewPasses;
 use weft_host::reconcile::vxlan;
 use weft_host::services::{declared, families, health};
@@ -562,6 +562,7 @@ async fn watch_host(
 ) {
     let mut known_addrs = addresses(&daemon.host);
     let mut known_underlay = underlay(&config, &own_names, &daemon.host);
+    let mut known_bridge = None;
     let mut known_hostname = config.hostname.clone();
     let mut ticks = tokio::time::interval(HOST_INTERVAL);
 
@@ -590,6 +591,13 @@ async fn watch_host(
                 .kernel
                 .change(|inputs| inputs.host_addrs.clone_from(&addrs));
             daemon.core.tell(Message::HostAddrs(addrs, underlay));
+            daemon.kernel.trigger();
+        }
+
+        let bridge = docker_bridge();
+        if bridge != known_bridge {
+            known_bridge = bridge;
+            daemon.kernel.change(|inputs| inputs.docker_bridge = bridge);
             daemon.kernel.trigger();
         }
 

@@ -29,6 +29,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 use weft_dns::container::{self, Endpoints, OtherServers, Shared};
+use weft_dns::zone::Project;
 use weft_dns::{PendingQueries, Sockets, Upstreams, ViewSource};
 use weft_kernel::{DnsRedirect, ENGINE_RESOLVER, NetnsWorker, RedirectTarget, unredirected};
 use weft_model::{EndpointId, Proto};
@@ -494,5 +495,9 @@ impl OtherServers for OriginalServers {
         }
         let network = self.private.find(self.number, name).await?;
         Some((format!("{name}.{network}"), (ENGINE_RESOLVER, 53).into()))
+    }
+
+    fn project(&self) -> Option<Arc<Project>> {
+        self.private.project_of(self.number)
     }
 }

@@ -10,7 +10,12 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
+use weft_dns::zone::Project;
 use weft_model::Label;
+use weft_model::compose::HeldProject;
+
+use super::project_names::{ProjectNames, Remembered};
+use crate::engine::summary::Summary;
 
 /// How long a query waits until a container that has just started is inspected.
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +45,22 @@ struct Inner {
     pending: BTreeSet<u64>,
     /// Number of the last inspection.
     last: u64,
+    /// Ids of containers that were removed while inspections were pending, and the number of the
+    /// last inspection at that time.
+    destroyed: BTreeMap<String, u64>,
+    listing: Listing,
+    projects: ProjectNames,
+}
+
+/// How much of the engine's containers is known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Listing {
+    /// The daemon has just started.
+    #[default]
+    Pending,
+    Complete,
+    /// No engine answers.
+    Away,
 }
 
 /// Container, running or not.
@@ -60,6 +81,7 @@ pub(crate) struct Container {
     /// Networks and names of other containers, for names that exist only in this container
     /// (`--link`).
     pub(crate) links: BTreeSet<(String, String)>,
+    pub(crate) summary: Option<Arc<Summary>>,
     /// Number of the first inspection since the container started.
     pub(crate) inspected: u64,
     /// Number of the inspection that found this state.
@@ -77,6 +99,8 @@ impl Drop for Inspection {
     fn drop(&mut self) {
         self.names.0.send_modify(|inner| {
             inner.pending.remove(&self.number);
+            let oldest = inner.pending.first().copied().unwrap_or(u64::MAX);
+            inner.destroyed.retain(|_, last| *last >= oldest);
         });
     }
 }
@@ -143,6 +167,78 @@ impl PrivateNames {
         found.map(|(id, _)| id.clone())
     }
 
+    /// Returns the project of the container in this namespace.
+    pub(crate) fn project_of(&self, netns: u64) -> Option<Arc<Project>> {
+        let inner = self.0.borrow();
+        inner.projects.of(inner.namespaces.get(&netns)?)
+    }
+
+    pub(crate) fn summary_of(&self, id: &str) -> Option<Arc<Summary>> {
+        self.0.borrow().containers.get(id)?.summary.clone()
+    }
+
+    /// Returns the running container in this namespace.
+    pub(crate) fn summary_at(&self, netns: u64) -> Option<Arc<Summary>> {
+        let id = self.0.borrow().namespaces.get(&netns)?.clone();
+        self.summary_of(&id)
+    }
+
+    pub(crate) fn summaries(&self) -> Vec<Arc<Summary>> {
+        let inner = self.0.borrow();
+        let containers = inner.containers.values();
+        containers.filter_map(|c| c.summary.clone()).collect()
+    }
+
+    pub(crate) fn listing(&self) -> Listing {
+        self.0.borrow().listing
+    }
+
+    pub(crate) fn changes(&self) -> Changes {
+        Changes(self.0.subscribe())
+    }
+
+    pub(crate) fn with_projects<T>(&self, read: impl FnOnce(&ProjectNames) -> T) -> T {
+        read(&self.0.borrow().projects)
+    }
+
+    /// Must be called before the first inspection.
+    pub(crate) fn restore(&self, stored: BTreeMap<String, Remembered>) {
+        self.0.send_modify(|inner| inner.projects.restore(stored));
+    }
+
+    pub(crate) fn set_links<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
+        self.0.send_modify(|inner| {
+            inner.projects.set_links(held);
+            for project in inner.projects.projects() {
+                inner.update_project(&project);
+            }
+        });
+    }
+
+    /// Adds names that a project has on other hosts.
+    pub(crate) fn remember(&self, project: &str, names: &BTreeSet<String>) {
+        self.0
+            .send_if_modified(|inner| inner.projects.remember(project, names));
+    }
+
+    /// Removes the containers that the engine's list lacks. `inspection` preceded the list.
+    pub(crate) fn complete_listing(&self, listed: &BTreeSet<&str>, inspection: &Inspection) {
+        let gone: Vec<String> = {
+            let inner = self.0.borrow();
+            let known = inner.containers.iter();
+            let older = known.filter(|(_, container)| container.updated < inspection.number);
+            let ids = older.map(|(id, _)| id);
+            ids.filter(|id| !listed.contains(id.as_str()))
+                .cloned()
+                .collect()
+        };
+        for id in gone {
+            self.remove(&id);
+        }
+        self.0
+            .send_modify(|inner| inner.listing = Listing::Complete);
+    }
+
     /// Announces that the container in this namespace will be inspected.
     pub(crate) fn expect(&self, netns: u64) {
         self.0.send_modify(|inner| {
@@ -174,7 +270,8 @@ impl PrivateNames {
     pub(crate) fn add(&self, id: &str, mut container: Container, inspection: &Inspection) {
         self.0.send_modify(|inner| {
             let known = inner.containers.get(id);
-            if known.is_some_and(|known| known.updated > inspection.number) {
+            let is_outdated = known.is_some_and(|known| known.updated > inspection.number);
+            if is_outdated || inner.destroyed.contains_key(id) {
                 return;
             }
 
@@ -196,7 +293,11 @@ impl PrivateNames {
                 inner.awaited.remove(&netns);
                 inner.namespaces.insert(netns, id.to_owned());
             }
+            let project = container.project().map(str::to_owned);
             inner.containers.insert(id.to_owned(), container);
+            if let Some(project) = project {
+                inner.update_project(&project);
+            }
         });
     }
 
@@ -216,7 +317,17 @@ impl PrivateNames {
     pub(crate) fn remove(&self, id: &str) {
         self.0.send_modify(|inner| {
             let last = inner.last;
-            for (network, names) in inner.take(id).into_iter().flat_map(|gone| gone.networks) {
+            if !inner.pending.is_empty() {
+                inner.destroyed.insert(id.to_owned(), last);
+            }
+            let Some(gone) = inner.take(id) else {
+                return;
+            };
+
+            if let Some(project) = gone.project() {
+                inner.update_project(project);
+            }
+            for (network, names) in gone.networks {
                 for name in names {
                     inner
                         .removed
@@ -245,11 +356,42 @@ impl PrivateNames {
 
     /// Stops waiting for inspections, because no engine runs.
     pub(crate) fn expect_nothing(&self) {
-        self.0.send_modify(|inner| inner.awaited.clear());
+        self.0.send_if_modified(|inner| {
+            let has_changed = inner.listing != Listing::Away || !inner.awaited.is_empty();
+            inner.awaited.clear();
+            inner.listing = Listing::Away;
+            has_changed
+        });
+    }
+}
+
+/// Subscription to changes of the engine's containers.
+pub(crate) struct Changes(watch::Receiver<Inner>);
+
+impl Changes {
+    pub(crate) async fn next(&mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+impl Container {
+    fn project(&self) -> Option<&str> {
+        self.summary.as_ref()?.project()
     }
 }
 
 impl Inner {
+    fn update_project(&mut self, project: &str) {
+        let all = self
+            .containers
+            .values()
+            .filter_map(|c| c.summary.as_deref());
+        let members: Vec<&Summary> = all.filter(|c| c.project() == Some(project)).collect();
+        self.projects.update(project, &members);
+    }
+
     /// Returns the ids of the containers that have a name in a network. `name` is in lower case.
     fn owners(&self, network: &str, name: &str) -> impl Iterator<Item = &String> {
         self.names
@@ -289,7 +431,8 @@ impl Inner {
             .pending
             .first()
             .is_none_or(|first| *first > container.inspected);
-        if found.is_some() || container.networks.is_empty() || is_complete {
+        let has_own_names = !container.networks.is_empty() || container.project().is_some();
+        if found.is_some() || !has_own_names || is_complete {
             Poll::Ready(found)
         } else {
             Poll::Pending
@@ -415,6 +558,17 @@ mod tests {
         names.add("web", container(None, &[("shop", "web")]), &created);
         drop((created, started));
         assert_eq!(names.network_with(1, "db"), in_shop());
+    }
+
+    #[test]
+    fn late_result_does_not_bring_a_removed_container_back() {
+        let names = Arc::new(PrivateNames::default());
+        let inspection = names.begin_inspection();
+        names.remove("db");
+        names.add("db", container(None, &[("shop", "db")]), &inspection);
+        drop(inspection);
+        let inner = names.0.borrow();
+        assert!(inner.containers.is_empty() && inner.destroyed.is_empty());
     }
 
     #[test]

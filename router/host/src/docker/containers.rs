@@ -5,6 +5,7 @@
 //! instruction.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use serde_json::json;
@@ -17,7 +18,9 @@ use weft_model::{EndpointId, Label, NetworkName};
 use super::engine::{Engine, encoded};
 use super::inspected::{Inspected, Listed};
 use super::networks::engine_name;
-use super::{DRIVER, Driver};
+use super::sidecars::sidecars_of;
+use super::summarize::summarize;
+use super::{DRIVER, Driver, ports};
 use crate::containers::DriverEndpoints;
 use crate::containers::private_names::Inspection;
 use crate::error::{ApiError, unexpected};
@@ -75,9 +78,10 @@ impl Driver {
             }
 
             let endpoint = old.unwrap_or(endpoint);
-            let details = self
-                .attacher
-                .update_details(endpoint, inspected.details(joined));
+            let mut details = inspected.details(joined);
+            details.sidecars = sidecars_of(&details, &self.private.summaries());
+            let local_targets = self.state.lock().local_targets(&details.labels);
+            let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
                 let ports = moved.or_else(|| endpoint.labels.get(PUBLISH_LABEL).cloned());
@@ -92,6 +96,7 @@ impl Driver {
                 } else if let Some(ports) = ports {
                     endpoint.labels.insert(PUBLISH_LABEL.to_owned(), ports);
                 }
+                endpoint.set_local_ports(&ports::local(endpoint.published_ports(), &local_targets));
                 // The reports need their room in the record.
                 endpoint.keep_reports(view.endpoint_at(endpoint.ip));
                 details.apply_to(endpoint, &selected);
@@ -131,7 +136,9 @@ impl Driver {
         let path = format!("/containers/{id}/json");
         let inspected: Inspected = engine.get(&path).await?;
 
-        let container = inspected.private(|id| self.state.lock().networks.contains_key(id));
+        let is_ours = |name: &str, id: &str| self.state.lock().is_on_weft(name, id);
+        let mut container = inspected.private(is_ours);
+        container.summary = Some(Arc::new(summarize(&inspected, is_ours)));
         self.private.add(&inspected.id, container, inspection);
         Ok(inspected)
     }
@@ -218,6 +225,7 @@ impl Driver {
                 debug!(%error, "can't inspect a container");
             }
         }
+        self.private.complete_listing(&known, &inspection);
         drop(inspection);
 
         self.free_kept(|container| !known.contains(container)).await;

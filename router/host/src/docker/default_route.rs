@@ -9,22 +9,27 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use tracing::debug;
-use weft_model::objects::{PROJECT_LABEL, Target};
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, Target};
 use weft_model::{Label, NetworkName};
 
-use super::Driver;
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
 use super::networks::{NetworkRole, Role};
+use super::{Driver, ports};
 use crate::containers::private_names::netns_at;
 
 /// Timeout for listing containers. An engine answers while it starts a container, but not while it
 /// is starting itself.
 const LIST_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Label with the service of the Compose project. It is an alias of the container in all its
-/// networks.
-const COMPOSE_SERVICE: &str = "com.docker.compose.service";
+/// How long to wait for inspections that tell starting containers apart.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A container that may be starting.
+pub(super) struct Candidate {
+    pub(super) names: Vec<Label>,
+    pub(super) labels: Labels,
+}
 
 /// Network that provides a container's default route.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,15 +111,13 @@ impl Driver {
         let netns = netns_at(&request.sandbox_key);
         let is_running = netns.is_some_and(|netns| self.private.knows(netns));
         if !is_running {
-            let starting = self.starting(|id| id == request.network).await;
-            let starting = starting.unwrap_or_default();
-            let state = self.state.lock();
-            let known = |name: &str| state.roles.get(name);
-            let mut routes = starting.iter().map(|listed| listed.default_route(known));
-            match routes.next() {
-                Some(first) if routes.all(|route| route == first) => return first,
-                Some(_) => return DefaultRoute::Unknown,
-                None => {}
+            let mut starting = self.starting_for(request).await;
+            if self.common_route(&starting) == Some(DefaultRoute::Unknown) {
+                self.wait_for_inspections(&starting).await;
+                self.keep_with_same_ports(&mut starting, request);
+            }
+            if let Some(route) = self.common_route(&starting) {
+                return route;
             }
         }
 
@@ -123,6 +126,52 @@ impl Driver {
             Some(false) => DefaultRoute::Weft,
             None => DefaultRoute::Unknown,
         }
+    }
+
+    /// Returns the route that all of these containers need; `None` without containers.
+    fn common_route(&self, containers: &[Listed]) -> Option<DefaultRoute> {
+        let state = self.state.lock();
+        let known = |name: &str| state.roles.get(name);
+        let mut routes = containers.iter().map(|listed| listed.default_route(known));
+        let first = routes.next()?;
+        if routes.all(|route| route == first) {
+            Some(first)
+        } else {
+            Some(DefaultRoute::Unknown)
+        }
+    }
+
+    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
+    async fn starting_for(&self, request: &EndpointRequest) -> Vec<Listed> {
+        let starting = self.starting(|id| id == request.network).await;
+        let mut starting = starting.unwrap_or_default();
+        self.keep_with_same_ports(&mut starting, request);
+        starting
+    }
+
+    /// Removes the containers that are known to publish other ports than those in the request.
+    fn keep_with_same_ports(&self, containers: &mut Vec<Listed>, request: &EndpointRequest) {
+        let Some(requested) = ports::as_requested(&request.options) else {
+            return;
+        };
+        containers.retain(|listed| {
+            let summary = self.private.summary_of(&listed.id);
+            let own = summary.as_ref().and_then(|s| s.requested_ports.as_ref());
+            own.is_none_or(|own| *own == requested)
+        });
+    }
+
+    /// Waits until at most one of these containers is not inspected. The engine may not answer for
+    /// the one that it is starting.
+    async fn wait_for_inspections(&self, containers: &[Listed]) {
+        let mut changes = self.private.changes();
+        let is_unknown = |listed: &&Listed| self.private.summary_of(&listed.id).is_none();
+        let inspected = async {
+            while containers.iter().filter(is_unknown).count() > 1 {
+                changes.next().await;
+            }
+        };
+        let _ = tokio::time::timeout(INSPECTION_TIMEOUT, inspected).await;
     }
 
     /// Returns the ids of the containers in this network that may be starting, or `None` if the
@@ -139,21 +188,19 @@ impl Driver {
         Some(starting.into_iter().map(|listed| listed.id).collect())
     }
 
-    /// Returns names and Compose project of each container that may be starting. Empty if the
-    /// engine doesn't answer.
-    pub(super) async fn starting_names(&self, network: &str) -> Vec<(Vec<Label>, Option<String>)> {
-        let starting = self.starting(|id| id == network).await;
-        let starting = starting.unwrap_or_default().into_iter();
+    /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
+    pub(super) async fn candidates(&self, request: &EndpointRequest) -> Vec<Candidate> {
+        let starting = self.starting_for(request).await.into_iter();
         let names = starting.map(|listed| {
             let labels = listed.labels.unwrap_or_default();
-            let service = labels.get(COMPOSE_SERVICE).map(String::as_str);
+            let service = labels.get(COMPOSE_SERVICE_LABEL).map(String::as_str);
             let own = listed.names.iter().map(|name| name.trim_start_matches('/'));
             let mut names = self.private.names_of(&listed.id);
             names.extend(own.chain(service).flat_map(Label::near));
-            (
-                names.into_iter().collect(),
-                labels.get(PROJECT_LABEL).cloned(),
-            )
+            Candidate {
+                names: names.into_iter().collect(),
+                labels,
+            }
         });
         names.collect()
     }

@@ -8,16 +8,17 @@
 //! ```
 //! Requests contain no names. Those follow later with the engine's events (`containers.rs`).
 //!
-//! Must not wait for an answer of the engine, which waits for weft at the same time.
+//! Must not ask the engine about the container or network of a request: the engine holds its lock
+//! while it waits for weft.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 use tracing::warn;
 use weft_core::node::{Command, Reply};
-use weft_model::layout::{container_mac, gateway4, gateway6, mac_text};
+use weft_model::layout::{container_mac, gateway4, gateway6, halves, mac_text};
 use weft_model::objects::{
     Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PROJECT_LABEL, PUBLISH_LABEL,
     Published,
@@ -25,7 +26,7 @@ use weft_model::objects::{
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
 
-use super::default_route::DefaultRoute;
+use super::default_route::{Candidate, DefaultRoute};
 use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
     PoolRequest, StaticRoute,
@@ -75,8 +76,15 @@ impl Driver {
     }
 
     pub(super) async fn delete_network(&self, request: NetworkRequest) -> Result<Value, ApiError> {
+        let is_held = self.state.lock().is_held_id(&request.network);
         let batch = self.state.lock().remove_network(&request.network);
         self.disk.write(None, batch);
+
+        // The engine no longer lists the network. It must exist again when `docker compose down`
+        // returns, or the next `up` creates a bridge.
+        if is_held && let Err(error) = self.sync_networks().await {
+            warn!(%error, "can't create the network of a Compose project again");
+        }
         Ok(json!({}))
     }
 
@@ -118,9 +126,18 @@ impl Driver {
         let former = self.former_address(&network, ip, &request.options);
         let endpoint = match former.await {
             Some(endpoint) => endpoint,
+            None if ip.is_none() => self.reserve_any(network).await?,
             None => self.reserve(network, ip).await?,
         };
-        Ok(json!({"Address": format!("{}/32", endpoint.ip)}))
+        Ok(json!({"Address": self.with_prefix(&endpoint)?}))
+    }
+
+    /// Returns the endpoint's address with the prefix of its network.
+    fn with_prefix(&self, endpoint: &Endpoint) -> Result<String, ApiError> {
+        let network = self.find_network(endpoint.network.as_str())?;
+        let block = network.blocks().find(|block| block.contains(&endpoint.ip));
+        let prefix_len = block.map_or(32, |block| block.prefix_len());
+        Ok(format!("{}/{prefix_len}", endpoint.ip))
     }
 
     /// Releases the address of a container that was not created. Otherwise, it is released with its
@@ -187,7 +204,7 @@ impl Driver {
             String::new()
         };
         let assigned = Interface {
-            address: if_missing(&requested.address, format!("{}/32", endpoint.ip)),
+            address: if_missing(&requested.address, self.with_prefix(&endpoint)?),
             address6,
             mac_address: if_missing(&requested.mac_address, mac),
         };
@@ -240,9 +257,21 @@ impl Driver {
 
         let label = weft_model::objects::write_container_ports(&ports);
         let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
-        self.check_ports(&request.network, &labels).await?;
-        self.describe(&id, |endpoint| endpoint.set_published_ports(&ports))
-            .await?;
+        let candidates = self.candidates(&request).await;
+        self.check_ports(&candidates, &labels).await?;
+
+        // Corrected once the container is known. Until then, no port may open on other hosts by
+        // mistake.
+        let local_targets: BTreeSet<_> = {
+            let state = self.state.lock();
+            let targets = candidates.iter().map(|c| state.local_targets(&c.labels));
+            targets.flatten().collect()
+        };
+        self.describe(&id, |endpoint| {
+            endpoint.set_published_ports(&ports);
+            endpoint.set_local_ports(&ports::local(&ports, &local_targets));
+        })
+        .await?;
         self.publisher.serve().await?;
         Ok(json!({}))
     }
@@ -252,21 +281,21 @@ impl Driver {
     /// may be starting can have the ports.
     async fn check_ports(
         &self,
-        network: &str,
+        candidates: &[Candidate],
         labels: &BTreeMap<String, String>,
     ) -> Result<(), ApiError> {
-        let starting = self.starting_names(network).await;
-        if starting.is_empty() {
+        if candidates.is_empty() {
             return self.publisher.check_container_ports(None, labels).await;
         }
 
         let mut checked = Ok(());
-        for (names, project) in starting {
-            let project = project.map(|project| (PROJECT_LABEL.to_owned(), project));
+        for candidate in candidates {
+            let project = candidate.labels.get(PROJECT_LABEL);
+            let project = project.map(|project| (PROJECT_LABEL.to_owned(), project.clone()));
             let labels = labels.clone().into_iter().chain(project).collect();
             checked = self
                 .publisher
-                .check_container_ports(Some(&names), &labels)
+                .check_container_ports(Some(&candidate.names), &labels)
                 .await;
             if checked.is_ok() {
                 break;
@@ -314,7 +343,7 @@ impl Driver {
     }
 
     /// Creates an endpoint without an interface.
-    async fn reserve(
+    pub(super) async fn reserve(
         &self,
         network: NetworkName,
         ip: Option<Ipv4Addr>,
@@ -423,7 +452,7 @@ fn joined(
     }
     let network = view.network(endpoint.network.as_str());
     for block in network.into_iter().flat_map(NetworkView::blocks) {
-        static_routes.push(StaticRoute::via(block.into(), gateway));
+        static_routes.extend(halves(&block).map(|half| StaticRoute::via(half.into(), gateway)));
         if ipv6 {
             static_routes.push(StaticRoute::via(view.plan.v6_cover(block).into(), gateway6));
         }

@@ -1,7 +1,7 @@
 //! Client for the parts of the Docker Engine API that weft needs. Each request has its own
 //! connection.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -51,6 +51,14 @@ impl Version {
     }
 }
 
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Info {
+    #[serde(rename = "ID")]
+    pub(super) id: String,
+    #[serde(rename = "DockerRootDir")]
+    pub(super) root: PathBuf,
+}
+
 #[derive(Deserialize)]
 struct Refusal {
     message: String,
@@ -84,6 +92,20 @@ impl Engine {
         self.call(Method::GET, path, None).await
     }
 
+    pub(super) async fn info(&self) -> Result<Info> {
+        self.get("/info").await
+    }
+
+    /// Stops a container, however long its grace period is.
+    pub(super) async fn stop(&self, container: &str) -> Result<()> {
+        let path = format!("/containers/{container}/stop");
+        let status = self.exchange(Method::POST, &path, None).await?.status();
+        if !status.is_success() && status != StatusCode::NOT_MODIFIED {
+            bail!("Docker answers with HTTP status {status}");
+        }
+        Ok(())
+    }
+
     pub async fn post(&self, path: &str, body: &Value) -> Result<Value> {
         self.call(Method::POST, path, Some(body)).await
     }
@@ -98,7 +120,7 @@ impl Engine {
             "type": ["container", "network"],
             "event": [
                 "create", "start", "rename", "die", "destroy", "connect", "disconnect",
-                "health_status",
+                "health_status", "pause", "unpause",
             ],
         });
         let path = format!("/events?filters={}", encoded(&filters));
@@ -159,7 +181,12 @@ impl Engine {
 
 /// Encodes filters for a URL.
 pub(super) fn encoded(filters: &Value) -> String {
-    utf8_percent_encode(&filters.to_string(), NON_ALPHANUMERIC).to_string()
+    escaped(&filters.to_string())
+}
+
+/// Encodes a user's text for a URL.
+pub(super) fn escaped(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 /// Stream of events, one per line.

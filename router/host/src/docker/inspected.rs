@@ -10,17 +10,16 @@ use weft_model::objects::{
     CHECK_LABEL, Condition, Details, ENGINE_HEALTH_LABEL, FULL_NAMES_LABEL, LIMIT_LABELS,
     MAX_LABEL_PART, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
 };
-use weft_model::{EndpointName, Label};
+use weft_model::{EndpointName, Label, NameError};
 
 use super::networks::PREDEFINED;
 use super::{AWAY, NO_ANSWER, NOT_YET};
 use crate::containers::private_names::{Container, netns_at};
 use crate::engine::Config;
+use crate::engine::summary::SHORT_ID;
 
 /// Most bytes of a container's names with dots, which must be in its record.
 const MAX_FULL_NAMES: usize = 300;
-/// Length of the shortened id that engines add to a container's names.
-const SHORT_ID: usize = 12;
 /// Parts of Docker's errors for containers that failed to start because weft was not ready. The
 /// last three are from earlier versions of weft, whose errors Docker may still have.
 const NOT_READY: [&str; 8] = [
@@ -34,8 +33,13 @@ const NOT_READY: [&str; 8] = [
     "weft had no answer in time",
 ];
 
-/// Whether the name has dots, and only characters that DNS queries can contain.
+/// Whether DNS queries can contain the name, although it is no [`Label`]: because it has dots, or
+/// because weft reserves it, as `gateway`.
 fn is_full_name(name: &str) -> bool {
+    if matches!(Label::parse(name), Err(NameError::Reserved(_))) {
+        return true;
+    }
+
     let fits = |c: char| c.is_ascii_alphanumeric() || ['-', '_'].contains(&c);
     let mut labels = name.split('.');
     name.contains('.') && labels.all(|l| (1..=63).contains(&l.len()) && l.chars().all(fits))
@@ -49,6 +53,9 @@ pub(super) struct Inspected {
     pub(super) name: String,
     /// RFC 3339.
     created: String,
+    /// Id of the image.
+    image: String,
+    pub(super) mounts: Option<Vec<Mount>>,
     pub(super) config: Config,
     pub(super) host_config: HostConfig,
     pub(super) state: State,
@@ -58,13 +65,36 @@ pub(super) struct Inspected {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Health {
-    status: String,
+    pub(super) status: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct Mount {
+    pub(super) r#type: String,
+    pub(super) source: String,
+    #[serde(rename = "RW")]
+    pub(super) is_writable: bool,
+}
+
+/// Addresses and ports of the host by a port of the container, such as `80/tcp`.
+pub(super) type PortMap = BTreeMap<String, Option<Vec<HostPort>>>;
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct HostPort {
+    pub(super) host_ip: String,
+    /// Empty for any. May be a range.
+    pub(super) host_port: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct HostConfig {
     pub(super) auto_remove: bool,
+    pub(super) network_mode: String,
+    pub(super) port_bindings: Option<PortMap>,
+    pub(super) publish_all_ports: bool,
     pub(super) restart_policy: RestartPolicy,
 }
 
@@ -80,13 +110,19 @@ pub(super) struct State {
     pub(super) running: bool,
     pub(super) pid: u32,
     pub(super) error: String,
-    health: Option<Health>,
+    pub(super) health: Option<Health>,
+    /// Such as `created` or `exited`.
+    pub(super) status: String,
+    pub(super) paused: bool,
+    pub(super) exit_code: i32,
+    pub(super) started_at: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct NetworkSettings {
     pub(super) sandbox_key: String,
+    pub(super) ports: Option<PortMap>,
     pub(super) networks: Option<BTreeMap<String, Joined>>,
 }
 
@@ -104,6 +140,12 @@ pub(super) struct Joined {
     pub(super) network: String,
     #[serde(rename = "EndpointID")]
     pub(super) endpoint: String,
+    #[serde(rename = "IPAddress")]
+    pub(super) ip: String,
+    #[serde(rename = "IPPrefixLen")]
+    pub(super) prefix_len: u8,
+    #[serde(rename = "GlobalIPv6Address")]
+    pub(super) ip6: String,
     pub(super) aliases: Option<Vec<String>>,
     #[serde(rename = "IPAMConfig")]
     pub(super) requested: Option<Requested>,
@@ -137,7 +179,7 @@ pub(super) struct Listed {
 
 impl Inspected {
     /// Returns the container's own name, then its aliases in one network, then those of its label.
-    fn aliases<'a>(&'a self, joined: &'a Joined) -> impl Iterator<Item = &'a str> {
+    pub(super) fn aliases<'a>(&'a self, joined: &'a Joined) -> impl Iterator<Item = &'a str> {
         let own = self.name.trim_start_matches('/');
         let aliases = joined.aliases.iter().flatten().map(String::as_str);
         // Up to Docker 24, the hostname and the shortened id are aliases.
@@ -168,8 +210,9 @@ impl Inspected {
     }
 
     /// Returns the container with its names in the networks that are not the cluster's, and its
-    /// links in all networks. `is_ours` gets a network's id.
-    pub(super) fn private(&self, is_ours: impl Fn(&str) -> bool) -> Container {
+    /// links in all networks. `is_ours` gets a network's name and id. The id is empty until the
+    /// container's first start.
+    pub(super) fn private(&self, is_ours: impl Fn(&str, &str) -> bool) -> Container {
         let own = self.name.trim_start_matches('/');
         let settings = &self.network_settings;
         let requested_ips = settings
@@ -194,7 +237,7 @@ impl Inspected {
             let links = joined.links.iter().flatten();
             let links = links.filter_map(|link| Some(link.split_once(':')?.1.to_lowercase()));
             let links: Vec<_> = links.map(|name| (network.clone(), name)).collect();
-            let names = match is_ours(&joined.network) {
+            let names = match is_ours(network, &joined.network) {
                 true if links.is_empty() => continue,
                 true => BTreeSet::new(),
                 false => {
@@ -215,22 +258,35 @@ impl Inspected {
     fn full_names(&self, joined: &Joined) -> String {
         let full = self.aliases(joined).filter(|name| is_full_name(name));
         let full: BTreeSet<String> = full.map(str::to_lowercase).collect();
-        full.into_iter().collect::<Vec<_>>().join(",")
+        let mut text = full.into_iter().collect::<Vec<_>>().join(",");
+
+        // The id is the default hostname, which brokers and databases announce to their clients.
+        let mut labels = self.config.labels.iter();
+        if labels.any(|labels| labels.contains_key(PROJECT_LABEL))
+            && text.len() + SHORT_ID < MAX_FULL_NAMES
+            && let Some(id) = self.id.get(..SHORT_ID)
+        {
+            text.extend((!text.is_empty()).then_some(','));
+            text.push_str(id);
+        }
+        text
     }
 
     /// Returns the labels of the record that the driver derives. [`Details::apply_to`] adds the
     /// others.
     pub(super) fn labels(&self, joined: &Joined) -> BTreeMap<String, String> {
         let label = |key: &str| self.config.labels.as_ref()?.get(key).cloned();
-        let health = self
+        let health = match self
             .state
             .health
             .as_ref()
-            .and_then(|health| match health.status.as_str() {
-                "starting" => Some(Condition::Starting),
-                "unhealthy" => Some(Condition::Failing),
-                _ => None,
-            });
+            .map(|health| health.status.as_str())
+        {
+            _ if self.state.paused => Some(Condition::Failing),
+            Some("starting") => Some(Condition::Starting),
+            Some("unhealthy") => Some(Condition::Failing),
+            _ => None,
+        };
 
         let derived = [
             (
@@ -248,14 +304,21 @@ impl Inspected {
         derived.chain(self.limits(joined)).collect()
     }
 
-    pub(super) fn details(&self, joined: &Joined) -> Details {
+    /// Returns the details that don't depend on a network.
+    pub(super) fn common_details(&self) -> Details {
         let mut details = self.config.details(&self.id, &self.name);
+        details.image_id.clone_from(&self.image);
+        details.is_paused = self.state.paused;
         let created = humantime::parse_rfc3339(&self.created).ok();
         details.created = created
             .and_then(|time| time.duration_since(UNIX_EPOCH).ok())
             .unwrap_or_default()
             .as_secs();
+        details
+    }
 
+    pub(super) fn details(&self, joined: &Joined) -> Details {
+        let mut details = self.common_details();
         if self.full_names(joined).len() > MAX_FULL_NAMES {
             let why = format!(
                 "names with dots can have {MAX_FULL_NAMES} bytes together; add the others with: \

@@ -1,15 +1,19 @@
 //! Creates the cluster's networks in the engine, and removes them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use anyhow::Result;
+use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::{info, warn};
-use weft_model::objects::NetworkView;
-use weft_model::{ErrorKind, Label};
+use weft_model::compose::{COMPOSE_NETWORK_LABEL, HeldNetwork};
+use weft_model::objects::{Labels, NetworkView};
+use weft_model::view::View;
+use weft_model::{ErrorKind, Label, NetworkName};
 
-use super::engine::{Engine, encoded};
+use super::engine::{Engine, encoded, escaped};
 use super::state::{DockerState, EngineNetwork, Inner};
 use super::{DRIVER, Driver, ENGINE_GATEWAY, WEFT_NETWORK};
 use crate::error::ApiError;
@@ -20,14 +24,30 @@ pub(super) const PREDEFINED: [&str; 4] = ["bridge", "host", "none", "default"];
 /// Network in the engine's list.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
-    id: String,
-    name: String,
-    driver: String,
+pub(super) struct Listed {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) driver: String,
+    #[serde(default, rename = "IPAM")]
+    addresses: Addresses,
     #[serde(default)]
-    internal: bool,
+    pub(super) internal: bool,
+    #[serde(default)]
+    labels: Option<Labels>,
     #[serde(default)]
     options: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Addresses {
+    config: Option<Vec<Pool>>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Pool {
+    subnet: String,
 }
 
 /// Destinations that containers reach through one of the engine's networks.
@@ -53,6 +73,31 @@ impl Listed {
     fn is_ours(&self) -> bool {
         let mut options = self.options.iter();
         self.driver == DRIVER && options.any(|options| options.contains_key(WEFT_NETWORK))
+    }
+
+    /// Name of the cluster's network, if it has weft's driver.
+    pub(super) fn cluster_name(&self) -> Option<NetworkName> {
+        let name = self.options.as_ref()?.get(WEFT_NETWORK)?;
+        Label::parse(name).ok().filter(|_| self.is_ours())
+    }
+
+    pub(super) fn subnets(&self) -> impl Iterator<Item = IpNet> {
+        let pools = self.addresses.config.iter().flatten();
+        pools.filter_map(|pool| pool.subnet.parse().ok())
+    }
+
+    /// Whether it stands for this network, and not for an earlier one with other addresses.
+    pub(super) fn stands_for(&self, network: &NetworkView) -> bool {
+        self.cluster_name().as_ref() == Some(&network.name)
+            && self
+                .subnets()
+                .any(|own| network.blocks().any(|block| own == block.into()))
+    }
+
+    /// Whether Compose would refuse it as `held`, because it was created for `external` use.
+    pub(super) fn lacks_labels_of(&self, held: &HeldNetwork) -> bool {
+        let mut labels = self.labels.iter();
+        !held.is_external && !labels.any(|labels| labels.contains_key(COMPOSE_NETWORK_LABEL))
     }
 
     fn role(&self) -> Role {
@@ -102,16 +147,31 @@ impl Driver {
         let Some(engine) = engine.as_ref() else {
             return Ok(());
         };
+        self.sync_networks_of(engine).await
+    }
+
+    /// Like [`Self::sync_networks`]. The caller must hold the lock of the engine.
+    pub(super) async fn sync_networks_of(&self, engine: &Engine) -> Result<()> {
         let Ok(view) = self.core.current_view() else {
             return Ok(());
         };
 
         let listed: Vec<Listed> = engine.get("/networks").await?;
         self.state.lock().set_roles(&listed);
+        let held = self.state.lock().held_networks();
         for found in listed.iter().filter(|listed| listed.is_ours()) {
-            self.restore_or_remove(engine, found, &view.networks).await;
+            let is_restored = self.restore(found, &view.networks);
+            // Without its network, Compose would put a held project on a bridge.
+            if !is_restored && !held.contains_key(&found.name) {
+                remove(engine, found).await;
+            }
         }
 
+        let mut warnings = BTreeMap::new();
+        for network in held.values() {
+            let warning = self.sync_held(engine, network, &listed, &view).await;
+            warnings.extend(warning.map(|text| (network.name.clone(), text)));
+        }
         for network in &view.networks {
             let Some(name) = engine_name(&network.name) else {
                 let text = format!(
@@ -119,7 +179,7 @@ impl Driver {
                      name",
                     network.name
                 );
-                self.set_warning(&network.name, Some(text));
+                warnings.insert(network.name.to_string(), text);
                 continue;
             };
 
@@ -131,11 +191,44 @@ impl Driver {
                      remove that: docker network rm {name}",
                     network.name
                 )),
-                None => self.create_in_engine(engine, name, network).await,
+                None => {
+                    self.create_in_engine(engine, name, network, &Labels::new())
+                        .await
+                }
             };
-            self.set_warning(&network.name, warning);
+            warnings.extend(warning.map(|text| (network.name.to_string(), text)));
         }
+
+        self.state.lock().warnings = warnings;
         Ok(())
+    }
+
+    /// Creates the network of a held project if the engine lacks it. Returns a warning if the
+    /// project can't use it.
+    async fn sync_held(
+        &self,
+        engine: &Engine,
+        held: &HeldNetwork,
+        listed: &[Listed],
+        view: &View,
+    ) -> Option<String> {
+        let name = &held.name;
+        let found = listed.iter().find(|listed| listed.name == *name);
+        let cause = match (view.network(held.cluster_name().as_str()), found) {
+            (Some(network), Some(found)) if found.stands_for(network) => return None,
+            (Some(network), None) => {
+                return self
+                    .create_in_engine(engine, name, network, &held.labels)
+                    .await;
+            }
+            (Some(_), Some(found)) if found.is_ours() => "its addresses have changed",
+            (Some(_), Some(_)) => "Docker has created it again without weft",
+            (None, _) => "it was removed from the cluster",
+        };
+        Some(format!(
+            "the Compose network \"{name}\" does not span hosts, because {cause}; in its project, \
+             run: weft compose up -d"
+        ))
     }
 
     /// Returns a warning if the engine refuses the network.
@@ -144,6 +237,7 @@ impl Driver {
         engine: &Engine,
         name: &str,
         network: &NetworkView,
+        labels: &Labels,
     ) -> Option<String> {
         let request = json!({
             "Name": name,
@@ -151,39 +245,25 @@ impl Driver {
             "Driver": DRIVER,
             "IPAM": {"Driver": DRIVER, "Config": [{"Subnet": network.net}]},
             "Options": {WEFT_NETWORK: network.name},
+            "Labels": labels,
         });
 
-        match engine.post("/networks/create", &request).await {
-            Ok(_) => {
-                info!(network = name, "created the network in Docker");
-                if let Err(error) = rejoin(engine, name).await {
-                    warn!(
-                        network = name,
-                        %error,
-                        "can't connect stopped containers to the new network, so they may fail to \
-                         start"
-                    );
-                }
-                None
-            }
-            Err(error) => Some(format!(
-                "Docker containers can't join network \"{}\", because Docker refuses to create \
-                 it: {error:#}",
-                network.name
-            )),
-        }
+        let error = create(engine, name, &request).await.err()?;
+        Some(format!(
+            "Docker containers can't join network \"{name}\", because Docker refuses to create it: \
+             {error:#}"
+        ))
     }
 
     /// Adds an existing network of weft's driver again, in case this host has lost its state.
-    /// Removes the network if the cluster no longer has it.
-    async fn restore_or_remove(&self, engine: &Engine, found: &Listed, networks: &[NetworkView]) {
+    /// Returns false if the cluster no longer has it.
+    fn restore(&self, found: &Listed, networks: &[NetworkView]) -> bool {
         let options = found.options.as_ref();
         let option = |key: &str| options?.get(key).map(String::as_str);
         let name = option(WEFT_NETWORK).unwrap_or_default();
         let mut networks = networks.iter();
         let Some(network) = networks.find(|network| network.name.as_str() == name) else {
-            remove(engine, found).await;
-            return;
+            return false;
         };
 
         let network = EngineNetwork {
@@ -192,14 +272,7 @@ impl Driver {
         };
         let batch = self.state.lock().add_network(&found.id, network);
         self.disk.write(None, batch);
-    }
-
-    fn set_warning(&self, network: &Label, text: Option<String>) {
-        let mut state = self.state.lock();
-        match text {
-            Some(text) => drop(state.warnings.insert(network.to_string(), text)),
-            None => drop(state.warnings.remove(network.as_str())),
-        }
+        true
     }
 }
 
@@ -232,13 +305,16 @@ impl DockerState {
     }
 
     /// For `weft down`: removes the networks that no container uses, running or not. `weft up`
-    /// creates them again.
+    /// creates them again. Those of held projects stay, or Compose would replace them by bridges.
     pub async fn remove_unused_networks(&self) -> Result<()> {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
         };
+        let held = self.lock().held_networks();
         for network in ours(&engine).await? {
-            if containers_of(&engine, &network).await?.is_empty() {
+            if !held.contains_key(&network.name)
+                && containers_of(&engine, &network).await?.is_empty()
+            {
                 remove(&engine, &network).await;
             }
         }
@@ -261,25 +337,60 @@ async fn containers_of(engine: &Engine, network: &Listed) -> Result<Vec<String>>
     Ok(containers.into_iter().map(|found| found.id).collect())
 }
 
+/// Creates a network, and connects the stopped containers of an earlier one with its name.
+pub(super) async fn create(engine: &Engine, name: &str, request: &Value) -> Result<()> {
+    engine.post("/networks/create", request).await?;
+    info!(network = name, "created the network in Docker");
+
+    if let Err(error) = rejoin(engine, name).await {
+        warn!(
+            network = name,
+            %error,
+            "can't connect stopped containers to the new network, so they may fail to start"
+        );
+    }
+    Ok(())
+}
+
 /// Connects stopped containers to a network that was created again. They still refer to the id of
-/// the previous one, which was pruned, so Docker would not start them.
+/// the previous one, so Docker would not start them.
 async fn rejoin(engine: &Engine, network: &str) -> Result<()> {
     let filters = encoded(&json!({"network": [network], "status": ["created", "exited"]}));
     let path = format!("/containers/json?all=true&filters={filters}");
     let stopped: Vec<Container> = engine.get(&path).await?;
-
-    for Container { id } in stopped {
-        let inspected: Value = engine.get(&format!("/containers/{id}/json")).await?;
-        let joined = &inspected["NetworkSettings"]["Networks"][network];
-        let requested = ["IPAMConfig", "Links", "Aliases", "DriverOpts"];
-        let requested: BTreeMap<_, _> = requested.map(|key| (key, &joined[key])).into();
-
-        let leave = json!({"Container": id, "Force": true});
-        let join = json!({"Container": id, "EndpointConfig": requested});
-        let path = format!("/networks/{network}");
-        engine.post(&format!("{path}/disconnect"), &leave).await?;
-        engine.post(&format!("{path}/connect"), &join).await?;
+    if stopped.is_empty() {
+        return Ok(());
     }
+
+    let created: Listed = engine
+        .get(&format!("/networks/{}", escaped(network)))
+        .await?;
+    let mut result = Ok(());
+    for Container { id } in stopped {
+        result = result.and(reconnect(engine, &id, &created).await);
+    }
+    result
+}
+
+async fn reconnect(engine: &Engine, container: &str, network: &Listed) -> Result<()> {
+    let inspected: Value = engine.get(&format!("/containers/{container}/json")).await?;
+    let joined = &inspected["NetworkSettings"]["Networks"][&network.name];
+    let kept = ["IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority"];
+    let mut requested: BTreeMap<_, _> = kept.map(|key| (key, joined[key].clone())).into();
+
+    // The engine would refuse a fixed address from the previous network's subnet.
+    if let Some(Value::Object(fixed)) = requested.get_mut("IPAMConfig") {
+        fixed.retain(|_, value| {
+            let ip = value.as_str().and_then(|text| text.parse::<IpAddr>().ok());
+            ip.is_none_or(|ip| network.subnets().any(|subnet| subnet.contains(&ip)))
+        });
+    }
+
+    let leave = json!({"Container": container, "Force": true});
+    let join = json!({"Container": container, "EndpointConfig": requested});
+    let path = format!("/networks/{}", escaped(&network.name));
+    engine.post(&format!("{path}/disconnect"), &leave).await?;
+    engine.post(&format!("{path}/connect"), &join).await?;
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! Socket of the network driver, to which Docker's engine connects.
 //!
 //! An engine waits for an answer without a timeout, and holds locks while it waits. So answers that
-//! depend on other hosts take at most two seconds, and no answer depends on the engine.
+//! depend on other hosts take at most two seconds, and those that ask the engine have a timeout.
 
 use std::fs;
 use std::future::Future;
@@ -33,7 +33,7 @@ const DIRECTORY: &str = "/run/docker/plugins";
 const SOCKET: &str = "weft.sock";
 /// Timeout for answers. Afterwards, the operation continues. The engine's next requests undo it.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_900);
-/// Timeout for interfaces and ports, which depend only on the kernel. It creates them one at a
+/// Timeout for answers that depend only on this host. The kernel creates interfaces one at a
 /// time, so if a hundred containers start at once, they wait for it with any network driver.
 const KERNEL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -121,7 +121,10 @@ async fn answer(
     let key = error_key(&call);
     let work = tokio::spawn(dispatch(driver, call.clone(), body));
     let timeout = match call.as_str() {
-        "NetworkDriver.Join" | "NetworkDriver.ProgramExternalConnectivity" => KERNEL_TIMEOUT,
+        "NetworkDriver.Join"
+        | "NetworkDriver.ProgramExternalConnectivity"
+        | "NetworkDriver.EndpointOperInfo"
+        | "NetworkDriver.DeleteNetwork" => KERNEL_TIMEOUT,
         _ => ANSWER_TIMEOUT,
     };
 
@@ -201,7 +204,7 @@ async fn dispatch(
             with(&body, |e| driver.withdraw(e)).await?
         }
         "NetworkDriver.DeleteEndpoint" => with(&body, |e| driver.delete_endpoint(e)).await?,
-        "NetworkDriver.EndpointOperInfo" => json!({"Value": {}}),
+        "NetworkDriver.EndpointOperInfo" => with(&body, |e| driver.endpoint_info(e)).await?,
         "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" | "IpamDriver.ReleasePool" => {
             json!({})
         }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde_json::Value;
-use weft_model::objects::ContainerPorts;
+use weft_model::Proto;
+use weft_model::objects::{ContainerPorts, Span};
 use weft_model::view::View;
-use weft_model::{Proto, reach};
 
 use super::messages::{Options, PORTMAP, PortBinding};
+use crate::engine::summary::RequestedPort;
 
 /// Range for ports that the user leaves to the engine. Linux assigns lower ones to clients.
 const DYNAMIC: std::ops::RangeInclusive<u16> = 61_000..=65_535;
@@ -45,12 +46,18 @@ pub(super) fn requested(
     let listed: Option<Vec<PortBinding>> =
         serde_json::from_value(listed).map_err(BindingError::Unreadable)?;
 
-    let published = reach::published(view);
+    let published = view.publishing().flat_map(|service| {
+        let ports = service.spec.published();
+        ports.map(|(port, _)| (port.span(), service.spec.name.to_string()))
+    });
+    let reserved = view.reservations.iter();
+    let reserved = reserved.map(|(_, reserved)| (reserved.ports, reserved.holder.to_string()));
+    let taken: Vec<(Span, String)> = published.chain(reserved).collect();
+
     let mut chosen = BTreeSet::new();
     let mut claim = |proto: Proto, port: u16| {
-        let mut all = published.iter();
-        let found = all.find(|(published, _)| published.span().has(proto, port));
-        let name = found.map(|(_, (service, _))| service.spec.name.to_string());
+        let found = taken.iter().find(|(ports, _)| ports.has(proto, port));
+        let name = found.map(|(_, name)| name.clone());
         let name = name.or_else(|| owner(proto, port));
         if name.is_some() {
             return name;
@@ -66,16 +73,55 @@ pub(super) fn requested(
         .collect()
 }
 
+/// Returns the ports in the options as the user wrote them, or `None` if the options lack them.
+pub(super) fn as_requested(options: &Options) -> Option<BTreeSet<RequestedPort>> {
+    let listed: Option<Vec<PortBinding>> =
+        serde_json::from_value(options.get(PORTMAP)?.clone()).ok()?;
+    let requested = listed.into_iter().flatten().filter_map(|binding| {
+        Some(RequestedPort {
+            proto: protocol(&binding).ok()?,
+            target: binding.port,
+            port: binding.host_port,
+        })
+    });
+    Some(requested.collect())
+}
+
+/// Returns the published ports that lead to one of these ports of the container.
+pub(super) fn local(published: &[ContainerPorts], targets: &BTreeSet<Span>) -> Vec<ContainerPorts> {
+    if targets.is_empty() {
+        return Vec::new();
+    }
+
+    let single = published.iter().flat_map(|ports| {
+        let ContainerPorts {
+            proto,
+            addr,
+            port,
+            target,
+            count,
+        } = *ports;
+        (0..count).map(move |nth| ContainerPorts::one(proto, addr, port + nth, target + nth))
+    });
+    single
+        .filter(|port| targets.iter().any(|span| span.has(port.proto, port.target)))
+        .collect()
+}
+
+fn protocol(binding: &PortBinding) -> Result<Proto, BindingError> {
+    match binding.proto {
+        6 => Ok(Proto::Tcp),
+        17 => Ok(Proto::Udp),
+        other => Err(BindingError::Protocol(other)),
+    }
+}
+
 /// `claim` reserves a port if it is free, and otherwise returns its owner.
 fn convert(
     binding: &PortBinding,
     mut claim: impl FnMut(Proto, u16) -> Option<String>,
 ) -> Result<ContainerPorts, BindingError> {
-    let proto = match binding.proto {
-        6 => Proto::Tcp,
-        17 => Proto::Udp,
-        other => return Err(BindingError::Protocol(other)),
-    };
+    let proto = protocol(binding)?;
     let addr = match binding.host_ip.as_str() {
         "" => None,
         text => Some(

@@ -2,19 +2,22 @@
 //! once: which of its networks belong to which of the cluster's, and the endpoints of its
 //! containers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use weft_core::store::{Batch, Stored, Table};
-use weft_model::objects::Endpoint;
+use weft_model::compose::{HeldNetwork, HeldProject, PlanRequest};
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, Endpoint, Labels, PROJECT_LABEL, Span};
 use weft_model::{EndpointId, ErrorKind, NetworkName};
 
-use super::engine::Engine;
-use super::networks::NetworkRole;
+use super::engine::{Engine, Info};
+use super::networks::{NetworkRole, Role};
+use crate::containers::project_names::Remembered;
 use crate::containers::{Containers, DriverEndpoints};
 use crate::core_thread::Core;
 use crate::error::ApiError;
@@ -42,6 +45,10 @@ pub struct DockerState {
     /// The engine that has the cluster's networks, while it runs. Locked while these are created
     /// and removed.
     pub engine: tokio::sync::Mutex<Option<Engine>>,
+    /// Locked while a Compose project moves between bridges and weft.
+    pub(super) moving: tokio::sync::Mutex<()>,
+    /// Locked while this host's records of Compose projects are written.
+    pub(super) announcing: tokio::sync::Mutex<()>,
     /// Number of addresses that are being requested from the core.
     requested: AtomicUsize,
 }
@@ -79,21 +86,22 @@ pub struct Inner {
     pub warnings: BTreeMap<String, String>,
     /// Warnings by the id of a running container.
     pub(super) ignored: BTreeMap<String, StackWarning>,
+    pub(super) info: Option<Info>,
+    /// Compose projects whose networks this host keeps on weft, by name.
+    pub(super) held: BTreeMap<String, HeldProject>,
+    /// Services that `weft compose` is about to create, by project and process.
+    pub(super) plans: BTreeMap<(String, u32), PlanRequest>,
+    /// The stored names of the containers' projects, by the container's id.
+    pub(super) remembered: BTreeMap<String, Remembered>,
 }
 
 impl DockerState {
-    /// Loads the stored networks.
+    /// Loads the stored networks and projects.
     pub fn restore(stored: &Stored) -> Self {
-        let rows = stored.rows(Table::EngineNetworks);
-        let networks = rows
-            .filter_map(|(id, value)| {
-                let id = String::from_utf8(id.to_vec()).ok()?;
-                Some((id, serde_json::from_slice(value).ok()?))
-            })
-            .collect();
-
         let inner = Inner {
-            networks,
+            networks: read_rows(stored, Table::EngineNetworks),
+            held: read_rows(stored, Table::HeldProjects),
+            remembered: read_rows(stored, Table::ProjectNames),
             ..Inner::default()
         };
         Self {
@@ -107,6 +115,15 @@ impl DockerState {
     pub(super) fn reserving(&self) -> Reserving<'_> {
         self.requested.fetch_add(1, Ordering::AcqRel);
         Reserving(&self.requested)
+    }
+
+    /// Returns the names that Compose projects on this host have for the cluster's networks.
+    pub fn compose_names(&self) -> BTreeMap<NetworkName, String> {
+        let inner = self.lock();
+        let networks = inner.held_networks().into_values();
+        networks
+            .map(|held| (held.cluster_name(), held.name))
+            .collect()
     }
 
     /// Must not be held while waiting.
@@ -187,7 +204,7 @@ impl Inner {
             return Batch::new();
         }
 
-        let row = serde_json::to_vec(&network).expect("plain data always encodes");
+        let row = json_row(&network);
         self.networks.insert(id.to_owned(), network);
         Batch(vec![(key(id), Some(row))])
     }
@@ -198,6 +215,71 @@ impl Inner {
             Some(_) => Batch(vec![(key(id), None)]),
             None => Batch::new(),
         }
+    }
+
+    /// Whether the engine's network with this name or id has weft's driver.
+    pub(super) fn is_on_weft(&self, name: &str, id: &str) -> bool {
+        let role = self.roles.get(name).map(|network| network.role);
+        self.networks.contains_key(id) || role == Some(Role::Weft)
+    }
+
+    /// Returns the networks of all held projects by name. The project that defines a shared one
+    /// decides about its settings.
+    pub(super) fn held_networks(&self) -> BTreeMap<String, HeldNetwork> {
+        let mut networks: Vec<&HeldNetwork> =
+            self.held.values().flat_map(|p| &p.networks).collect();
+        networks.sort_by_key(|network| !network.is_external);
+        let by_name = networks.into_iter().map(|n| (n.name.clone(), n.clone()));
+        by_name.collect()
+    }
+
+    /// Whether the engine's network with this id is that of a held project.
+    pub(super) fn is_held_id(&self, id: &str) -> bool {
+        let held = self.held.values().flat_map(|project| &project.networks);
+        let mut known = held.filter_map(|network| self.roles.get(&network.name));
+        self.networks.contains_key(id) && known.any(|network| network.id == id)
+    }
+
+    /// Replaces or removes a held project. The batch stores that.
+    pub(super) fn set_held(&mut self, name: &str, project: Option<HeldProject>) -> Batch {
+        if self.held.get(name) == project.as_ref() {
+            return Batch::new();
+        }
+
+        let row = project.as_ref().map(json_row);
+        match project {
+            Some(project) => self.held.insert(name.to_owned(), project),
+            None => self.held.remove(name),
+        };
+        Batch(vec![(Table::HeldProjects.key(&[name.as_bytes()]), row)])
+    }
+
+    /// Replaces the stored names of the containers' projects. The batch stores the difference.
+    pub(super) fn set_remembered(&mut self, now: BTreeMap<String, Remembered>) -> Batch {
+        let key = |id: &String| Table::ProjectNames.key(&[id.as_bytes()]);
+        let mut batch = Batch::new();
+        for id in self.remembered.keys().filter(|id| !now.contains_key(*id)) {
+            batch.delete(key(id));
+        }
+        for (id, names) in &now {
+            if self.remembered.get(id) != Some(names) {
+                batch.put(key(id), json_row(names));
+            }
+        }
+
+        self.remembered = now;
+        batch
+    }
+
+    /// Returns the ports that a container with these labels publishes on this host only.
+    pub(super) fn local_targets(&self, labels: &Labels) -> BTreeSet<Span> {
+        let project = labels
+            .get(PROJECT_LABEL)
+            .and_then(|name| self.held.get(name));
+        let targets = project
+            .zip(labels.get(COMPOSE_SERVICE_LABEL))
+            .and_then(|(project, service)| project.local_ports.get(service));
+        targets.cloned().unwrap_or_default()
     }
 
     pub(super) fn reserve(&mut self, endpoint: Endpoint) {
@@ -216,6 +298,19 @@ impl Inner {
     }
 }
 
+/// Reads a table with texts as keys and JSON as values. Unreadable rows stay on disk.
+fn read_rows<T: DeserializeOwned>(stored: &Stored, table: Table) -> BTreeMap<String, T> {
+    let rows = stored.rows(table).filter_map(|(key, value)| {
+        let key = String::from_utf8(key.to_vec()).ok()?;
+        Some((key, serde_json::from_slice(value).ok()?))
+    });
+    rows.collect()
+}
+
+fn json_row(value: &impl Serialize) -> Vec<u8> {
+    serde_json::to_vec(value).expect("plain data always encodes")
+}
+
 fn key(id: &str) -> Vec<u8> {
     Table::EngineNetworks.key(&[id.as_bytes()])
 }
@@ -228,6 +323,7 @@ mod tests {
     #[test]
     fn rows_of_older_daemons_are_read() {
         crate::vectors::unchanged::<EngineNetwork>("engine-network.json");
+        crate::vectors::unreleased::<HeldProject>("project on weft");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 
 use super::Driver;
-use super::engine::{Engine, Event};
+use super::engine::{Engine, Event, Info};
 use super::plugin::{DriverSocket, router};
 use crate::config::DockerUse;
 use crate::engine::presence;
@@ -36,13 +36,18 @@ pub async fn open_socket(wanted: DockerUse) -> Result<Option<DriverSocket>> {
 }
 
 /// Runs as long as the daemon, beginning with the result of [`open_socket`].
-pub async fn watch(driver: Driver, wanted: DockerUse, mut socket: Result<Option<DriverSocket>>) {
+pub async fn watch(driver: Driver, wanted: DockerUse, socket: Result<Option<DriverSocket>>) {
+    let driver = Arc::new(driver);
+    driver.restore_projects();
     if wanted == DockerUse::Off {
         driver.private.expect_nothing();
-        return;
+        return driver.retract_projects().await;
     }
 
-    let driver = Arc::new(driver);
+    tokio::join!(serve(&driver, wanted, socket), driver.watch_projects());
+}
+
+async fn serve(driver: &Arc<Driver>, wanted: DockerUse, mut socket: Result<Option<DriverSocket>>) {
     driver.attacher.resume_for_docker();
     let mut logged = None;
     loop {
@@ -51,15 +56,16 @@ pub async fn watch(driver: Driver, wanted: DockerUse, mut socket: Result<Option<
                 info!("serving Docker's network driver");
                 tokio::select! {
                     () = socket.serve(router(driver.clone())) => {}
-                    () = watch_engines(&driver) => {}
+                    () = watch_engines(driver) => {}
                     () = removed(&socket) => warn!(
                         "another program removed the socket of Docker's network driver; creating \
                          it again"
                     ),
                 }
             }
-            Ok(None) => {}
+            Ok(None) => driver.private.expect_nothing(),
             Err(error) => {
+                driver.private.expect_nothing();
                 let error = format!("{error:#}");
                 if logged.as_ref() != Some(&error) {
                     warn!(error, "can't serve Docker's network driver; retrying");
@@ -104,6 +110,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
     driver.start_waiting(engine).await?;
+    driver.engine_info(engine).await?;
 
     let mut inspections = Inspections {
         slots: Arc::new(Semaphore::new(MAX_INSPECTIONS)),
@@ -161,7 +168,7 @@ fn handle_event(
     match event.action.as_str() {
         "die" => {
             driver.state.lock().ignored.remove(&container);
-            return driver.private.stopped(&container);
+            driver.private.stopped(&container);
         }
         "destroy" => {
             driver.state.lock().ignored.remove(&container);
@@ -197,6 +204,13 @@ fn handle_event(
 }
 
 impl Driver {
+    /// Asks the engine for its id and directory, and stores them.
+    pub(super) async fn engine_info(&self, engine: &Engine) -> Result<Info> {
+        let info = engine.info().await?;
+        self.state.lock().info = Some(info.clone());
+        Ok(info)
+    }
+
     /// Releases addresses that an engine requested for containers which it did not start.
     async fn release_expired(&self) {
         let expired = self.state.lock().take_expired();

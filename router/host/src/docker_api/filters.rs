@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 
 use regex_automata::meta::{BuildError, Regex};
 use serde::Deserialize;
+use weft_model::NetworkName;
 
 use super::list::Container;
-use super::render::{HOST_LABEL, network_name};
+use super::render::{self, HOST_LABEL, network_id, network_name};
+use crate::engine::summary::SHORT_ID;
 
 pub(super) const OF_LISTS: &[&str] = &[
-    "ancestor", "health", "id", "label", "name", "network", "status",
+    "ancestor", "expose", "health", "id", "is-task", "label", "name", "network", "publish",
+    "status",
 ];
 pub(super) const OF_EVENTS: &[&str] = &["container", "event", "image", "label", "scope", "type"];
 /// Most bytes of compiled patterns.
@@ -68,6 +71,16 @@ impl Filters {
         })
     }
 
+    /// Makes the filter `network` accept these names for the cluster's networks.
+    pub(super) fn with_names(mut self, names: &BTreeMap<NetworkName, String>) -> Self {
+        if let Some(values) = self.values.get_mut("network") {
+            let meant = names.iter().filter(|(_, name)| values.contains(name));
+            let meant: Vec<String> = meant.map(|(network, _)| network.to_string()).collect();
+            values.extend(meant);
+        }
+        self
+    }
+
     /// Whether the container has all labels, and one value of every other filter. `action` is empty
     /// in a list.
     pub(super) fn matches(&self, container: &Container, action: &str) -> bool {
@@ -83,7 +96,6 @@ impl Filters {
 
     fn matches_value(&self, container: &Container, action: &str, key: &str, value: &str) -> bool {
         let labels = &container.details.labels;
-        let image = &container.details.image;
         match key {
             "label" => match value.split_once('=') {
                 Some((HOST_LABEL, host)) => container.host.as_str() == host,
@@ -95,19 +107,29 @@ impl Filters {
             }
             "id" => container.id.starts_with(value),
             "container" => container.id.starts_with(value) || container.name() == value,
-            "ancestor" | "image" => {
-                image == value
-                    || image
-                        .rsplit_once(':')
-                        .is_some_and(|(name, _)| name == value)
+            "ancestor" | "image" => has_image(container, value),
+            "network" => {
+                let mut of_cluster = container.addresses.keys();
+                let mut local = container.local_networks.iter();
+                of_cluster
+                    .any(|network| network_name(network) == value || network_id(network) == value)
+                    || local.any(|(name, member)| name == value || member.network_id == value)
             }
-            "network" => container
-                .addresses
-                .keys()
-                .any(|network| network_name(network) == value),
+            "expose" => {
+                let mut ports = render::ports(container).into_keys();
+                ports.any(|(port, proto)| is_among(value, port, &proto))
+            }
+            "publish" => render::ports(container)
+                .iter()
+                .any(|((_, proto), bindings)| {
+                    bindings
+                        .iter()
+                        .any(|(_, port)| is_among(value, *port, proto))
+                }),
+            "is-task" => value == "false",
             "health" => container.health() == value,
             "event" => action == value || action.split(':').next() == Some(value),
-            "status" => value == "running",
+            "status" => value == container.state(),
             "scope" => value == "local",
             "type" => value == "container",
             _ => false,
@@ -116,6 +138,27 @@ impl Filters {
 
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.names.as_ref().is_none_or(|names| names.is_match(name))
+    }
+}
+
+/// Whether a text is the name or the beginning of the id of the container's image.
+pub(super) fn has_image(container: &Container, text: &str) -> bool {
+    let image = &container.details.image;
+    let id = container.image_id();
+    let digits = text.strip_prefix("sha256:").unwrap_or(text);
+    image == text
+        || text.strip_suffix(":latest") == Some(image)
+        || image.rsplit_once(':').is_some_and(|(name, _)| name == text)
+        || (digits.len() >= SHORT_ID && id.trim_start_matches("sha256:").starts_with(digits))
+}
+
+/// Whether a filter such as `80` or `8000-8010/udp` has this port.
+fn is_among(filter: &str, port: u16, proto: &str) -> bool {
+    let (numbers, wanted) = filter.split_once('/').unwrap_or((filter, "tcp"));
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    match (first.parse::<u16>(), last.parse()) {
+        (Ok(first), Ok(last)) => wanted == proto && (first..=last).contains(&port),
+        _ => false,
     }
 }
 

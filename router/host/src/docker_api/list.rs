@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use weft_model::objects::{
-    Abilities, Condition, ContainerPorts, Details, Endpoint, Liveness, Role, WEFT_PREFIX,
+    Abilities, Condition, ContainerPorts, Details, Endpoint, Liveness, Role, Sidecar, WEFT_PREFIX,
     default_network,
 };
 use weft_model::view::View;
@@ -17,6 +17,7 @@ use super::fetch::Key;
 use crate::address_owner::node_name;
 use crate::core_thread::Clock;
 use crate::engine::derived_id;
+use crate::engine::summary::{Membership, Summary};
 use crate::warning::stack::StackWarning;
 
 /// A host is unreachable after it was silent for this long. A restart of its daemon takes less.
@@ -121,6 +122,8 @@ pub(super) struct Container {
     pub(super) condition: Option<Condition>,
     pub(super) addresses: BTreeMap<NetworkName, (Ipv4Addr, Ipv6Addr)>,
     pub(super) published: BTreeSet<ContainerPorts>,
+    /// Its networks that only this host's Docker has, such as bridges and `host`, by name.
+    pub(super) local_networks: BTreeMap<String, Membership>,
 }
 
 /// The networks that a client is in. `None` for a program of the host, which reaches all.
@@ -131,6 +134,25 @@ impl Container {
         match self.details.name.as_str() {
             "" => self.id.get(..12).unwrap_or(&self.id),
             name => name,
+        }
+    }
+
+    pub(super) fn state(&self) -> &'static str {
+        if self.details.is_paused {
+            "paused"
+        } else {
+            "running"
+        }
+    }
+
+    /// Returns the engine's id of its image, or one that is derived from the image's name.
+    pub(super) fn image_id(&self) -> String {
+        match self.details.image_id.as_str() {
+            "" => format!(
+                "sha256:{}",
+                derived_id(&NodeId([0; 32]), &self.details.image)
+            ),
+            id => id.to_owned(),
         }
     }
 
@@ -171,6 +193,7 @@ impl List {
     pub(super) fn new(
         view: &View,
         details: &BTreeMap<Key, Arc<Details>>,
+        local: &[Arc<Summary>],
         unreachable: &BTreeSet<NodeId>,
         before: Option<&Self>,
     ) -> Self {
@@ -178,7 +201,7 @@ impl List {
         let mut of_services = service_ports(view);
         let external = external_details(view);
 
-        let mut by_host = BTreeMap::new();
+        let mut by_host = ByHost::new();
         for endpoint in listed(view) {
             let Some(details) = details
                 .get(&(endpoint.node, endpoint.id))
@@ -187,7 +210,7 @@ impl List {
                 continue;
             };
             let container = by_host
-                .entry((endpoint.node, &details.id))
+                .entry((endpoint.node, details.id.clone()))
                 .or_insert_with(|| Container {
                     id: details.id.clone(),
                     details: details.clone(),
@@ -197,6 +220,7 @@ impl List {
                         .then_some(Condition::Failing),
                     addresses: BTreeMap::new(),
                     published: BTreeSet::new(),
+                    local_networks: BTreeMap::new(),
                 });
 
             // Each `weft attach` of one namespace has its own labels.
@@ -218,11 +242,18 @@ impl List {
                 .extend(of_services.remove(&endpoint.id).unwrap_or_default());
         }
 
+        add_local(view, local, &mut by_host);
+        add_sidecars(unreachable, &mut by_host);
+        Self::following(before, view, by_host)
+    }
+
+    /// Returns the list of these containers, with a new revision unless `before` has the same ones.
+    fn following(before: Option<&Self>, view: &View, by_host: ByHost) -> Self {
         let mut containers = BTreeMap::new();
         for ((node, id), mut container) in by_host {
             // Copies of a virtual machine have containers with the same ids.
-            if containers.contains_key(id) {
-                container.id = derived_id(&node, id);
+            if containers.contains_key(&id) {
+                container.id = derived_id(&node, &id);
             }
             containers.insert(container.id.clone(), container);
         }
@@ -277,21 +308,91 @@ impl List {
             .containers
             .values()
             .filter(|old| !self.containers.contains_key(&old.id));
-        let changed =
-            self.containers
-                .values()
-                .filter_map(|now| match before.containers.get(&now.id) {
-                    Some(old) if old == now => None,
-                    Some(old) if old.condition != now.condition => {
-                        Some((format!("health_status: {}", now.health()), now))
-                    }
-                    _ => Some(("start".to_owned(), now)),
-                });
+        let changed = self.containers.values().flat_map(|now| {
+            let actions = actions(before.containers.get(&now.id), now);
+            actions.into_iter().map(move |action| (action, now))
+        });
         ended
             .map(|old| ("die".to_owned(), old))
             .chain(changed)
             .collect()
     }
+}
+
+/// Containers by their host and id.
+type ByHost = BTreeMap<(NodeId, String), Container>;
+
+/// Returns the actions of the events for a container that runs now.
+fn actions(old: Option<&Container>, now: &Container) -> Vec<String> {
+    let Some(old) = old else {
+        return vec!["start".to_owned()];
+    };
+
+    let mut actions = Vec::new();
+    match (old.details.is_paused, now.details.is_paused) {
+        (false, true) => actions.push("pause".to_owned()),
+        (true, false) => actions.push("unpause".to_owned()),
+        _ => {}
+    }
+    if old.condition != now.condition {
+        actions.push(format!("health_status: {}", now.health()));
+    } else if old != now {
+        actions.push("start".to_owned());
+    }
+    actions
+}
+
+/// Adds what Docker's own socket shows besides: this host's containers outside of weft's networks,
+/// and the other networks of those inside.
+fn add_local(view: &View, local: &[Arc<Summary>], containers: &mut ByHost) {
+    for summary in local.iter().filter(|summary| summary.state.is_running()) {
+        let parent = summary
+            .parent()
+            .and_then(|id| local.iter().find(|other| other.is(id)));
+        let networked = parent.unwrap_or(summary);
+        let key = (view.me, summary.details.id.clone());
+        // It is listed once its endpoint has its details.
+        if networked.on_weft().next().is_some() && !containers.contains_key(&key) {
+            continue;
+        }
+
+        let container = containers.entry(key).or_insert_with(|| Container {
+            id: summary.details.id.clone(),
+            details: Arc::new(summary.details.clone()),
+            host: node_name(view, &view.me),
+            condition: summary.condition(),
+            addresses: BTreeMap::new(),
+            published: BTreeSet::new(),
+            local_networks: BTreeMap::new(),
+        });
+        container.published.extend(&summary.published);
+        container.local_networks.clone_from(&networked.networks);
+        container
+            .local_networks
+            .retain(|_, member| !member.is_on_weft);
+    }
+}
+
+/// Adds the containers that share the network namespace of a listed one, with its addresses.
+fn add_sidecars(unreachable: &BTreeSet<NodeId>, containers: &mut ByHost) {
+    let mut sidecars = ByHost::new();
+    for ((node, _), parent) in containers.iter() {
+        // The checks of the parent don't concern its sidecars.
+        let is_leaving =
+            unreachable.contains(node) || parent.condition == Some(Condition::Draining);
+        let inherited = parent.condition.filter(|_| is_leaving);
+        for Sidecar { details, condition } in &parent.details.sidecars {
+            let sidecar = Container {
+                id: details.id.clone(),
+                details: Arc::new(details.clone()),
+                condition: inherited.max(*condition),
+                published: BTreeSet::new(),
+                ..parent.clone()
+            };
+            sidecars.insert((*node, details.id.clone()), sidecar);
+        }
+    }
+    containers.extend(sidecars);
 }
 
 /// Returns the ports that services publish for each of their backends.

@@ -1,7 +1,7 @@
 //! Containers, networks and events as Docker's API has them. Environment and command line are never
 //! known here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -19,6 +19,23 @@ const MAX_PORTS: usize = 1024;
 /// End of the year 9999, the last that RFC 3339 has.
 const MAX_TIME: u64 = 253_402_300_799;
 
+/// The networks of a client.
+#[derive(Debug, Default)]
+pub(super) struct Client {
+    pub(super) networks: ClientNetworks,
+    /// Names of its networks that only this host's Docker has.
+    pub(super) local_networks: BTreeSet<String>,
+    /// Names that this host's Compose projects have for the cluster's networks.
+    pub(super) compose_names: BTreeMap<NetworkName, String>,
+}
+
+impl Client {
+    pub(super) fn name_of<'a>(&'a self, network: &'a NetworkName) -> &'a str {
+        let own = self.compose_names.get(network).map(String::as_str);
+        own.unwrap_or(network_name(network))
+    }
+}
+
 pub(super) fn network_name(network: &NetworkName) -> &str {
     match network.as_str() {
         "default" => "weft",
@@ -30,10 +47,10 @@ pub(super) fn network_id(network: &NetworkName) -> String {
     derived_id(&NodeId([0; 32]), network.as_str())
 }
 
-pub(super) fn network(network: &NetworkView) -> Value {
+pub(super) fn network(network: &NetworkView, client: &Client) -> Value {
     json!({
         "Id": network_id(&network.name),
-        "Name": network_name(&network.name),
+        "Name": client.name_of(&network.name),
         "Driver": "weft",
         "Scope": "global",
         "Internal": network.internal,
@@ -48,8 +65,31 @@ fn labels(container: &Container) -> Value {
     labels
 }
 
-fn networks(container: &Container, client: &ClientNetworks) -> Map<String, Value> {
-    let networks = container.networks_for(client).into_iter().map(|network| {
+/// Returns the container's networks that the client is in. If there is none, returns those that
+/// [`Container::networks_for`] selects, or else all.
+fn networks(container: &Container, client: &Client) -> Map<String, Value> {
+    let mut of_cluster = container.networks_for(&client.networks);
+    let mut local: Vec<_> = container.local_networks.iter().collect();
+    if let Some(own) = &client.networks {
+        let is_shared = |name: &String| client.local_networks.contains(name);
+        if local.iter().any(|(name, _)| is_shared(name)) {
+            local.retain(|(name, _)| is_shared(name));
+            of_cluster.retain(|network| own.contains(*network));
+        } else if !of_cluster.is_empty() {
+            local.clear();
+        }
+    }
+
+    let local = local.into_iter().map(|(name, member)| {
+        let settings = json!({
+            "NetworkID": member.network_id,
+            "IPAddress": member.ip.map(|ip| ip.to_string()).unwrap_or_default(),
+            "IPPrefixLen": member.prefix_len,
+            "GlobalIPv6Address": member.ip6.map(|ip| ip.to_string()).unwrap_or_default(),
+        });
+        (name.clone(), settings)
+    });
+    let networks = of_cluster.into_iter().map(|network| {
         let (ip, ip6) = container.addresses[network];
         let settings = json!({
             "NetworkID": network_id(network),
@@ -58,14 +98,14 @@ fn networks(container: &Container, client: &ClientNetworks) -> Map<String, Value
             "GlobalIPv6Address": ip6,
             "GlobalIPv6PrefixLen": 128,
         });
-        (network_name(network).to_owned(), settings)
+        (client.name_of(network).to_owned(), settings)
     });
-    networks.collect()
+    networks.chain(local).collect()
 }
 
 /// Returns the container's ports and protocols, each with the addresses and ports at which hosts
 /// publish it.
-fn ports(container: &Container) -> BTreeMap<(u16, String), Vec<(IpAddr, u16)>> {
+pub(super) fn ports(container: &Container) -> BTreeMap<(u16, String), Vec<(IpAddr, u16)>> {
     let exposed = container.details.exposed.iter().filter_map(|text| {
         let (port, proto) = text.split_once('/')?;
         Some(((port.parse().ok()?, proto.to_owned()), Vec::new()))
@@ -90,7 +130,7 @@ fn ports(container: &Container) -> BTreeMap<(u16, String), Vec<(IpAddr, u16)>> {
 }
 
 /// A row of `GET /containers/json`.
-pub(super) fn summary(container: &Container, client: &ClientNetworks) -> Value {
+pub(super) fn summary(container: &Container, client: &Client) -> Value {
     let details = &container.details;
     let networks = networks(container, client);
 
@@ -104,16 +144,22 @@ pub(super) fn summary(container: &Container, client: &ClientNetworks) -> Value {
         }
     }
 
+    let remark = if details.is_paused {
+        "Paused"
+    } else {
+        container.health()
+    };
     json!({
         "Id": container.id,
         "Names": [format!("/{}", container.name())],
         "Image": details.image,
+        "ImageID": container.image_id(),
         "Command": "",
         "Created": details.created.min(MAX_TIME),
         "Labels": labels(container),
         "Ports": rows,
-        "State": "running",
-        "Status": format!("Up on {} ({})", container.host, container.health()),
+        "State": container.state(),
+        "Status": format!("Up on {} ({remark})", container.host),
         "HostConfig": {"NetworkMode": networks.keys().next()},
         "NetworkSettings": {"Networks": networks},
         "Mounts": [],
@@ -121,7 +167,7 @@ pub(super) fn summary(container: &Container, client: &ClientNetworks) -> Value {
 }
 
 /// The answer to `GET /containers/ID/json`.
-pub(super) fn inspection(container: &Container, client: &ClientNetworks) -> Value {
+pub(super) fn inspection(container: &Container, client: &Client) -> Value {
     let details = &container.details;
     let networks = networks(container, client);
 
@@ -148,12 +194,36 @@ pub(super) fn inspection(container: &Container, client: &ClientNetworks) -> Valu
         "Id": container.id,
         "Name": format!("/{}", container.name()),
         "Created": created.to_string(),
-        "State": {"Status": "running", "Running": true, "Health": {"Status": container.health()}},
+        "Image": container.image_id(),
+        "State": {
+            "Status": container.state(),
+            "Running": true,
+            "Paused": details.is_paused,
+            "Restarting": false,
+            "OOMKilled": false,
+            "Dead": false,
+            "ExitCode": 0,
+            "Error": "",
+            "Health": {"Status": container.health()},
+        },
         "Config": {"Image": details.image, "Labels": labels(container), "ExposedPorts": exposed},
         "HostConfig": {"NetworkMode": networks.keys().next()},
         "NetworkSettings": {"Networks": networks, "Ports": ports},
         "Mounts": [],
     })
+}
+
+/// The answer to `GET /images/ID/json` for the image of a container.
+pub(super) fn image(container: &Container) -> Value {
+    let name = &container.details.image;
+    let last_part = name.rsplit('/').next().unwrap_or_default();
+    let tags = match last_part {
+        "" => Vec::new(),
+        _ if last_part.contains('@') || name.starts_with("sha256:") => Vec::new(),
+        _ if last_part.contains(':') => vec![name.clone()],
+        _ => vec![format!("{name}:latest")],
+    };
+    json!({"Id": container.image_id(), "RepoTags": tags, "RepoDigests": [], "Config": {"Labels": {}}})
 }
 
 /// A line of `GET /events`. `time` is in microseconds since 1970.

@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use weft_model::view::View;
 
 use super::filters::{self, Filters};
-use super::list::{ClientNetworks, List};
+use super::list::List;
+use super::render::Client;
 use super::{DockerApi, NO_RIGHT, State, render};
 use crate::address_owner::node_name;
 use crate::containers::private_names::netns_at;
@@ -130,19 +131,24 @@ impl Request {
             }
             ["containers", "json"] => self.list().await,
             ["containers", name, "json"] => self.inspect(name).await,
+            ["images", ref name @ .., "json"] if !name.is_empty() => {
+                self.image(&name.join("/")).await
+            }
             ["events"] => self.events().await,
             ["networks"] => {
                 let filters = self.filters(&["name"])?;
-                let networks = view
-                    .networks
-                    .iter()
-                    .filter(|network| filters.has_name(render::network_name(&network.name)));
-                ok(networks.map(render::network).collect())
+                let client = self.client();
+                let networks = view.networks.iter();
+                let found =
+                    networks.filter(|network| filters.has_name(client.name_of(&network.name)));
+                ok(found
+                    .map(|network| render::network(network, &client))
+                    .collect())
             }
-            ["networks", name] => network(&view, name),
+            ["networks", name] => network(&view, name, &self.client()),
             _ => Err(Refusal(
                 StatusCode::NOT_FOUND,
-                "weft serves only containers, networks and events here".to_owned(),
+                "weft serves only containers, their images, networks and events here".to_owned(),
             )),
         }
     }
@@ -168,19 +174,44 @@ impl Request {
             .map_err(|error| invalid(error.to_string()))
     }
 
-    fn client_networks(&self) -> ClientNetworks {
+    fn client(&self) -> Client {
+        let compose_names = self.api.docker.compose_names();
         let client = netns_at(&format!("/proc/{}/ns/net", self.pid));
         if client == netns_at("/proc/self/ns/net") {
-            return None;
+            return Client {
+                compose_names,
+                ..Client::default()
+            };
         }
 
+        let summary = client.and_then(|netns| self.api.engine.summary_at(netns));
         let attachments = self.api.containers.lock();
         let inside = attachments.all().filter(|a| {
             a.namespace
                 .as_ref()
                 .is_some_and(|netns| Some(netns.number()) == client)
         });
-        Some(inside.map(|a| a.attached.network.clone()).collect())
+        Client {
+            networks: Some(inside.map(|a| a.attached.network.clone()).collect()),
+            local_networks: summary
+                .iter()
+                .flat_map(|own| own.networks.keys().cloned())
+                .collect(),
+            compose_names,
+        }
+    }
+
+    async fn image(&self, name: &str) -> Answer {
+        let name = percent_decode_str(name).decode_utf8_lossy();
+        let list = self.current().await?;
+        let mut containers = list.containers.values();
+        match containers.find(|container| filters::has_image(container, &name)) {
+            Some(container) => ok(render::image(container)),
+            None => Err(Refusal(
+                StatusCode::NOT_FOUND,
+                format!("No such image: {name}"),
+            )),
+        }
     }
 
     async fn list(&self) -> Answer {
@@ -196,7 +227,8 @@ impl Request {
             .parse()
             .ok()
             .filter(|limit| *limit > 0);
-        let client = self.client_networks();
+        let client = self.client();
+        let filters = filters.with_names(&client.compose_names);
 
         // Thousands of containers would hold up the daemon's other tasks.
         let rendered = tokio::task::spawn_blocking(move || {
@@ -229,7 +261,7 @@ impl Request {
         self.api.readers.lock().last_request = Some(Instant::now());
 
         match list.find(name)[..] {
-            [container] => ok(render::inspection(container, &self.client_networks())),
+            [container] => ok(render::inspection(container, &self.client())),
             [] => Err(Refusal(
                 StatusCode::NOT_FOUND,
                 format!("No such container: {name}"),
@@ -278,12 +310,11 @@ impl Request {
     }
 }
 
-fn network(view: &View, name: &str) -> Answer {
+fn network(view: &View, name: &str, client: &Client) -> Answer {
     let mut networks = view.networks.iter();
-    match networks
-        .find(|n| render::network_name(&n.name) == name || render::network_id(&n.name) == name)
+    match networks.find(|n| client.name_of(&n.name) == name || render::network_id(&n.name) == name)
     {
-        Some(network) => ok(render::network(network)),
+        Some(network) => ok(render::network(network, client)),
         None => Err(Refusal(
             StatusCode::NOT_FOUND,
             format!("network {name} not found"),
@@ -314,8 +345,13 @@ impl Subscription {
                     lines += &format!("{}\n", render::event(&action, container, list.revision));
                 }
             }
+            let has_events = !lines.is_empty();
+            self.api
+                .readers
+                .lock()
+                .on_events(self.pid, list.revision, has_events, Instant::now());
             self.known = list;
-            if !lines.is_empty() {
+            if has_events {
                 return Some(lines);
             }
 

@@ -52,6 +52,7 @@ fn list(endpoints: &[(u8, &str, &str)], down: &[u8], before: Option<&List>) -> L
     List::new(
         &view,
         &details,
+        &[],
         &down.iter().copied().map(node).collect(),
         before,
     )

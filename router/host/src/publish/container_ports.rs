@@ -11,7 +11,7 @@ use weft_model::view::View;
 use weft_model::{ErrorKind, Label, reach};
 
 use super::Publisher;
-use super::placeholders::{self, ListenPort, RuntimePorts};
+use super::placeholders::{self, ListenPort, PODMAN_MONITOR, RuntimePorts};
 use crate::containers::attachments::Attachments;
 use crate::error::ApiError;
 
@@ -22,9 +22,6 @@ const PODMAN_DRIVERS: [&str; 4] = [
     "/usr/local/lib/netavark/weft",
     "/usr/lib/netavark/weft",
 ];
-
-/// The program that monitors a container of podman and holds its ports.
-const PODMAN_MONITOR: &str = "conmon";
 
 const PODMAN: [&str; 2] = ["/usr/bin/podman", "/usr/local/bin/podman"];
 

@@ -19,10 +19,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_model::host::Publishing;
-use weft_model::objects::{OccupiedPort, Published, Span};
+use weft_model::objects::{Application, OccupiedPort, PortReservation, Published, Span};
 use weft_model::reach::Reserved;
 use weft_model::view::View;
-use weft_model::{Proto, reach};
+use weft_model::{Proto, reach, reservations};
 
 use super::ranges::Ranges;
 use super::relays::{PortLimit, Relays, carry, reset};
@@ -36,6 +36,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shown when the owner of a port is unknown.
 pub(super) const UNKNOWN_OWNER: &str = "a process that can't be seen from here";
+
+/// The program that monitors a container of podman and holds its ports.
+pub(super) const PODMAN_MONITOR: &str = "conmon";
 
 /// Listener for one published port.
 struct Placeholder {
@@ -141,6 +144,7 @@ impl Placeholders {
         self.conflicts.clear();
         self.addresses = self.allowed.here();
 
+        self.conflicts.extend(reserved_ports(view));
         self.conflicts
             .extend(wanted.leave_out(&self.allowed, self.addresses.as_ref()));
         if self.allowed.has_no_allowed_address() {
@@ -239,6 +243,18 @@ impl Placeholders {
             .collect()
     }
 
+    /// Published ports that other programs use, with the names of these programs. weft's own
+    /// daemons and podman hold a port only for a container of the cluster.
+    pub(super) fn programs(&self) -> BTreeMap<Published, String> {
+        let own_name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default();
+        let programs = self.conflicts.iter().filter_map(|(port, owner)| {
+            let (name, _) = owner.split_once(" (pid ")?;
+            let is_other = ![PODMAN_MONITOR, own_name.trim_end()].contains(&name);
+            is_other.then(|| (*port, name.to_owned()))
+        });
+        programs.collect()
+    }
+
     /// Returns the first of these ports that another program uses, with its owner. `None` if all
     /// are free or weft's own.
     pub fn owner_of(
@@ -262,6 +278,23 @@ impl Placeholders {
             (bound.proto, bound.port) == (port.proto, port.port) && same_address
         })
     }
+}
+
+/// Returns the reserved ports that this host serves for nobody, as conflicts.
+fn reserved_ports(view: &View) -> impl Iterator<Item = (Published, String)> {
+    let withheld = reservations::withheld(view).into_iter();
+    withheld.filter(|port| !port.is_in_use).map(|withheld| {
+        let PortReservation { ports, addr, holder } = withheld.reservation;
+        let program = match holder {
+            Application::Program(_) => owner(ports.proto, ports.first),
+            _ => None,
+        };
+        let text = program.unwrap_or_else(|| {
+            let holder = holder.to_string();
+            format!("no program, but it is reserved for {holder:.36}; to end that there: weft port release {ports}")
+        });
+        (Published::one(ports.proto, *addr, ports.first), text)
+    })
 }
 
 /// Published ports that container runtimes bind.

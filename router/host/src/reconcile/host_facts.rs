@@ -1,6 +1,6 @@
 //! Addresses of this host.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use weft_kernel::Host;
 
@@ -10,6 +10,13 @@ use crate::host_names::OwnNames;
 /// Returns the host's own addresses, or none on errors; they are read again every few seconds.
 pub fn addresses(host: &Host) -> Vec<IpAddr> {
     host.addresses().unwrap_or_default()
+}
+
+/// Returns the address of Docker's default bridge, which is down while it has no containers.
+pub fn docker_bridge() -> Option<Ipv4Addr> {
+    let all = nix::ifaddrs::getifaddrs().ok()?;
+    let mut own = all.filter(|found| found.interface_name == "docker0");
+    own.find_map(|found| Some(found.address?.as_sockaddr_in()?.ip()))
 }
 
 /// Returns addresses at which peers may reach this host: configured ones, those of its DNS names,

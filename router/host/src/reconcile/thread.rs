@@ -6,7 +6,7 @@
 //! packet is forwarded that the filters of the same view would refuse.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -72,6 +72,8 @@ enum Job {
 #[derive(Clone, Debug, Default)]
 pub struct LocalInputs {
     pub host_addrs: Vec<IpAddr>,
+    /// Address of Docker's default bridge.
+    pub docker_bridge: Option<Ipv4Addr>,
     /// The host's resolvers, without weft's name server.
     pub resolvers: Vec<IpAddr>,
     pub publishing: Publishing,
@@ -460,6 +462,7 @@ impl Worker {
         facts.ipv6 = self.ipv6;
         facts.in_user_namespace = host_facts::in_user_namespace();
         facts.host_addrs = inputs.host_addrs;
+        facts.docker_bridge = inputs.docker_bridge;
         facts.resolvers = inputs.resolvers;
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;

@@ -35,10 +35,24 @@ impl Services {
     }
 
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkRow, ApiError> {
+        self.create_network_over(spec, &[]).await
+    }
+
+    /// Creates a network that may cover these subnets, because the host is about to give them up.
+    pub(crate) async fn create_network_over(
+        &self,
+        spec: NetworkSpec,
+        leaving: &[ipnet::IpNet],
+    ) -> Result<NetworkRow, ApiError> {
         let host = self.host.clone();
         let in_use = tokio::task::spawn_blocking(move || host.in_use()).await;
         let in_use = in_use.map_err(anyhow::Error::from)?;
-        let in_use = in_use.map_err(anyhow::Error::from)?;
+        let mut in_use = in_use.map_err(anyhow::Error::from)?;
+        in_use.retain(|used| {
+            !leaving
+                .iter()
+                .any(|net| net.contains(&ipnet::IpNet::from(used.net)))
+        });
 
         let command = Command::CreateNetwork(spec, in_use);
         match self.core.command(command).await? {

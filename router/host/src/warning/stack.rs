@@ -30,6 +30,12 @@ pub enum StackWarning {
         name: Label,
         why: String,
     },
+    /// A Compose service with a volume has containers on several hosts.
+    SecondCopy {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+    },
     /// This host has pods, but runs without `--kube-proxy`.
     KubeProxyOff,
     /// systemd-resolved does not forward the cluster's domain to weft.
@@ -57,6 +63,21 @@ impl Display for StackWarning {
                  port opens on the host that gets it"
             ),
             Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
+            Self::SecondCopy {
+                project,
+                service,
+                nodes,
+            } => {
+                let nodes: Vec<&str> = nodes.iter().map(Label::as_str).collect();
+                write!(
+                    f,
+                    "service {service} of project {project} has containers on {}, each with its \
+                     own data, and clients use all that run. If that is intended, give it the label \
+                     weft.replicated=true. Otherwise run on the wrong host: docker compose rm \
+                     --stop {service}",
+                    nodes.join(" and ")
+                )
+            }
             Self::KubeProxyOff => f.write_str(
                 "pods on this host can't reach Kubernetes services; to forward them: weft up \
                  --kube-proxy",

@@ -13,7 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use weft_model::AddressPlan;
-use weft_model::layout::{GATEWAY_MAC, HOST_TABLE, gateway4, gateway6};
+use weft_model::layout::{GATEWAY_MAC, HOST_TABLE, gateway4, gateway6, halves};
 use weft_model::objects::NetworkView;
 
 use super::{METRIC_ROUTE, plain_route};
@@ -26,6 +26,8 @@ pub(crate) struct ContainerInterface {
     /// Interface index.
     pub(crate) index: u32,
     pub(crate) ip: Ipv4Addr,
+    /// Whether the address has the prefix of its network, as Docker's containers do, instead of /32.
+    pub(crate) is_on_link: bool,
     /// Whether IPv6 is enabled on it. Users disable it by sysctl, and engines enable it after they
     /// have set the IPv4 address.
     pub(crate) ipv6: bool,
@@ -130,6 +132,14 @@ pub(crate) fn plan_container_routes(
         let own = blocks.find(|blocks| blocks.iter().any(|block| block.contains(&interface.ip)));
         let own = own.unwrap_or_default();
         let network = addresses.network_number(interface.ip);
+        let has_link_route = interfaces
+            .iter()
+            .any(|other| other.is_on_link && own.iter().any(|block| block.contains(&other.ip)));
+        let own4 = if has_link_route {
+            own.iter().flat_map(halves).map(IpNet::from).collect()
+        } else {
+            own.iter().copied().map(IpNet::from).collect()
+        };
 
         planner.add_interface(
             interface,
@@ -138,7 +148,7 @@ pub(crate) fn plan_container_routes(
                 gateway: gateway4(network).into(),
                 any: Ipv4Net::default().into(),
                 cluster: addresses.range.into(),
-                own: own.iter().copied().map(IpNet::from).collect(),
+                own: own4,
                 is_first: position == 0,
             },
         );
@@ -246,6 +256,7 @@ mod tests {
             name: (*name).to_owned(),
             index,
             ip: (*ip).into(),
+            is_on_link: false,
             ipv6: true,
         };
         let interfaces = interfaces.iter().zip(2..).map(interface).collect();

@@ -35,6 +35,9 @@ impl Abilities {
     /// Accepts the machines of attached LANs, and keeps the name and address of an outside target
     /// while its gateway is down.
     pub const EXTERNAL: Abilities = Abilities(512);
+    /// Keeps its records of Compose projects and reserved ports up to date. A host that has gone
+    /// back to an older version still has these records, but they are outdated.
+    pub const PROJECTS: Abilities = Abilities(1024);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -46,7 +49,8 @@ impl Abilities {
             | Self::EXTENDED_POLICY.0
             | Self::CLEANUP.0
             | Self::DETAILS.0
-            | Self::EXTERNAL.0,
+            | Self::EXTERNAL.0
+            | Self::PROJECTS.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_COUNT,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_COUNT,
     MAX_LABEL_PART, Object, PROJECT_LABEL, REPORT_LABELS, WEIGHT_LABEL,
 };
 
@@ -56,6 +56,21 @@ pub struct Details {
     pub labels: Labels,
     /// Labels and options that were left out, each with the reason.
     pub ignored: BTreeMap<String, String>,
+    /// The engine's id of the image, such as `sha256:9a0b…`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub image_id: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
+    /// Running containers that share this one's network namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sidecars: Vec<Sidecar>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sidecar {
+    pub details: Details,
+    /// Result of the engine's health check; `None` while the container is ready.
+    pub condition: Option<Condition>,
 }
 
 /// Whether a key or value is a short word. Password hashes, URLs and rules of proxies are not.

@@ -295,6 +295,11 @@ impl Endpoint {
         self.valid_published_ports().unwrap_or_default()
     }
 
+    /// The published ports that only its own host serves.
+    pub fn local_ports(&self) -> &[ContainerPorts] {
+        &self.labels.fields().local_ports
+    }
+
     pub(super) fn valid_published_ports(&self) -> Option<&[ContainerPorts]> {
         self.labels
             .fields()

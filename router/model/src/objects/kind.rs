@@ -67,6 +67,8 @@ impl Kind {
     pub const SWEEP: Kind = Kind(129);
     pub const PENDING_REMOVAL: Kind = Kind(130);
     pub const TOKEN_USES: Kind = Kind(131);
+    pub const PROJECT_PART: Kind = Kind(132);
+    pub const PORT_RESERVATION: Kind = Kind(133);
 
     /// Which record of this kind counts. It follows from the number, so that it is known for
     /// unknown kinds as well.

@@ -6,7 +6,10 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::layout::{ESP_UDP_PORT, VXLAN_PORT};
-use crate::objects::{ForwardedPorts, PROJECT_LABEL, PUBLISH_LABEL, Published, Service, Span};
+use crate::objects::{
+    ForwardedPorts, PROJECT_LABEL, PUBLISH_LABEL, Published, Service, Span, seniority,
+};
+use crate::reservations::Publisher;
 use crate::view::View;
 use crate::{NodeId, Proto};
 
@@ -45,9 +48,10 @@ pub fn reserved_of(span: Span) -> Option<(u16, Reserved)> {
 }
 
 /// All published ports with their services. If several services publish the same one, the first one
-/// by name gets it, on every node alike. Ports of single containers come last.
+/// by name gets it, on every node alike. Ports of single containers come last. A
+/// [reserved](crate::reservations) port goes only to its holder.
 pub fn published(view: &View) -> PublishedPorts<'_> {
-    assign(view.publishing())
+    assign(view, view.me, view.publishing())
 }
 
 /// Like [`published`], for any host. Each host prefers its own containers.
@@ -58,19 +62,25 @@ pub fn published_on<'a>(view: &'a View, node: &NodeId) -> PublishedPorts<'a> {
 
     let mut containers: Vec<&Service> = view.container_ports.iter().collect();
     containers.sort_by_cached_key(|service| {
-        let is_there = view.selected(service).iter().any(|e| e.node == *node);
+        let backends = view.selected(service);
+        let is_there = backends.iter().any(|e| e.node == *node);
+        let since = backends.into_iter().map(seniority).min();
         let labels = [PUBLISH_LABEL, PROJECT_LABEL].map(|key| service.spec.selector.get(key));
-        (!is_there, &service.spec.name, labels)
+        (!is_there, since, &service.spec.name, labels)
     });
 
     let created = view
         .publishing()
         .filter(|service| service.vip != view.plan.container_ports4());
-    assign(created.chain(containers))
+    assign(view, *node, created.chain(containers))
 }
 
 /// Whether containers compete for a port, so that hosts may give it to different ones.
 pub fn has_port_conflicts(view: &View) -> bool {
+    if !view.reservations.is_empty() {
+        return true;
+    }
+
     let assigned = published(view);
     let mut requested = BTreeSet::new();
     for service in &view.container_ports {
@@ -84,14 +94,27 @@ pub fn has_port_conflicts(view: &View) -> bool {
     false
 }
 
-/// Gives each port to the first service that requests it.
-fn assign<'a>(services: impl Iterator<Item = &'a Service>) -> PublishedPorts<'a> {
+/// Gives each port of a host to the first service that requests it and may have it.
+fn assign<'a>(
+    view: &View,
+    host: NodeId,
+    services: impl Iterator<Item = &'a Service>,
+) -> PublishedPorts<'a> {
+    let reservations: Vec<_> = view.reservations_of(host).collect();
+    let is_withheld = |service, port: &Published| {
+        let mut overlapping = reservations.iter().filter(|r| r.overlaps(port));
+        overlapping.any(|reservation| {
+            Publisher::of(view, service, host).is_some_and(|p| p.is_kept_away_by(reservation))
+        })
+    };
+
     let mut assigned = BTreeMap::new();
     let mut ranges: Vec<Published> = Vec::new();
     for service in services {
         for (port, forwarded) in service.spec.published() {
             if reserved_of(port.span()).is_some()
                 || ranges.iter().any(|range| overlap(range, &port))
+                || is_withheld(service, &port)
             {
                 continue;
             }

@@ -147,6 +147,11 @@ impl Cluster {
                 self.request_one(now, id, node, &Request::Query(question))?;
             }
             Command::Release(endpoint) => self.release(now, &endpoint, done, out)?,
+            Command::Announce(announcement) => self.put(now, &announcement.into(), done, out)?,
+            Command::Retract(announcement) => {
+                let object = Object::from(announcement);
+                self.remove(now, object.kind(), &object.key(), done, out)?;
+            }
 
             Command::CreateService(spec) => self.create_service(now, id, spec, out)?,
             Command::UpdateService(spec) => {
@@ -178,7 +183,7 @@ impl Cluster {
                 self.try_next_block(now, id, request, out);
             }
             Command::RemoveNetwork(name) => {
-                check_removable(&name, &self.replica)?;
+                check_removable(&name, &self.replica, &self.peers)?;
                 self.remove_shared(now, id, Kind::NETWORK, "network", &name, out)?;
             }
             Command::ChangePolicy(changes) => {

@@ -13,6 +13,7 @@ use crate::node::purpose::NetworkRequest;
 use crate::node::replica::Replica;
 use crate::node::requests::Requests;
 use crate::node::space::Space;
+use crate::node::view::announcing;
 use weft_model::in_use::{InUse, User, losers, named, users};
 use weft_model::objects::{
     Abilities, Endpoint, Liveness, Network, NetworkSettings, NetworkSpec, NetworkView, PolicyMode,
@@ -92,11 +93,25 @@ pub(in crate::node) fn write_network(
 pub(in crate::node) fn check_removable(
     name: &NetworkName,
     replica: &Replica,
+    peers: &Peers,
 ) -> Result<(), CommandError> {
     if *name == default_network() {
         let text = "the network \"default\" can't be removed: it contains the hosts, and \
             containers without a network of their own";
         return Err(CommandError::conflict(text));
+    }
+
+    let parts = replica
+        .catalog
+        .projects(&announcing(&peers.abilities(replica)));
+    let user = parts.iter().find(|(_, part)| part.networks.contains(name));
+    if let Some((node, part)) = user {
+        return Err(CommandError::conflict(format!(
+            "network \"{name}\" is in use by Compose project {} on {}; run there: weft compose \
+             release",
+            part.project.escape_debug(),
+            replica.name_of(node)
+        )));
     }
 
     let endpoints = replica.catalog.endpoints(&replica.removed());

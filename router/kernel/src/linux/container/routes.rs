@@ -172,16 +172,19 @@ fn container_interface(
     addresses: &AddressPlan,
 ) -> Option<ContainerInterface> {
     let on_it = present.iter().filter(|a| a.device == link.index);
-    let mut ips = on_it.filter_map(|a| match a.net.addr() {
-        IpAddr::V4(ip) => Some(ip),
-        IpAddr::V6(_) => None,
+    let mut nets = on_it.filter_map(|a| match a.net {
+        IpNet::V4(net) => Some(net),
+        IpNet::V6(_) => None,
     });
-    let ip = ips.find(|ip| addresses.range.contains(ip) && link.mac == container_mac(*ip))?;
+    let net = nets.find(|net| {
+        addresses.range.contains(&net.addr()) && link.mac == container_mac(net.addr())
+    })?;
 
     Some(ContainerInterface {
         name: link.name.clone(),
         index: link.index,
-        ip,
+        ip: net.addr(),
+        is_on_link: net.prefix_len() < 32,
         ipv6: sysctl::ipv6_enabled(&link.name),
     })
 }

@@ -22,10 +22,11 @@ use crate::objects::health::short_reason;
 use crate::objects::{
     ALLOW_FROM_LABEL, ALLOW_LABEL, CHECK_LABEL, Check, CheckResult, Condition, ContainerPorts,
     DETAILS_LABEL, ENGINE_HEALTH_LABEL, EPHEMERAL_LABEL, External, GROUPS_LABEL, Groups,
-    HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, Labels, LimitError, Limits,
-    OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe, PublicKey, Rate, SERVICE_LABEL,
-    Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port, read_allow_from,
-    read_container_ports, read_declared_ports, write_container_ports, write_host_ports,
+    HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, LOCAL_PORTS_LABEL, Labels,
+    LimitError, Limits, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe, PublicKey,
+    Rate, SERVICE_LABEL, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port,
+    read_allow_from, read_container_ports, read_declared_ports, write_container_ports,
+    write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
 
@@ -66,6 +67,7 @@ pub(super) struct Fields {
     pub(super) engine_health: Condition,
     pub(super) groups: Option<Groups>,
     pub(super) published_ports: Option<Result<Vec<ContainerPorts>, PortError>>,
+    pub(super) local_ports: Vec<ContainerPorts>,
     pub(super) limits: Limits,
     pub(super) multicast_limit: Option<Rate>,
     pub(super) limit_error: Option<LimitError>,
@@ -109,6 +111,7 @@ impl Fields {
             engine_health: decode_engine_health(labels),
             groups: text(labels, GROUPS_LABEL).map(Groups::read),
             published_ports: text(labels, PUBLISH_LABEL).map(read_container_ports),
+            local_ports: parse_list(labels, LOCAL_PORTS_LABEL),
             limits: Limits::valid(labels),
             multicast_limit: parse(labels, LIMIT_MULTICAST_LABEL),
             limit_error: Limits::of(labels).err(),
@@ -233,6 +236,11 @@ impl Endpoint {
     pub fn set_published_ports(&mut self, ports: &[ContainerPorts]) {
         self.labels
             .set(PUBLISH_LABEL, non_empty(write_container_ports(ports)));
+    }
+
+    pub fn set_local_ports(&mut self, ports: &[ContainerPorts]) {
+        self.labels
+            .set(LOCAL_PORTS_LABEL, non_empty(write_container_ports(ports)));
     }
 
     pub(super) fn clear_declared_service(&mut self) {

@@ -17,6 +17,8 @@ use crate::{Label, NodeId, Proto};
 
 /// Label with these ports, separated by commas.
 pub const PUBLISH_LABEL: &str = "weft.publish";
+/// Label with those of these ports that only the container's own host serves, in the same format.
+pub const LOCAL_PORTS_LABEL: &str = "weft.publish-local";
 
 /// Consecutive host ports that are forwarded to as many ports of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -169,8 +171,14 @@ pub(super) fn publishes_all(endpoint: &Endpoint, wanted: &str) -> bool {
 }
 
 impl ContainerPorts {
-    fn is_on_loopback(&self) -> bool {
+    /// Whether only the host of the container serves these ports. Each host has its own loopback
+    /// addresses.
+    fn stay_on_host_of(&self, container: &Endpoint) -> bool {
         self.addr.is_some_and(|ip| ip.is_loopback())
+            || container
+                .local_ports()
+                .iter()
+                .any(|local| local.includes(self))
     }
 
     /// Equal for ranges that forward the ports which they have in common to the same ones.
@@ -209,13 +217,20 @@ fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
     let mut ends: BTreeMap<_, BTreeSet<u16>> = BTreeMap::new();
     for endpoint in endpoints.iter().filter(|e| e.is_workload()) {
         for &ports in endpoint.published_ports() {
+            whole.push((endpoint, ports));
+        }
+
+        for ports in endpoint
+            .published_ports()
+            .iter()
+            .chain(endpoint.local_ports())
+        {
             for name in &endpoint.names {
                 let key = (endpoint.project(), name, ports.mapping());
                 ends.entry(key)
                     .or_default()
                     .extend([ports.port - 1, ports.last()]);
             }
-            whole.push((endpoint, ports));
         }
     }
 
@@ -231,15 +246,24 @@ fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
     split.collect()
 }
 
+/// Orders the containers that want the same port, the oldest first, so that a host without either
+/// of them stays with the one that it serves.
+pub(crate) fn seniority(container: &Endpoint) -> u64 {
+    container.details_revision().unwrap_or(u64::MAX)
+}
+
 /// Ports that the same containers share. The order of the fields is that of precedence.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group<'a> {
     is_elsewhere: bool,
+    /// [`seniority`] of the oldest container.
+    since: u64,
     name: Label,
     /// Text of `ports`.
     label: String,
     project: Option<&'a str>,
     ports: Vec<ContainerPorts>,
+    stays_on_host: bool,
 }
 
 fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
@@ -262,25 +286,28 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
             endpoint.project(),
             name.cloned().unwrap_or_else(|| endpoint.called()),
             ports,
+            ports.stay_on_host_of(endpoint),
         );
-        members
-            .entry(key)
-            .or_default()
-            .push((endpoint.id, endpoint.node == *me));
+        let member = (endpoint.id, endpoint.node == *me, seniority(endpoint));
+        members.entry(key).or_default().push(member);
     }
 
     let mut shared: BTreeMap<_, Vec<ContainerPorts>> = BTreeMap::new();
-    for ((project, name, ports), members) in members {
+    for ((project, name, ports, stays_on_host), members) in members {
         shared
-            .entry((project, name, members))
+            .entry((project, name, members, stays_on_host))
             .or_default()
             .push(ports);
     }
 
     let groups = shared
         .into_iter()
-        .map(|((project, name, members), ports)| Group {
-            is_elsewhere: !members.iter().any(|(_, is_here)| *is_here),
+        .map(|((project, name, members, stays_on_host), ports)| Group {
+            is_elsewhere: !members.iter().any(|(_, is_here, _)| *is_here),
+            since: members
+                .iter()
+                .fold(u64::MAX, |min, (.., since)| min.min(*since)),
+            stays_on_host,
             name,
             label: ports
                 .iter()
@@ -300,6 +327,10 @@ pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]
     let mut taken = Taken::default();
     let mut services = Vec::new();
     for group in groups(me, endpoints) {
+        if group.is_elsewhere && group.stays_on_host {
+            continue;
+        }
+
         let ports = group.reserve_ports(&mut taken);
         if !ports.is_empty() {
             services.push(group.into_spec(ports).at(vip));
@@ -314,11 +345,6 @@ impl Group<'_> {
     fn reserve_ports(&self, taken: &mut Taken) -> Vec<ServicePort> {
         let mut reserved = Vec::new();
         for ports in &self.ports {
-            // Each host has its own loopback addresses, so these ports are published only on the
-            // container's host.
-            if self.is_elsewhere && ports.is_on_loopback() {
-                continue;
-            }
             let Some(first) = taken.take(ports.proto, ports.port, ports.count) else {
                 continue;
             };
@@ -339,7 +365,7 @@ impl Group<'_> {
                 .insert(PROJECT_LABEL.to_owned(), project.to_owned());
         }
 
-        if self.ports.iter().all(ContainerPorts::is_on_loopback) {
+        if self.stays_on_host {
             spec.choice = Some(Choice {
                 prefer: Prefer::Local,
                 ..Choice::default()
@@ -509,9 +535,25 @@ mod tests {
         let endpoints = [container(1, ME, "web", "127.0.0.1:8081:80,8080:80")];
         let open = |host| {
             let services = services_of_containers(&host, VIP, &endpoints);
-            services[0].spec.published().count()
+            services.iter().flat_map(|s| s.spec.published()).count()
         };
         assert_eq!((open(ME), open(OTHER)), (2, 1));
+    }
+
+    #[test]
+    fn local_port_within_a_range_stays_on_its_host() {
+        let mut web = container(1, ME, "web", "80-81:80-81");
+        web.set_local_ports(&["81:81".parse().unwrap()]);
+        let endpoints = [web];
+        let open = |host| -> Vec<(u16, bool)> {
+            let services = services_of_containers(&host, VIP, &endpoints);
+            let services = services.iter();
+            services
+                .map(|s| (s.spec.ports[0].port, s.spec.choice.is_some()))
+                .collect()
+        };
+        assert_eq!(open(ME), [(80, false), (81, true)]);
+        assert_eq!(open(OTHER), [(80, false)]);
     }
 
     #[test]

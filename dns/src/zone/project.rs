@@ -1,0 +1,192 @@
+//! Names for the containers of a Compose project. The project's own names come first, and never
+//! resolve to another project's containers, even while its own ones are stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use weft_model::NetworkName;
+use weft_model::objects::{Endpoint, compose_network, query_name};
+
+use super::index::prefer;
+use super::{Addresses, Answer, ClientKind, Kind, Zone};
+
+/// A container's Compose project, with the names that only its own host knows of. All names are as
+/// by [`query_name`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Project {
+    pub name: String,
+    /// Names that the project has had since the container started.
+    pub names: BTreeSet<String>,
+    /// The container's aliases for other services.
+    pub links: BTreeMap<String, String>,
+    /// Addresses of the project's running containers on this host. The view gets their names a
+    /// moment later, or much later if the disk is slow.
+    pub local: BTreeMap<String, Vec<Ipv4Addr>>,
+}
+
+impl Project {
+    pub fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            ..Self::default()
+        }
+    }
+
+    fn contains(&self, endpoint: &Endpoint) -> bool {
+        endpoint.project() == Some(&self.name)
+    }
+}
+
+/// The containers of a name that a query asks for.
+#[derive(Clone, Copy)]
+enum Scope<'a> {
+    All,
+    Nearest,
+    /// Those in the network with this name, in the cluster or in Docker.
+    Network(&'a str),
+}
+
+/// Whether a network has this name, in the cluster or in Docker.
+pub(super) fn is_called(own: &NetworkName, name: &str) -> bool {
+    // Container engines use the name `weft` for the network `default`.
+    own.as_str() == name
+        || (own.as_str() == "default" && name == "weft")
+        || *own == compose_network(name)
+}
+
+impl Zone {
+    /// Answers a query for one of the project's own names. Returns `None` for all other names.
+    pub(super) fn of_project(
+        &self,
+        client_kind: &ClientKind,
+        labels: &[&str],
+        kind: Kind,
+        seed: u64,
+    ) -> Option<Answer> {
+        let ClientKind::Project(networks, project) = client_kind else {
+            return None;
+        };
+
+        // These names mean the same for all clients, whatever a project calls its containers.
+        if matches!(labels, [.., "localhost"] | [.., "weft", "internal"]) {
+            return None;
+        }
+
+        let whole = query_name(&labels.join("."));
+        if let Some(name) = self.own_name(project, &whole) {
+            return Some(self.own_answer(client_kind, project, name, Scope::All, kind, seed));
+        }
+        if let ["nearest", name] = labels {
+            let name = query_name(name);
+            let name = self.own_name(project, &name)?;
+            return Some(self.own_answer(client_kind, project, name, Scope::Nearest, kind, seed));
+        }
+
+        (1..labels.len()).find_map(|dot| {
+            let first = query_name(&labels[..dot].join("."));
+            let name = self.own_name(project, &first)?;
+            let network = labels[dot..].join(".");
+            let is_joined = networks.iter().any(|own| is_called(own, &network));
+            let scope = Scope::Network(&network);
+            is_joined.then(|| self.own_answer(client_kind, project, name, scope, kind, seed))
+        })
+    }
+
+    /// Returns the project's own name that a client means by `name`.
+    fn own_name<'a>(&self, project: &'a Project, name: &'a str) -> Option<&'a str> {
+        if let Some(service) = project.links.get(name) {
+            return Some(service);
+        }
+
+        let is_own = project.names.contains(name)
+            || self.index.is_project_name(&project.name, name)
+            || self
+                .index
+                .named(&self.view, name)
+                .any(|e| project.contains(e));
+        is_own.then_some(name)
+    }
+
+    fn own_answer(
+        &self,
+        client_kind: &ClientKind,
+        project: &Project,
+        name: &str,
+        scope: Scope<'_>,
+        kind: Kind,
+        seed: u64,
+    ) -> Answer {
+        if self.is_own_service(project, name) {
+            let found = match scope {
+                Scope::All => self.named(client_kind, name),
+                Scope::Nearest => Some(Addresses::of_endpoints(&self.nearest(client_kind, name))),
+                Scope::Network(_) => None,
+            };
+            if let Some(found) = found {
+                let nearest = ["nearest", name];
+                let below = &nearest[usize::from(matches!(scope, Scope::All))..];
+                return self.found(client_kind, below, found, kind, seed, None);
+            }
+        }
+
+        let visible = self.index.visible(&self.view, client_kind, name);
+        let own = visible
+            .filter(|e| project.contains(e))
+            .filter(|e| match scope {
+                Scope::Network(network) => is_called(&e.network, network),
+                Scope::All | Scope::Nearest => true,
+            });
+        let mut own = self.index.preferred(&self.view, client_kind, own);
+        if matches!(scope, Scope::Nearest) {
+            prefer(&mut own, |endpoint| endpoint.node == self.view.me);
+        }
+        self.keep_first_network(&mut own);
+        if own.is_empty() && !matches!(scope, Scope::Network(_)) {
+            own = self.not_described_yet(client_kind, project, name);
+        }
+
+        if own.is_empty() {
+            return Answer::Absent;
+        }
+        self.records(Addresses::of_endpoints(&own), kind, seed, None)
+    }
+
+    /// Like Docker, answers from one network, so that no container counts twice.
+    fn keep_first_network(&self, endpoints: &mut Vec<&Endpoint>) {
+        let is_internal =
+            |name: &NetworkName| self.view.network(name.as_str()).is_some_and(|n| n.internal);
+        let networks = endpoints.iter().map(|endpoint| &endpoint.network);
+        let first = networks
+            .min_by_key(|name| (is_internal(name), *name))
+            .cloned();
+        endpoints.retain(|endpoint| Some(&endpoint.network) == first.as_ref());
+    }
+
+    /// Whether a service has this name, balances over containers of the project, and over none of
+    /// another project.
+    fn is_own_service(&self, project: &Project, name: &str) -> bool {
+        let Some(service) = self.service(name) else {
+            return false;
+        };
+
+        let backends = self.view.selected(service);
+        let mut projects = backends.iter().filter_map(|e| e.project()).peekable();
+        projects.peek().is_some() && projects.all(|other| other == project.name)
+    }
+
+    /// Returns the project's containers of this name on this host whose records lack their names.
+    fn not_described_yet(
+        &self,
+        client_kind: &ClientKind,
+        project: &Project,
+        name: &str,
+    ) -> Vec<&Endpoint> {
+        let ips = project.local.get(name).into_iter().flatten();
+        ips.filter_map(|ip| self.view.endpoint_at(*ip))
+            .filter(|e| e.names.is_empty() && client_kind.sees(&e.network))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,18 @@
+//! Compose projects.
+//!
+//! | file | content |
+//! |---|---|
+//! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
+//! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
+//! | `blocks.rs` | addresses for a project's networks and containers |
+//! | `moving.rs` | stops and starts containers around a change of their networks |
+//! | `rows.rs` | a project's services on all hosts |
+
+mod announce;
+mod blocks;
+mod hold;
+mod moving;
+mod parts;
+mod rows;
+
+pub use rows::second_copies;

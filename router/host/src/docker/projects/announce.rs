@@ -1,0 +1,170 @@
+//! Keeps this host's records of Compose projects up to date, and stores the names that its running
+//! containers have seen.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tracing::warn;
+use weft_core::node::Command;
+use weft_model::compose::PlanRequest;
+use weft_model::objects::{Announcement, ProjectPart, ServiceState};
+use weft_model::view::View;
+
+use super::parts::{names_in_cluster, parts};
+use crate::containers::private_names::Listing;
+use crate::docker::Driver;
+use crate::error::ApiError;
+
+/// Pause between two passes, so that a burst of changes causes only one more.
+const PASS_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval for checking whether plans have ended, and for repeating failed writes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Most commands whose plans are kept at a time.
+const MAX_PLANS: usize = 256;
+
+impl Driver {
+    /// Passes the stored names and links on to the name servers.
+    pub(in crate::docker) fn restore_projects(&self) {
+        let state = self.state.lock();
+        self.private.restore(state.remembered.clone());
+        self.private.set_links(state.held.values());
+    }
+
+    /// Runs for as long as the daemon lives.
+    pub(in crate::docker) async fn watch_projects(&self) {
+        let mut views = self.core.watch();
+        let mut changes = self.private.changes();
+        let mut logged = None;
+        self.core.may_write().await;
+
+        loop {
+            if let Ok(view) = self.core.current_view() {
+                self.remember_names(&view);
+            }
+            if self.private.listing() == Listing::Complete {
+                self.update_sidecars(&self.private.summaries());
+            }
+
+            let failure = self
+                .announce_projects()
+                .await
+                .err()
+                .map(|error| error.0.text);
+            if let Some(error) = &failure
+                && logged != failure
+            {
+                warn!(
+                    error,
+                    "can't tell the other hosts about this host's Compose projects"
+                );
+            }
+            logged = failure;
+
+            tokio::time::sleep(PASS_INTERVAL).await;
+            let needs_retry = logged.is_some() || !self.state.lock().plans.is_empty();
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = changes.next() => {}
+                () = tokio::time::sleep(RETRY_INTERVAL), if needs_retry => {}
+            }
+        }
+    }
+
+    /// Removes all records, because the network driver is off.
+    pub(in crate::docker) async fn retract_projects(&self) {
+        self.core.may_write().await;
+        if let Err(error) = self.replace_parts(Vec::new()).await {
+            warn!(error = %error.0, "can't remove this host's records of Compose projects");
+        }
+    }
+
+    /// Tells the other hosts which services a command is about to create, so that they don't create
+    /// them too while the images are pulled.
+    pub async fn plan_services(&self, plan: PlanRequest) -> Result<(), ApiError> {
+        {
+            let plans = &mut self.state.lock().plans;
+            if plans.len() >= MAX_PLANS {
+                let text = format!("{MAX_PLANS} other commands of weft compose run; end some");
+                return Err(ApiError::conflict(text));
+            }
+            plans.insert((plan.project.clone(), plan.pid), plan);
+        }
+
+        // The caller reads the services' states next, and may just have started some.
+        self.private.inspected().await;
+        self.announce_projects().await
+    }
+
+    pub(super) async fn announce_projects(&self) -> Result<(), ApiError> {
+        let _one_at_a_time = self.state.announcing.lock().await;
+        let wanted = match self.private.listing() {
+            Listing::Pending => return Ok(()),
+            Listing::Away => {
+                let mut parts = own_parts(&*self.core.current_view()?);
+                for service in parts.iter_mut().flat_map(|part| &mut part.services) {
+                    service.state = ServiceState::Unknown;
+                }
+                parts
+            }
+            Listing::Complete => {
+                let containers = self.private.summaries();
+                let state = &mut *self.state.lock();
+                let is_running = |pid: u32| Path::new(&format!("/proc/{pid}")).exists();
+                for plan in state.plans.values_mut() {
+                    // Containers on bridges are announced only once the project is held.
+                    let is_held = state.held.contains_key(&plan.project);
+                    let own = containers
+                        .iter()
+                        .filter(|c| is_held && c.project() == Some(&plan.project));
+                    for service in own.filter(|c| !c.is_one_off()).filter_map(|c| c.service()) {
+                        plan.services.remove(service);
+                    }
+                }
+                state
+                    .plans
+                    .retain(|_, plan| !plan.services.is_empty() && is_running(plan.pid));
+                parts(&containers, &state.held, state.plans.values())
+            }
+        };
+        self.replace_parts(wanted).await
+    }
+
+    async fn replace_parts(&self, wanted: Vec<ProjectPart>) -> Result<(), ApiError> {
+        let present = own_parts(&*self.core.current_view()?);
+        let changed = wanted.iter().filter(|part| !present.contains(part));
+        let changed = changed.map(|part| Command::Announce(Announcement::Project(part.clone())));
+        let gone = present.iter().filter(|old| {
+            let mut places = wanted.iter().map(|part| (&part.project, part.index));
+            !places.any(|place| place == (&old.project, old.index))
+        });
+        let gone = gone.map(|part| Command::Retract(Announcement::Project(part.clone())));
+
+        // One record that doesn't fit must not hold back the others.
+        let mut result = Ok(());
+        for command in changed.chain(gone).collect::<Vec<_>>() {
+            result = result.and(self.core.command(command).await.map(drop));
+        }
+        Ok(result?)
+    }
+
+    fn remember_names(&self, view: &View) {
+        let projects = self.private.with_projects(|names| names.projects());
+        for (project, names) in names_in_cluster(view, projects) {
+            self.private.remember(&project, &names);
+        }
+
+        // Until then, some running containers may be missing.
+        if self.private.listing() == Listing::Complete {
+            let remembered = self.private.with_projects(|names| names.remembered());
+            let batch = self.state.lock().set_remembered(remembered);
+            if !batch.is_empty() {
+                self.disk.write(None, batch);
+            }
+        }
+    }
+}
+
+fn own_parts(view: &View) -> Vec<ProjectPart> {
+    let own = view.projects.iter().filter(|(node, _)| *node == view.me);
+    own.map(|(_, part)| part.clone()).collect()
+}

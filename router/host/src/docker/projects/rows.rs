@@ -1,0 +1,135 @@
+//! A project's services on all hosts, as this host knows them. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_model::compose::{ContainerRow, ProjectState, ServiceOnHost};
+use weft_model::objects::{Abilities, Condition, Endpoint, Liveness, ServiceState, query_name};
+use weft_model::view::View;
+use weft_model::{Label, NodeId};
+
+use crate::address_owner::node_name;
+use crate::docker::Driver;
+use crate::error::ApiError;
+use crate::members::plain;
+use crate::warning::DaemonWarning;
+use crate::warning::stack::StackWarning;
+
+impl Driver {
+    pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
+        let view = self.core.current_view()?;
+        Ok(ProjectState {
+            is_held: self.state.lock().held.contains_key(project),
+            has_other_hosts: view.members.len() > 1,
+            services: services(&view, project),
+        })
+    }
+}
+
+fn services(view: &View, project: &str) -> Vec<ServiceOnHost> {
+    let endpoints = view.endpoints.iter();
+    let endpoints: Vec<&Endpoint> = endpoints.filter(|e| e.project() == Some(project)).collect();
+
+    let mut rows = Vec::new();
+    for (node, part) in view.parts_of(project) {
+        let is_down = view
+            .member(node)
+            .is_none_or(|m| m.liveness == Liveness::Down);
+        for service in &part.services {
+            rows.push(ServiceOnHost {
+                service: plain(service.name.clone()),
+                node: node_name(view, node),
+                local: *node == view.me,
+                state: if is_down {
+                    ServiceState::Unknown
+                } else {
+                    service.state
+                },
+                has_volume: service.has_volume,
+                containers: containers(&endpoints, node, &service.name),
+            });
+        }
+    }
+    rows.extend(unannounced(view, project));
+    rows.sort_by(|a, b| (&a.service, &a.node).cmp(&(&b.service, &b.node)));
+    rows
+}
+
+/// Returns the running services on hosts with an older weft. Compose gives each container its
+/// service as the second name.
+fn unannounced(view: &View, project: &str) -> Vec<ServiceOnHost> {
+    let away = view.away.iter().filter(|away| !away.is_removed);
+    let endpoints: Vec<&Endpoint> = view
+        .endpoints
+        .iter()
+        .chain(away.map(|away| &away.endpoint))
+        .filter(|e| e.project() == Some(project) && !view.understands(&e.node, Abilities::PROJECTS))
+        .collect();
+
+    let mut rows = BTreeMap::new();
+    for endpoint in &endpoints {
+        let name = endpoint
+            .names
+            .get(1)
+            .cloned()
+            .unwrap_or_else(|| endpoint.called());
+        let state = match endpoint.engine_health() {
+            _ if view.is_down(endpoint) => ServiceState::Unknown,
+            Condition::Starting => ServiceState::Starting,
+            Condition::Failing => ServiceState::Unhealthy,
+            Condition::Ready | Condition::Draining => ServiceState::Running,
+        };
+        let row = ServiceOnHost {
+            service: name.to_string(),
+            node: node_name(view, &endpoint.node),
+            local: false,
+            state,
+            has_volume: false,
+            containers: containers(&endpoints, &endpoint.node, name.as_str()),
+        };
+        rows.insert((endpoint.node, name), row);
+    }
+    rows.into_values().collect()
+}
+
+/// A container has one endpoint in each of its networks, and the service's name in all.
+fn containers(endpoints: &[&Endpoint], node: &NodeId, service: &str) -> Vec<ContainerRow> {
+    let name = query_name(service);
+    let own = endpoints
+        .iter()
+        .filter(|e| e.node == *node && e.has_name(&name));
+
+    let mut rows: BTreeMap<Label, ContainerRow> = BTreeMap::new();
+    for endpoint in own {
+        let row = rows
+            .entry(endpoint.called())
+            .or_insert_with(|| ContainerRow {
+                name: endpoint.called(),
+                ips: Vec::new(),
+                ports: Vec::new(),
+            });
+        row.ips.push(endpoint.ip);
+        row.ips.sort();
+        row.ports
+            .extend(endpoint.published_ports().iter().map(ToString::to_string));
+    }
+    rows.into_values().collect()
+}
+
+/// Warns of services with a volume that have containers on several hosts.
+pub fn second_copies(view: &View) -> Vec<DaemonWarning> {
+    let mut hosts: BTreeMap<(&str, &str), BTreeSet<NodeId>> = BTreeMap::new();
+    for (node, part) in &view.projects {
+        for service in part.services.iter().filter(|service| service.has_volume) {
+            let key = (part.project.as_str(), service.name.as_str());
+            hosts.entry(key).or_default().insert(*node);
+        }
+    }
+
+    let copied = hosts.into_iter().filter(|(_, nodes)| nodes.len() > 1);
+    let warnings = copied.map(|((project, service), nodes)| StackWarning::SecondCopy {
+        project: plain(project.to_owned()),
+        service: plain(service.to_owned()),
+        nodes: nodes.iter().map(|node| node_name(view, node)).collect(),
+    });
+    warnings.map(DaemonWarning::Stack).collect()
+}

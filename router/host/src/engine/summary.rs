@@ -1,0 +1,162 @@
+//! The facts about each of Docker's containers that weft keeps, in whichever network it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, Ipv6Addr};
+
+use weft_model::Proto;
+use weft_model::objects::{
+    COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, PROJECT_LABEL, ServiceState,
+    query_name,
+};
+
+/// Label of the containers of `docker compose run`.
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+/// Length of the shortened id that engines add to a container's names.
+pub(crate) const SHORT_ID: usize = 12;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) details: Details,
+    pub(crate) state: ServiceState,
+    /// Time of the last start, as the engine writes it.
+    pub(crate) started: String,
+    /// Name of the first network, `host`, or `container:ID`.
+    pub(crate) network_mode: String,
+    /// By the network's name in Docker.
+    pub(crate) networks: BTreeMap<String, Membership>,
+    /// Ports to publish. `None` if the engine derives them from the image.
+    pub(crate) requested_ports: Option<BTreeSet<RequestedPort>>,
+    /// Ports that the engine itself publishes.
+    pub(crate) published: BTreeSet<ContainerPorts>,
+    /// It stores data on this host.
+    pub(crate) has_volume: bool,
+    /// The engine removes it when it stops.
+    pub(crate) is_temporary: bool,
+}
+
+/// A container in one of the engine's networks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Membership {
+    pub(crate) network_id: String,
+    pub(crate) is_on_weft: bool,
+    pub(crate) ip: Option<Ipv4Addr>,
+    pub(crate) prefix_len: u8,
+    pub(crate) ip6: Option<Ipv6Addr>,
+    /// Its names there, as by [`query_name`].
+    pub(crate) names: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestedPort {
+    pub(crate) proto: Proto,
+    /// Port of the container.
+    pub(crate) target: u16,
+    /// First port of the host; 0 for any.
+    pub(crate) port: u16,
+}
+
+impl Summary {
+    fn label(&self, key: &str) -> Option<&str> {
+        self.details.labels.get(key).map(String::as_str)
+    }
+
+    pub(crate) fn project(&self) -> Option<&str> {
+        self.label(PROJECT_LABEL)
+    }
+
+    pub(crate) fn service(&self) -> Option<&str> {
+        self.label(COMPOSE_SERVICE_LABEL)
+    }
+
+    pub(crate) fn is_one_off(&self) -> bool {
+        self.label(ONE_OFF_LABEL) == Some("True")
+    }
+
+    /// Returns the id or name of the container whose network namespace it shares.
+    pub(crate) fn parent(&self) -> Option<&str> {
+        self.network_mode.strip_prefix("container:")
+    }
+
+    /// Whether `reference` is its id or name.
+    pub(crate) fn is(&self, reference: &str) -> bool {
+        self.details.id == reference || self.details.name == reference
+    }
+
+    pub(crate) fn on_weft(&self) -> impl Iterator<Item = &Membership> {
+        self.networks.values().filter(|member| member.is_on_weft)
+    }
+
+    /// Returns its names in weft's networks that a container of another project may have too.
+    pub(crate) fn ambiguous_names(&self) -> impl Iterator<Item = &String> {
+        let project = self.project().unwrap_or_default();
+        let names = self.on_weft().flat_map(|member| &member.names);
+        names.filter(move |name| is_ambiguous(project, name))
+    }
+
+    /// Result of the engine's health check; `None` while the container is ready.
+    pub(crate) fn condition(&self) -> Option<Condition> {
+        match self.state {
+            ServiceState::Starting => Some(Condition::Starting),
+            ServiceState::Unhealthy | ServiceState::Paused => Some(Condition::Failing),
+            _ => None,
+        }
+    }
+}
+
+/// Whether a container of another project may have this name too. That is not so for ids, and for
+/// the names that Compose generates, such as `shop-db-1`.
+pub(crate) fn is_ambiguous(project: &str, name: &str) -> bool {
+    let is_id = name.len() == SHORT_ID && name.bytes().all(|b| b.is_ascii_hexdigit());
+    let rest = name.strip_prefix(&query_name(project));
+    let is_generated = rest.is_some_and(|rest| {
+        let last = rest.rsplit('-').next().unwrap_or_default();
+        let is_numbered = !last.is_empty() && last.bytes().all(|b| b.is_ascii_hexdigit());
+        rest.starts_with('-') && rest.matches('-').count() > 1 && is_numbered
+    });
+    !is_id && !is_generated
+}
+
+#[cfg(test)]
+impl Summary {
+    /// A container of a service, in the network `weft`.
+    pub(crate) fn of_service(project: &str, service: &str, state: ServiceState) -> Self {
+        let name = format!("{project}-{service}-1");
+        let labels = [(PROJECT_LABEL, project), (COMPOSE_SERVICE_LABEL, service)];
+        let member = Membership {
+            is_on_weft: true,
+            names: [name.clone(), service.to_owned()].into(),
+            ..Membership::default()
+        };
+        Self {
+            details: Details {
+                id: name.clone(),
+                name,
+                labels: labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into(),
+                ..Details::default()
+            },
+            state,
+            started: "noon".to_owned(),
+            network_mode: "weft".to_owned(),
+            networks: [("weft".to_owned(), member)].into(),
+            requested_ports: None,
+            published: BTreeSet::new(),
+            has_volume: false,
+            is_temporary: false,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_generated_names_and_ids_are_unique_to_a_project() {
+        for name in ["db", "shop", "shop-db", "shop-old-cache", "shopping-db-1"] {
+            assert!(is_ambiguous("shop", name), "{name}");
+        }
+        for name in ["shop-db-1", "shop-web-run-9a0b1c2d3e4f", "9a0b1c2d3e4f"] {
+            assert!(!is_ambiguous("shop", name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Requests and answers of the control API for `weft compose`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+
+use crate::objects::{NetworkView, ServiceState, Span, compose_network};
+use crate::{AddressPlan, Label, NetworkName};
+
+/// Label of a Docker network with its key in the Compose file.
+pub const COMPOSE_NETWORK_LABEL: &str = "com.docker.compose.network";
+
+/// A project whose networks a host keeps on weft. The host stores this as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldProject {
+    pub name: String,
+    pub networks: Vec<HeldNetwork>,
+    /// The aliases of `links` by service, each with the service that it stands for.
+    pub links: BTreeMap<String, BTreeMap<String, String>>,
+    /// The containers' ports that are published with `mode: host`, by service.
+    pub local_ports: BTreeMap<String, BTreeSet<Span>>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HeldNetwork {
+    /// Name in Docker.
+    pub name: String,
+    /// Labels of the Docker network. Compose recognizes its own networks by them.
+    pub labels: BTreeMap<String, String>,
+    /// Another project or the user defines the network.
+    pub is_external: bool,
+    pub internal: bool,
+    /// Subnet that the file sets.
+    pub subnet: Option<Ipv4Net>,
+    /// Part of the subnet for containers without a fixed address.
+    pub ip_range: Option<Ipv4Net>,
+    /// Addresses that such containers must not get.
+    pub fixed: BTreeSet<Ipv4Addr>,
+}
+
+impl HeldNetwork {
+    pub fn cluster_name(&self) -> NetworkName {
+        compose_network(&self.name)
+    }
+}
+
+/// Request to tell the other hosts which services this host is about to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PlanRequest {
+    pub project: String,
+    pub services: BTreeSet<String>,
+    /// The plan ends with this process.
+    pub pid: u32,
+}
+
+/// Request to take a project on this host back to bridges.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LeaveRequest {
+    pub project: String,
+    /// The bridges that the file defines, by name.
+    pub bridges: BTreeMap<String, BridgeSpec>,
+}
+
+/// Settings of a bridge, with the field names of Docker's API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct BridgeSpec {
+    pub internal: bool,
+    pub attachable: bool,
+    #[serde(rename = "EnableIPv6")]
+    pub enable_ipv6: bool,
+    #[serde(rename = "IPAM")]
+    pub ipam: BridgeAddresses,
+    pub options: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct BridgeAddresses {
+    /// `Subnet`, `IPRange` and `Gateway` of each pool.
+    pub config: Vec<BTreeMap<String, String>>,
+}
+
+/// Answer to [`LeaveRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Left {
+    pub moved: Moved,
+    /// Networks that were removed from the cluster.
+    pub freed: Vec<String>,
+    /// Networks that stay in the cluster, each with the reason.
+    pub kept: BTreeMap<String, String>,
+}
+
+/// This host's Docker engine, and the cluster's networks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EngineState {
+    /// Id that `docker info` shows.
+    pub id: String,
+    /// The engine's networks by name.
+    pub networks: BTreeMap<String, DockerNetwork>,
+    pub plan: AddressPlan,
+    pub cluster_networks: Vec<NetworkView>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DockerNetwork {
+    pub driver: String,
+    pub internal: bool,
+    /// The cluster's network that it stands for.
+    pub cluster_name: Option<NetworkName>,
+    /// Names of its containers, running or not, each with its project.
+    pub containers: BTreeMap<String, Option<String>>,
+}
+
+/// Answer to a [`HeldProject`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moved {
+    /// Containers that did not start again in their new networks, each with the reason.
+    pub failed: BTreeMap<String, String>,
+}
+
+/// A project as this host knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectState {
+    /// This host keeps the project's networks on weft.
+    pub is_held: bool,
+    /// The cluster has other members.
+    pub has_other_hosts: bool,
+    pub services: Vec<ServiceOnHost>,
+}
+
+/// A row of `weft compose ps`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceOnHost {
+    pub service: String,
+    pub node: Label,
+    /// The row is about this host.
+    pub local: bool,
+    pub state: ServiceState,
+    pub has_volume: bool,
+    /// Running containers with an address in the cluster.
+    pub containers: Vec<ContainerRow>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerRow {
+    pub name: Label,
+    pub ips: Vec<Ipv4Addr>,
+    /// Published ports, such as `8080:80`.
+    pub ports: Vec<String>,
+}

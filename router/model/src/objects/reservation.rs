@@ -1,0 +1,87 @@
+//! A host's reservation of a port that several applications publish. Without it, the port would
+//! lead to another application as soon as the first one stops.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Published, Span};
+use crate::{Label, ServiceName, wire};
+
+/// Ports that the writer serves only for one application (kind 133).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortReservation {
+    pub ports: Span,
+    /// Address of the host; `None` for all.
+    pub addr: Option<IpAddr>,
+    pub holder: Application,
+}
+
+/// The publisher of a port, identified in a way that outlasts its containers. No variant can be
+/// added: older versions would ignore the record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Application {
+    /// A Compose project, on any host.
+    Project(String),
+    /// Containers without a project that have one of these names.
+    Containers(BTreeSet<Label>),
+    /// A service that containers declare by a label.
+    Service(ServiceName),
+    /// A program of the host, such as Docker's proxy for a container on a bridge.
+    Program(String),
+}
+
+impl Application {
+    /// Whether both are the same application.
+    pub fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Containers(names), Self::Containers(others)) => !names.is_disjoint(others),
+            (Self::Program(_), Self::Program(_)) => true,
+            _ => self == other,
+        }
+    }
+}
+
+impl fmt::Display for Application {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Project(name) => write!(f, "project {}", name.escape_debug()),
+            Self::Containers(names) => {
+                let names: Vec<&str> = names.iter().map(Label::as_str).collect();
+                write!(f, "container {}", names.join("/"))
+            }
+            Self::Service(name) => write!(f, "service {name}"),
+            Self::Program(name) => write!(f, "program {}", name.escape_debug()),
+        }
+    }
+}
+
+impl PortReservation {
+    pub fn new(port: &Published, holder: Application) -> Self {
+        Self {
+            ports: port.span(),
+            addr: port.addr,
+            holder,
+        }
+    }
+
+    /// Whether a client could reach the reserved ports through `port`.
+    pub fn overlaps(&self, port: &Published) -> bool {
+        let shares_address = self.addr.is_none() || port.addr.is_none() || self.addr == port.addr;
+        shares_address && self.ports.meets(&port.span()).is_some()
+    }
+
+    pub(super) fn key(&self) -> Vec<u8> {
+        wire::encode(&(self.ports, self.addr))
+    }
+}
+
+/// Request to end this host's reservations of a port.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseRequest {
+    pub ports: Span,
+}
