@@ -19,6 +19,7 @@ mod mesh;
 pub(crate) mod multicast;
 mod placement;
 pub(crate) mod policy;
+mod port;
 mod ready;
 mod report;
 mod run;
@@ -159,6 +160,8 @@ pub(crate) enum Command {
     Detach(DetachArgs),
     /// Run a command with its own address on the network
     Run(RunArgs),
+    /// Run Docker Compose with the project's networks on all hosts
+    Compose(crate::compose::ComposeArgs),
     /// Stop a container of this host after its services have stopped using it
     Stop(drain::StopArgs),
     /// Run a command inside weft's own network namespace
@@ -169,6 +172,9 @@ pub(crate) enum Command {
     /// Manage networks: containers reach each other directly only within one
     #[command(subcommand)]
     Network(NetworkCommand),
+    /// Manage the ports that this host reserves for one application
+    #[command(subcommand)]
+    Port(port::PortCommand),
     /// Show multicast groups and their members
     #[command(subcommand)]
     Multicast(multicast::MulticastCommand),

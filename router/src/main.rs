@@ -11,6 +11,7 @@
 
 mod cli;
 mod client;
+mod compose;
 mod demo;
 mod doctor;
 mod kubernetes;

@@ -15,7 +15,8 @@ use weft_model::carrier::Why;
 use weft_model::control::{PeerRow, Starting, Status};
 use weft_model::objects::{
     Attached, ENGINE_HEALTH_LABEL, EndpointKind, EndpointRow, HEALTH_LABEL, Labels, Liveness,
-    NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, is_interpreted, is_plain_label,
+    NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, is_interpreted,
+    is_plain_label,
 };
 use weft_model::underlay::{Offload, OffloadState};
 
@@ -127,6 +128,13 @@ pub(crate) fn status(status: &Status) -> String {
              this version\n",
             "older weft",
             names.join(", ")
+        );
+    }
+    for (index, reserved) in status.reserved_ports.iter().enumerate() {
+        let label = if index == 0 { "reserved" } else { "" };
+        let PortReservation { ports, holder, .. } = reserved;
+        text += &format!(
+            "{label:<14}port {ports} for {holder}; to end that: weft port release {ports}\n"
         );
     }
     for (index, change) in status.host_changes.iter().enumerate() {
@@ -550,7 +558,7 @@ pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or("-".to_owned(), |v| v.to_string())
 }
 
-fn list<T: ToString>(items: &[T]) -> String {
+pub(crate) fn list<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         return "-".to_owned();
     }

@@ -24,11 +24,11 @@ use super::target::{Found, usual_ifnames};
 use super::{
     AttachArgs, Cli, Command, DetachArgs, DnsCommand, Inner, JsonFlag, NetworkCommand, NodeCommand,
     NodeRekeyArgs, NodeRmArgs, PathArgs, PsArgs, ServiceCommand, TokenArgs, backup, bench, drain,
-    events, flows, lifecycle, mesh, multicast, policy, ready, report, service, tap, ui, why,
+    events, flows, lifecycle, mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
 use super::{install, run};
 use crate::client::Client;
-use crate::{demo, doctor, remote, show};
+use crate::{compose, demo, doctor, remote, show};
 
 pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match &cli.command {
@@ -101,6 +101,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
             };
             demo::run(&options).map(done)
         }
+        Command::Compose(args) => compose::run(&args, &environment.client()?),
         Command::Why(args) => why::why(args, &environment.client()?),
         Command::Ui(args) => ui::ui(&args, environment.client()?),
         Command::Bench(args) => bench::bench(args, &environment.client()?),
@@ -155,6 +156,7 @@ fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
         Command::Service(command) => service_command(command, client),
         Command::Network(command) => network(command, client),
         Command::Multicast(command) => multicast::run(command, client),
+        Command::Port(command) => port::run(command, client),
         Command::Policy(command) => policy::run(command, client),
         Command::Dns(command) => dns(command, client),
         Command::Node(NodeCommand::Ls(json)) => {

@@ -13,8 +13,8 @@ const INDENT: &str = "      ";
 /// Headings of `weft --help` with their commands. docs/reference.md has the same groups.
 pub(super) const GROUPS: [(&str, &str); 7] = [
     ("Cluster", "up token node down reset"),
-    ("Containers", "run attach detach ps stop"),
-    ("Networking", "service network policy dns multicast"),
+    ("Containers", "compose run attach detach ps stop"),
+    ("Networking", "service port network policy dns multicast"),
     ("Monitoring", "status peers ui events flows top ready"),
     ("Troubleshooting", "why doctor path bench tap exec report"),
     ("Maintenance", "install upgrade restart backup restore"),

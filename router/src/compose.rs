@@ -1,0 +1,90 @@
+//! `weft compose`: puts a project's networks on weft, and then becomes the real Compose.
+//!
+//! | file | content |
+//! |---|---|
+//! | `arguments.rs` | the parts of Compose's command line that weft needs |
+//! | `program.rs`, `model.rs` | runs Compose, and reads the project as Compose understands it |
+//! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
+//! | `findings.rs`, `renumber.rs` | the report, with an override file that would work |
+//! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
+//! | `start.rs`, `release.rs`, `list.rs` | the commands |
+
+mod arguments;
+mod findings;
+mod list;
+mod model;
+mod networks;
+mod placement;
+mod program;
+mod release;
+mod renumber;
+mod services;
+mod start;
+mod waiting;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use weft_host::config::typed::{self, TimeError};
+
+use crate::client::Client;
+use arguments::{Arguments, Verb};
+use program::Compose;
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Runs Docker Compose 2 or later with the same arguments. Before `up`, `create`, `run`, `scale` and
+`watch`, it makes each network of the project a network of the cluster. From then on, plain
+`docker compose` keeps the project on weft on this host.
+
+A service that another one depends on is not started here if another host has it. weft waits for it
+instead. A service that you name always starts here.
+
+`ps` and `port` show the project on all hosts. `release` takes it back to bridges on this host.
+weft's own flags must come first.
+
+Examples:
+  weft compose up -d db redis     on one host
+  weft compose up -d web          on another one: it uses the first one's db
+  weft compose ps                 on any host; with --json for programs
+  weft compose release            back to bridges")]
+pub(crate) struct ComposeArgs {
+    /// How long to wait for services on other hosts
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = parse_timeout)]
+    dependency_timeout: Duration,
+    /// Also move containers of other projects that are in this project's networks
+    #[arg(long)]
+    move_all: bool,
+    /// Arguments for Docker Compose
+    #[arg(
+        required = true,
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "ARGS"
+    )]
+    words: Vec<OsString>,
+}
+
+fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
+    typed::time(text, "30s or 10m")
+}
+
+/// Returns only if Compose is not to run, or can't.
+pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
+    let arguments = Arguments::read(&args.words);
+    let compose = Compose::find(&arguments)?;
+
+    let done = match arguments.verb() {
+        Verb::Start(kind) => return start::start(args, &arguments, kind, &compose, client),
+        Verb::Release => Some(release::release(&arguments, &compose, client)?),
+        Verb::Ps => list::ps(&arguments, &compose, client)?,
+        Verb::Port => list::port(&arguments, &compose, client)?,
+        Verb::Other => None,
+    };
+    match done {
+        Some(code) => Ok(code),
+        None => Err(compose.exec(&arguments.command)),
+    }
+}

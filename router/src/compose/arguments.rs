@@ -1,0 +1,241 @@
+//! Finds the parts of Compose's command line that weft needs. Compose itself checks all of it.
+
+use std::ffi::OsString;
+
+/// Flags before the command that take a value.
+const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file --project-directory --ansi --progress --parallel";
+/// The same for `up`, `create`, `scale` and `watch`.
+const UP_VALUES: &str =
+    "-t --timeout --attach --no-attach --exit-code-from --pull --scale --wait-timeout";
+const RUN_VALUES: &str = "-e --env -l --label -p --publish -u --user -v --volume -w --workdir \
+    --cap-add --cap-drop --entrypoint --env-from-file --name --pull";
+const PORT_VALUES: &str = "--index --protocol";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verb {
+    Start(StartKind),
+    Ps,
+    Port,
+    Release,
+    /// Compose alone carries it out.
+    Other,
+}
+
+/// A command that may create containers and networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StartKind {
+    Up,
+    Create,
+    Run,
+    Scale,
+    Watch,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Arguments {
+    /// The words before the command.
+    pub(super) global: Vec<OsString>,
+    /// The command and the words after it.
+    pub(super) command: Vec<OsString>,
+    global_flags: Flags,
+    flags: Flags,
+    /// The command's words that are neither flags nor their values. Only the first for `run`.
+    pub(super) operands: Vec<String>,
+}
+
+/// Flags in their order, each with its value if it has one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Flags(Vec<(String, Option<String>)>);
+
+impl Flags {
+    /// Reads the flags in the first word, and returns how many words they take.
+    fn read(&mut self, words: &[String], with_value: &str) -> usize {
+        let takes_value = |flag: &str| with_value.split_whitespace().any(|known| known == flag);
+        let word = &words[0];
+        let next = words.get(1).cloned();
+
+        if word.starts_with("--") {
+            return match word.split_once('=') {
+                Some((flag, value)) => self.push(flag, Some(value.to_owned()), 1),
+                None if takes_value(word) => self.push(word, next, 2),
+                None => self.push(word, None, 1),
+            };
+        }
+
+        for (at, letter) in word.char_indices().skip(1) {
+            let flag = format!("-{letter}");
+            let rest = &word[at + letter.len_utf8()..];
+            match (takes_value(&flag), rest.strip_prefix('=')) {
+                (_, Some(value)) => return self.push(&flag, Some(value.to_owned()), 1),
+                (true, None) if rest.is_empty() => return self.push(&flag, next, 2),
+                (true, None) => return self.push(&flag, Some(rest.to_owned()), 1),
+                (false, None) => self.push(&flag, None, 1),
+            };
+        }
+        1
+    }
+
+    fn push(&mut self, flag: &str, value: Option<String>, words: usize) -> usize {
+        self.0.push((flag.to_owned(), value));
+        words
+    }
+
+    fn values<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
+        let named = self
+            .0
+            .iter()
+            .filter(|(flag, _)| names.contains(&flag.as_str()));
+        named.filter_map(|(_, value)| value.as_deref())
+    }
+
+    fn has(&self, names: &[&str]) -> bool {
+        let mut named = self
+            .0
+            .iter()
+            .filter(|(flag, _)| names.contains(&flag.as_str()));
+        named.any(|(_, value)| value.as_deref() != Some("false"))
+    }
+}
+
+fn is_flag(word: &str) -> bool {
+    word.len() > 1 && word.starts_with('-')
+}
+
+impl Arguments {
+    pub(super) fn read(words: &[OsString]) -> Self {
+        let texts: Vec<String> = words
+            .iter()
+            .map(|w| w.to_string_lossy().into_owned())
+            .collect();
+        let mut arguments = Self::default();
+
+        let mut at = 0;
+        while texts.get(at).is_some_and(|word| is_flag(word)) {
+            at += arguments.global_flags.read(&texts[at..], GLOBAL_VALUES);
+        }
+        let (global, command) = words.split_at(at.min(words.len()));
+        arguments.global = global.to_vec();
+        arguments.command = command.to_vec();
+        arguments.read_command(&texts[global.len()..]);
+        arguments
+    }
+
+    fn read_command(&mut self, words: &[String]) {
+        let is_run = words.first().is_some_and(|name| name == "run");
+        let with_value = match words.first().map(String::as_str) {
+            Some("run") => RUN_VALUES,
+            Some("port") => PORT_VALUES,
+            _ => UP_VALUES,
+        };
+
+        let mut at = 1;
+        let mut has_flags = true;
+        while let Some(word) = words.get(at) {
+            if has_flags && word == "--" {
+                has_flags = false;
+            } else if has_flags && is_flag(word) {
+                at += self.flags.read(&words[at..], with_value) - 1;
+            } else {
+                self.operands.push(word.clone());
+                if is_run {
+                    return;
+                }
+            }
+            at += 1;
+        }
+    }
+
+    pub(super) fn verb(&self) -> Verb {
+        let name = self.command.first().and_then(|word| word.to_str());
+        let wants_help = self.has(&["-h", "--help"]) || self.global_flags.has(&["-h", "--help"]);
+        match name {
+            Some("release") => Verb::Release,
+            _ if wants_help => Verb::Other,
+            Some("up") => Verb::Start(StartKind::Up),
+            Some("create") => Verb::Start(StartKind::Create),
+            Some("run") => Verb::Start(StartKind::Run),
+            Some("scale") => Verb::Start(StartKind::Scale),
+            Some("watch") => Verb::Start(StartKind::Watch),
+            Some("ps") => Verb::Ps,
+            Some("port") => Verb::Port,
+            _ => Verb::Other,
+        }
+    }
+
+    /// Whether the command has one of these flags.
+    pub(super) fn has(&self, names: &[&str]) -> bool {
+        self.flags.has(names)
+    }
+
+    /// Whether the command has no flags besides these.
+    pub(super) fn has_only(&self, names: &[&str]) -> bool {
+        self.flags
+            .0
+            .iter()
+            .all(|(flag, _)| names.contains(&flag.as_str()))
+    }
+
+    pub(super) fn values<'a>(&'a self, names: &'a [&str]) -> impl Iterator<Item = &'a str> {
+        self.flags.values(names)
+    }
+
+    pub(super) fn is_dry_run(&self) -> bool {
+        self.has(&["--dry-run"]) || self.global_flags.has(&["--dry-run"])
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = &str> {
+        self.global_flags.values(&["-f", "--file"])
+    }
+
+    pub(super) fn project_name(&self) -> Option<&str> {
+        self.global_flags.values(&["-p", "--project-name"]).last()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn read(line: &str) -> Arguments {
+        Arguments::read(&Vec::from_iter(line.split(' ').map(OsString::from)))
+    }
+
+    #[test]
+    fn values_of_flags_are_not_services() {
+        for (line, operands) in [
+            ("up -d web worker", "web worker"),
+            (
+                "-p up -f a.yaml --profile=x up web -dt 5 --attach db",
+                "web",
+            ),
+            ("-fa.yaml up -t5 --scale web=2 --pull=always -- web", "web"),
+            ("run --rm -te A=b -w /srv web ls -l db", "web"),
+            ("up -w web", "web"),
+            ("port --index 2 web 80", "web 80"),
+        ] {
+            assert_eq!(read(line).operands.join(" "), operands, "{line}");
+        }
+        assert_eq!(read("-pshop up").project_name(), Some("shop"));
+    }
+
+    #[test]
+    fn flags_of_the_container_s_command_are_not_compose_s() {
+        assert_eq!(
+            read("run web ls --help").verb(),
+            Verb::Start(StartKind::Run)
+        );
+        assert_eq!(read("run --help web").verb(), Verb::Other);
+        assert!(!read("up --no-deps=false").has(&["--no-deps"]));
+    }
+
+    proptest! {
+        #[test]
+        fn no_word_is_lost(words in prop::collection::vec("[-=ftpä]{0,4}|up|run", 0..8)) {
+            let words = Vec::from_iter(words.into_iter().map(OsString::from));
+            let read = Arguments::read(&words);
+            prop_assert_eq!([read.global, read.command].concat(), words);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! `weft compose ps` and `port`. Compose knows only this host, and Docker shows no ports for
+//! containers in weft's networks.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use weft_model::compose::{ProjectState, ServiceOnHost};
+use weft_model::objects::ContainerPorts;
+
+use super::arguments::Arguments;
+use super::placement::rows_of;
+use super::program::Compose;
+use crate::client::Client;
+use crate::show;
+
+pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectState> {
+    let escaped: String = project.bytes().map(|byte| format!("%{byte:02x}")).collect();
+    Ok(client.get(&format!("/v1/compose/projects/{escaped}"))?)
+}
+
+/// Returns the project on all hosts. `None` if Compose can't read it, or no host has it on weft.
+fn on_weft(
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Result<Option<ProjectState>> {
+    let name = match arguments.project_name() {
+        Some(name) => name.to_owned(),
+        None => match compose.model(&[])? {
+            Ok(model) => model.name,
+            Err(_) => return Ok(None),
+        },
+    };
+    let state = project_state(client, &name)?;
+    Ok(
+        (state.is_held || !state.services.is_empty() || arguments.has(&["--json"]))
+            .then_some(state),
+    )
+}
+
+/// Returns `None` if Compose is to answer.
+pub(super) fn ps(
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Result<Option<ExitCode>> {
+    if !arguments.has_only(&["-a", "--all", "--json"]) {
+        eprintln!("weft: note: with these flags, Compose answers for this host only");
+        return Ok(None);
+    }
+    let Some(state) = on_weft(arguments, compose, client)? else {
+        return Ok(None);
+    };
+
+    let named = arguments
+        .operands
+        .iter()
+        .flat_map(|name| rows_of(&state, name));
+    let rows: Vec<&ServiceOnHost> = if arguments.operands.is_empty() {
+        state.services.iter().collect()
+    } else {
+        named.collect()
+    };
+    show::data(arguments.has(&["--json"]), &rows, |rows| table(rows));
+    Ok(Some(ExitCode::SUCCESS))
+}
+
+fn table(rows: &[&ServiceOnHost]) -> String {
+    let mut lines = Vec::new();
+    for row in rows {
+        let here = if row.local { " *" } else { "" };
+        let first = [
+            row.service.clone(),
+            format!("{}{here}", row.node),
+            row.state.to_string(),
+        ];
+        if row.containers.is_empty() {
+            lines.push([first.clone(), ["-"; 3].map(str::to_owned)].concat());
+        }
+        for container in &row.containers {
+            let rest = [
+                container.name.to_string(),
+                show::list(&container.ips),
+                show::list(&container.ports),
+            ];
+            lines.push([first.clone(), rest].concat());
+        }
+    }
+
+    let head = ["SERVICE", "NODE", "STATE", "CONTAINER", "ADDRESS", "PORTS"];
+    show::table(&head, lines.into_iter())
+        .unwrap_or_else(|| "no host has such containers".to_owned())
+}
+
+/// Returns `None` if Compose is to answer.
+pub(super) fn port(
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Result<Option<ExitCode>> {
+    let [service, target] = &arguments.operands[..] else {
+        return Ok(None);
+    };
+    let (Ok(target), Some(state)) = (target.parse::<u16>(), on_weft(arguments, compose, client)?)
+    else {
+        return Ok(None);
+    };
+    let proto = arguments
+        .values(&["--protocol"])
+        .last()
+        .unwrap_or("tcp")
+        .to_lowercase();
+    let index = arguments
+        .values(&["--index"])
+        .last()
+        .filter(|index| *index != "0");
+
+    let mut rows: Vec<&ServiceOnHost> = rows_of(&state, service).collect();
+    rows.sort_by_key(|row| !row.local);
+    let containers = rows.iter().flat_map(|row| &row.containers);
+    let selected = containers
+        .filter(|c| index.is_none_or(|index| c.name.as_str().ends_with(&format!("-{index}"))));
+    let found = selected
+        .flat_map(|container| &container.ports)
+        .find_map(|text| {
+            let ports: ContainerPorts = text.parse().ok()?;
+            let nth = target
+                .checked_sub(ports.target)
+                .filter(|nth| *nth < ports.count)?;
+            let address = ports.addr.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+            (ports.proto.to_string() == proto).then(|| SocketAddr::new(address, ports.port + nth))
+        });
+
+    match found {
+        Some(address) => show::line(&address.to_string()),
+        // Docker itself may publish it, from another network.
+        None if rows.iter().any(|row| row.local) => return Ok(None),
+        None => bail!("no running container of service {service} publishes port {target}/{proto}"),
+    }
+    Ok(Some(ExitCode::SUCCESS))
+}

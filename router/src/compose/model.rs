@@ -1,0 +1,192 @@
+//! The parts of `docker compose config --format json` that weft needs. Compose has merged the
+//! files, and replaced variables and short forms.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::Context;
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Model {
+    pub(super) name: String,
+    pub(super) services: BTreeMap<String, Service>,
+    /// By their keys in the file.
+    pub(super) networks: BTreeMap<String, Network>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Network {
+    /// Name in Docker.
+    pub(super) name: String,
+    pub(super) driver: Option<String>,
+    pub(super) driver_opts: BTreeMap<String, String>,
+    pub(super) ipam: Ipam,
+    /// Compose before 2.24 writes an object for some forms.
+    external: Value,
+    pub(super) internal: bool,
+    pub(super) attachable: bool,
+    pub(super) enable_ipv6: Option<bool>,
+    pub(super) labels: BTreeMap<String, String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Ipam {
+    pub(super) driver: Option<String>,
+    pub(super) config: Vec<Pool>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Pool {
+    pub(super) subnet: Option<IpNet>,
+    pub(super) ip_range: Option<IpNet>,
+    pub(super) gateway: Option<IpAddr>,
+    pub(super) aux_addresses: BTreeMap<String, IpAddr>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Service {
+    pub(super) profiles: Vec<String>,
+    pub(super) depends_on: BTreeMap<String, Dependency>,
+    pub(super) networks: BTreeMap<String, Option<Attachment>>,
+    pub(super) ports: Vec<Port>,
+    /// Such as `db:database`.
+    pub(super) links: Vec<String>,
+    pub(super) external_links: Vec<String>,
+    pub(super) mac_address: Option<String>,
+    pub(super) labels: BTreeMap<String, String>,
+    volumes_from: Vec<String>,
+    network_mode: Option<String>,
+    ipc: Option<String>,
+    pid: Option<String>,
+    /// All other keys.
+    #[serde(flatten)]
+    pub(super) rest: BTreeMap<String, Value>,
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+pub(super) struct Dependency {
+    #[serde(default)]
+    pub(super) condition: Condition,
+    #[serde(default = "yes")]
+    pub(super) required: bool,
+}
+
+fn yes() -> bool {
+    true
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub(super) enum Condition {
+    #[serde(rename = "service_healthy")]
+    Healthy,
+    #[serde(rename = "service_completed_successfully")]
+    Completed,
+    #[default]
+    #[serde(other)]
+    Started,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Attachment {
+    pub(super) ipv4_address: Option<Ipv4Addr>,
+    pub(super) ipv6_address: Option<String>,
+    pub(super) mac_address: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(super) struct Port {
+    pub(super) target: u16,
+    /// A port or a range.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) published: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    host_ip: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) protocol: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) mode: Option<String>,
+}
+
+impl Model {
+    pub(super) fn parse(json: &[u8]) -> anyhow::Result<Self> {
+        serde_json::from_slice(json).context("can't read the output of: docker compose config")
+    }
+
+    /// Returns the services that are in the network with this key, each with its settings there.
+    pub(super) fn members(&self, key: &str) -> impl Iterator<Item = (&String, Attachment)> {
+        self.services.iter().filter_map(move |(name, service)| {
+            Some((name, service.networks.get(key)?.clone().unwrap_or_default()))
+        })
+    }
+
+    /// Returns the dependencies of a service that the project has.
+    pub(super) fn dependencies(&self, name: &str) -> impl Iterator<Item = (&String, &Dependency)> {
+        let service = self.services.get(name).into_iter();
+        let all = service.flat_map(|service| &service.depends_on);
+        all.filter(|(name, _)| self.services.contains_key(*name))
+    }
+
+    /// Returns these services and all that they depend on, each after its dependencies. It does not
+    /// follow services that `is_end` accepts, and leaves them out.
+    pub(super) fn closure<'a>(
+        &'a self,
+        names: impl IntoIterator<Item = &'a String>,
+        is_end: &impl Fn(&str) -> bool,
+    ) -> Vec<&'a String> {
+        let mut order = Vec::new();
+        let mut visited = BTreeSet::new();
+        // A name is on the stack twice: to visit its dependencies, and then to be added.
+        let mut stack: Vec<(&String, bool)> = names.into_iter().map(|name| (name, false)).collect();
+        stack.reverse();
+        while let Some((name, is_expanded)) = stack.pop() {
+            if is_expanded {
+                order.push(name);
+            } else if !is_end(name) && visited.insert(name) {
+                stack.push((name, true));
+                stack.extend(self.dependencies(name).map(|(name, _)| (name, false)));
+            }
+        }
+        order
+    }
+}
+
+impl Network {
+    pub(super) fn is_external(&self) -> bool {
+        self.external == true || self.external.is_object()
+    }
+}
+
+impl Service {
+    /// Returns the services whose containers must be on the same host, because it shares their
+    /// namespaces or volumes.
+    pub(super) fn companions(&self) -> impl Iterator<Item = &str> {
+        let modes = [&self.network_mode, &self.ipc, &self.pid]
+            .into_iter()
+            .flatten();
+        let shared = modes.filter_map(|mode| mode.strip_prefix("service:"));
+        let volumes = self
+            .volumes_from
+            .iter()
+            .filter(|from| !from.starts_with("container:"));
+        shared.chain(volumes.filter_map(|from| from.split(':').next()))
+    }
+
+    /// Whether the file asks for no container.
+    pub(super) fn is_scaled_to_zero(&self) -> bool {
+        let replicas = self.rest.get("deploy").map(|deploy| &deploy["replicas"]);
+        [self.rest.get("scale"), replicas]
+            .into_iter()
+            .flatten()
+            .any(|count| count == 0)
+    }
+}

@@ -1,0 +1,80 @@
+//! `weft compose release`: takes a project on this host back to bridges.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Result, bail};
+use weft_model::compose::{LeaveRequest, Left};
+
+use super::arguments::Arguments;
+use super::list::project_state;
+use super::networks::bridge;
+use super::program::Compose;
+use super::start::MOVE_TIMEOUT;
+use crate::client::Client;
+use crate::show;
+
+pub(super) fn release(
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Result<ExitCode> {
+    if !arguments.has_only(&["--json"]) || !arguments.operands.is_empty() || arguments.is_dry_run()
+    {
+        bail!(
+            "release takes the whole project on this host back to bridges; its only flag is --json"
+        );
+    }
+
+    let request = match (compose.model(&[])?, arguments.project_name()) {
+        (Ok(model), _) => {
+            let own = model
+                .networks
+                .iter()
+                .filter(|(_, network)| !network.is_external());
+            let bridges =
+                own.map(|(key, network)| (network.name.clone(), bridge(&model, key, network)));
+            LeaveRequest {
+                bridges: bridges.collect(),
+                project: model.name,
+            }
+        }
+        // The file may be deleted already.
+        (Err(_), Some(name)) => LeaveRequest {
+            project: name.to_owned(),
+            bridges: BTreeMap::new(),
+        },
+        (Err(refused), None) => {
+            let code = refused.report();
+            eprintln!("weft: for a project without a file: weft compose -p NAME release");
+            return Ok(code);
+        }
+    };
+
+    let project = &request.project;
+    let is_held = project_state(client, project)?.is_held;
+    if is_held {
+        eprintln!("weft: moving project {project} to bridges; its running containers restart");
+    }
+    let left: Left = client.post_for(MOVE_TIMEOUT, "/v1/compose/release", &request)?;
+
+    show::data(arguments.has(&["--json"]), &left, |left| {
+        let mut text = if is_held {
+            format!("weft no longer keeps the networks of project {project} on this host\n")
+        } else {
+            format!("weft keeps no networks for project {project} on this host\n")
+        };
+        for network in &left.freed {
+            text += &format!("removed network {network} from the cluster\n");
+        }
+        for (network, why) in &left.kept {
+            text += &format!("{network} stays in the cluster: {why}\n");
+        }
+        text
+    });
+
+    for (container, why) in &left.moved.failed {
+        eprintln!("weft: can't start {container} again: {why}");
+    }
+    Ok(ExitCode::from(u8::from(!left.moved.failed.is_empty())))
+}

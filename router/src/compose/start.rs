@@ -1,0 +1,373 @@
+//! The commands that may create containers: `up`, `create`, `run`, `scale` and `watch`.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use weft_model::compose::{EngineState, HeldProject, Moved, PlanRequest, ProjectState};
+use weft_model::objects::REPLICATED_LABEL;
+
+use super::ComposeArgs;
+use super::arguments::{Arguments, StartKind};
+use super::findings::Findings;
+use super::list::project_state;
+use super::model::Model;
+use super::placement::{Placement, Request, awaited, rows_of};
+use super::program::Compose;
+use super::services::examine;
+use super::waiting::{Verdict, Waiter, verdict, whereabouts};
+use crate::client::Client;
+use crate::show;
+
+/// How long a command that another host runs at the same moment may take to announce its services.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(400);
+/// Time that containers may take to stop when they move, besides the usual timeout.
+pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+struct Start<'a> {
+    args: &'a ComposeArgs,
+    arguments: &'a Arguments,
+    kind: StartKind,
+    compose: &'a Compose,
+    client: &'a Client,
+    model: &'a Model,
+}
+
+pub(super) fn start(
+    args: &ComposeArgs,
+    arguments: &Arguments,
+    kind: StartKind,
+    compose: &Compose,
+    client: &Client,
+) -> Result<ExitCode> {
+    let operands = arguments.operands.iter();
+    // `scale` takes `web=3`.
+    let named: Vec<String> = operands
+        .map(|word| word.split('=').next().unwrap_or(word).to_owned())
+        .collect();
+    let model = match compose.model(&named)? {
+        Ok(model) => model,
+        Err(refused) => return Ok(refused.report()),
+    };
+    if let Some(unknown) = named
+        .iter()
+        .find(|name| !model.services.contains_key(*name))
+    {
+        bail!(
+            "no such service: {unknown}; if this is the value of a flag, write it as --flag={unknown}"
+        );
+    }
+
+    let enabled;
+    let request = if named.is_empty() {
+        enabled = match compose.enabled_services(&model)? {
+            Ok(enabled) => enabled,
+            Err(refused) => return Ok(refused.report()),
+        };
+        Request::all(
+            &model,
+            model
+                .services
+                .keys()
+                .filter(|name| enabled.contains(name))
+                .collect(),
+        )
+    } else {
+        Request::named(named.iter().collect())
+    };
+
+    let start = Start {
+        args,
+        arguments,
+        kind,
+        compose,
+        client,
+        model: &model,
+    };
+    start.run(&request)
+}
+
+impl<'a> Start<'a> {
+    fn run(&self, request: &Request<'a>) -> Result<ExitCode> {
+        let engine: EngineState = self.client.get("/v1/compose/engine")?;
+        self.compose.check_engine(&engine.id)?;
+        let (project, findings) = examine(self.model, &engine, &request.candidates(self.model));
+        report(&findings)?;
+        let moved = self.containers_to_move(&project, &engine)?;
+
+        let announced = Instant::now();
+        if !self.arguments.is_dry_run() {
+            if self.kind != StartKind::Run {
+                self.plan(&request.wanted)?;
+            }
+            self.hold(&project, &moved)?;
+        }
+
+        let (placement, state) = self.place(request, announced)?;
+        self.warn_of_copies(&self.lasting(request, &placement), &state);
+        if placement.elsewhere.is_empty() {
+            return Err(self.compose.exec(&self.arguments.command));
+        }
+        self.start_beside_others(request, &placement, &state)
+    }
+
+    /// Returns the containers in networks that weft replaces.
+    fn containers_to_move<'e>(
+        &self,
+        project: &HeldProject,
+        engine: &'e EngineState,
+    ) -> Result<Vec<&'e str>> {
+        let mut moved = Vec::new();
+        for held in &project.networks {
+            let found = engine.networks.get(&held.name);
+            let Some(bridge) = found.filter(|found| found.cluster_name.is_none()) else {
+                continue;
+            };
+
+            let containers = bridge.containers.iter();
+            let others = containers.filter(|(_, of)| of.as_ref() != Some(&project.name));
+            let others: Vec<&str> = others.map(|(name, _)| name.as_str()).collect();
+            if !others.is_empty() && !self.args.move_all {
+                bail!(
+                    "network {} is a bridge that other containers use too: {}. To restart them on \
+                     weft, where their ports may open on all hosts: weft compose --move-all up",
+                    held.name,
+                    others.join(", ")
+                );
+            }
+            moved.extend(bridge.containers.keys().map(String::as_str));
+        }
+
+        moved.sort_unstable();
+        moved.dedup();
+        Ok(moved)
+    }
+
+    fn hold(&self, project: &HeldProject, moved: &[&str]) -> Result<()> {
+        if !moved.is_empty() {
+            eprintln!(
+                "weft: moving from bridges to weft, with a restart: {}",
+                moved.join(", ")
+            );
+        }
+        let moved: Moved = self
+            .client
+            .post_for(MOVE_TIMEOUT, "/v1/compose/hold", project)?;
+        for (container, why) in moved.failed {
+            eprintln!("weft: can't start {container} again: {why}");
+        }
+        Ok(())
+    }
+
+    /// Tells the other hosts that these services are about to be created here.
+    fn plan(&self, services: &[&String]) -> Result<()> {
+        let is_created = |name: &str| {
+            let scales = self.arguments.values(&["--scale"]);
+            let mut scales = scales.chain(self.arguments.operands.iter().map(String::as_str));
+            !self.model.services[name].is_scaled_to_zero()
+                && !scales.any(|scale| scale == format!("{name}=0"))
+        };
+        let plan = PlanRequest {
+            project: self.model.name.clone(),
+            services: services
+                .iter()
+                .copied()
+                .filter(|name| is_created(name))
+                .cloned()
+                .collect(),
+            pid: std::process::id(),
+        };
+        let _: serde_json::Value = self.client.post("/v1/compose/plan", &plan)?;
+        Ok(())
+    }
+
+    fn place(
+        &self,
+        request: &Request<'a>,
+        announced: Instant,
+    ) -> Result<(Placement<'a>, ProjectState)> {
+        let mut state = project_state(self.client, &self.model.name)?;
+        if self.arguments.has(&["--no-deps"]) && request.optional.is_empty() {
+            let placement = Placement {
+                here: request.wanted.clone(),
+                elsewhere: Default::default(),
+            };
+            return Ok((placement, state));
+        }
+
+        let mut placement = request.place(self.model, &state)?;
+        let is_new = |name: &&String| {
+            rows_of(&state, name).next().is_none() && !request.wanted.contains(name)
+        };
+        if !placement.here.iter().any(is_new) || self.arguments.is_dry_run() {
+            return Ok((placement, state));
+        }
+
+        if state.has_other_hosts {
+            std::thread::sleep(ANNOUNCEMENT_DELAY.saturating_sub(announced.elapsed()));
+            state = project_state(self.client, &self.model.name)?;
+            placement = request.place(self.model, &state)?;
+        }
+        self.plan(&self.lasting(request, &placement))?;
+        Ok((placement, state))
+    }
+
+    /// Returns the services that get containers here, without the one of `run`.
+    fn lasting(&self, request: &Request<'a>, placement: &Placement<'a>) -> Vec<&'a String> {
+        let is_one_off =
+            |name: &&String| self.kind == StartKind::Run && request.wanted.contains(name);
+        placement
+            .here
+            .iter()
+            .copied()
+            .filter(|name| !is_one_off(name))
+            .collect()
+    }
+
+    fn warn_of_copies(&self, services: &[&String], state: &ProjectState) {
+        for name in services {
+            let mut rows = rows_of(state, name);
+            let is_replicated = self.model.services[*name]
+                .labels
+                .get(REPLICATED_LABEL)
+                .is_some_and(|v| v == "true");
+            if let Some(row) = rows.find(|row| !row.local && row.has_volume)
+                && !is_replicated
+            {
+                eprintln!(
+                    "weft: warning: {name} is on {} already, with a volume; the copy here has its own \
+                     data. If that is intended, give it the label {REPLICATED_LABEL}=true",
+                    row.node
+                );
+            }
+        }
+    }
+
+    /// Runs Compose for the services here only, once those on other hosts are ready.
+    fn start_beside_others(
+        &self,
+        request: &Request<'a>,
+        placement: &Placement<'a>,
+        state: &ProjectState,
+    ) -> Result<ExitCode> {
+        for name in &placement.elsewhere {
+            eprintln!("weft: using {}", whereabouts(state, name));
+        }
+        if self.kind == StartKind::Watch {
+            bail!("watch would start them here too; instead use: weft compose up --watch");
+        }
+
+        let starts = self.kind != StartKind::Create && !self.arguments.has(&["--no-start"]);
+        let mut last = placement.here.clone();
+        if starts && !self.arguments.is_dry_run() {
+            let waiter = Waiter {
+                client: self.client,
+                project: &self.model.name,
+                timeout: self.args.dependency_timeout,
+            };
+
+            let first = self.first(request, placement, state);
+            for name in &first {
+                waiter.wait(awaited(self.model, &[name]))?;
+                if let Some(code) = self
+                    .compose
+                    .prepare(&["up", "--detach", "--no-deps", name])?
+                {
+                    return Ok(code);
+                }
+                self.plan(&self.lasting(request, placement))?;
+            }
+
+            let is_named = |name: &&String| {
+                self.arguments.operands.is_empty() || request.wanted.contains(name)
+            };
+            last.retain(|name| is_named(name) || !first.contains(name));
+            waiter.wait(awaited(self.model, &last))?;
+        }
+        Err(self
+            .compose
+            .exec(&self.without_dependencies(request, &last)))
+    }
+
+    /// Returns the services that start by commands of their own, before the user's.
+    fn first(
+        &self,
+        request: &Request<'a>,
+        placement: &Placement<'a>,
+        state: &ProjectState,
+    ) -> Vec<&'a String> {
+        let pending = awaited(self.model, &placement.here).into_iter();
+        let pending =
+            pending.filter(|(name, wanted)| verdict(state, name, wanted.condition) != Verdict::Met);
+        let needed = placement.needed_by(self.model, pending.map(|(name, _)| name));
+
+        // Compose applies these to all services that it is given, but the user has not named all.
+        let affects_named = ["--force-recreate", "--renew-anon-volumes", "-V"];
+        let is_separate = !self.arguments.operands.is_empty()
+            && (self.kind != StartKind::Up || self.arguments.has(&affects_named));
+        let here = placement.here.iter().copied();
+        here.filter(|name| needed.contains(name) || (is_separate && !request.wanted.contains(name)))
+            .collect()
+    }
+
+    /// Returns the user's command for exactly these services.
+    fn without_dependencies(&self, request: &Request<'a>, services: &[&String]) -> Vec<OsString> {
+        let mut words: Vec<OsString> = match self.kind {
+            // `create` has no `--no-deps`, and `up` has all of its flags.
+            StartKind::Create => ["up", "--no-start"].map(OsString::from).into(),
+            _ => self.arguments.command[..1].to_vec(),
+        };
+        words.push("--no-deps".into());
+
+        let names_some = !self.arguments.operands.is_empty();
+        let added = services
+            .iter()
+            .filter(|name| !names_some || !request.wanted.contains(name));
+        let added: Vec<&String> = added.copied().collect();
+        let attaches = [
+            "--attach",
+            "--attach-dependencies",
+            "--detach",
+            "-d",
+            "--wait",
+            "--no-start",
+        ];
+        if self.kind == StartKind::Up && names_some && !self.arguments.has(&attaches) {
+            words.extend(
+                added
+                    .iter()
+                    .map(|name| format!("--no-attach={name}").into()),
+            );
+        }
+
+        words.extend(self.arguments.command[1..].iter().cloned());
+        if matches!(self.kind, StartKind::Up | StartKind::Create) {
+            words.extend(added.into_iter().map(OsString::from));
+        }
+        words
+    }
+}
+
+/// Prints the findings. Fails if the project can't start.
+fn report(findings: &Findings) -> Result<()> {
+    if findings.problems.is_empty() {
+        for note in &findings.notes {
+            eprintln!("weft: note: {note}");
+        }
+        return Ok(());
+    }
+
+    for problem in &findings.problems {
+        eprintln!("weft: {problem}");
+    }
+    let file = findings.override_file();
+    if file.is_empty() {
+        bail!("nothing was started");
+    }
+    show::line(file.trim_end());
+    bail!(
+        "nothing was started. With the override above, the project works: add it to \
+         compose.override.yaml on each host, or pass it with a second -f"
+    )
+}
