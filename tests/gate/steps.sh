@@ -9,7 +9,7 @@ compiler_packages=(cc:gcc /usr/include/stdio.h:libc6-dev)
 kernel_packages=(nft:nftables ip:iproute2 ethtool:ethtool ping:iputils-ping sysctl:procps conntrack:conntrack iptables:iptables)
 host_packages=("${kernel_packages[@]}" curl:curl dig:dnsutils tcpdump:tcpdump nsenter:util-linux busybox-static)
 wireguard_packages=(wg-quick:wireguard-tools wireguard-go:wireguard-go)
-engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap)
+engine_packages=("${host_packages[@]}" "${wireguard_packages[@]}" mmdebstrap:mmdebstrap musl-gcc:musl-tools dnsmasq:dnsmasq-base)
 server_packages=(sshd:openssh-server ssh:openssh-client sudo:sudo /lib/systemd/systemd:systemd dbus-daemon:dbus-daemon)
 lab_packages=(
     "${host_packages[@]}" "${server_packages[@]}" podman:podman runc:runc /usr/lib/cni/loopback:containernetworking-plugins
@@ -120,6 +120,7 @@ step_seeds() {
 
 step_released() {
     needs_root && packaging/need "${compiler_packages[@]}" "${host_packages[@]}" "${wireguard_packages[@]}" && tests/released || return
+    engines_of bookworm || return
     scenarios released:: --test-threads "$lab_threads"
 }
 

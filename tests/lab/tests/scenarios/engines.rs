@@ -12,6 +12,7 @@ mod docker;
 mod external;
 mod podman;
 mod ports;
+pub(crate) mod projects;
 mod restarts;
 mod story;
 mod swarm;

@@ -3,6 +3,7 @@
 //! under load.
 
 mod cleanup;
+mod compose;
 mod outages;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,209 @@
+//! Projects with equal names and ports never get each other's clients.
+
+use std::collections::BTreeSet;
+
+use weft_lab::Spawned;
+
+use super::{Dice, Project, probes, server_at, server_in, two_hosts};
+use crate::labels::words;
+
+const SHARED: &str = "networks: { default: { name: weft, external: true } }";
+
+/// Returns a file whose servers answer as `PROJECT-SERVICE`.
+fn file(project: &str, port: u16, networks: &str) -> String {
+    format!(
+        "services:
+          db: {{ image: server, command: {project}-db, ports: ['{port}:80'] }}
+          api: {{ image: server, command: {project}-api }}
+          web: {{ image: server, command: {project}-web }}\n{networks}"
+    )
+}
+
+#[test]
+fn names_and_ports_of_a_stopped_project_lead_nowhere() {
+    let mut engines = two_hosts("project-neighbours");
+    let (h1, h2) = (engines.scene.h1.clone(), engines.scene.h2.clone());
+    let labelled = file("prod", 5432, SHARED).replace(
+        "prod-api",
+        "prod-api, labels: { weft.service: api, weft.ports: '80' }",
+    );
+    let prod = Project::new(&h1, "prod", &labelled);
+    let stage = Project::new(&h2, "stage", &file("stage", 5432, SHARED));
+    prod.run("docker compose up -d").ok();
+    stage.run("docker compose up -d").ok();
+
+    let lab = &engines.scene.lab;
+    let port = || server_at(&h2, "127.0.0.1", 5432);
+    lab.wait("stage has its own", 20, || {
+        stage.finds("web", "db") == "stage-db" && port() == "stage-db"
+    });
+    lab.wait("prod has the service", 20, || {
+        stage.finds("web", "api.weft.internal") == "prod-api"
+    });
+    assert_eq!(stage.finds("web", "api"), "stage-api");
+
+    for command in ["stop db", "rm -f db"] {
+        stage.run(&format!("docker compose {command}")).ok();
+        lab.wait("the cluster's db is prod's", 20, || {
+            stage.finds("web", "db.weft.internal") == "prod-db"
+        });
+        assert_eq!([stage.finds("web", "db"), port()], ["", ""], "{command}");
+    }
+    h2.weft(&["restart"]).ok();
+    assert_eq!([stage.finds("web", "db"), port()], ["", ""]);
+
+    stage.run("docker compose down").ok();
+    h2.kill9();
+    engines.on_h2.stop();
+    h2.weft(&words("down --yes")).ok();
+    h2.up(&[]);
+    engines.on_h2.start();
+    lab.wait("status says how to release the port", 30, || {
+        h2.weft(&["status"]).ok().contains("weft port release 5432")
+    });
+    assert_eq!(port(), "");
+
+    // The same application serves the port from any host.
+    let moved = Project::new(&h1, "stage", &file("stage", 5432, SHARED));
+    moved.run("docker compose up -d db").ok();
+    lab.wait("stage answers from the other host", 20, || {
+        port() == "stage-db"
+    });
+    assert_eq!(server_at(&h1, "127.0.0.1", 5432), "prod-db");
+    moved.run("docker compose down").ok();
+
+    lab.wait("stage has ended", 20, || {
+        port().is_empty() && h2.weft(&["ps"]).ok().matches("stage").count() == 0
+    });
+    h2.weft(&words("port release 5432")).ok();
+    lab.wait("prod has the port", 20, || port() == "prod-db");
+}
+
+#[test]
+fn stack_on_a_bridge_keeps_its_port() {
+    let engines = two_hosts("project-bridged");
+    let scene = &engines.scene;
+    let plain = Project::new(&scene.h2, "plain", &file("plain", 8080, ""));
+    plain.run("docker compose up -d db").ok();
+    Project::new(&scene.h1, "other", &file("other", 8080, ""))
+        .run("weft compose up -d db")
+        .ok();
+    let port = || server_at(&scene.outside, &scene.h2.v4().to_string(), 8080);
+    scene.lab.wait("the port is reserved", 30, || {
+        scene.h2.weft(&["status"]).ok().contains("reserved")
+    });
+
+    for (end, start) in [("stop", "start"), ("down", "up -d")] {
+        plain.run(&format!("docker compose {end}")).ok();
+        scene.lab.wait("weft sees that the port is free", 30, || {
+            scene.h2.weft(&["status"]).ok().contains("no program")
+        });
+        assert_eq!(port(), "");
+        plain.run(&format!("docker compose {start} db")).ok();
+        scene
+            .lab
+            .wait("the stack answers", 20, || port() == "plain-db");
+    }
+
+    plain.run("docker compose down").ok();
+    Project::new(&scene.h2, "new", &file("new", 8080, ""))
+        .run("weft compose up -d db")
+        .ok();
+    scene
+        .lab
+        .wait("a new local publisher has the port", 20, || {
+            port() == "new-db"
+        });
+}
+
+/// Starts a client that repeats its questions for ever.
+fn asker(project: &Project, name: &str, probe: &str, questions: &str) -> Spawned {
+    let script = format!("while :; do {probe} {questions}; sleep 0.05; done");
+    let web = format!("{}-web-1", project.name);
+    let place: &[&str] = if name == "names" {
+        &["docker", "exec", &web]
+    } else {
+        &[]
+    };
+    project.host.spawn(
+        &format!("{}-{name}", project.name),
+        &[place, &["sh", "-c", &script]].concat(),
+    )
+}
+
+#[test]
+fn thousand_stops_and_starts_give_no_answer_from_another_project() {
+    let engines = two_hosts("project-stops");
+    let (h1, h2) = (&engines.scene.h1, &engines.scene.h2);
+    let settings = [
+        (h1, "one", 5432, SHARED),
+        (h2, "two", 5432, SHARED),
+        (h1, "three", 5433, ""),
+        (h2, "four", 5433, ""),
+    ];
+    let projects = settings.map(|(host, name, port, networks)| {
+        let project = Project::new(host, name, &file(name, port, networks));
+        let tool = if networks == SHARED { "docker" } else { "weft" };
+        project.run(&format!("{tool} compose up -d")).ok();
+        (project, port)
+    });
+
+    let probe = probes(h1).join("probe-musl").display().to_string();
+    let mut askers = Vec::new();
+    for (project, port) in &projects {
+        let own = format!("{}-db", project.name);
+        engines.scene.lab.wait("each has its port", 20, || {
+            server_at(&project.host, "127.0.0.1", *port) == own
+        });
+        askers.push((
+            &project.name,
+            asker(project, "names", "probe-musl", "tcp:80:db tcp:80:api"),
+        ));
+        askers.push((
+            &project.name,
+            asker(project, "port", &probe, &format!("tcp:{port}:127.0.0.1")),
+        ));
+    }
+
+    std::thread::scope(|scope| {
+        for (seed, (project, _)) in projects.iter().enumerate() {
+            scope.spawn(move || {
+                let mut dice = Dice(seed as u64);
+                let mut stopped = BTreeSet::new();
+                for _ in 0..250 {
+                    let container =
+                        format!("{}-{}-1", project.name, ["db", "db", "api"][dice.below(3)]);
+                    let verb = if stopped.remove(&container) {
+                        "start"
+                    } else {
+                        "stop"
+                    };
+                    project.host.run(&["docker", verb, &container]).ok();
+                    if verb == "stop" {
+                        stopped.insert(container);
+                    }
+                }
+            });
+        }
+    });
+
+    for (project, asker) in askers {
+        let servers = Vec::from_iter(
+            asker
+                .stdout()
+                .lines()
+                .map(server_in)
+                .filter(|name| !name.is_empty()),
+        );
+        let wrong = Vec::from_iter(servers.iter().filter(|name| !name.starts_with(project)));
+        println!(
+            "{project}: {} answers, {} of them wrong",
+            servers.len(),
+            wrong.len()
+        );
+        assert!(
+            servers.len() > 50 && wrong.is_empty(),
+            "{project}: {wrong:?}"
+        );
+    }
+}
