@@ -88,6 +88,8 @@ pub struct LbPlan {
     pub host_addrs: BTreeSet<IpAddr>,
     /// Addresses of this host's containers.
     pub local: BTreeSet<Ipv4Addr>,
+    /// See [`LocalFacts::second_addresses`].
+    pub second_addresses: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// Published ports of this host's containers, whichever node the client connects to.
     pub targets: BTreeSet<Target>,
     pub sources: Sources,
@@ -167,6 +169,7 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         publishing: local.publishing.clone(),
         host_addrs: host_addrs(view, local),
         local: here,
+        second_addresses: local.second_addresses.clone(),
         sources: sources::of(view, local, &targets),
         targets: targets.into_keys().collect(),
     }

@@ -78,7 +78,12 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
 
     let done = match arguments.verb() {
         Verb::Start(kind) => return start::start(args, &arguments, kind, &compose, client),
-        Verb::Release => Some(release::release(&arguments, &compose, client)?),
+        Verb::Release => Some(release::release(
+            &arguments,
+            args.move_all,
+            &compose,
+            client,
+        )?),
         Verb::Ps => list::ps(&arguments, &compose, client)?,
         Verb::Port => list::port(&arguments, &compose, client)?,
         Verb::Other => None,

@@ -82,6 +82,12 @@ impl Zone {
             return Some(self.own_answer(client_kind, project, name, Scope::Nearest, kind, seed));
         }
 
+        if let ["all" | "tasks", name] = labels {
+            let name = query_name(name);
+            let name = self.own_name(project, &name)?;
+            return self.all_own(client_kind, project, name, kind, seed);
+        }
+
         (1..labels.len()).find_map(|dot| {
             let first = query_name(&labels[..dot].join("."));
             let name = self.own_name(project, &first)?;
@@ -149,6 +155,29 @@ impl Zone {
             return Answer::Absent;
         }
         self.records(Addresses::of_endpoints(&own), kind, seed, None)
+    }
+
+    /// Answers with all of the project's containers of a name, ready or not. Returns `None` if the
+    /// backends of its service are meant.
+    fn all_own(
+        &self,
+        client_kind: &ClientKind,
+        project: &Project,
+        name: &str,
+        kind: Kind,
+        seed: u64,
+    ) -> Option<Answer> {
+        if self.is_own_service(project, name) {
+            return None;
+        }
+
+        let visible = self.index.visible(&self.view, client_kind, name);
+        let mut own: Vec<&Endpoint> = visible.filter(|e| project.contains(e)).collect();
+        prefer(&mut own, |endpoint| self.index.is_up(endpoint));
+        if own.is_empty() {
+            return Some(Answer::Absent);
+        }
+        Some(self.records(Addresses::of_endpoints(&own), kind, seed, None))
     }
 
     /// Like Docker, answers from one network, so that no container counts twice.

@@ -292,8 +292,10 @@ fn hairpin(plan: &LbPlan, table: &mut Table) {
         rules.push(format!("{ip} saddr . {ip} daddr @{set} snat {ip} to {dns}"));
         rules.extend(twins(ip, range(plan, family)));
 
-        let own = plan.local.iter().map(|ip| family.address(&plan.plan, *ip));
-        let pairs = own.map(|ip| format!("{ip} . {ip}"));
+        let address = |ip| family.address(&plan.plan, ip);
+        let own = plan.local.iter().map(|ip| (*ip, *ip));
+        let pairs = own.chain(plan.second_addresses.iter().copied());
+        let pairs = pairs.map(|(from, to)| format!("{} . {}", address(from), address(to)));
         table.set(set, SetKind::Plain, format!("{addr} . {addr}"), pairs);
     }
 

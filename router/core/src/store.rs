@@ -58,6 +58,8 @@ pub enum Table {
     HeldProjects = 11,
     /// Names that the project of each running container has had since the container started.
     ProjectNames = 12,
+    /// One row with the containers that are stopped while their project moves.
+    InterruptedContainers = 13,
 }
 
 impl Table {

@@ -40,12 +40,23 @@ pub struct HeldNetwork {
     pub ip_range: Option<Ipv4Net>,
     /// Addresses that such containers must not get.
     pub fixed: BTreeSet<Ipv4Addr>,
+    /// The bridge that it has replaced.
+    pub bridge: Option<BridgeSpec>,
 }
 
 impl HeldNetwork {
     pub fn cluster_name(&self) -> NetworkName {
         compose_network(&self.name)
     }
+}
+
+/// Request to put a project's networks on weft.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct HoldRequest {
+    pub project: HeldProject,
+    /// Containers of other projects may be restarted too.
+    pub move_all: bool,
 }
 
 /// Request to tell the other hosts which services this host is about to create.
@@ -65,6 +76,8 @@ pub struct LeaveRequest {
     pub project: String,
     /// The bridges that the file defines, by name.
     pub bridges: BTreeMap<String, BridgeSpec>,
+    /// Containers of other projects may be restarted too.
+    pub move_all: bool,
 }
 
 /// Settings of a bridge, with the field names of Docker's API.
@@ -115,11 +128,20 @@ pub struct DockerNetwork {
     pub internal: bool,
     /// The cluster's network that it stands for.
     pub cluster_name: Option<NetworkName>,
-    /// Names of its containers, running or not, each with its project.
-    pub containers: BTreeMap<String, Option<String>>,
+    /// Options of a bridge.
+    pub options: BTreeMap<String, String>,
+    /// Its containers by name, running or not.
+    pub containers: BTreeMap<String, ContainerOwner>,
 }
 
-/// Answer to a [`HeldProject`].
+/// Both are `None` for a container that Compose has not created.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ContainerOwner {
+    pub project: Option<String>,
+    pub service: Option<String>,
+}
+
+/// Answer to a [`HoldRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moved {
     /// Containers that did not start again in their new networks, each with the reason.

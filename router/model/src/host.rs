@@ -78,6 +78,9 @@ pub struct LocalFacts {
     pub host_addrs: Vec<IpAddr>,
     /// Address of Docker's default bridge, for which `host-gateway` stands in `--add-host`.
     pub docker_bridge: Option<Ipv4Addr>,
+    /// Pairs of addresses that one container has in one network: the one that it connects from, and
+    /// the one that its ports lead to.
+    pub second_addresses: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// Addresses outside of the cluster, with their networks. They are not routed to the cluster,
     /// even if it claims them.
     pub own_networks: Vec<Ipv4Net>,

@@ -179,6 +179,20 @@ impl Arguments {
         self.flags.values(names)
     }
 
+    /// Returns those of the command's flags that have one of these names, with their values.
+    pub(super) fn written(&self, names: &[&str]) -> Vec<String> {
+        let named = self
+            .flags
+            .0
+            .iter()
+            .filter(|(flag, _)| names.contains(&flag.as_str()));
+        let words = named.map(|(flag, value)| match value {
+            Some(value) => format!("{flag}={value}"),
+            None => flag.clone(),
+        });
+        words.collect()
+    }
+
     pub(super) fn is_dry_run(&self) -> bool {
         self.has(&["--dry-run"]) || self.global_flags.has(&["--dry-run"])
     }
@@ -217,6 +231,10 @@ mod tests {
         ] {
             assert_eq!(read(line).operands.join(" "), operands, "{line}");
         }
+        assert_eq!(
+            read("up -dt 5 --build web").written(&["-t", "--build"]),
+            ["-t=5", "--build"]
+        );
         assert_eq!(read("-pshop up").project_name(), Some("shop"));
     }
 

@@ -83,6 +83,10 @@ fn labels(model: &Model, key: &str, network: &Network) -> BTreeMap<String, Strin
     labels
 }
 
+fn is_restriction(option: &str, value: &str) -> bool {
+    RESTRICTIONS.contains(&option) && !["true", "1", "0.0.0.0"].contains(&value)
+}
+
 fn ipv4_net(net: Option<IpNet>) -> Option<Ipv4Net> {
     match net? {
         IpNet::V4(net) => Some(net.trunc()),
@@ -117,6 +121,12 @@ impl<'a> Planner<'a> {
 
         let cluster_name = in_docker.and_then(|found| found.cluster_name.as_ref());
         let is_held = cluster_name == Some(&compose_network(name));
+        if is_held && !self.network.is_external() && driver != "bridge" {
+            self.findings.problems.insert(format!(
+                "network {name} is on weft, but the file sets the driver {driver}; first run: weft compose release"
+            ));
+        }
+
         let is_cluster_network = !is_held && (cluster_name.is_some() || driver == "weft");
         if is_cluster_network || (!is_held && driver != "bridge") || name == "bridge" {
             if !is_cluster_network {
@@ -174,6 +184,14 @@ impl<'a> Planner<'a> {
         let existing = self.existing();
         held.internal = in_docker.is_some_and(|bridge| bridge.internal)
             || existing.is_some_and(|network| network.internal);
+        for (option, value) in in_docker.iter().flat_map(|bridge| &bridge.options) {
+            if is_restriction(option, value) {
+                self.findings.problems.insert(format!(
+                    "weft can't apply the restriction {option}={value} of the external network {name}; \
+                     create the network without it"
+                ));
+            }
+        }
         if in_docker.is_none() && existing.is_none() {
             let text = format!("no host has the external network {name} yet; weft creates it");
             self.findings.notes.insert(text);
@@ -214,8 +232,7 @@ impl<'a> Planner<'a> {
     fn check_options(&mut self) {
         let name = &self.network.name;
         for (option, value) in &self.network.driver_opts {
-            let is_default = ["true", "1", "0.0.0.0"].contains(&value.as_str());
-            if RESTRICTIONS.contains(&option.as_str()) && !is_default {
+            if is_restriction(option, value) {
                 self.findings.problems.insert(format!(
                     "weft can't apply the restriction {option}={value} of network {name}; instead \
                      use internal, weft policy, or an address in ports"

@@ -16,6 +16,7 @@ use crate::show;
 
 pub(super) fn release(
     arguments: &Arguments,
+    move_all: bool,
     compose: &Compose,
     client: &Client,
 ) -> Result<ExitCode> {
@@ -37,12 +38,14 @@ pub(super) fn release(
             LeaveRequest {
                 bridges: bridges.collect(),
                 project: model.name,
+                move_all,
             }
         }
         // The file may be deleted already.
         (Err(_), Some(name)) => LeaveRequest {
             project: name.to_owned(),
             bridges: BTreeMap::new(),
+            move_all,
         },
         (Err(refused), None) => {
             let code = refused.report();
@@ -60,7 +63,7 @@ pub(super) fn release(
 
     show::data(arguments.has(&["--json"]), &left, |left| {
         let mut text = if is_held {
-            format!("weft no longer keeps the networks of project {project} on this host\n")
+            format!("released project {project} on this host\n")
         } else {
             format!("weft keeps no networks for project {project} on this host\n")
         };

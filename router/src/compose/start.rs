@@ -1,11 +1,14 @@
 //! The commands that may create containers: `up`, `create`, `run`, `scale` and `watch`.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use weft_model::compose::{EngineState, HeldProject, Moved, PlanRequest, ProjectState};
+use weft_model::compose::{
+    ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, PlanRequest, ProjectState,
+};
 use weft_model::objects::REPLICATED_LABEL;
 
 use super::ComposeArgs;
@@ -24,6 +27,9 @@ use crate::show;
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(400);
 /// Time that containers may take to stop when they move, besides the usual timeout.
 pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Containers by name.
+type Owners<'a> = BTreeMap<&'a str, &'a ContainerOwner>;
 
 struct Start<'a> {
     args: &'a ComposeArgs,
@@ -92,16 +98,23 @@ impl<'a> Start<'a> {
     fn run(&self, request: &Request<'a>) -> Result<ExitCode> {
         let engine: EngineState = self.client.get("/v1/compose/engine")?;
         self.compose.check_engine(&engine.id)?;
-        let (project, findings) = examine(self.model, &engine, &request.candidates(self.model));
+        let candidates = request.candidates(self.model);
+        let (project, _) = examine(self.model, &engine, &candidates);
+        let moved = containers_on_bridges(&project, &engine);
+
+        // Containers that move must be able to start on weft too.
+        let is_moved = |name: &&String| moved.values().any(|owner| self.owns(owner, &[name]));
+        let checked = self.model.services.keys().filter(is_moved);
+        let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
+        let (project, findings) = examine(self.model, &engine, &checked);
         report(&findings)?;
-        let moved = self.containers_to_move(&project, &engine)?;
 
         let announced = Instant::now();
         if !self.arguments.is_dry_run() {
             if self.kind != StartKind::Run {
                 self.plan(&request.wanted)?;
             }
-            self.hold(&project, &moved)?;
+            self.hold(project, &moved, &candidates)?;
         }
 
         let (placement, state) = self.place(request, announced)?;
@@ -112,50 +125,45 @@ impl<'a> Start<'a> {
         self.start_beside_others(request, &placement, &state)
     }
 
-    /// Returns the containers in networks that weft replaces.
-    fn containers_to_move<'e>(
-        &self,
-        project: &HeldProject,
-        engine: &'e EngineState,
-    ) -> Result<Vec<&'e str>> {
-        let mut moved = Vec::new();
-        for held in &project.networks {
-            let found = engine.networks.get(&held.name);
-            let Some(bridge) = found.filter(|found| found.cluster_name.is_none()) else {
-                continue;
-            };
-
-            let containers = bridge.containers.iter();
-            let others = containers.filter(|(_, of)| of.as_ref() != Some(&project.name));
-            let others: Vec<&str> = others.map(|(name, _)| name.as_str()).collect();
-            if !others.is_empty() && !self.args.move_all {
-                bail!(
-                    "network {} is a bridge that other containers use too: {}. To restart them on \
-                     weft, where their ports may open on all hosts: weft compose --move-all up",
-                    held.name,
-                    others.join(", ")
-                );
-            }
-            moved.extend(bridge.containers.keys().map(String::as_str));
-        }
-
-        moved.sort_unstable();
-        moved.dedup();
-        Ok(moved)
+    /// Whether a container belongs to one of these services.
+    fn owns(&self, owner: &ContainerOwner, services: &[&String]) -> bool {
+        owner.project.as_ref() == Some(&self.model.name)
+            && owner
+                .service
+                .as_ref()
+                .is_some_and(|name| services.contains(&name))
     }
 
-    fn hold(&self, project: &HeldProject, moved: &[&str]) -> Result<()> {
+    /// `services` are those that Compose is about to start, and to recreate if necessary.
+    fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &[&String]) -> Result<()> {
         if !moved.is_empty() {
+            let names: Vec<&str> = moved.keys().copied().collect();
             eprintln!(
                 "weft: moving from bridges to weft, with a restart: {}",
-                moved.join(", ")
+                names.join(", ")
             );
         }
-        let moved: Moved = self
+        let request = HoldRequest {
+            project,
+            move_all: self.args.move_all,
+        };
+        let answer: Moved = self
             .client
-            .post_for(MOVE_TIMEOUT, "/v1/compose/hold", project)?;
-        for (container, why) in moved.failed {
+            .post_for(MOVE_TIMEOUT, "/v1/compose/hold", &request)?;
+
+        let mut failed = answer.failed;
+        failed.retain(|name, _| {
+            !moved
+                .get(name.as_str())
+                .is_some_and(|owner| self.owns(owner, services))
+        });
+        for (container, why) in &failed {
             eprintln!("weft: can't start {container} again: {why}");
+        }
+        if !failed.is_empty() {
+            bail!(
+                "the project is on weft now, but these containers are stopped; to recreate them, name their services: weft compose up -d SERVICE"
+            );
         }
         Ok(())
     }
@@ -258,9 +266,10 @@ impl<'a> Start<'a> {
             bail!("watch would start them here too; instead use: weft compose up --watch");
         }
 
-        let starts = self.kind != StartKind::Create && !self.arguments.has(&["--no-start"]);
+        let waits =
+            self.kind != StartKind::Create && !self.arguments.has(&["--no-start", "--no-deps"]);
         let mut last = placement.here.clone();
-        if starts && !self.arguments.is_dry_run() {
+        if waits && !self.arguments.is_dry_run() {
             let waiter = Waiter {
                 client: self.client,
                 project: &self.model.name,
@@ -270,10 +279,12 @@ impl<'a> Start<'a> {
             let first = self.first(request, placement, state);
             for name in &first {
                 waiter.wait(awaited(self.model, &[name]))?;
-                if let Some(code) = self
-                    .compose
-                    .prepare(&["up", "--detach", "--no-deps", name])?
-                {
+                let flags = self.flags_for_dependencies();
+                let words = ["up", "--detach", "--no-deps"]
+                    .into_iter()
+                    .chain(flags.iter().map(String::as_str));
+                let words: Vec<&str> = words.chain([name.as_str()]).collect();
+                if let Some(code) = self.compose.prepare(&words)? {
                     return Ok(code);
                 }
                 self.plan(&self.lasting(request, placement))?;
@@ -288,6 +299,25 @@ impl<'a> Start<'a> {
         Err(self
             .compose
             .exec(&self.without_dependencies(request, &last)))
+    }
+
+    /// Returns those of the user's flags that Compose applies to dependencies too.
+    fn flags_for_dependencies(&self) -> Vec<String> {
+        let mut flags = self.arguments.written(&[
+            "--build",
+            "--no-build",
+            "--pull",
+            "--quiet-pull",
+            "--no-recreate",
+        ]);
+        // In `run`, `-t` asks for a terminal.
+        if self.kind == StartKind::Up {
+            flags.extend(self.arguments.written(&["--scale", "-t", "--timeout"]));
+        }
+        if self.arguments.has(&["--always-recreate-deps"]) {
+            flags.push("--force-recreate".to_owned());
+        }
+        flags
     }
 
     /// Returns the services that start by commands of their own, before the user's.
@@ -347,6 +377,19 @@ impl<'a> Start<'a> {
         }
         words
     }
+}
+
+/// Returns the containers in the bridges that weft replaces.
+fn containers_on_bridges<'e>(project: &HeldProject, engine: &'e EngineState) -> Owners<'e> {
+    let found = project
+        .networks
+        .iter()
+        .filter_map(|held| engine.networks.get(&held.name));
+    let bridges = found.filter(|found| found.cluster_name.is_none());
+    let containers = bridges.flat_map(|bridge| &bridge.containers);
+    containers
+        .map(|(name, owner)| (name.as_str(), owner))
+        .collect()
 }
 
 /// Prints the findings. Fails if the project can't start.

@@ -53,7 +53,7 @@ fn name_of_a_stopped_container_on_any_host_does_not_resolve() {
     };
     let part = ProjectPart::split("shop", [], [db]).remove(0);
     view.projects.push((NodeId([2; 32]), part));
-    for name in ["db", "nearest.db", "db.weft"] {
+    for name in ["db", "nearest.db", "db.weft", "all.db", "tasks.db"] {
         assert_eq!(ask(&view, &shop, name), Answer::Absent, "{name}");
     }
     assert_eq!(ask(&view, &shop, "db.weft.internal"), at([10, 32, 0, 9]));
@@ -111,4 +111,15 @@ fn local_container_resolves_before_its_record_has_names() {
     shop.local
         .insert("db".to_owned(), vec![[10, 32, 0, 5].into()]);
     assert_eq!(ask(&view, &shop, "db"), at([10, 32, 0, 5]));
+}
+
+#[test]
+fn container_in_two_networks_has_one_address() {
+    let mut view = cluster();
+    run(&mut view, "shop", "db", 5).network = compose_network("meet.jitsi");
+    run(&mut view, "shop", "db", 4);
+    assert_eq!(
+        ask(&view, &Project::named("shop"), "db"),
+        at([10, 32, 0, 4])
+    );
 }

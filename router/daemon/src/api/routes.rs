@@ -26,7 +26,7 @@ use weft_host::system::clients::Clients;
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
-use weft_model::compose::{HeldProject, LeaveRequest, PlanRequest};
+use weft_model::compose::{HoldRequest, LeaveRequest, PlanRequest};
 use weft_model::control::{FindRequest, MAX_BODY, TokenRequest};
 use weft_model::diagnostics::WhyRequest;
 use weft_model::diagnostics::bench::BenchRequest;
@@ -389,10 +389,10 @@ async fn compose_plan(daemon: Shared, Body(plan): Body<PlanRequest>) -> Answer {
     json(Empty {})
 }
 
-async fn compose_hold(daemon: Shared, Body(project): Body<HeldProject>) -> Answer {
+async fn compose_hold(daemon: Shared, Body(request): Body<HoldRequest>) -> Answer {
     let services = daemon.services();
     let driver = daemon.docker_driver();
-    json(to_the_end(async move { driver.hold(&services, project).await }).await?)
+    json(to_the_end(async move { driver.hold(&services, request).await }).await?)
 }
 
 async fn compose_release(daemon: Shared, Body(request): Body<LeaveRequest>) -> Answer {

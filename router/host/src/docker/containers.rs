@@ -13,6 +13,7 @@ use tracing::{debug, info, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{NETWORK_LABEL, Selected};
 use weft_model::objects::{Endpoint, PORTS_LABEL, PUBLISH_LABEL, WEFT_PREFIX, Which};
+use weft_model::view::View;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::engine::{Engine, encoded};
@@ -61,7 +62,8 @@ impl Driver {
             let old = network
                 .ok()
                 .and_then(|network| additional.get(&network).copied());
-            if old.is_some() {
+            if let Some(old) = old {
+                self.note_second_address(&view, endpoint, old);
                 // The names resolve to the container's previous address.
                 let cleared = self.describe(&endpoint, |endpoint| {
                     moved = endpoint.labels.get(PUBLISH_LABEL).cloned();
@@ -124,6 +126,15 @@ impl Driver {
             self.attacher.apply_container_routes(netns).await;
         }
         Ok(())
+    }
+
+    /// Lets a container reach its own published ports, although they lead to its other address.
+    fn note_second_address(&self, view: &View, second: EndpointId, named: EndpointId) {
+        let present: BTreeSet<EndpointId> = view.own_endpoints().map(|e| e.id).collect();
+        self.publisher.kernel.change(|inputs| {
+            inputs.second_endpoints.retain(|id, _| present.contains(id));
+            inputs.second_endpoints.insert(second, named);
+        });
     }
 
     /// Inspects a container, and stores its names in private networks.

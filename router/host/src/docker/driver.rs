@@ -262,7 +262,9 @@ impl Driver {
 
         // Corrected once the container is known. Until then, no port may open on other hosts by
         // mistake.
-        let local_targets: BTreeSet<_> = {
+        let local_targets: BTreeSet<_> = if candidates.is_empty() {
+            self.state.lock().local_targets_in(&request.network)
+        } else {
             let state = self.state.lock();
             let targets = candidates.iter().map(|c| state.local_targets(&c.labels));
             targets.flatten().collect()

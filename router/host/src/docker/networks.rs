@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::{info, warn};
-use weft_model::compose::{COMPOSE_NETWORK_LABEL, HeldNetwork};
+use weft_model::compose::{BridgeAddresses, BridgeSpec, COMPOSE_NETWORK_LABEL, HeldNetwork};
 use weft_model::objects::{Labels, NetworkView};
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, NetworkName};
@@ -33,6 +33,10 @@ pub(super) struct Listed {
     #[serde(default)]
     pub(super) internal: bool,
     #[serde(default)]
+    attachable: bool,
+    #[serde(default, rename = "EnableIPv6")]
+    enable_ipv6: bool,
+    #[serde(default)]
     labels: Option<Labels>,
     #[serde(default)]
     options: Option<BTreeMap<String, String>>,
@@ -48,6 +52,9 @@ struct Addresses {
 #[serde(rename_all = "PascalCase", default)]
 struct Pool {
     subnet: String,
+    #[serde(rename = "IPRange")]
+    ip_range: String,
+    gateway: String,
 }
 
 /// Destinations that containers reach through one of the engine's networks.
@@ -98,6 +105,30 @@ impl Listed {
     pub(super) fn lacks_labels_of(&self, held: &HeldNetwork) -> bool {
         let mut labels = self.labels.iter();
         !held.is_external && !labels.any(|labels| labels.contains_key(COMPOSE_NETWORK_LABEL))
+    }
+
+    /// Returns the settings that create it again, if it is a bridge.
+    pub(super) fn as_bridge(&self) -> Option<BridgeSpec> {
+        let pools = self.addresses.config.iter().flatten().map(|pool| {
+            let fields = [
+                ("Subnet", &pool.subnet),
+                ("IPRange", &pool.ip_range),
+                ("Gateway", &pool.gateway),
+            ];
+            let set = fields.into_iter().filter(|(_, value)| !value.is_empty());
+            set.map(|(key, value)| (key.to_owned(), value.clone()))
+                .collect()
+        });
+        (self.driver == "bridge").then(|| BridgeSpec {
+            internal: self.internal,
+            attachable: self.attachable,
+            enable_ipv6: self.enable_ipv6,
+            ipam: BridgeAddresses {
+                config: pools.collect(),
+            },
+            options: self.options.clone().unwrap_or_default(),
+            labels: self.labels.clone().unwrap_or_default(),
+        })
     }
 
     fn role(&self) -> Role {

@@ -91,6 +91,8 @@ pub struct Inner {
     pub(super) held: BTreeMap<String, HeldProject>,
     /// Services that `weft compose` is about to create, by project and process.
     pub(super) plans: BTreeMap<(String, u32), PlanRequest>,
+    /// Ids of the containers that are stopped for a move, in the order of their start.
+    pub(super) interrupted: Vec<String>,
     /// The stored names of the containers' projects, by the container's id.
     pub(super) remembered: BTreeMap<String, Remembered>,
 }
@@ -101,6 +103,9 @@ impl DockerState {
         let inner = Inner {
             networks: read_rows(stored, Table::EngineNetworks),
             held: read_rows(stored, Table::HeldProjects),
+            interrupted: read_rows(stored, Table::InterruptedContainers)
+                .remove("")
+                .unwrap_or_default(),
             remembered: read_rows(stored, Table::ProjectNames),
             ..Inner::default()
         };
@@ -282,6 +287,29 @@ impl Inner {
         targets.cloned().unwrap_or_default()
     }
 
+    /// Returns the same for any container of the held projects in the engine's network with this id.
+    pub(super) fn local_targets_in(&self, id: &str) -> BTreeSet<Span> {
+        let is_it = |held: &HeldNetwork| {
+            self.networks
+                .get(id)
+                .is_some_and(|own| own.network == held.cluster_name())
+        };
+        let projects = self.held.values().filter(|project| {
+            !project.local_ports.is_empty() && project.networks.iter().any(is_it)
+        });
+        projects
+            .flat_map(|project| project.local_ports.values().flatten())
+            .copied()
+            .collect()
+    }
+
+    /// Replaces the ids of the containers that a move has to start again. The batch stores that.
+    pub(super) fn set_interrupted(&mut self, ids: Vec<String>) -> Batch {
+        let row = (!ids.is_empty()).then(|| json_row(&ids));
+        self.interrupted = ids;
+        Batch(vec![(Table::InterruptedContainers.key(&[]), row)])
+    }
+
     pub(super) fn reserve(&mut self, endpoint: Endpoint) {
         let since = Instant::now();
         self.reserved
@@ -324,6 +352,7 @@ mod tests {
     fn rows_of_older_daemons_are_read() {
         crate::vectors::unchanged::<EngineNetwork>("engine-network.json");
         crate::vectors::unreleased::<HeldProject>("project on weft");
+        crate::vectors::unreleased::<Vec<String>>("containers that are stopped for a move");
     }
 
     #[test]

@@ -43,6 +43,7 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
         published: published(settings.ports.as_ref()),
         has_volume: container.mounts.iter().flatten().any(stores_data),
         is_temporary: host_config.auto_remove,
+        is_restarting: container.state.status == "restarting",
     }
 }
 

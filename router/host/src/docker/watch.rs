@@ -110,6 +110,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
     driver.start_waiting(engine).await?;
+    driver.start_interrupted(engine).await;
     driver.engine_info(engine).await?;
 
     let mut inspections = Inspections {

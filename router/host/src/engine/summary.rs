@@ -32,6 +32,8 @@ pub(crate) struct Summary {
     pub(crate) has_volume: bool,
     /// The engine removes it when it stops.
     pub(crate) is_temporary: bool,
+    /// It has exited, and the engine will start it again.
+    pub(crate) is_restarting: bool,
 }
 
 /// A container in one of the engine's networks.
@@ -142,6 +144,7 @@ impl Summary {
             published: BTreeSet::new(),
             has_volume: false,
             is_temporary: false,
+            is_restarting: false,
         }
     }
 }

@@ -74,6 +74,8 @@ pub struct LocalInputs {
     pub host_addrs: Vec<IpAddr>,
     /// Address of Docker's default bridge.
     pub docker_bridge: Option<Ipv4Addr>,
+    /// Endpoints that restarted containers got in addition, each with the one that has its names.
+    pub(crate) second_endpoints: BTreeMap<EndpointId, EndpointId>,
     /// The host's resolvers, without weft's name server.
     pub resolvers: Vec<IpAddr>,
     pub publishing: Publishing,
@@ -463,6 +465,11 @@ impl Worker {
         facts.in_user_namespace = host_facts::in_user_namespace();
         facts.host_addrs = inputs.host_addrs;
         facts.docker_bridge = inputs.docker_bridge;
+        let ips: BTreeMap<_, _> = facts.veths.iter().map(|veth| (veth.id, veth.ip)).collect();
+        let pairs = inputs.second_endpoints.iter();
+        facts.second_addresses = pairs
+            .filter_map(|(second, named)| Some((*ips.get(second)?, *ips.get(named)?)))
+            .collect();
         facts.resolvers = inputs.resolvers;
         facts.kube_proxy = inputs.kube_proxy;
         facts.publishing = inputs.publishing;

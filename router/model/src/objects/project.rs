@@ -192,6 +192,45 @@ mod tests {
     }
 
     #[test]
+    fn records_of_projects_and_reservations_keep_their_bytes() {
+        use crate::objects::{Application, Lineage, Object, PortReservation, Span};
+
+        let db = ProjectService {
+            name: "db".to_owned(),
+            aliases: vec!["sql".to_owned()],
+            state: ServiceState::Exited(137),
+            has_volume: true,
+        };
+        let part = ProjectPart::split("shop", [compose_network("a")], [db]).remove(0);
+        let reservation = PortReservation {
+            ports: Span::new(crate::Proto::Udp, 53, 2),
+            addr: Some([192, 0, 2, 1].into()),
+            holder: Application::Project("shop".to_owned()),
+        };
+
+        let golden = include_str!("../../../../tests/vectors/unreleased.txt");
+        let hex = |bytes: &[u8]| data_encoding::HEXLOWER.encode(bytes);
+        let objects = [
+            Object::ProjectPart(part),
+            Object::PortReservation(reservation),
+        ];
+        let texts = objects.map(|object| {
+            let value = object.encode(Lineage::default());
+            format!(
+                "record {} {}\n    {}\n",
+                object.kind().0,
+                hex(&object.key()),
+                hex(&value)
+            )
+        });
+        assert!(
+            texts.iter().all(|text| golden.contains(text)),
+            "{}",
+            texts.concat()
+        );
+    }
+
+    #[test]
     fn large_project_is_split_without_losing_a_service() {
         let services: Vec<ProjectService> = (0..200)
             .map(|n| ProjectService {

@@ -120,3 +120,29 @@ fn host_gateway_is_answered_with_the_flag_for_its_ports() {
     let note = findings.notes.first().unwrap();
     assert!(note.ends_with("weft up --allow-host 11434"), "{note}");
 }
+
+#[test]
+fn settings_of_a_present_network_are_not_dropped() {
+    let restricted = DockerNetwork {
+        driver: "bridge".to_owned(),
+        options: [(
+            "com.docker.network.bridge.enable_icc".to_owned(),
+            "false".to_owned(),
+        )]
+        .into(),
+        ..DockerNetwork::default()
+    };
+    let held = DockerNetwork {
+        driver: "weft".to_owned(),
+        cluster_name: Some(compose_network("shop_default")),
+        ..DockerNetwork::default()
+    };
+    for (present, in_file) in [
+        (restricted, json!({"external": true})),
+        (held, json!({"driver": "macvlan"})),
+    ] {
+        let mut engine = engine();
+        engine.networks.insert("shop_default".to_owned(), present);
+        assert_eq!(examined(&engine, in_file, json!({})).1.problems.len(), 1);
+    }
+}

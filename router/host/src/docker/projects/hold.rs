@@ -9,14 +9,16 @@ use std::time::Duration;
 use ipnet::IpNet;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 use weft_core::node::Command;
 use weft_model::compose::{
-    BridgeSpec, DockerNetwork, EngineState, HeldNetwork, HeldProject, LeaveRequest, Left, Moved,
+    BridgeSpec, ContainerOwner, DockerNetwork, EngineState, HeldNetwork, HeldProject, HoldRequest,
+    LeaveRequest, Left, Moved,
 };
 use weft_model::objects::compose_network;
 use weft_model::{ErrorKind, NetworkName};
 
-use super::moving::Move;
+use super::moving::{Move, strangers};
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
@@ -65,10 +67,17 @@ impl Driver {
             let inside = containers
                 .iter()
                 .filter(|c| c.networks.contains_key(&listed.name));
-            let inside = inside.map(|c| (c.details.name.clone(), c.project().map(str::to_owned)));
+            let inside = inside.map(|c| {
+                let owner = ContainerOwner {
+                    project: c.project().map(str::to_owned),
+                    service: c.service().map(str::to_owned),
+                };
+                (c.details.name.clone(), owner)
+            });
             let network = DockerNetwork {
                 cluster_name: listed.cluster_name(),
                 containers: inside.collect(),
+                options: listed.as_bridge().unwrap_or_default().options,
                 driver: listed.driver,
                 internal: listed.internal,
             };
@@ -84,56 +93,78 @@ impl Driver {
     }
 
     /// Puts a project's networks on weft, with the containers that they have.
-    pub async fn hold(
-        &self,
-        services: &Services,
-        mut project: HeldProject,
-    ) -> Result<Moved, ApiError> {
+    pub async fn hold(&self, services: &Services, request: HoldRequest) -> Result<Moved, ApiError> {
+        let HoldRequest {
+            mut project,
+            move_all,
+        } = request;
         let engine = self.listed_engine().await?;
         let _one_at_a_time = self.state.moving.lock().await;
-        let mut replaced: Vec<Listed> = engine.get("/networks").await?;
-        for network in &project.networks {
-            let bridge = replaced.iter().filter(|found| found.name == network.name);
-            let leaving: Vec<IpNet> = bridge.flat_map(Listed::subnets).collect();
-            self.ensure_network(services, network, &leaving).await?;
-        }
+        let listed: Vec<Listed> = engine.get("/networks").await?;
 
         let view = self.core.current_view()?;
-        replaced.retain(|found| {
+        let is_replaced = |found: &&Listed| {
             let mut held = project
                 .networks
                 .iter()
                 .filter(|held| held.name == found.name);
             held.any(|held| {
                 let network = view.network(held.cluster_name().as_str());
-                found.lacks_labels_of(held) || network.is_some_and(|n| !found.stands_for(n))
+                found.lacks_labels_of(held) || network.is_none_or(|n| !found.stands_for(n))
             })
-        });
-        let names = replaced.iter().map(|found| found.name.as_str()).collect();
-        let containers = Move::of(&names, &self.private.summaries())?;
+        };
+        let replaced: Vec<Listed> = listed.iter().filter(is_replaced).cloned().collect();
 
-        // A command with other files or profiles may have used further networks.
-        let before = self.state.lock().held.get(&project.name).cloned();
-        for network in before.into_iter().flat_map(|before| before.networks) {
+        let all = self.private.summaries();
+        for Listed { name, .. } in &replaced {
+            let others = strangers(name, &project.name, &all);
+            if !others.is_empty() && !move_all {
+                return Err(ApiError::conflict(format!(
+                    "weft must replace network {name}, which other containers use too: {}. To \
+                     restart them on weft, where their ports may open on all hosts and they lose \
+                     fixed addresses: weft compose --move-all up",
+                    others.join(", ")
+                )));
+            }
+        }
+        let names = replaced.iter().map(|found| found.name.as_str()).collect();
+        let containers = Move::of(&names, &all)?;
+        containers.check_ports_beside(&project.name)?;
+
+        for network in &project.networks {
+            let bridge = listed.iter().filter(|found| found.name == network.name);
+            let leaving: Vec<IpNet> = bridge.flat_map(Listed::subnets).collect();
+            self.ensure_network(services, network, &leaving).await?;
+        }
+        self.add_what_is_stored(&mut project, &replaced);
+
+        let replacing = self.replace_by_weft(&engine, &replaced, project);
+        let moved = self.while_stopped(&engine, &containers, replacing).await?;
+        self.announce_projects().await?;
+        Ok(moved)
+    }
+
+    /// Adds the former bridges, and the networks that commands with other files or profiles have used.
+    fn add_what_is_stored(&self, project: &mut HeldProject, replaced: &[Listed]) {
+        let state = self.state.lock();
+        for network in &mut project.networks {
+            let present = replaced.iter().filter(|found| found.name == network.name);
+            let stored = state.held.values().flat_map(|project| &project.networks);
+            let stored = stored.filter(|held| held.name == network.name);
+            let stored = stored.filter_map(|held| held.bridge.clone());
+            network.bridge = present.filter_map(Listed::as_bridge).chain(stored).next();
+        }
+
+        let before = state.held.get(&project.name).into_iter();
+        for network in before.flat_map(|before| &before.networks) {
             if project
                 .networks
                 .iter()
                 .all(|held| held.name != network.name)
             {
-                project.networks.push(network);
+                project.networks.push(network.clone());
             }
         }
-
-        let replacing = async {
-            containers.stop(&engine).await?;
-            self.replace_by_weft(&engine, &replaced, project).await
-        };
-        let result = replacing.await;
-        let moved = containers.start(&engine).await;
-        result?;
-
-        self.announce_projects().await?;
-        Ok(moved)
     }
 
     async fn replace_by_weft(
@@ -172,25 +203,36 @@ impl Driver {
         let mut left = Left::default();
 
         let held = self.state.lock().held.clone();
+        let all = self.private.summaries();
         let own = held
             .get(&request.project)
             .into_iter()
             .flat_map(|p| &p.networks);
         let mut bridges: BTreeMap<&str, BridgeSpec> = BTreeMap::new();
+        let mut remaining = HeldProject {
+            name: request.project.clone(),
+            ..HeldProject::default()
+        };
         for network in own {
+            let name = &network.name;
             let mut others = held.values().filter(|other| other.name != request.project);
-            match others.find(|other| other.networks.iter().any(|n| n.name == network.name)) {
-                Some(other) => {
-                    let why = format!("project {} uses it on this host", other.name);
-                    left.kept.insert(network.name.clone(), why);
-                }
-                None => {
-                    let bridge = request.bridges.get(&network.name).cloned();
-                    bridges.insert(
-                        &network.name,
-                        bridge.unwrap_or_else(|| plain_bridge(network)),
-                    );
-                }
+            let strangers = strangers(name, &request.project, &all).join(", ");
+            if let Some(other) = others.find(|other| other.networks.iter().any(|n| n.name == *name))
+            {
+                let why = format!("project {} uses it on this host", other.name);
+                left.kept.insert(name.clone(), why);
+            } else if !strangers.is_empty() && !request.move_all {
+                let why = format!(
+                    "other containers use it: {strangers}; to move them too: weft compose --move-all release"
+                );
+                left.kept.insert(name.clone(), why);
+                remaining.networks.push(network.clone());
+            } else {
+                let bridge = request.bridges.get(name).or(network.bridge.as_ref());
+                bridges.insert(
+                    name,
+                    bridge.cloned().unwrap_or_else(|| plain_bridge(network)),
+                );
             }
         }
 
@@ -199,16 +241,9 @@ impl Driver {
             bridges.contains_key(found.name.as_str()) && found.cluster_name().is_some()
         });
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
-        let containers = Move::of(&names, &self.private.summaries())?;
-
-        let replacing = async {
-            containers.stop(&engine).await?;
-            self.replace_by_bridges(&engine, &request.project, &replaced, &bridges)
-                .await
-        };
-        let result = replacing.await;
-        left.moved = containers.start(&engine).await;
-        result?;
+        let containers = Move::of(&names, &all)?;
+        let replacing = self.replace_by_bridges(&engine, remaining, &replaced, &bridges);
+        left.moved = self.while_stopped(&engine, &containers, replacing).await?;
 
         self.announce_projects().await?;
         // Also those that stayed at an earlier release, because another host used them.
@@ -234,32 +269,34 @@ impl Driver {
         Ok(left)
     }
 
-    /// If Docker refuses a bridge, the project stays held, and that network is on weft again.
+    /// `remaining` is the project with the networks that stay on weft. If Docker refuses a change,
+    /// the whole project stays held, and that network is on weft again.
     async fn replace_by_bridges(
         &self,
         engine: &Engine,
-        project: &str,
+        remaining: HeldProject,
         replaced: &[Listed],
         bridges: &BTreeMap<&str, BridgeSpec>,
     ) -> Result<(), ApiError> {
         let _guard = self.state.engine.lock().await;
-        for network in replaced {
-            let name = &network.name;
-            let mut request = json!(bridges.get(name.as_str()));
-            request["Name"] = json!(name);
-            request["Driver"] = json!("bridge");
-            request["CheckDuplicate"] = json!(true);
-
-            self.remove_from_engine(engine, network).await?;
-            if let Err(error) = networks::create(engine, name, &request).await {
-                self.sync_networks_of(engine).await?;
-                let text = format!("Docker refuses to create the bridge \"{name}\": {error:#}");
-                return Err(ApiError::conflict(text));
+        let replacing = async {
+            for network in replaced {
+                self.remove_from_engine(engine, network).await?;
+                create_bridge(engine, &network.name, &bridges[network.name.as_str()]).await?;
             }
-        }
+            Ok(())
+        };
+        let result: Result<(), ApiError> = replacing.await;
 
-        self.store_held(project, None);
-        Ok(self.sync_networks_of(engine).await?)
+        if result.is_ok() {
+            let name = remaining.name.clone();
+            self.store_held(
+                &name,
+                Some(remaining).filter(|project| !project.networks.is_empty()),
+            );
+        }
+        self.sync_networks_of(engine).await?;
+        result
     }
 
     /// Removes a network from the cluster, unless a host uses it.
@@ -305,7 +342,29 @@ impl Driver {
     }
 }
 
-/// The bridge for a network whose file is not at hand.
+async fn create_bridge(engine: &Engine, name: &str, bridge: &BridgeSpec) -> Result<(), ApiError> {
+    let mut request = json!(bridge);
+    request["Name"] = json!(name);
+    request["Driver"] = json!("bridge");
+    request["CheckDuplicate"] = json!(true);
+
+    let mut created = networks::create(engine, name, &request).await;
+    if let Err(error) = &created
+        && !bridge.ipam.config.is_empty()
+    {
+        // Docker may have given the subnet to another network meanwhile.
+        warn!(network = name, %error, "can't create the bridge with its subnet; trying any other");
+        request["IPAM"] = json!({});
+        created = networks::create(engine, name, &request).await;
+    }
+    created.map_err(|error| {
+        ApiError::conflict(format!(
+            "Docker refuses to create the bridge \"{name}\": {error:#}"
+        ))
+    })
+}
+
+/// The bridge for a network that never was one, and whose file is not at hand.
 fn plain_bridge(network: &HeldNetwork) -> BridgeSpec {
     BridgeSpec {
         internal: network.internal,

@@ -4,10 +4,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::json;
+use anyhow::bail;
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
+use tracing::warn;
 use weft_model::compose::Moved;
+use weft_model::reach;
 
+use crate::docker::Driver;
 use crate::docker::engine::Engine;
 use crate::engine::summary::Summary;
 use crate::error::ApiError;
@@ -18,7 +22,9 @@ pub(super) struct Move(Vec<Arc<Summary>>);
 impl Move {
     /// Selects the running containers in these networks, and their sidecars.
     pub(super) fn of(networks: &BTreeSet<&str>, all: &[Arc<Summary>]) -> Result<Self, ApiError> {
-        let running = all.iter().filter(|c| c.state.is_running());
+        let running = all
+            .iter()
+            .filter(|c| c.state.is_running() || c.is_restarting);
         let is_inside = |c: &Summary| {
             c.networks
                 .keys()
@@ -47,7 +53,23 @@ impl Move {
         Ok(Self(containers))
     }
 
-    pub(super) async fn stop(&self, engine: &Engine) -> Result<(), ApiError> {
+    /// Fails if a container of another project could not start on weft. `weft compose` has checked
+    /// the project's own file.
+    pub(super) fn check_ports_beside(&self, project: &str) -> Result<(), ApiError> {
+        for container in self.0.iter().filter(|c| c.project() != Some(project)) {
+            let mut ports = container.requested_ports.iter().flatten();
+            if let Some(refused) = ports.find(|wanted| reach::reserved(wanted.port).is_some()) {
+                return Err(ApiError::conflict(format!(
+                    "can't move container {}, because it publishes port {}, which the hosts need for \
+                     SSH or for weft",
+                    container.details.name, refused.port
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn stop(&self, engine: &Engine) -> Result<(), ApiError> {
         let mut stops = JoinSet::new();
         for container in self.0.clone() {
             let engine = engine.clone();
@@ -60,15 +82,102 @@ impl Move {
         stops.join_all().await.into_iter().collect()
     }
 
-    pub(super) async fn start(self, engine: &Engine) -> Moved {
+    async fn start(&self, engine: &Engine) -> Moved {
         let mut moved = Moved::default();
-        for container in self.0 {
-            let path = format!("/containers/{}/start", container.details.id);
-            if let Err(error) = engine.post(&path, &json!({})).await {
+        for container in &self.0 {
+            if let Err(error) = start_in_its_networks(engine, container).await {
                 let name = container.details.name.clone();
                 moved.failed.insert(name, format!("{error:#}"));
             }
         }
         moved
+    }
+}
+
+/// Returns the names of the containers in a network that don't belong to this project.
+pub(super) fn strangers<'a>(network: &str, project: &str, all: &'a [Arc<Summary>]) -> Vec<&'a str> {
+    let inside = all.iter().filter(|c| c.networks.contains_key(network));
+    let others = inside.filter(|c| c.project() != Some(project));
+    others.map(|c| c.details.name.as_str()).collect()
+}
+
+async fn start_in_its_networks(engine: &Engine, container: &Summary) -> anyhow::Result<()> {
+    let id = &container.details.id;
+    let inspected: Value = engine.get(&format!("/containers/{id}/json")).await?;
+    let joined = &inspected["NetworkSettings"]["Networks"];
+    if let Some(lost) = container
+        .networks
+        .keys()
+        .find(|name| joined[name].is_null())
+    {
+        bail!("Docker did not connect it to the new network {lost}; recreate it");
+    }
+    start(engine, id).await
+}
+
+async fn start(engine: &Engine, id: &str) -> anyhow::Result<()> {
+    engine
+        .post(&format!("/containers/{id}/start"), &json!({}))
+        .await?;
+    Ok(())
+}
+
+impl Driver {
+    /// Runs `replacing` while the containers are stopped. They start again even if it fails.
+    pub(super) async fn while_stopped(
+        &self,
+        engine: &Engine,
+        containers: &Move,
+        replacing: impl Future<Output = Result<(), ApiError>>,
+    ) -> Result<Moved, ApiError> {
+        if containers.0.is_empty() {
+            return replacing.await.map(|()| Moved::default());
+        }
+
+        self.store_interrupted(containers.0.iter().map(|c| c.details.id.clone()).collect());
+        if let Some(warning) = self.disk.probe().await {
+            self.store_interrupted(Vec::new());
+            return Err(ApiError::conflict(format!("nothing was moved: {warning}")));
+        }
+
+        let mut result = containers.stop(engine).await;
+        if result.is_ok() {
+            result = replacing.await;
+        }
+        let moved = containers.start(engine).await;
+        self.store_interrupted(Vec::new());
+
+        if let Err(mut error) = result {
+            for (name, why) in &moved.failed {
+                error.0.text += &format!("; can't start {name} again: {why}");
+            }
+            return Err(error);
+        }
+        Ok(moved)
+    }
+
+    /// Starts the containers that an earlier daemon has stopped for a move.
+    pub(in crate::docker) async fn start_interrupted(&self, engine: &Engine) {
+        let Ok(_one_at_a_time) = self.state.moving.try_lock() else {
+            return;
+        };
+        let ids = self.state.lock().interrupted.clone();
+        if ids.is_empty() {
+            return;
+        }
+
+        for container in ids {
+            // The engine may still be stopping it.
+            let stopped = engine.stop(&container).await;
+            if let Err(error) = stopped.and(start(engine, &container).await) {
+                warn!(container, %error, "can't start a container after an interrupted move");
+            }
+        }
+        self.store_interrupted(Vec::new());
+    }
+
+    fn store_interrupted(&self, ids: Vec<String>) {
+        let batch = self.state.lock().set_interrupted(ids);
+        self.disk.write(None, batch);
     }
 }

@@ -222,6 +222,41 @@ fn project_moves_with_its_volumes_and_leaves_its_namesake_alone() {
 }
 
 #[test]
+fn move_leaves_no_container_stopped() {
+    let engines = two_hosts("project-interrupted");
+    let host = &engines.scene.h1;
+    let file = "services:
+      web: { image: server, command: web }
+      slow: { image: server, command: slow, stop_signal: SIGUSR1, stop_grace_period: 3s }
+      git: { image: server, command: git, ports: ['22:80'] }";
+    let project = Project::new(host, "forge", file);
+    let running = || project.run("docker compose ps -q").ok().lines().count();
+    project.run("docker compose up -d").ok();
+
+    assert!(
+        project
+            .run("weft compose up -d web")
+            .fails_with(1)
+            .contains("port 22")
+    );
+    assert_eq!(running(), 3);
+
+    project.run("docker compose rm -f --stop git").ok();
+    let up = project.shell("exec weft compose up -d web");
+    let mut moving = host.spawn("up", &up.each_ref().map(String::as_str));
+    engines
+        .scene
+        .lab
+        .wait("the move has begun", 20, || running() < 2);
+    host.kill9();
+    moving.wait(Duration::from_secs(20));
+    host.up(&[]);
+    engines.scene.lab.wait("both run again", 20, || {
+        running() == 2 && project.finds("web", "slow") == "slow"
+    });
+}
+
+#[test]
 fn hosts_that_start_at_the_same_moment_get_one_network_and_one_database() {
     let engines = two_hosts("project-race");
     for round in 0..5 {

@@ -65,16 +65,18 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
 
     // The same application serves the port from any host.
     let moved = Project::new(&h1, "stage", &file("stage", 5432, SHARED));
+    prod.run("docker compose stop db").ok();
     moved.run("docker compose up -d db").ok();
     lab.wait("stage answers from the other host", 20, || {
         port() == "stage-db"
     });
-    assert_eq!(server_at(&h1, "127.0.0.1", 5432), "prod-db");
     moved.run("docker compose down").ok();
+    prod.run("docker compose start db").ok();
 
-    lab.wait("stage has ended", 20, || {
-        port().is_empty() && h2.weft(&["ps"]).ok().matches("stage").count() == 0
+    lab.wait("prod is kept away", 20, || {
+        h2.weft(&["status"]).ok().contains("it is reserved")
     });
+    assert_eq!(port(), "");
     h2.weft(&words("port release 5432")).ok();
     lab.wait("prod has the port", 20, || port() == "prod-db");
 }
@@ -96,7 +98,7 @@ fn stack_on_a_bridge_keeps_its_port() {
     for (end, start) in [("stop", "start"), ("down", "up -d")] {
         plain.run(&format!("docker compose {end}")).ok();
         scene.lab.wait("weft sees that the port is free", 30, || {
-            scene.h2.weft(&["status"]).ok().contains("no program")
+            scene.h2.weft(&["status"]).ok().contains("it is reserved")
         });
         assert_eq!(port(), "");
         plain.run(&format!("docker compose {start} db")).ok();

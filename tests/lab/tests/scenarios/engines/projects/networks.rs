@@ -21,7 +21,7 @@ fn proxy_reaches_other_projects_through_an_external_network() {
     let [proxy, neighbour] = ["proxy", "neighbour"].map(|name| Project::new(h1, name, &proxy));
     let app = Project::new(h2, "blog", &app);
     proxy
-        .run("docker network create t2_proxy; docker compose up -d")
+        .run("docker network create --subnet 172.28.0.0/24 --label a=b t2_proxy; docker compose up -d")
         .ok();
     neighbour.run("docker compose up -d").ok();
 
@@ -42,6 +42,18 @@ fn proxy_reaches_other_projects_through_an_external_network() {
         }
         assert_eq!(client.finds("proxy", "db"), "");
     }
+
+    assert!(
+        proxy
+            .run("weft compose release")
+            .ok()
+            .contains("neighbour-proxy-1")
+    );
+    assert_eq!(neighbour.finds("proxy", "app"), "app");
+    proxy.run("weft compose --move-all release").ok();
+    let inspect = "docker network inspect -f '{{.Driver}} {{.Labels.a}} {{(index .IPAM.Config 0).Subnet}}' t2_proxy";
+    assert_eq!(proxy.run(inspect).ok(), "bridge b 172.28.0.0/24");
+    assert_eq!(neighbour.finds("proxy", "proxy-proxy-1"), "proxy");
 }
 
 #[test]
@@ -55,8 +67,9 @@ fn small_subnet_claims_its_block_and_looks_local() {
         "services:
           resolver:
             image: server
-            entrypoint: /x/loader --library-path /x /x/dnsmasq -d --local-service --no-resolv --address=/pi.example/192.0.2.7
+            entrypoint: /x/loader --library-path /x /x/dnsmasq -d --user= --local-service --no-resolv --address=/pi.example/192.0.2.7
             volumes: ['{files}:/x:ro']
+            ports: ['53:53/udp']
             networks: {{ default: {{ ipv4_address: 10.40.3.53 }} }}
           client: {{ image: server, command: client, dns: [10.40.3.53] }}
 networks: {{ default: {{ ipam: {{ config: [{{ subnet: 10.40.3.0/24 }}] }} }} }}"
@@ -69,6 +82,13 @@ networks: {{ default: {{ ipam: {{ config: [{{ subnet: 10.40.3.0/24 }}] }} }} }}"
         two.run("docker compose exec client nslookup -type=a pi.example")
             .stdout
             .contains("192.0.2.7")
+    });
+    let published = format!(
+        "docker compose exec client nslookup -type=a pi.example {}",
+        two.host.v4()
+    );
+    lab.wait("it answers at its published port", 20, || {
+        two.run(&published).stdout.contains("192.0.2.7")
     });
     let networks = one.host.weft(&words("network ls --json")).json();
     assert!(

@@ -11,6 +11,7 @@ use super::{Project, entries, items, probes, service_of, text};
 pub(super) const REVERSE: &str = "the name of an address";
 pub(super) const IPV6: &str = "IPv6 addresses";
 pub(super) const BROADCAST: &str = "broadcasts to the subnet";
+pub(super) const PORT_53: &str = "other protocols than DNS to port 53";
 pub(super) const DOCKER_PORTS: &str = "ports in `docker ps`";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -214,8 +215,13 @@ fn address_questions(
         question,
     } in ports
     {
+        let topic = if question.ends_with(":53") {
+            PORT_53
+        } else {
+            "ports"
+        };
         questions.push((
-            "ports",
+            topic,
             format!("{what} at its host"),
             format!("{question}:{}", host.v4()),
         ));
