@@ -7,7 +7,7 @@
 //! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
 //! | `findings.rs`, `renumber.rs` | the report, with an override file that would work |
 //! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
-//! | `start.rs`, `release.rs`, `list.rs` | the commands |
+//! | `start.rs`, `resume.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
 mod findings;
@@ -18,6 +18,7 @@ mod placement;
 mod program;
 mod release;
 mod renumber;
+mod resume;
 mod services;
 mod start;
 mod waiting;
@@ -84,6 +85,7 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
             &compose,
             client,
         )?),
+        Verb::Resume => resume::resume(args, &arguments, &compose, client)?,
         Verb::Ps => list::ps(&arguments, &compose, client)?,
         Verb::Port => list::port(&arguments, &compose, client)?,
         Verb::Other => None,

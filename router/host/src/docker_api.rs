@@ -38,7 +38,6 @@ use crate::containers::Containers;
 use crate::containers::names_inside::NamesInside;
 use crate::containers::private_names::{Listing, PrivateNames};
 use crate::core_thread::Core;
-use crate::docker::DockerState;
 use crate::system::clients::Clients;
 use crate::system::deleted::deleted;
 use crate::warning::stack::StackWarning;
@@ -89,7 +88,6 @@ enum State {
 pub struct DockerApi {
     core: Core,
     containers: Arc<Containers>,
-    docker: Arc<DockerState>,
     /// All containers of this host's Docker.
     engine: Arc<PrivateNames>,
     state: watch::Sender<State>,
@@ -98,17 +96,11 @@ pub struct DockerApi {
 }
 
 impl DockerApi {
-    pub fn new(
-        core: Core,
-        containers: Arc<Containers>,
-        docker: Arc<DockerState>,
-        names_inside: &NamesInside,
-    ) -> Self {
+    pub fn new(core: Core, containers: Arc<Containers>, names_inside: &NamesInside) -> Self {
         let readers = Mutex::new(ReaderTable::new(Instant::now()));
         Self {
             core,
             containers,
-            docker,
             engine: names_inside.private.clone(),
             state: watch::Sender::default(),
             readers,

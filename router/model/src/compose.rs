@@ -22,6 +22,8 @@ pub struct HeldProject {
     pub links: BTreeMap<String, BTreeMap<String, String>>,
     /// The containers' ports that are published with `mode: host`, by service.
     pub local_ports: BTreeMap<String, BTreeSet<Span>>,
+    /// Directories of the host in which containers have stored data, by service.
+    pub data: BTreeMap<String, BTreeSet<String>>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

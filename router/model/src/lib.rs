@@ -31,7 +31,6 @@ mod plan;
 mod proto;
 pub mod reach;
 pub mod refusals;
-pub mod reservations;
 pub mod routing;
 pub mod rule_advice;
 mod secret;

@@ -13,6 +13,7 @@
 
 mod ports;
 mod reasons;
+pub mod reservations;
 
 use std::net::{IpAddr, Ipv4Addr};
 

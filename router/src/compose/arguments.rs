@@ -14,6 +14,8 @@ const PORT_VALUES: &str = "--index --protocol";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
     Start(StartKind),
+    /// `start`, which creates nothing.
+    Resume,
     Ps,
     Port,
     Release,
@@ -156,6 +158,7 @@ impl Arguments {
             Some("run") => Verb::Start(StartKind::Run),
             Some("scale") => Verb::Start(StartKind::Scale),
             Some("watch") => Verb::Start(StartKind::Watch),
+            Some("start") => Verb::Resume,
             Some("ps") => Verb::Ps,
             Some("port") => Verb::Port,
             _ => Verb::Other,

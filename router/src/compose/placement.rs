@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::compose::{ProjectState, ServiceOnHost};
-use weft_model::objects::query_name;
+use weft_model::objects::{ServiceState, query_name};
 
 use super::model::{Dependency, Model};
 
@@ -36,13 +36,16 @@ pub(super) struct Separated {
     host: String,
 }
 
-/// Returns a service's rows. Hosts with an older weft know only the DNS form of its name.
+/// Returns a service's rows. Hosts with an older weft know only the DNS form of its name. Hosts that
+/// have only its data count if no host has more.
 pub(super) fn rows_of<'a>(
     state: &'a ProjectState,
     service: &str,
 ) -> impl Iterator<Item = &'a ServiceOnHost> + Clone {
     let rows = state.services.iter();
-    rows.filter(move |row| row.service == service || row.service == query_name(service))
+    let rows = rows.filter(move |row| row.service == service || row.service == query_name(service));
+    let exists = rows.clone().any(|row| row.state != ServiceState::Removed);
+    rows.filter(move |row| !exists || row.state != ServiceState::Removed)
 }
 
 impl<'a> Request<'a> {
@@ -135,7 +138,6 @@ pub(super) fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a S
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use weft_model::objects::ServiceState;
 
     use super::*;
 

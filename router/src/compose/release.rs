@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::{Result, bail};
-use weft_model::compose::{LeaveRequest, Left};
+use weft_model::compose::{LeaveRequest, Left, ProjectState};
 
 use super::arguments::Arguments;
 use super::list::project_state;
@@ -14,12 +14,21 @@ use super::start::MOVE_TIMEOUT;
 use crate::client::Client;
 use crate::show;
 
+const HELP: &str = "\
+Takes the project on this host back to bridges. Its running containers restart.
+
+Usage: weft compose [--move-all] [-p NAME] release [--json]";
+
 pub(super) fn release(
     arguments: &Arguments,
     move_all: bool,
     compose: &Compose,
     client: &Client,
 ) -> Result<ExitCode> {
+    if arguments.has(&["-h", "--help"]) {
+        show::line(HELP);
+        return Ok(ExitCode::SUCCESS);
+    }
     if !arguments.has_only(&["--json"]) || !arguments.operands.is_empty() || arguments.is_dry_run()
     {
         bail!(
@@ -55,9 +64,20 @@ pub(super) fn release(
     };
 
     let project = &request.project;
-    let is_held = project_state(client, project)?.is_held;
-    if is_held {
+    let ProjectState {
+        is_held, services, ..
+    } = project_state(client, project)?;
+    if is_held
+        && services
+            .iter()
+            .any(|row| row.local && row.state.is_running())
+    {
         eprintln!("weft: moving project {project} to bridges; its running containers restart");
+    }
+    if is_held && services.iter().any(|row| row.local) && services.iter().any(|row| !row.local) {
+        eprintln!(
+            "weft: warning: the project's other hosts lose this host's services, and `up` there starts new ones"
+        );
     }
     let left: Left = client.post_for(MOVE_TIMEOUT, "/v1/compose/release", &request)?;
 

@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use weft_model::compose::{
     ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, PlanRequest, ProjectState,
 };
-use weft_model::objects::REPLICATED_LABEL;
+use weft_model::objects::{REPLICATED_LABEL, ServiceState};
 
 use super::ComposeArgs;
 use super::arguments::{Arguments, StartKind};
@@ -47,6 +47,14 @@ pub(super) fn start(
     compose: &Compose,
     client: &Client,
 ) -> Result<ExitCode> {
+    if let Some(own) = arguments
+        .written(&["--dependency-timeout", "--move-all"])
+        .first()
+    {
+        let flag = own.split('=').next().unwrap_or(own);
+        bail!("{flag} is weft's own flag, so it must come first: weft compose {flag} ...");
+    }
+
     let operands = arguments.operands.iter();
     // `scale` takes `web=3`.
     let named: Vec<String> = operands
@@ -240,7 +248,8 @@ impl<'a> Start<'a> {
                 .labels
                 .get(REPLICATED_LABEL)
                 .is_some_and(|v| v == "true");
-            if let Some(row) = rows.find(|row| !row.local && row.has_volume)
+            if let Some(row) = rows
+                .find(|row| !row.local && (row.has_volume || row.state == ServiceState::Removed))
                 && !is_replicated
             {
                 eprintln!(
@@ -261,6 +270,15 @@ impl<'a> Start<'a> {
     ) -> Result<ExitCode> {
         for name in &placement.elsewhere {
             eprintln!("weft: using {}", whereabouts(state, name));
+            if state
+                .services
+                .iter()
+                .any(|row| row.local && row.service == **name)
+            {
+                eprintln!(
+                    "weft: warning: this host still has earlier data of {name}, which is not used"
+                );
+            }
         }
         if self.kind == StartKind::Watch {
             bail!("watch would start them here too; instead use: weft compose up --watch");
@@ -409,6 +427,9 @@ fn report(findings: &Findings) -> Result<()> {
         bail!("nothing was started");
     }
     show::line(file.trim_end());
+    eprintln!(
+        "weft: note: the override has the present values of variables, so check it for passwords"
+    );
     bail!(
         "nothing was started. With the override above, the project works: add it to \
          compose.override.yaml on each host, or pass it with a second -f"

@@ -452,8 +452,9 @@ impl CommandError {
     }
 
     pub(super) fn no_network(name: &NetworkName) -> Self {
-        let text =
-            format!("there is no network \"{name}\"; create it with: weft network create {name}");
+        let text = format!(
+            "there is no network \"{name}\" (see: weft network ls); create it with: weft network create {name}"
+        );
         Self::new(ErrorKind::NotFound, text)
     }
 }

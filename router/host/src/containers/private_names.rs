@@ -79,8 +79,8 @@ pub(crate) struct Container {
     /// Whether the container still exists after it has ended, so that it can start again.
     pub(crate) persists: bool,
     /// Networks and names of other containers, for names that exist only in this container
-    /// (`--link`).
-    pub(crate) links: BTreeSet<(String, String)>,
+    /// (`--link`), each with the name of the container that it stands for.
+    pub(crate) links: BTreeMap<(String, String), String>,
     pub(crate) summary: Option<Arc<Summary>>,
     /// Number of the first inspection since the container started.
     pub(crate) inspected: u64,
@@ -206,9 +206,9 @@ impl PrivateNames {
         self.0.send_modify(|inner| inner.projects.restore(stored));
     }
 
-    pub(crate) fn set_links<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
+    pub(crate) fn set_held<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
         self.0.send_modify(|inner| {
-            inner.projects.set_links(held);
+            inner.projects.set_held(held);
             for project in inner.projects.projects() {
                 inner.update_project(&project);
             }
@@ -414,10 +414,9 @@ impl Inner {
 
         let name = name.to_lowercase();
         let has_name = |network: &&String| {
+            let target = container.links.get(&((*network).clone(), name.clone()));
             self.owners(network, &name).next().is_some()
-                || container
-                    .links
-                    .contains(&((*network).clone(), name.clone()))
+                || target.is_some_and(|target| !self.is_outside(target, network))
         };
         let had_name = |network: &&String| {
             let last = self.removed.get(&((*network).clone(), name.clone()));
@@ -437,6 +436,13 @@ impl Inner {
         } else {
             Poll::Pending
         }
+    }
+
+    /// Whether the container with this name is known not to be in a network. Compose sets a link in
+    /// all networks of the client.
+    fn is_outside(&self, name: &str, network: &str) -> bool {
+        let mut all = self.containers.values().filter_map(|c| c.summary.as_ref());
+        all.any(|container| container.is(name) && !container.networks.contains_key(network))
     }
 
     fn take(&mut self, id: &str) -> Option<Container> {

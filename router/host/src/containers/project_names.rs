@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use weft_dns::zone::Project;
+use weft_model::NetworkName;
 use weft_model::compose::HeldProject;
 use weft_model::objects::query_name;
 
@@ -37,6 +38,8 @@ pub(crate) struct ProjectNames {
     restored: BTreeMap<String, Remembered>,
     /// The aliases of `links` by project and service.
     links: BTreeMap<(String, String), BTreeMap<String, String>>,
+    /// The names that held projects have for the cluster's networks.
+    pub(crate) networks: BTreeMap<NetworkName, String>,
 }
 
 impl ProjectNames {
@@ -63,10 +66,14 @@ impl ProjectNames {
         clients.collect()
     }
 
-    /// Replaces the links of all projects. Call [`Self::update`] for each afterwards.
-    pub(crate) fn set_links<'a>(&mut self, held: impl Iterator<Item = &'a HeldProject>) {
+    /// Replaces the links and networks of all projects. Call [`Self::update`] for each afterwards.
+    pub(crate) fn set_held<'a>(&mut self, held: impl Iterator<Item = &'a HeldProject>) {
         self.links.clear();
+        self.networks.clear();
         for project in held {
+            let networks = project.networks.iter();
+            self.networks
+                .extend(networks.map(|held| (held.cluster_name(), held.name.clone())));
             for (service, links) in &project.links {
                 let links = links
                     .iter()

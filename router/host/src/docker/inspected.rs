@@ -73,6 +73,8 @@ pub(super) struct Health {
 pub(super) struct Mount {
     pub(super) r#type: String,
     pub(super) source: String,
+    /// Name of a volume.
+    pub(super) name: String,
     #[serde(rename = "RW")]
     pub(super) is_writable: bool,
 }
@@ -235,8 +237,10 @@ impl Inspected {
             }
 
             let links = joined.links.iter().flatten();
-            let links = links.filter_map(|link| Some(link.split_once(':')?.1.to_lowercase()));
-            let links: Vec<_> = links.map(|name| (network.clone(), name)).collect();
+            let links: Vec<_> = links
+                .filter_map(|link| link.split_once(':'))
+                .map(|(target, alias)| ((network.clone(), alias.to_lowercase()), target.to_owned()))
+                .collect();
             let names = match is_ours(network, &joined.network) {
                 true if links.is_empty() => continue,
                 true => BTreeSet::new(),

@@ -122,15 +122,6 @@ impl DockerState {
         Reserving(&self.requested)
     }
 
-    /// Returns the names that Compose projects on this host have for the cluster's networks.
-    pub fn compose_names(&self) -> BTreeMap<NetworkName, String> {
-        let inner = self.lock();
-        let networks = inner.held_networks().into_values();
-        networks
-            .map(|held| (held.cluster_name(), held.name))
-            .collect()
-    }
-
     /// Must not be held while waiting.
     pub fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock()

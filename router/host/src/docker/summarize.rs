@@ -32,6 +32,8 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
     let mut details = container.common_details();
     details.limit_labels();
     let host_config = &container.host_config;
+    let mounts = container.mounts.iter().flatten();
+    let lasting = mounts.filter(|mount| stores_data(mount) && !is_anonymous(mount));
     Summary {
         details,
         state: state(container),
@@ -42,6 +44,7 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
             .then(|| requested(host_config.port_bindings.as_ref())),
         published: published(settings.ports.as_ref()),
         has_volume: container.mounts.iter().flatten().any(stores_data),
+        lasting_data: lasting.map(|mount| mount.source.clone()).collect(),
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
     }
@@ -59,6 +62,11 @@ fn state(container: &Inspected) -> ServiceState {
         ("running", _) => ServiceState::Running,
         _ => ServiceState::Exited(state.exit_code),
     }
+}
+
+/// The engine names such a volume by a random id.
+fn is_anonymous(mount: &Mount) -> bool {
+    mount.name.len() == 64 && mount.name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 fn stores_data(mount: &Mount) -> bool {

@@ -175,7 +175,10 @@ impl Request {
     }
 
     fn client(&self) -> Client {
-        let compose_names = self.api.docker.compose_names();
+        let compose_names = self
+            .api
+            .engine
+            .with_projects(|projects| projects.networks.clone());
         let client = netns_at(&format!("/proc/{}/ns/net", self.pid));
         if client == netns_at("/proc/self/ns/net") {
             return Client {

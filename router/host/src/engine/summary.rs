@@ -30,6 +30,8 @@ pub(crate) struct Summary {
     pub(crate) published: BTreeSet<ContainerPorts>,
     /// It stores data on this host.
     pub(crate) has_volume: bool,
+    /// Directories with data that a new container of its service would get again.
+    pub(crate) lasting_data: BTreeSet<String>,
     /// The engine removes it when it stops.
     pub(crate) is_temporary: bool,
     /// It has exited, and the engine will start it again.
@@ -143,6 +145,7 @@ impl Summary {
             requested_ports: None,
             published: BTreeSet::new(),
             has_volume: false,
+            lasting_data: BTreeSet::new(),
             is_temporary: false,
             is_restarting: false,
         }

@@ -20,9 +20,9 @@ use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_model::host::Publishing;
 use weft_model::objects::{Application, OccupiedPort, PortReservation, Published, Span};
-use weft_model::reach::Reserved;
+use weft_model::reach::{Reserved, reservations};
 use weft_model::view::View;
-use weft_model::{Proto, reach, reservations};
+use weft_model::{Proto, reach};
 
 use super::ranges::Ranges;
 use super::relays::{PortLimit, Relays, carry, reset};

@@ -1,12 +1,13 @@
-//! Writes and removes this host's [reservations](weft_model::reservations) of ports.
+//! Writes and removes this host's [reservations](weft_model::reach::reservations) of ports.
 
 use std::collections::BTreeMap;
 
 use tracing::{debug, info};
 use weft_core::node::Command;
+use weft_model::ErrorKind;
 use weft_model::objects::{Announcement, PortReservation, Published, Span};
+use weft_model::reach::reservations;
 use weft_model::view::View;
-use weft_model::{ErrorKind, reservations};
 
 use super::{Publisher, is_here};
 use crate::error::ApiError;

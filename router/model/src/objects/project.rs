@@ -58,6 +58,8 @@ pub enum ServiceState {
     Paused,
     /// Contains the exit status.
     Exited(i32),
+    /// The containers are gone, but the host still has their data.
+    Removed,
 }
 
 impl ServiceState {
@@ -80,6 +82,7 @@ impl fmt::Display for ServiceState {
             Self::Healthy => "healthy",
             Self::Unhealthy => "unhealthy",
             Self::Paused => "paused",
+            Self::Removed => "removed, data kept",
             Self::Exited(status) => return write!(f, "exited ({status})"),
         })
     }

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
+use super::reservations::Publisher;
 use crate::layout::{ESP_UDP_PORT, VXLAN_PORT};
 use crate::objects::{
     ForwardedPorts, PROJECT_LABEL, PUBLISH_LABEL, Published, Service, Span, seniority,
 };
-use crate::reservations::Publisher;
 use crate::view::View;
 use crate::{NodeId, Proto};
 
@@ -49,7 +49,7 @@ pub fn reserved_of(span: Span) -> Option<(u16, Reserved)> {
 
 /// All published ports with their services. If several services publish the same one, the first one
 /// by name gets it, on every node alike. Ports of single containers come last. A
-/// [reserved](crate::reservations) port goes only to its holder.
+/// [reserved](super::reservations) port goes only to its holder.
 pub fn published(view: &View) -> PublishedPorts<'_> {
     assign(view, view.me, view.publishing())
 }

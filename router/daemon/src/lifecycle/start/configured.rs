@@ -224,7 +224,6 @@ impl Configured {
             docker_api: Arc::new(weft_host::docker_api::DockerApi::new(
                 self.core.clone(),
                 containers.clone(),
-                self.docker.clone(),
                 &self.names_inside,
             )),
             containers,

@@ -6,18 +6,18 @@ use std::time::Duration;
 
 use tracing::warn;
 use weft_core::node::Command;
-use weft_model::compose::PlanRequest;
+use weft_model::compose::{HeldProject, PlanRequest};
 use weft_model::objects::{Announcement, ProjectPart, ServiceState};
 use weft_model::view::View;
 
-use super::parts::{names_in_cluster, parts};
+use super::parts::{data_of, names_in_cluster, parts};
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
 use crate::error::ApiError;
 
 /// Pause between two passes, so that a burst of changes causes only one more.
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval for checking whether plans have ended, and for repeating failed writes.
+/// Interval for checking whether plans have ended or data was deleted, and for repeating failed writes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Most commands whose plans are kept at a time.
 const MAX_PLANS: usize = 256;
@@ -27,7 +27,7 @@ impl Driver {
     pub(in crate::docker) fn restore_projects(&self) {
         let state = self.state.lock();
         self.private.restore(state.remembered.clone());
-        self.private.set_links(state.held.values());
+        self.private.set_held(state.held.values());
     }
 
     /// Runs for as long as the daemon lives.
@@ -61,7 +61,9 @@ impl Driver {
             logged = failure;
 
             tokio::time::sleep(PASS_INTERVAL).await;
-            let needs_retry = logged.is_some() || !self.state.lock().plans.is_empty();
+            let needs_retry = logged.is_some()
+                || !self.state.lock().plans.is_empty()
+                || self.has_removed_services();
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 () = changes.next() => {}
@@ -102,11 +104,14 @@ impl Driver {
             Listing::Away => {
                 let mut parts = own_parts(&*self.core.current_view()?);
                 for service in parts.iter_mut().flat_map(|part| &mut part.services) {
-                    service.state = ServiceState::Unknown;
+                    if service.state != ServiceState::Removed {
+                        service.state = ServiceState::Unknown;
+                    }
                 }
                 parts
             }
             Listing::Complete => {
+                self.remember_data().await;
                 let containers = self.private.summaries();
                 let state = &mut *self.state.lock();
                 let is_running = |pid: u32| Path::new(&format!("/proc/{pid}")).exists();
@@ -127,6 +132,35 @@ impl Driver {
             }
         };
         self.replace_parts(wanted).await
+    }
+
+    /// Stores which services have data here, so that no other host starts an empty copy after
+    /// `docker compose down`.
+    async fn remember_data(&self) {
+        let containers = self.private.summaries();
+        let held: Vec<HeldProject> = self.state.lock().held.values().cloned().collect();
+        let changed = tokio::task::spawn_blocking(move || {
+            let exists = |path: &str| Path::new(path).try_exists().unwrap_or(true);
+            let all = held
+                .into_iter()
+                .map(|project| (data_of(&project, &containers, exists), project));
+            all.filter(|(data, project)| *data != project.data)
+                .collect::<Vec<_>>()
+        });
+
+        for (data, HeldProject { name, .. }) in changed.await.unwrap_or_default() {
+            let mut state = self.state.lock();
+            if let Some(project) = state.held.get(&name).cloned() {
+                let batch = state.set_held(&name, Some(HeldProject { data, ..project }));
+                self.disk.write(None, batch);
+            }
+        }
+    }
+
+    fn has_removed_services(&self) -> bool {
+        let parts = self.core.view().map(|view| own_parts(&view));
+        let mut services = parts.iter().flatten().flat_map(|part| &part.services);
+        services.any(|service| service.state == ServiceState::Removed)
     }
 
     async fn replace_parts(&self, wanted: Vec<ProjectPart>) -> Result<(), ApiError> {

@@ -144,7 +144,7 @@ impl Driver {
         Ok(moved)
     }
 
-    /// Adds the former bridges, and the networks that commands with other files or profiles have used.
+    /// Adds the former bridges, the services' data, and the networks that commands with other files or profiles have used.
     fn add_what_is_stored(&self, project: &mut HeldProject, replaced: &[Listed]) {
         let state = self.state.lock();
         for network in &mut project.networks {
@@ -155,8 +155,11 @@ impl Driver {
             network.bridge = present.filter_map(Listed::as_bridge).chain(stored).next();
         }
 
-        let before = state.held.get(&project.name).into_iter();
-        for network in before.flat_map(|before| &before.networks) {
+        let Some(before) = state.held.get(&project.name) else {
+            return;
+        };
+        project.data.clone_from(&before.data);
+        for network in &before.networks {
             if project
                 .networks
                 .iter()
@@ -208,7 +211,7 @@ impl Driver {
             .get(&request.project)
             .into_iter()
             .flat_map(|p| &p.networks);
-        let mut bridges: BTreeMap<&str, BridgeSpec> = BTreeMap::new();
+        let mut bridges: BTreeMap<&str, Option<BridgeSpec>> = BTreeMap::new();
         let mut remaining = HeldProject {
             name: request.project.clone(),
             ..HeldProject::default()
@@ -229,10 +232,11 @@ impl Driver {
                 remaining.networks.push(network.clone());
             } else {
                 let bridge = request.bridges.get(name).or(network.bridge.as_ref());
-                bridges.insert(
-                    name,
-                    bridge.cloned().unwrap_or_else(|| plain_bridge(network)),
-                );
+                let bridge = bridge.cloned().unwrap_or_else(|| plain_bridge(network));
+                // Compose creates its own networks when it needs them.
+                let is_needed =
+                    network.is_external || all.iter().any(|c| c.networks.contains_key(name));
+                bridges.insert(name, is_needed.then_some(bridge));
             }
         }
 
@@ -276,13 +280,15 @@ impl Driver {
         engine: &Engine,
         remaining: HeldProject,
         replaced: &[Listed],
-        bridges: &BTreeMap<&str, BridgeSpec>,
+        bridges: &BTreeMap<&str, Option<BridgeSpec>>,
     ) -> Result<(), ApiError> {
         let _guard = self.state.engine.lock().await;
         let replacing = async {
             for network in replaced {
                 self.remove_from_engine(engine, network).await?;
-                create_bridge(engine, &network.name, &bridges[network.name.as_str()]).await?;
+                if let Some(bridge) = &bridges[network.name.as_str()] {
+                    create_bridge(engine, &network.name, bridge).await?;
+                }
             }
             Ok(())
         };
@@ -333,7 +339,7 @@ impl Driver {
         let batch = {
             let mut state = self.state.lock();
             let batch = state.set_held(name, project);
-            self.private.set_links(state.held.values());
+            self.private.set_held(state.held.values());
             batch
         };
         if !batch.is_empty() {

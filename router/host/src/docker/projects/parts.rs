@@ -45,6 +45,15 @@ pub(super) fn parts<'a>(
         }
     }
 
+    for project in held.values() {
+        let services = projects.entry(&project.name).or_default();
+        for name in project.data.keys() {
+            services
+                .entry(name)
+                .or_insert_with(|| service_in(name, ServiceState::Removed));
+        }
+    }
+
     let parts = projects.into_iter().flat_map(|(project, services)| {
         let networks = held
             .get(project)
@@ -54,6 +63,32 @@ pub(super) fn parts<'a>(
         ProjectPart::split(project, networks, services.into_values())
     });
     parts.collect()
+}
+
+/// Returns the data of a project's services: that of their containers, and for services without
+/// any, the earlier directories that still exist.
+pub(super) fn data_of(
+    project: &HeldProject,
+    containers: &[Arc<Summary>],
+    exists: impl Fn(&str) -> bool,
+) -> BTreeMap<String, BTreeSet<String>> {
+    let mut data: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let own = containers
+        .iter()
+        .filter(|c| c.project() == Some(&project.name) && !c.is_one_off());
+    for container in own {
+        if let Some(service) = container.service() {
+            let paths = container.lasting_data.iter().cloned();
+            data.entry(service.to_owned()).or_default().extend(paths);
+        }
+    }
+
+    for (service, paths) in &project.data {
+        let remaining = || paths.iter().filter(|path| exists(path)).cloned().collect();
+        data.entry(service.clone()).or_insert_with(remaining);
+    }
+    data.retain(|_, paths| !paths.is_empty());
+    data
 }
 
 fn service_in(name: &str, state: ServiceState) -> ProjectService {
@@ -91,7 +126,7 @@ fn readiness(state: ServiceState) -> u8 {
         ServiceState::Paused => 3,
         ServiceState::Unknown | ServiceState::Planned | ServiceState::Created => 4,
         ServiceState::Exited(0) => 6,
-        ServiceState::Exited(_) => 5,
+        ServiceState::Exited(_) | ServiceState::Removed => 5,
     }
 }
 

@@ -39,7 +39,7 @@ fn services(view: &View, project: &str) -> Vec<ServiceOnHost> {
                 service: plain(service.name.clone()),
                 node: node_name(view, node),
                 local: *node == view.me,
-                state: if is_down {
+                state: if is_down && service.state != ServiceState::Removed {
                     ServiceState::Unknown
                 } else {
                     service.state

@@ -43,8 +43,8 @@ pub(crate) fn add_server_image(engines: &[&Engine]) {
     let files = files.display().to_string();
     run_on_machine(&["sh", "-ec", build, &files, source]);
 
-    let commit = r#"id=$(docker create lab true); docker cp "$0/." "$id:/bin"
-        docker commit --change 'ENTRYPOINT ["serve"]' --change 'CMD []' --change 'STOPSIGNAL SIGKILL' "$id" server
+    let commit = r#"id=$(docker create --stop-signal SIGKILL lab true); docker cp "$0/." "$id:/bin"
+        docker commit --change 'ENTRYPOINT ["serve"]' --change 'CMD []' "$id" server
         docker rm "$id""#;
     for engine in engines {
         engine.host().run(&["sh", "-ec", commit, &files]).ok();

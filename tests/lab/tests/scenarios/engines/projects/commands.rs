@@ -147,6 +147,23 @@ fn dependency_on_another_host_is_awaited_and_never_doubled() {
     assert_eq!(two.services(), "web");
     assert_eq!(two.finds("web", "db"), "db");
 
+    two.run("weft compose stop; weft compose start").ok();
+    engines
+        .scene
+        .lab
+        .wait("web runs again", 20, || two.finds("web", "db") == "db");
+
+    one.run("docker compose down").ok();
+    engines.scene.lab.wait("the data counts", 20, || {
+        two.run("weft compose ps")
+            .ok()
+            .contains("removed, data kept")
+    });
+    two.run("weft compose --dependency-timeout 1s up -d web")
+        .fails_with(1);
+    one.run("weft compose up -d").ok();
+    assert_eq!(two.services(), "web");
+
     let echoed =
         two.run("echo typed | weft compose run --rm -T --entrypoint sh web -c 'cat; exit 7'");
     assert_eq!(echoed.stdout.trim(), "typed");
@@ -176,6 +193,14 @@ fn dependency_on_another_host_is_awaited_and_never_doubled() {
     let named = two.run("weft compose up -d db");
     assert!(named.stderr.contains("db is on h1 already"), "{named}");
     assert_eq!(two.services(), "db web");
+
+    two.run("docker compose down -v").ok();
+    engines
+        .scene
+        .lab
+        .wait("deleted data does not count", 20, || {
+            !one.run("weft compose ps").ok().contains("h2")
+        });
 }
 
 #[test]

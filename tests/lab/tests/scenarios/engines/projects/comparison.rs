@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use super::observe::{BROADCAST, DOCKER_PORTS, IPV6, Observation, PORT_53, REVERSE, observe};
+use super::observe::{
+    BROADCAST, DOCKER_PORTS, IPV6, OWN_UDP, Observation, PORT_53, REVERSE, observe,
+};
 use super::{Engines, Project, list, two_hosts};
 
 const MANUAL: &str = include_str!("../../../../../../docs/compose.md");
@@ -33,7 +35,7 @@ fn documented_differences() -> BTreeSet<&'static str> {
 fn each_documented_difference_is_observed() {
     assert_eq!(
         documented_differences(),
-        [BROADCAST, DOCKER_PORTS, IPV6, PORT_53, REVERSE].into()
+        [BROADCAST, DOCKER_PORTS, IPV6, OWN_UDP, PORT_53, REVERSE].into()
     );
 }
 

@@ -12,6 +12,7 @@ pub(super) const REVERSE: &str = "the name of an address";
 pub(super) const IPV6: &str = "IPv6 addresses";
 pub(super) const BROADCAST: &str = "broadcasts to the subnet";
 pub(super) const PORT_53: &str = "other protocols than DNS to port 53";
+pub(super) const OWN_UDP: &str = "UDP from a container to a port of its host";
 pub(super) const DOCKER_PORTS: &str = "ports in `docker ps`";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -217,6 +218,8 @@ fn address_questions(
     {
         let topic = if question.ends_with(":53") {
             PORT_53
+        } else if question.starts_with("udp") {
+            OWN_UDP
         } else {
             "ports"
         };

@@ -1,0 +1,70 @@
+//! `weft compose start`. Compose refuses it if a dependency with a condition is on another host.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use weft_model::objects::ServiceState;
+
+use super::ComposeArgs;
+use super::arguments::Arguments;
+use super::list::project_state;
+use super::placement::{awaited, rows_of};
+use super::program::Compose;
+use super::waiting::Waiter;
+use crate::client::Client;
+
+/// Starts this host's stopped containers, each after its dependencies. Returns `None` if Compose can
+/// do that by itself.
+pub(super) fn resume(
+    args: &ComposeArgs,
+    arguments: &Arguments,
+    compose: &Compose,
+    client: &Client,
+) -> Result<Option<ExitCode>> {
+    let Ok(model) = compose.model(&arguments.operands)? else {
+        return Ok(None);
+    };
+    let is_known = |name: &String| model.services.contains_key(name);
+    if !arguments.has_only(&[])
+        || arguments.is_dry_run()
+        || !arguments.operands.iter().all(is_known)
+    {
+        return Ok(None);
+    }
+
+    let state = project_state(client, &model.name)?;
+    let here = |name: &str| {
+        rows_of(&state, name).find(|row| row.local && row.state != ServiceState::Removed)
+    };
+    let Ok(enabled) = compose.enabled_services(&model)? else {
+        return Ok(None);
+    };
+    let named = if arguments.operands.is_empty() {
+        &enabled
+    } else {
+        &arguments.operands
+    };
+    let services = model.closure(named, &|name| here(name).is_none());
+    let mut dependencies = services.iter().flat_map(|name| model.dependencies(name));
+    if !dependencies.any(|(name, _)| here(name).is_none() && rows_of(&state, name).next().is_some())
+    {
+        return Ok(None);
+    }
+
+    let waiter = Waiter {
+        client,
+        project: &model.name,
+        timeout: args.dependency_timeout,
+    };
+    for name in services {
+        if here(name).is_some_and(|row| row.state.is_running()) {
+            continue;
+        }
+        waiter.wait(awaited(&model, &[name]))?;
+        // Unlike `start`, this can leave out the dependencies. Unlike `up`, it changes no container.
+        if let Some(code) = compose.prepare(&["restart", "--no-deps", name])? {
+            return Ok(Some(code));
+        }
+    }
+    Ok(Some(ExitCode::SUCCESS))
+}
