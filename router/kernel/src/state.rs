@@ -98,6 +98,8 @@ pub enum Selector {
     Mark { mark: u32, mask: u32 },
     /// UDP datagrams sent from this address and port.
     Datagrams { from: IpAddr, port: u16 },
+    /// UDP datagrams sent from this port, also before they have a source address.
+    UdpPort(u16),
 }
 
 /// Action of an ip rule.
@@ -107,6 +109,8 @@ pub enum RuleAction {
     Lookup(u32),
     /// Looks up a routing table, but ignores default routes (`suppress_prefixlength 0`).
     LookupNarrow(u32),
+    /// Looks up a routing table, but ignores routes whose prefix has at most this length, which is not 0.
+    LookupBeyond(u32, u8),
     /// Jumps to the rule with this priority.
     Goto(u32),
 }

@@ -209,6 +209,25 @@ impl View {
             && self.reservations == before.reservations
     }
 
+    /// Ports of the container with this address to which published UDP ports lead.
+    pub fn udp_ports_at(&self, ip: Ipv4Addr) -> BTreeSet<u16> {
+        let mut targets = BTreeSet::new();
+        for service in self.publishing() {
+            let ports = service.spec.ports.iter();
+            let mut ports = ports
+                .filter(|port| port.proto == crate::Proto::Udp)
+                .peekable();
+            if ports.peek().is_some() && self.selected(service).iter().any(|e| e.ip == ip) {
+                targets.extend(
+                    ports.flat_map(|port| {
+                        (0..port.count).map(|nth| port.target.saturating_add(nth))
+                    }),
+                );
+            }
+        }
+        targets
+    }
+
     pub fn reservations_of(&self, node: NodeId) -> impl Iterator<Item = &PortReservation> {
         let own = self.reservations.iter().filter(move |(of, _)| *of == node);
         own.map(|(_, reservation)| reservation)

@@ -239,6 +239,7 @@ impl Cluster {
         let vip = replica.plan.container_ports4();
         let abilities = peers.abilities(replica);
         let announcing = view::announcing(&abilities);
+        let reservations = replica.catalog.reservations(&announcing);
 
         View {
             revision: self.changes.revision(),
@@ -247,7 +248,7 @@ impl Cluster {
             starting: (!lifecycle.is_ready()).then(|| self.sync.ready_by()),
             plan: replica.plan,
             members: view::members(lifecycle.generation(), replica, peers, ring),
-            container_ports: services_of_containers(&replica.id(), vip, &endpoints),
+            container_ports: services_of_containers(&replica.id(), vip, &endpoints, &reservations),
             away: view::away(&hidden, replica),
             awaited: view::validated(awaited, replica, ring, lifecycle),
             may_be_cut_off: peers.outages().may_be_cut_off(),
@@ -256,7 +257,7 @@ impl Cluster {
             services,
             names: replica.catalog.names(),
             conflicts: replica.catalog.conflicts(&hidden),
-            reservations: replica.catalog.reservations(&announcing),
+            reservations,
             projects: replica.catalog.projects(&announcing),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),

@@ -90,7 +90,14 @@ impl Attacher {
 
         let by = self.containers.lock().routed_by(&netns);
         let applied = tokio::task::spawn_blocking(move || {
-            weft_kernel::apply_container_routes(netns.as_fd(), &view.plan, &view.networks, by)
+            let udp_ports = |ip| view.udp_ports_at(ip);
+            weft_kernel::apply_container_routes(
+                netns.as_fd(),
+                &view.plan,
+                &view.networks,
+                by,
+                udp_ports,
+            )
         });
         if let Ok(Err(error)) = applied.await {
             warn!(

@@ -19,6 +19,9 @@ use weft_model::objects::NetworkView;
 use super::{METRIC_ROUTE, plain_route};
 use crate::state::{Family, Kernel, MAIN_TABLE, RouteKey, Rule, RuleAction, Selector, Via};
 
+/// Most ports in [`plan_udp_replies`]. Each costs every route look-up some time.
+const MAX_UDP_PORTS: usize = 64;
+
 /// One of weft's interfaces in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ContainerInterface {
@@ -92,6 +95,54 @@ pub(crate) fn plan_beside_engine(
         }
     }
     kernel
+}
+
+/// Plans the rules for a container that has got its previous address back on an additional
+/// interface. Its published ports lead there, but most UDP servers leave the source address of
+/// their replies to the default route. `udp_ports` returns the ports that are served at an address.
+pub(crate) fn plan_udp_replies(
+    addresses: &AddressPlan,
+    interfaces: &[ContainerInterface],
+    udp_ports: impl Fn(Ipv4Addr) -> BTreeSet<u16>,
+) -> BTreeSet<Rule> {
+    let network = |interface: &ContainerInterface| addresses.network_number(interface.ip);
+    let has_twin = |one: &&ContainerInterface| {
+        interfaces
+            .iter()
+            .any(|other| other.index != one.index && network(other) == network(one))
+    };
+
+    let mut rules = BTreeSet::new();
+    for interface in interfaces.iter().filter(has_twin) {
+        let ports = udp_ports(interface.ip);
+        for &family in Family::available(interface.ipv6) {
+            let cluster = match family {
+                Family::V4 => addresses.range.prefix_len(),
+                Family::V6 => addresses.range6().prefix_len(),
+            };
+            // Replies to the container's own networks keep their routes.
+            let steps = [
+                (
+                    HOST_TABLE + 1,
+                    RuleAction::LookupBeyond(MAIN_TABLE, cluster),
+                ),
+                (
+                    HOST_TABLE + 2,
+                    RuleAction::Lookup(HOST_TABLE + interface.index),
+                ),
+            ];
+            for &port in ports.iter().take(MAX_UDP_PORTS) {
+                let selector = Selector::UdpPort(port);
+                rules.extend(steps.map(|(priority, action)| Rule {
+                    family,
+                    priority,
+                    selector,
+                    action,
+                }));
+            }
+        }
+    }
+    rules
 }
 
 fn add_main_route(kernel: &mut Kernel, to: IpNet, metric: u32, via: &Via) {

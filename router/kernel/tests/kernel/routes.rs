@@ -69,7 +69,10 @@ fn a_container_in_three_networks_uses_its_address_in_each() {
 
         let settle = |container: &Container| {
             let (plan, networks) = (&lab.view.plan, &lab.view.networks);
-            apply_container_routes(container.fd.as_fd(), plan, networks, RoutedBy::Weft).unwrap();
+            apply_container_routes(container.fd.as_fd(), plan, networks, RoutedBy::Weft, |_| {
+                Default::default()
+            })
+            .unwrap();
         };
         // After the interface with the default route is removed, another one gets it.
         let first = addresses.remove(0);

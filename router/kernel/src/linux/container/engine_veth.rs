@@ -101,7 +101,9 @@ pub fn complete_engine_veth(
             return Ok(None);
         };
 
-        apply_routes(&ns, addresses, networks, RoutedBy::Engine)?;
+        apply_routes(&ns, addresses, networks, RoutedBy::Engine, |_| {
+            Default::default()
+        })?;
         Ok(Some(link.name.clone()))
     })
     .doing(doing)?

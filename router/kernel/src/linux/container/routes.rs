@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::BorrowedFd;
 
 use ipnet::{IpNet, Ipv4Net};
@@ -21,10 +21,12 @@ use crate::linux::system::netns::inside;
 use crate::linux::system::sysctl;
 use crate::plan::container_routes::{
     ContainerInterface, OtherNetworks, RoutedBy, plan_beside_engine, plan_container_routes,
+    plan_udp_replies,
 };
 use crate::state::{Family, Kernel, MAIN_TABLE};
 
-/// Updates a container's routes, rules and neighbours to match its networks.
+/// Updates a container's routes, rules and neighbours to match its networks. `udp_ports` returns the ports
+/// that the cluster serves at one of its addresses.
 ///
 /// # Errors
 /// The kernel refused a step. The next call continues from there.
@@ -33,10 +35,11 @@ pub fn apply_container_routes(
     addresses: &AddressPlan,
     networks: &[NetworkView],
     by: RoutedBy,
+    udp_ports: impl Fn(Ipv4Addr) -> BTreeSet<u16> + Send + Sync,
 ) -> Result<()> {
     inside(netns, || {
         let ns = Namespace::open().doing(|| "open netlink in the container".into())?;
-        apply_routes(&ns, addresses, networks, by)
+        apply_routes(&ns, addresses, networks, by, &udp_ports)
     })
     .doing(|| "enter the container's namespace".into())?
 }
@@ -53,7 +56,7 @@ pub fn container_defects(
 ) -> Result<Vec<Defect>> {
     inside(netns, || {
         let ns = Namespace::open().doing(|| "open netlink in the container".into())?;
-        let plan = plan(&ns, addresses, networks, by)?;
+        let plan = plan(&ns, addresses, networks, by, |_| BTreeSet::new())?;
         let links = ns.rtnl.links().doing(|| "list the devices".into())?;
 
         let down = links
@@ -76,13 +79,14 @@ pub(crate) fn apply_routes(
     addresses: &AddressPlan,
     networks: &[NetworkView],
     by: RoutedBy,
+    udp_ports: impl Fn(Ipv4Addr) -> BTreeSet<u16>,
 ) -> Result<()> {
     if sysctl::ipv6_available() {
         let deprecated = deprecate(&ns.rtnl, &addresses.range6());
         deprecated.doing(|| "deprecate the container's IPv6 addresses".into())?;
     }
 
-    let plan = plan(ns, addresses, networks, by)?;
+    let plan = plan(ns, addresses, networks, by, udp_ports)?;
     // If the engine's interface was broken, weft has restored the routes in the main table as
     // well. They must stay.
     ns.apply_allowed(&plan, |op| {
@@ -118,6 +122,7 @@ fn plan(
     addresses: &AddressPlan,
     networks: &[NetworkView],
     by: RoutedBy,
+    udp_ports: impl Fn(Ipv4Addr) -> BTreeSet<u16>,
 ) -> Result<Kernel> {
     let (interfaces, others) = read_interfaces(ns, addresses, sysctl::ipv6_available())
         .doing(|| "read the container's routes".into())?;
@@ -125,7 +130,10 @@ fn plan(
         RoutedBy::Weft => plan_container_routes,
         RoutedBy::Engine => plan_beside_engine,
     };
-    Ok(plan(addresses, networks, interfaces, &others))
+    let replies = plan_udp_replies(addresses, &interfaces, udp_ports);
+    let mut kernel = plan(addresses, networks, interfaces, &others);
+    kernel.rules.extend(replies);
+    Ok(kernel)
 }
 
 fn read_interfaces(

@@ -296,7 +296,9 @@ fn set_up_far_end(spec: &VethSpec<'_>, ipv6: bool) -> Result<()> {
                 spec.ifname, spec.ip
             )
         })?;
-        apply_routes(ns, spec.addresses, spec.networks, RoutedBy::Weft)
+        apply_routes(ns, spec.addresses, spec.networks, RoutedBy::Weft, |_| {
+            Default::default()
+        })
     })
 }
 

@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use super::ports::{MAX_PER_CONTAINER, PortError, PortFault, parse_addr, parse_span, split_proto};
 use super::{Choice, Prefer, Published, Service, ServicePort, ServiceSpec, Span, ports};
-use crate::objects::{Endpoint, PROJECT_LABEL};
+use crate::objects::{Application, Endpoint, PROJECT_LABEL, PortReservation};
 use crate::{Label, NodeId, Proto};
 
 /// Label with these ports, separated by commas.
@@ -322,8 +322,16 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
 
 /// Services for these ports. If two groups want the same host port, the first one gets it.
 /// Containers of this host come first, because users expect a port on the host where they started
-/// the container.
-pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]) -> Vec<Service> {
+/// the container. `reservations` are those of all hosts.
+pub fn services_of_containers(
+    me: &NodeId,
+    vip: Ipv4Addr,
+    endpoints: &[Endpoint],
+    reservations: &[(NodeId, PortReservation)],
+) -> Vec<Service> {
+    let own = reservations.iter().filter(|(host, _)| host == me);
+    let own: Vec<&PortReservation> = own.map(|(_, reservation)| reservation).collect();
+
     let mut taken = Taken::default();
     let mut services = Vec::new();
     for group in groups(me, endpoints) {
@@ -331,7 +339,7 @@ pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]
             continue;
         }
 
-        let ports = group.reserve_ports(&mut taken);
+        let ports = group.reserve_ports(&mut taken, &own);
         if !ports.is_empty() {
             services.push(group.into_spec(ports).at(vip));
         }
@@ -342,10 +350,25 @@ pub fn services_of_containers(me: &NodeId, vip: Ipv4Addr, endpoints: &[Endpoint]
 impl Group<'_> {
     /// Reserves ports on the shared virtual address. Skips ranges that find no room, or would need
     /// too many rules.
-    fn reserve_ports(&self, taken: &mut Taken) -> Vec<ServicePort> {
+    fn reserve_ports(
+        &self,
+        taken: &mut Taken,
+        reservations: &[&PortReservation],
+    ) -> Vec<ServicePort> {
         let mut reserved = Vec::new();
         for ports in &self.ports {
-            let Some(first) = taken.take(ports.proto, ports.port, ports.count) else {
+            // The host's rules and the balancer change one after the other. In between, the port of
+            // a holder that stops or starts must not lead to its rival.
+            let span = Span::new(ports.proto, ports.port, ports.count);
+            let mut overlapping = reservations
+                .iter()
+                .filter(|r| r.ports.meets(&span).is_some());
+            let preferred = if self.is_elsewhere && overlapping.any(|r| !self.is(&r.holder)) {
+                u16::MAX - ports.count.saturating_sub(1)
+            } else {
+                ports.port
+            };
+            let Some(first) = taken.take(ports.proto, preferred, ports.count) else {
                 continue;
             };
 
@@ -355,6 +378,14 @@ impl Group<'_> {
             }
         }
         reserved
+    }
+
+    fn is(&self, application: &Application) -> bool {
+        match application {
+            Application::Project(name) => self.project == Some(name),
+            Application::Containers(names) => self.project.is_none() && names.contains(&self.name),
+            Application::Service(_) | Application::Program(_) => false,
+        }
     }
 
     fn into_spec(self, ports: Vec<ServicePort>) -> ServiceSpec {
@@ -470,7 +501,7 @@ mod tests {
             container(2, OTHER, "web", "8080:80"),
             container(3, OTHER, "web", "9090:80"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             chosen.map(|e| e.id.0[0]).collect::<Vec<_>>()
@@ -487,7 +518,7 @@ mod tests {
             container(1, ME, "web", "8080-8081:80-81"),
             container(2, OTHER, "web", "9002:82,8080:80,65535:1"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             let ports = service.spec.published().map(|(place, _)| place.port);
@@ -521,7 +552,7 @@ mod tests {
             replica(3, ["blog-web-1", "web"], "blog"),
             container(4, ME, "web", "8080:80"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             chosen.map(|e| e.id.0[0]).collect::<Vec<_>>()
@@ -534,7 +565,7 @@ mod tests {
     fn a_loopback_port_is_published_only_on_the_container_s_host() {
         let endpoints = [container(1, ME, "web", "127.0.0.1:8081:80,8080:80")];
         let open = |host| {
-            let services = services_of_containers(&host, VIP, &endpoints);
+            let services = services_of_containers(&host, VIP, &endpoints, &[]);
             services.iter().flat_map(|s| s.spec.published()).count()
         };
         assert_eq!((open(ME), open(OTHER)), (2, 1));
@@ -546,7 +577,7 @@ mod tests {
         web.set_local_ports(&["81:81".parse().unwrap()]);
         let endpoints = [web];
         let open = |host| -> Vec<(u16, bool)> {
-            let services = services_of_containers(&host, VIP, &endpoints);
+            let services = services_of_containers(&host, VIP, &endpoints, &[]);
             let services = services.iter();
             services
                 .map(|s| (s.spec.ports[0].port, s.spec.choice.is_some()))
@@ -562,7 +593,7 @@ mod tests {
             container(1, OTHER, "a", "8080:80"),
             container(2, ME, "b", "8080:81,192.0.2.1:8080:82"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
         let first = &services[0];
         assert_eq!(first.spec.name.as_str(), "b");
         let inside: BTreeSet<u16> = services
@@ -570,7 +601,7 @@ mod tests {
             .flat_map(|s| s.spec.ports.iter().map(|p| p.port))
             .collect();
         assert_eq!(inside.len(), 3);
-        let elsewhere = services_of_containers(&OTHER, VIP, &endpoints);
+        let elsewhere = services_of_containers(&OTHER, VIP, &endpoints, &[]);
         assert_eq!(elsewhere[0].spec.name.as_str(), "a");
     }
 }

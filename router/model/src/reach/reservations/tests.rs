@@ -48,7 +48,8 @@ impl Host {
     fn settle(&mut self) {
         let view = &mut self.view;
         let vip = view.plan.container_ports4();
-        view.container_ports = services_of_containers(&view.me, vip, &view.endpoints);
+        view.container_ports =
+            services_of_containers(&view.me, vip, &view.endpoints, &view.reservations);
         let reserved = wanted(view, &self.programs, |_| true);
         view.reservations = reserved.iter().map(|r| (view.me, r.clone())).collect();
         assert_eq!(wanted(view, &self.programs, |_| true), reserved);
@@ -149,4 +150,15 @@ proptest! {
             }
         }
     }
+}
+
+#[test]
+fn rival_does_not_inherit_the_holder_s_port_of_the_virtual_address() {
+    let mut host = Host::new();
+    host.start("prod", 2, "5432:5432");
+    host.start("stage", HERE, "5432:5432");
+    let holders = host.view.container_ports[0].spec.ports[0].port;
+
+    host.stop("stage");
+    assert_ne!(host.view.container_ports[0].spec.ports[0].port, holders);
 }

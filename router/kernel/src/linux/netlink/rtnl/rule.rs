@@ -35,12 +35,9 @@ pub(super) fn rule_message(rule: &Rule) -> RuleMessage {
         Selector::Datagrams { from, port } => {
             message.header.src_len = IpNet::from(from).prefix_len();
             attributes.push(RuleAttribute::Source(from));
-            attributes.push(RuleAttribute::IpProtocol(IpProtocol::Udp));
-            attributes.push(RuleAttribute::SourcePortRange(RulePortRange {
-                start: port,
-                end: port,
-            }));
+            attributes.extend(udp_from(port));
         }
+        Selector::UdpPort(port) => attributes.extend(udp_from(port)),
     }
 
     match rule.action {
@@ -53,12 +50,28 @@ pub(super) fn rule_message(rule: &Rule) -> RuleMessage {
             attributes.push(RuleAttribute::Table(table));
             attributes.push(RuleAttribute::SuppressPrefixLen(0));
         }
+        RuleAction::LookupBeyond(table, length) => {
+            message.header.action = KernelAction::ToTable;
+            attributes.push(RuleAttribute::Table(table));
+            attributes.push(RuleAttribute::SuppressPrefixLen(length.into()));
+        }
         RuleAction::Goto(priority) => {
             message.header.action = KernelAction::Goto;
             attributes.push(RuleAttribute::Goto(priority));
         }
     }
     message
+}
+
+fn udp_from(port: u16) -> [RuleAttribute; 2] {
+    let ports = RulePortRange {
+        start: port,
+        end: port,
+    };
+    [
+        RuleAttribute::IpProtocol(IpProtocol::Udp),
+        RuleAttribute::SourcePortRange(ports),
+    ]
 }
 
 /// Whether another program added the rule. The kernel's default rules have `protocol kernel`.
@@ -81,7 +94,7 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
     let mut to = None;
     let mut from = None;
     let mut port = None;
-    let mut narrow = false;
+    let mut suppressed = None;
     let mut table = u32::from(message.header.table);
     let mut target = None;
 
@@ -101,7 +114,7 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
             RuleAttribute::FwMask(value) => mask = Some(*value),
             RuleAttribute::Table(value) => table = *value,
             RuleAttribute::SourcePortRange(ports) => port = Some(ports.start),
-            RuleAttribute::SuppressPrefixLen(0) => narrow = true,
+            RuleAttribute::SuppressPrefixLen(length) => suppressed = u8::try_from(*length).ok(),
             RuleAttribute::Goto(value) => target = Some(*value),
             _ => {}
         }
@@ -117,12 +130,15 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
             None => Selector::From(net),
         },
         (None, None, Some(mask)) => Selector::Mark { mark, mask },
-        (None, None, None) => return None,
+        (None, None, None) => Selector::UdpPort(port?),
     };
     let action = match (message.header.action, target) {
         (KernelAction::Goto, Some(priority)) => RuleAction::Goto(priority),
-        (KernelAction::ToTable, _) if narrow => RuleAction::LookupNarrow(table),
-        (KernelAction::ToTable, _) => RuleAction::Lookup(table),
+        (KernelAction::ToTable, _) => match suppressed {
+            None => RuleAction::Lookup(table),
+            Some(0) => RuleAction::LookupNarrow(table),
+            Some(length) => RuleAction::LookupBeyond(table, length),
+        },
         _ => return None,
     };
 

@@ -120,7 +120,7 @@ fn stack_on_a_bridge_keeps_its_port() {
 
 /// Starts a client that repeats its questions for ever.
 fn asker(project: &Project, name: &str, probe: &str, questions: &str) -> Spawned {
-    let script = format!("while :; do {probe} {questions}; sleep 0.05; done");
+    let script = format!("while :; do {probe} {questions}; sleep 0.1; done");
     let web = format!("{}-web-1", project.name);
     let place: &[&str] = if name == "names" {
         &["docker", "exec", &web]
