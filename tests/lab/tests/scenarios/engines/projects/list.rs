@@ -91,6 +91,22 @@ pub(super) fn assert_agrees(engines: &Engines) {
     assert!(agrees, "{}", differences(engines).join("\n"));
 }
 
+/// A paused container. Its processes could not end with the lab.
+struct Paused<'a>(&'a Host, &'a str);
+
+impl<'a> Paused<'a> {
+    fn new(host: &'a Host, container: &'a str) -> Self {
+        host.run(&["docker", "pause", container]).ok();
+        Self(host, container)
+    }
+}
+
+impl Drop for Paused<'_> {
+    fn drop(&mut self) {
+        self.0.run(&["docker", "unpause", self.1]);
+    }
+}
+
 #[test]
 fn list_has_every_container_of_its_host_and_sidecars_of_all() {
     let engines = two_hosts("project-list");
@@ -128,8 +144,10 @@ networks: { weft: { external: true } }";
         get(h2, ENGINE, &path)["RepoTags"]
     );
 
-    h1.run(&words("docker pause near-bridged-1")).ok();
-    h2.run(&words("docker pause far-vpn-1")).ok();
+    let _paused = [
+        Paused::new(h1, "near-bridged-1"),
+        Paused::new(h2, "far-vpn-1"),
+    ];
     assert_agrees(&engines);
     for filter in [
         "status=paused",
