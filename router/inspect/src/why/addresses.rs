@@ -1,4 +1,4 @@
-//! Hosts whose address has changed during the test, because a NAT router in front of them lost its
+//! Hosts whose port has changed during the test, because a NAT router in front of them lost its
 //! mapping.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,14 +22,15 @@ impl PeerAddresses {
         Self(addresses.collect())
     }
 
-    /// Returns a step for each of the `hosts` whose address has changed. Packets to them were lost,
-    /// which explains other faults.
+    /// Returns a step for each of the `hosts` whose port has changed. Packets to them were lost,
+    /// which explains other faults. Another IP address means that weft chose another path.
     pub(super) fn changes(&self, now: &Self, hosts: &BTreeSet<String>) -> Vec<Step> {
         let mut steps = Vec::new();
         for host in hosts {
             if let Some(&from) = self.0.get(host)
                 && let Some(&to) = now.0.get(host)
-                && from != to
+                && from.ip() == to.ip()
+                && from.port() != to.port()
             {
                 let fault = Fault::NatRemapped {
                     host: host.clone(),
@@ -70,5 +71,18 @@ mod tests {
              front of it changed its mapping"
         );
         assert!(before.changes(&before, &queried).is_empty());
+    }
+
+    #[test]
+    fn change_to_another_path_is_not_blamed_on_a_router() {
+        let at = |address: &str| {
+            let entry = ("h2".to_owned(), address.parse().unwrap());
+            PeerAddresses(BTreeMap::from([entry]))
+        };
+        let before = at("198.51.100.11:6783");
+        let now = at("[2001:db8:2::b]:6783");
+
+        let queried = BTreeSet::from(["h2".to_owned()]);
+        assert!(before.changes(&now, &queried).is_empty());
     }
 }
