@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use weft_core::path::LOSS_WINDOW;
 use weft_host::core_thread::{Core, Message};
 use weft_model::NodeId;
+use weft_model::view::PeerView;
 
 /// Pause between two requests to one peer.
 const GAP: Duration = Duration::from_millis(4);
@@ -15,8 +16,9 @@ const GAP_PER_PEER: Duration = Duration::from_millis(2);
 /// Time for the last reply, besides the round trip.
 const MARGIN: Duration = Duration::from_millis(20);
 
-/// Renews the figures of as many of these peers as `limit` has time for, and returns those peers.
-pub(crate) async fn measure(core: &Core, wanted: &[NodeId], limit: Duration) -> Vec<NodeId> {
+/// Renews the figures of as many of these peers as `limit` has time for, and returns the state of
+/// those peers. Each path has its own figure, so peers that changed their path are left out.
+pub(crate) async fn measure(core: &Core, wanted: &[NodeId], limit: Duration) -> Vec<PeerView> {
     let end = Instant::now() + limit;
     let mut peers = core.peers().await;
     peers.retain(|peer| peer.carrier.is_some() && wanted.contains(&peer.id));
@@ -36,5 +38,11 @@ pub(crate) async fn measure(core: &Core, wanted: &[NodeId], limit: Duration) -> 
     let slowest = peers.iter().filter_map(|peer| peer.rtt_micros).max();
     let wait = Duration::from_micros(slowest.unwrap_or(0)) + MARGIN;
     sleep(wait.min(end - Instant::now())).await;
-    peers.iter().map(|peer| peer.id).collect()
+
+    let mut measured = core.peers().await;
+    measured.retain(|now| {
+        let mut before = peers.iter();
+        before.any(|before| before.id == now.id && before.path == now.path)
+    });
+    measured
 }

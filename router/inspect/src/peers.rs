@@ -58,8 +58,8 @@ impl Peers {
         let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
         let measured = crate::loss::measure(&self.core, &members, MEASURE_LIMIT).await;
 
-        let mut rows = self.rows().await?;
-        rows.retain(|row| measured.iter().any(|id| id.short() == row.node));
+        let mut rows = rows::peers(&view, &measured, &self.packets.counters());
+        rows.retain(|row| measured.iter().any(|peer| peer.id.short() == row.node));
         Ok(rows)
     }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use weft_host::address_owner::{host_endpoint, node_name};
+use weft_host::rows;
 use weft_host::rows::describe_path;
 use weft_host::warning::to_warning;
 use weft_model::NodeId;
@@ -50,6 +51,7 @@ pub(super) async fn tunnels(
     let ids: Vec<NodeId> = hosts.iter().copied().collect();
     let left = MEASURE_LIMIT.saturating_sub(started.elapsed());
     let measured = loss::measure(&tracer.core, &ids, left).await;
+    let measured = rows::peers(view, &measured, &tracer.packets.counters());
 
     let peers = tracer.peers(view).await;
     let me = node_name(view, &from);
@@ -57,11 +59,8 @@ pub(super) async fn tunnels(
         let member = view.member(host)?;
         let row = peers.iter().find(|row| row.node == host.short())?;
         let host_endpoint = host_endpoint(view, member);
-        let loss = if measured.contains(host) {
-            ClusterWarning::packet_loss(row)
-        } else {
-            None
-        };
+        let measured = measured.iter().find(|measured| measured.node == row.node);
+        let loss = measured.and_then(ClusterWarning::packet_loss);
         Some(Tunnel {
             loss: loss.map(|warning| Stage::Quality.failed(me.as_str(), to_warning(&warning))),
             host: member.name.to_string(),
