@@ -153,8 +153,9 @@ pub struct Catalog {
     first_own: Option<u64>,
     /// Own records of this start from this sequence on are not durable yet, and must not be sent.
     unsynced: Option<u64>,
-    /// Own records by the sequence of the record that replaces them, until that one is durable.
-    displaced: BTreeMap<u64, Record>,
+    /// Own records by the sequence of the record that replaces or voids them, until that one is
+    /// durable. Each was in the log or is in a queued batch, so their limits bound this, too.
+    displaced: BTreeMap<u64, Vec<Record>>,
     /// See [`Self::needs_repair`].
     collided: bool,
     /// Own records that a copy's records have replaced. They are written again; the log's limits
@@ -570,8 +571,8 @@ impl Catalog {
         self.logs.get(&record.writer())?.at_place_of(record)
     }
 
-    /// Stores a record that was checked before.
-    fn store(&mut self, record: Record, wall: WallMicros, batch: &mut Batch) {
+    /// Stores a record that was checked before. Returns the records that it replaces or voids.
+    fn store(&mut self, record: Record, wall: WallMicros, batch: &mut Batch) -> Vec<Record> {
         let writer = record.writer();
         let slot = slot_of(&record);
         self.clock.observe(record.stamp(), wall);
@@ -598,29 +599,36 @@ impl Catalog {
         self.tracker.note(&record, Account::In);
         let revision = self.revision;
         let replaced = self.logs.entry(writer).or_default().put(record, revision);
-        if let Some(replaced) = replaced {
+        if let Some(replaced) = &replaced {
             if !is_repeated {
-                self.note_space(&replaced);
+                self.note_space(replaced);
             }
-            self.tracker.note(&replaced, Account::Out);
-            self.note_replaced(&replaced, batch);
+            self.tracker.note(replaced, Account::Out);
+            self.note_replaced(replaced, batch);
         }
         self.shared_sum ^= old_sum ^ self.slot_sum(&slot);
 
-        self.apply_checkpoint(&writer, batch);
+        let mut displaced = self.apply_checkpoint(&writer, batch);
         if let Some(sweep) = sweep {
-            self.apply_sweep(&sweep, batch);
+            displaced.extend(self.apply_sweep(&sweep, batch));
         }
         self.save_extent(&writer, batch);
+
+        displaced.extend(replaced);
+        displaced
     }
 
-    fn apply_checkpoint(&mut self, writer: &NodeId, batch: &mut Batch) {
+    /// Deletes the records that the writer's checkpoint voids, and returns them.
+    fn apply_checkpoint(&mut self, writer: &NodeId, batch: &mut Batch) -> Vec<Record> {
         let Some(log) = self.logs.get_mut(writer) else {
-            return;
+            return Vec::new();
         };
+
+        let mut erased = Vec::new();
         for slot in log.raise_floor() {
-            self.erase(writer, &slot, batch);
+            erased.extend(self.erase(writer, &slot, batch));
         }
+        erased
     }
 
     fn erase(&mut self, writer: &NodeId, slot: &Slot, batch: &mut Batch) -> Option<Record> {

@@ -17,7 +17,7 @@ impl Catalog {
 
         // Without these, the receiver would take its log for complete, and lack their objects.
         if *writer == self.me && self.unsynced.is_some() {
-            let displaced = self.displaced.values();
+            let displaced = self.displaced.values().flatten();
             records.extend(displaced.filter(|r| r.sequence() > sequence && self.may_be_sent(r)));
             records.sort_by_key(|record| record.sequence());
             records.truncate(limit);

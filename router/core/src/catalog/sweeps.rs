@@ -65,7 +65,7 @@ impl Log {
 }
 
 impl Catalog {
-    pub(super) fn apply_sweep(&mut self, sweep: &Record, batch: &mut Batch) {
+    pub(super) fn apply_sweep(&mut self, sweep: &Record, batch: &mut Batch) -> Vec<Record> {
         let writer = sweep.writer();
         let records = self
             .logs
@@ -77,14 +77,16 @@ impl Catalog {
             .map(slot_of)
             .collect();
 
+        let mut erased = Vec::new();
         for slot in void {
-            self.erase(&writer, &slot, batch);
+            erased.extend(self.erase(&writer, &slot, batch));
             // An own tombstone hides the deleted record on members that don't have this sweep yet.
             let own = self.logs.get_mut(&self.me);
             if let Some(own) = own.and_then(|log| log.slots.get_mut(&slot)) {
                 own.needed_until = self.revision;
             }
         }
+        erased
     }
 
     /// Number of own tombstones that only a sweep deletes.

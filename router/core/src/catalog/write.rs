@@ -488,10 +488,10 @@ impl Catalog {
         }
 
         self.first_own.get_or_insert(record.sequence());
-        if let Some(previous) = self.stored(&self.me, &slot_of(&record)) {
-            self.displaced.insert(record.sequence(), previous.clone());
+        let displaced = self.store(record.clone(), wall, &mut written.batch);
+        if !displaced.is_empty() {
+            self.displaced.insert(record.sequence(), displaced);
         }
-        self.store(record.clone(), wall, &mut written.batch);
 
         let log = self.logs.entry(self.me).or_default();
         log.complete = log.top;

@@ -66,3 +66,21 @@ fn record_is_sent_until_the_one_that_replaces_it_is_durable() {
     one.on_synced(&removal[0]);
     assert_eq!(one.next_records(&me.id(), 0, 10), removal);
 }
+
+#[test]
+fn tombstone_is_sent_until_the_checkpoint_that_voids_it_is_durable() {
+    let me = identity(1);
+    let mut one = catalog(1, &roster(2));
+    one.put(&endpoint(1, 1), &me, NOON).unwrap();
+    let key = endpoint(1, 1).key();
+    let removal = one.remove(Kind::ENDPOINT, &key, &me, NOON).unwrap().records;
+    one.on_synced(&removal[0]);
+
+    let mut checkpoint = Written::default();
+    one.compact(&me, NOON, &mut checkpoint).unwrap();
+    one.hold_back(&checkpoint.records);
+    assert_eq!(one.next_records(&me.id(), 0, 10), removal);
+
+    one.on_synced(checkpoint.records.last().unwrap());
+    assert_eq!(one.next_records(&me.id(), 0, 10), checkpoint.records);
+}
