@@ -29,6 +29,7 @@
 //! no sweeps, those of services, names and networks are deleted when all members have them and they
 //! are an hour old (`tombstones.rs`).
 
+mod adoption;
 mod changes;
 mod former;
 mod gaps;
@@ -56,6 +57,7 @@ use weft_model::objects::{Kind, Scope};
 use weft_model::warning::ClusterWarning;
 use weft_model::{AddressPlan, ClusterId, Generation, NodeId, Stamp, WallMicros};
 
+pub(crate) use adoption::names_of;
 pub(crate) use changes::Changes;
 use changes::{Account, Tracker};
 pub(crate) use former::Retention;

@@ -41,6 +41,13 @@ pub enum ClusterWarning {
     /// Another start of this node has replaced some of its records, and they can't be written again
     /// yet.
     RecordsNotRewritten { why: WriteError },
+    /// This node has removed another one, and could not copy the objects that the removal voids.
+    ObjectsLost {
+        node: Node,
+        records: usize,
+        /// The first of them.
+        objects: Vec<Named>,
+    },
     /// This node was removed from the cluster.
     Removed { by: Node },
     /// The member that admitted this node had been removed before.
@@ -274,6 +281,19 @@ impl fmt::Display for ClusterWarning {
             }
             ClusterWarning::RecordsNotRewritten { why } => {
                 write!(f, "this host's records could not be rewritten: {why}")
+            }
+            ClusterWarning::ObjectsLost {
+                node,
+                records,
+                objects,
+            } => {
+                let objects: Vec<String> = objects.iter().map(Named::to_string).collect();
+                write!(
+                    f,
+                    "the removal of {node} voided {records} of its last records, because this host \
+                     has no room or no right to copy them; check the rules, and create again: {}",
+                    objects.join(", ")
+                )
             }
             ClusterWarning::Removed { by } => write!(
                 f,

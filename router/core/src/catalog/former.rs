@@ -4,13 +4,12 @@
 //! agree. A node that judged from incomplete records gets the deleted ones back, because the sums
 //! of its logs differ from those of its peers.
 
-use weft_model::objects::{Kind, Scope};
-use weft_model::{NodeId, WallMicros};
+use weft_model::NodeId;
+use weft_model::objects::Kind;
 
+use super::Catalog;
 use super::log::slot_of;
 use super::read::{decode, forced};
-use super::{Catalog, Written};
-use crate::identity::Identity;
 use crate::record::Record;
 use crate::store::Batch;
 
@@ -44,34 +43,6 @@ impl Retention {
 }
 
 impl Catalog {
-    /// Copies the cluster-wide objects that `writer` has in force after its record `last` into the
-    /// own log. A removal voids those records, and the earlier ones that they replaced are gone.
-    pub(crate) fn adopt_objects(
-        &mut self,
-        writer: &NodeId,
-        last: u64,
-        identity: &Identity,
-        wall: WallMicros,
-    ) -> Written {
-        let mut records = self.records_after(writer, last);
-        records.retain(|record| {
-            let is_object = record.kind().scope() == Scope::Shared && record.kind() != Kind::SECRET;
-            is_object && !record.is_tombstone() && self.winner(&slot_of(record)) == Some(record)
-        });
-
-        let mut written = Written::default();
-        for record in records {
-            let slot = slot_of(&record);
-            let value = Some(record.value());
-            let copy = self.append(&slot, value, record.network(), identity, wall, &mut written);
-            if copy.is_err() {
-                // A full log must not prevent the removal of a stolen host.
-                break;
-            }
-        }
-        written
-    }
-
     /// Sets which records of each other writer are stored, and deletes the rest.
     pub(crate) fn retain(&mut self, retention_of: impl Fn(&NodeId) -> Retention) -> Batch {
         let mut obsolete = Vec::new();

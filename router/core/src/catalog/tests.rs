@@ -10,6 +10,7 @@ use weft_model::objects::{
 };
 use weft_model::{EndpointId, Label, NetworkName, Proto};
 
+mod adoption;
 mod checkpoints;
 mod cleanup;
 mod clocks;

@@ -133,22 +133,3 @@ fn a_member_at_its_limit_of_descriptions_writes_services_without_them() {
     let plain = catalog.put_service(&named(number, None), &identity(1), NOON);
     assert_eq!(plain.unwrap().records.len(), 1);
 }
-
-#[test]
-fn service_whose_last_edit_follows_a_missing_record_survives_the_removal_of_its_writer() {
-    let (mut pair, remover, writer) = (Pair::new(), identity(1), identity(2));
-    let created = pair.catalogs[1].put(&service("web", 1), &writer, NOON);
-    pair.pass_on(1, &created.unwrap());
-    let _lost = pair.catalogs[1].put(&endpoint(2, 1), &writer, NOON);
-    let edited = pair.catalogs[1].put(&service("web", 2), &writer, NOON);
-    pair.pass_on(1, &edited.unwrap());
-
-    let one = &mut pair.catalogs[0];
-    let last = one.state_of(&writer.id()).complete;
-    one.adopt_objects(&writer.id(), last, &remover, NOON);
-    pair.roster.revoke(&remover, writer.id(), last).unwrap();
-    one.prune(&pair.roster);
-
-    let kept = one.shared_object(Kind::SERVICE, b"web");
-    assert_eq!(kept, Some(service("web", 2)));
-}

@@ -1,6 +1,7 @@
 //! Carries out admissions and removals, and passes changes of the roster on to the other parts.
 
 use super::Cluster;
+use crate::catalog::names_of;
 use crate::mutation;
 use crate::mutation::Mutation;
 use crate::node::admission::{Attempt, UseError, roster_refusal};
@@ -20,7 +21,11 @@ use crate::session::handshake::Refusal;
 use crate::session::join::{JoinEvent, JoinRequest, Verdict};
 use crate::store::Batch;
 use weft_model::objects::{Kind, Object, PendingRemoval, Vote};
+use weft_model::warning::ClusterWarning;
 use weft_model::{ErrorKind, NodeId, Now};
+
+/// Limit of the objects that a warning names.
+const MAX_NAMED_OBJECTS: usize = 20;
 
 impl Cluster {
     /// Handles a change of the roster: adds new members as peers, and disconnects removed ones.
@@ -502,25 +507,33 @@ impl Cluster {
         // know them all.
         let last = self.replica.catalog.state_of(subject).complete;
         let voters = live_voters(subject, self.replica.roster(), &self.peers);
-        self.adopt_objects(now, subject, last, out);
-
         let roster = &mut self.replica.meta.roster;
         let issued = roster.revoke_among(&self.replica.me, *subject, last, voters)?;
+
+        self.adopt_objects(now, subject, last, out);
         self.publish_removal(now, issued, out);
         Ok(())
     }
 
-    /// Keeps the services, rules, names and networks that a removal after record `last` would void.
+    /// Keeps the services, rules, names and networks that a removal after record `last` would void,
+    /// or warns of them.
     fn adopt_objects(&mut self, now: Now, subject: &NodeId, last: u64, out: &mut Vec<Output>) {
-        if !self.may_write() || !self.replica.rights().has(Rights::PUBLISH) {
-            return;
+        let mut lost = self.replica.catalog.objects_after(subject, last);
+        if !lost.is_empty() && self.may_write() && self.replica.rights().has(Rights::PUBLISH) {
+            let wall = self.time(now);
+            let adopted = self.replica.catalog.adopt(lost, &self.replica.me, wall);
+            self.publish(now, adopted.written, Vec::new(), out);
+            lost = adopted.left_out;
         }
 
-        let wall = self.time(now);
-        let catalog = &mut self.replica.catalog;
-        let written = catalog.adopt_objects(subject, last, &self.replica.me, wall);
-        if !written.records.is_empty() {
-            self.publish(now, written, Vec::new(), out);
+        if !lost.is_empty() {
+            let mut objects = names_of(&lost);
+            objects.truncate(MAX_NAMED_OBJECTS);
+            out.push(Output::ClusterWarning(ClusterWarning::ObjectsLost {
+                node: self.replica.describe_node(subject),
+                records: lost.len(),
+                objects,
+            }));
         }
     }
 
