@@ -107,9 +107,8 @@ pub enum Selector {
 pub enum RuleAction {
     /// Looks up a routing table.
     Lookup(u32),
-    /// Looks up a routing table, but ignores default routes (`suppress_prefixlength 0`).
-    LookupNarrow(u32),
-    /// Looks up a routing table, but ignores routes whose prefix has at most this length, which is not 0.
+    /// Looks up a routing table, but ignores routes whose prefix has at most this length
+    /// (`suppress_prefixlength`).
     LookupBeyond(u32, u8),
     /// Jumps to the rule with this priority.
     Goto(u32),

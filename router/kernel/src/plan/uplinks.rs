@@ -55,7 +55,7 @@ pub(crate) fn add_uplinks(kernel: &mut Kernel, uplinks: &[Uplink], ports: &BTree
                     from: uplink.address,
                     port: *port,
                 },
-                action: RuleAction::LookupNarrow(MAIN_TABLE),
+                action: RuleAction::LookupBeyond(MAIN_TABLE, 0),
             };
             let by_uplink = Rule {
                 priority: PRIORITY + 1,

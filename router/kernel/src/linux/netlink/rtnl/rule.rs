@@ -45,11 +45,6 @@ pub(super) fn rule_message(rule: &Rule) -> RuleMessage {
             message.header.action = KernelAction::ToTable;
             attributes.push(RuleAttribute::Table(table));
         }
-        RuleAction::LookupNarrow(table) => {
-            message.header.action = KernelAction::ToTable;
-            attributes.push(RuleAttribute::Table(table));
-            attributes.push(RuleAttribute::SuppressPrefixLen(0));
-        }
         RuleAction::LookupBeyond(table, length) => {
             message.header.action = KernelAction::ToTable;
             attributes.push(RuleAttribute::Table(table));
@@ -136,7 +131,6 @@ pub(super) fn read_rule(family: Family, message: &RuleMessage) -> Option<Rule> {
         (KernelAction::Goto, Some(priority)) => RuleAction::Goto(priority),
         (KernelAction::ToTable, _) => match suppressed {
             None => RuleAction::Lookup(table),
-            Some(0) => RuleAction::LookupNarrow(table),
             Some(length) => RuleAction::LookupBeyond(table, length),
         },
         _ => return None,
