@@ -53,6 +53,14 @@ pub(super) fn ps(
         return Ok(None);
     };
 
+    let mut operands = arguments.operands.iter();
+    if let Some(absent) = operands.find(|name| rows_of(&state, name).next().is_none())
+        && let Ok(model) = compose.model(&arguments.operands)?
+        && !model.services.contains_key(absent)
+    {
+        bail!("no such service: {absent}");
+    }
+
     let named = arguments
         .operands
         .iter()

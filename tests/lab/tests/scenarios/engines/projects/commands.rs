@@ -70,6 +70,8 @@ fn readme_example_runs_and_stays_on_weft_until_its_release() {
         assert_eq!([one.services(), two.services()], ["db", "web"]);
     };
     works();
+    let unknown = one.run("weft compose ps nothing").fails_with(1);
+    assert!(unknown.contains("no such service: nothing"), "{unknown}");
     let rows = one.run("weft compose ps --json").json();
     let rows = items(&rows).map(|row| {
         format!(
