@@ -15,6 +15,7 @@
 //! | 10 | endpoint id | the container's details | daemon |
 //! | 11 | name of a Compose project | the networks that this host keeps on weft for it | daemon |
 //! | 12 | id of a running container | the names that its project has had | daemon |
+//! | 13 | none | the containers that are stopped while their project moves | daemon |
 //!
 //! Table 4 also has the format of the whole store ([`FORMAT`]): two bytes, big endian, followed by
 //! the version of weft that wrote it. A store without that row has format 1.

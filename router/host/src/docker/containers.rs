@@ -299,8 +299,7 @@ impl Driver {
                     container = inspected.name,
                     "starting a container that failed while weft was not ready"
                 );
-                let path = format!("/containers/{}/start", container.id);
-                if let Err(error) = engine.post(&path, &json!({})).await {
+                if let Err(error) = engine.start(&container.id).await {
                     warn!(container = inspected.name, %error, "can't start the container");
                 }
             }

@@ -96,6 +96,12 @@ impl Engine {
         self.get("/info").await
     }
 
+    pub(super) async fn start(&self, container: &str) -> Result<()> {
+        let path = format!("/containers/{container}/start");
+        self.post(&path, &serde_json::json!({})).await?;
+        Ok(())
+    }
+
     /// Stops a container, however long its grace period is.
     pub(super) async fn stop(&self, container: &str) -> Result<()> {
         let path = format!("/containers/{container}/stop");

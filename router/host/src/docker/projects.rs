@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `announce.rs`, `parts.rs` | tells the other hosts which services this host has |
 //! | `hold.rs` | keeps a project's networks on weft, or takes them back to bridges |
+//! | `release.rs` | decides which networks go back to bridges |
 //! | `blocks.rs` | addresses for a project's networks and containers |
 //! | `moving.rs` | stops and starts containers around a change of their networks |
 //! | `rows.rs` | a project's services on all hosts |
@@ -13,6 +14,7 @@ mod blocks;
 mod hold;
 mod moving;
 mod parts;
+mod release;
 mod rows;
 
 pub use rows::second_copies;

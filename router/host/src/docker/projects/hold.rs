@@ -12,13 +12,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 use weft_core::node::Command;
 use weft_model::compose::{
-    BridgeSpec, ContainerOwner, DockerNetwork, EngineState, HeldNetwork, HeldProject, HoldRequest,
-    LeaveRequest, Left, Moved,
+    BridgeSpec, ContainerOwner, DockerNetwork, EngineState, HeldProject, HoldRequest, LeaveRequest,
+    Left, Moved,
 };
 use weft_model::objects::compose_network;
 use weft_model::{ErrorKind, NetworkName};
 
 use super::moving::{Move, strangers};
+use super::release::Release;
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
@@ -203,42 +204,18 @@ impl Driver {
     pub async fn release(&self, request: LeaveRequest) -> Result<Left, ApiError> {
         let engine = self.listed_engine().await?;
         let _one_at_a_time = self.state.moving.lock().await;
-        let mut left = Left::default();
 
         let held = self.state.lock().held.clone();
         let all = self.private.summaries();
-        let own = held
-            .get(&request.project)
-            .into_iter()
-            .flat_map(|p| &p.networks);
-        let mut bridges: BTreeMap<&str, Option<BridgeSpec>> = BTreeMap::new();
-        let mut remaining = HeldProject {
-            name: request.project.clone(),
-            ..HeldProject::default()
+        let Release {
+            bridges,
+            kept,
+            remaining,
+        } = Release::of(&request, &held, &all);
+        let mut left = Left {
+            kept,
+            ..Left::default()
         };
-        for network in own {
-            let name = &network.name;
-            let mut others = held.values().filter(|other| other.name != request.project);
-            let strangers = strangers(name, &request.project, &all).join(", ");
-            if let Some(other) = others.find(|other| other.networks.iter().any(|n| n.name == *name))
-            {
-                let why = format!("project {} uses it on this host", other.name);
-                left.kept.insert(name.clone(), why);
-            } else if !strangers.is_empty() && !request.move_all {
-                let why = format!(
-                    "other containers use it: {strangers}; to move them too: weft compose --move-all release"
-                );
-                left.kept.insert(name.clone(), why);
-                remaining.networks.push(network.clone());
-            } else {
-                let bridge = request.bridges.get(name).or(network.bridge.as_ref());
-                let bridge = bridge.cloned().unwrap_or_else(|| plain_bridge(network));
-                // Compose creates its own networks when it needs them.
-                let is_needed =
-                    network.is_external || all.iter().any(|c| c.networks.contains_key(name));
-                bridges.insert(name, is_needed.then_some(bridge));
-            }
-        }
 
         let mut replaced: Vec<Listed> = engine.get("/networks").await?;
         replaced.retain(|found| {
@@ -368,13 +345,4 @@ async fn create_bridge(engine: &Engine, name: &str, bridge: &BridgeSpec) -> Resu
             "Docker refuses to create the bridge \"{name}\": {error:#}"
         ))
     })
-}
-
-/// The bridge for a network that never was one, and whose file is not at hand.
-fn plain_bridge(network: &HeldNetwork) -> BridgeSpec {
-    BridgeSpec {
-        internal: network.internal,
-        labels: network.labels.clone(),
-        ..BridgeSpec::default()
-    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::bail;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::task::JoinSet;
 use tracing::warn;
 use weft_model::compose::Moved;
@@ -112,14 +112,7 @@ async fn start_in_its_networks(engine: &Engine, container: &Summary) -> anyhow::
     {
         bail!("Docker did not connect it to the new network {lost}; recreate it");
     }
-    start(engine, id).await
-}
-
-async fn start(engine: &Engine, id: &str) -> anyhow::Result<()> {
-    engine
-        .post(&format!("/containers/{id}/start"), &json!({}))
-        .await?;
-    Ok(())
+    engine.start(id).await
 }
 
 impl Driver {
@@ -169,7 +162,7 @@ impl Driver {
         for container in ids {
             // The engine may still be stopping it.
             let stopped = engine.stop(&container).await;
-            if let Err(error) = stopped.and(start(engine, &container).await) {
+            if let Err(error) = stopped.and(engine.start(&container).await) {
                 warn!(container, %error, "can't start a container after an interrupted move");
             }
         }

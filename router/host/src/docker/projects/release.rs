@@ -1,0 +1,129 @@
+//! Decides which networks of a project go back to bridges. No I/O.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use weft_model::compose::{BridgeSpec, HeldNetwork, HeldProject, LeaveRequest};
+
+use super::moving::strangers;
+use crate::engine::summary::Summary;
+
+pub(super) struct Release<'a> {
+    /// Networks that leave weft, each with the bridge that replaces it now. Compose creates its
+    /// own networks when it needs them.
+    pub(super) bridges: BTreeMap<&'a str, Option<BridgeSpec>>,
+    /// Networks that stay on weft, with the reason.
+    pub(super) kept: BTreeMap<String, String>,
+    /// The project with the networks that it must still hold.
+    pub(super) remaining: HeldProject,
+}
+
+impl<'a> Release<'a> {
+    pub(super) fn of(
+        request: &LeaveRequest,
+        held: &'a BTreeMap<String, HeldProject>,
+        containers: &[Arc<Summary>],
+    ) -> Self {
+        let mut release = Self {
+            bridges: BTreeMap::new(),
+            kept: BTreeMap::new(),
+            remaining: HeldProject {
+                name: request.project.clone(),
+                ..HeldProject::default()
+            },
+        };
+
+        let project = held.get(&request.project);
+        for network in project.iter().flat_map(|project| &project.networks) {
+            let name = &network.name;
+            let mut others = held.values().filter(|other| other.name != request.project);
+            let other = others.find(|other| other.networks.iter().any(|n| n.name == *name));
+            let strangers = strangers(name, &request.project, containers).join(", ");
+
+            if let Some(other) = other {
+                let why = format!("project {} uses it on this host", other.name);
+                release.kept.insert(name.clone(), why);
+            } else if !strangers.is_empty() && !request.move_all {
+                let why = format!(
+                    "other containers use it: {strangers}; to move them too: weft compose \
+                     --move-all release"
+                );
+                release.kept.insert(name.clone(), why);
+                release.remaining.networks.push(network.clone());
+            } else {
+                let is_used = containers.iter().any(|c| c.networks.contains_key(name));
+                let bridge = (network.is_external || is_used).then(|| bridge(request, network));
+                release.bridges.insert(name, bridge);
+            }
+        }
+        release
+    }
+}
+
+/// Returns the file's bridge, or the one that the network has replaced, or a plain one.
+fn bridge(request: &LeaveRequest, network: &HeldNetwork) -> BridgeSpec {
+    let known = request.bridges.get(&network.name);
+    let known = known.or(network.bridge.as_ref());
+    known.cloned().unwrap_or_else(|| BridgeSpec {
+        internal: network.internal,
+        labels: network.labels.clone(),
+        ..BridgeSpec::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::objects::ServiceState;
+
+    use super::*;
+
+    fn held(projects: &[(&str, &[&str])]) -> BTreeMap<String, HeldProject> {
+        let mut held = BTreeMap::new();
+        for (name, networks) in projects {
+            let networks = networks.iter().map(|name| HeldNetwork {
+                name: (*name).to_owned(),
+                ..HeldNetwork::default()
+            });
+            let project = HeldProject {
+                name: (*name).to_owned(),
+                networks: networks.collect(),
+                ..HeldProject::default()
+            };
+            held.insert(project.name.clone(), project);
+        }
+        held
+    }
+
+    fn leave_shop(move_all: bool) -> LeaveRequest {
+        LeaveRequest {
+            project: "shop".to_owned(),
+            bridges: BTreeMap::new(),
+            move_all,
+        }
+    }
+
+    #[test]
+    fn network_of_another_held_project_stays() {
+        let held = held(&[("shop", &["proxy", "shop_default"]), ("blog", &["proxy"])]);
+        let release = Release::of(&leave_shop(true), &held, &[]);
+
+        assert_eq!(release.bridges, BTreeMap::from([("shop_default", None)]));
+        assert_eq!(release.kept["proxy"], "project blog uses it on this host");
+        assert!(release.remaining.networks.is_empty());
+    }
+
+    #[test]
+    fn containers_of_others_move_only_on_request() {
+        let stranger = Summary::of_service("blog", "web", ServiceState::Running);
+        let network = stranger.networks.keys().next().unwrap().clone();
+        let held = held(&[("shop", &[&network])]);
+        let containers = [Arc::new(stranger)];
+
+        let release = Release::of(&leave_shop(false), &held, &containers);
+        assert!(release.bridges.is_empty());
+        assert_eq!(release.remaining.networks.len(), 1);
+
+        let release = Release::of(&leave_shop(true), &held, &containers);
+        assert!(release.bridges[network.as_str()].is_some());
+    }
+}
