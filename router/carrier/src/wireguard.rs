@@ -51,6 +51,9 @@ impl Gateway {
 
         let poll = Poll::new()?;
         for (index, port) in ports.iter().enumerate() {
+            // Devices have the least MTU that IPv6 allows, and their links may carry less than
+            // that with WireGuard's headers.
+            port.allow_fragments()?;
             poll.registry().register(
                 &mut SourceFd(&port.as_fd().as_raw_fd()),
                 Token(index),
@@ -119,6 +122,15 @@ impl Gateway {
 
         // Closing a TAP takes the kernel a while, in which the other devices must not wait.
         drop(worker);
+    }
+
+    /// Keeps the TAPs when the gateway is dropped, so that the next one adopts them with their
+    /// routes. The kernel needs about 50 ms to remove each.
+    pub fn keep_interfaces(&self) {
+        for (_, tap) in self.worker.lock().taps.values() {
+            // The next gateway creates a missing one.
+            let _ = sys::set_persistent(tap.as_fd(), true);
+        }
     }
 
     pub fn states(&self) -> BTreeMap<EndpointId, DeviceState> {

@@ -123,6 +123,25 @@ impl UdpPort {
         })
     }
 
+    /// Lets this host and routers fragment datagrams, for peers that don't measure the path's MTU.
+    pub(crate) fn allow_fragments(&self) -> io::Result<()> {
+        let set = |level, option, value| sys::set_option(self.as_fd(), level, option, value);
+        if self.local_addr()?.is_ipv4() {
+            return set(
+                libc::IPPROTO_IP,
+                libc::IP_MTU_DISCOVER,
+                libc::IP_PMTUDISC_DONT,
+            );
+        }
+
+        set(
+            libc::IPPROTO_IPV6,
+            libc::IPV6_MTU_DISCOVER,
+            libc::IPV6_PMTUDISC_WANT,
+        )?;
+        set(libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 0)
+    }
+
     /// Returns the local address.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         let address = self.socket.local_addr()?.as_socket();
@@ -144,9 +163,7 @@ impl UdpPort {
         let address = SockAddr::from(to.to);
         let result = match self.send_part(&address, to, run) {
             Err(refused) if run.is_many() && is_refusal(&refused) => {
-                for bytes in run.bytes.chunks(run.stride) {
-                    self.send_part(&address, to, Run { bytes, ..run })?;
-                }
+                self.send_singly(to, run)?;
                 Ok(Sent::OneByOne)
             }
             result => result.map(|()| Sent::Whole),
@@ -154,6 +171,13 @@ impl UdpPort {
 
         self.watch_backlog(run.bytes.len());
         result
+    }
+
+    /// Sends the datagrams of a run one by one. Only these can be fragmented.
+    pub(crate) fn send_singly(&self, to: UdpEnds, run: Run<'_>) -> io::Result<()> {
+        let address = SockAddr::from(to.to);
+        let mut datagrams = run.bytes.chunks(run.stride);
+        datagrams.try_for_each(|bytes| self.send_part(&address, to, Run { bytes, ..run }))
     }
 
     fn watch_backlog(&self, bytes: usize) -> Fill {

@@ -167,21 +167,40 @@ fn open_here(name: &str, mtu: u32, queues: usize, given: Vec<File>) -> Result<Ta
     Ok(tap)
 }
 
-/// Creates the TAP of a WireGuard device in the calling thread's namespace. It exists until the
-/// file is closed.
+/// Creates or adopts the TAP of a WireGuard device in the calling thread's namespace. It exists
+/// until the file is closed.
 pub(crate) fn create_for_device(name: &str) -> io::Result<File> {
     let tap = open_tun()?;
     let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
     take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
 
+    sys::set_persistent(tap.as_fd(), false)?;
     sys::set_vnet_length(tap.as_fd(), VNET_LEN as libc::c_int)?;
     sys::set_offloads(tap.as_fd(), flags(&Offloads::new(&[Offload::Uso])))?;
-    sys::set_mac(socket.as_fd(), name, layout::GATEWAY_MAC)?;
+    if !sys::has_mac(socket.as_fd(), name, layout::GATEWAY_MAC)? {
+        sys::set_mac(socket.as_fd(), name, layout::GATEWAY_MAC)?;
+    }
     sys::set_mtu(socket.as_fd(), name, layout::WIREGUARD_MTU.into())?;
 
     sys::set_up(socket.as_fd(), name)?;
-    wait_until(|| sys::is_running(socket.as_fd(), name))?;
     Ok(tap)
+}
+
+/// An interface without traffic. The kernel removes it when it is dropped, or the process dies.
+#[derive(Debug)]
+pub struct Marker {
+    _tap: File,
+}
+
+impl Marker {
+    /// Creates the interface in the calling thread's namespace.
+    pub fn create(name: &str) -> io::Result<Self> {
+        let tap = open_tun()?;
+        let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+        take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
+        sys::set_up(socket.as_fd(), name)?;
+        Ok(Self { _tap: tap })
+    }
 }
 
 fn open_tun() -> io::Result<File> {

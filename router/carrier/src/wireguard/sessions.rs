@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
@@ -23,7 +23,10 @@ pub(crate) const MAX_DATAGRAM: usize = 2048;
 /// Bytes that WireGuard adds to a packet.
 pub(crate) const OVERHEAD: usize = 32;
 /// Above this many handshakes per second, a sender must first prove its address with a cookie.
-const MAX_HANDSHAKES: u64 = 100;
+/// After a restart, all 256 devices that a host may have answer at once.
+const MAX_HANDSHAKES: u64 = 400;
+/// Seconds after which a silent device counts as disconnected: two keepalives are missing.
+const MAX_SILENCE: u32 = 60;
 /// boringtun uses the low byte of a session's index itself.
 const INDEX_SHIFT: u32 = 8;
 
@@ -43,12 +46,31 @@ pub struct DeviceState {
     pub path: Option<UdpEnds>,
     /// `None` without a valid session.
     pub handshake_age: Option<Duration>,
+    /// Age of the last handshake, also if its session has expired.
+    pub last_handshake: Option<Duration>,
+    pub is_connected: bool,
 }
 
 struct Session {
     device: Device,
     tunnel: Tunn,
     path: Option<UdpEnds>,
+    /// Seconds since the last authentic datagram.
+    silence: u32,
+    /// Time of the last handshake, as of the last tick.
+    handshake: Option<Instant>,
+}
+
+impl Session {
+    fn state(&self) -> DeviceState {
+        let handshake_age = self.tunnel.time_since_last_handshake();
+        DeviceState {
+            path: self.path,
+            handshake_age,
+            last_handshake: handshake_age.or(self.handshake.map(|time| time.elapsed())),
+            is_connected: handshake_age.is_some() && self.silence < MAX_SILENCE,
+        }
+    }
 }
 
 pub(crate) struct Sessions {
@@ -107,6 +129,8 @@ impl Sessions {
                 device,
                 tunnel,
                 path,
+                silence: 0,
+                handshake: None,
             },
         );
         number
@@ -119,13 +143,7 @@ impl Sessions {
     pub(crate) fn states(&self) -> BTreeMap<EndpointId, DeviceState> {
         self.by_number
             .values()
-            .map(|session| {
-                let state = DeviceState {
-                    path: session.path,
-                    handshake_age: session.tunnel.time_since_last_handshake(),
-                };
-                (session.device.id, state)
-            })
+            .map(|session| (session.device.id, session.state()))
             .collect()
     }
 
@@ -159,6 +177,8 @@ impl Sessions {
             device,
             tunnel,
             path,
+            silence,
+            ..
         } = self.by_number.get_mut(&number)?;
         let (source, length): (IpAddr, _) = match tunnel.decapsulate(None, datagram, out) {
             TunnResult::Err(_) => return None,
@@ -168,6 +188,7 @@ impl Sessions {
             TunnResult::WriteToTunnelV6(packet, source) => (source.into(), packet.len()),
             result => {
                 *path = Some(from);
+                *silence = 0;
                 if let TunnResult::WriteToNetwork(reply) = result {
                     send(from, reply);
                 }
@@ -184,6 +205,7 @@ impl Sessions {
         };
 
         *path = Some(from);
+        *silence = 0;
         (source == device.ip || source == device.ip6).then_some((number, length))
     }
 
@@ -229,10 +251,15 @@ impl Sessions {
         self.limiter.reset_count();
 
         let mut out = [0; MAX_DATAGRAM];
-        for Session { tunnel, path, .. } in self.by_number.values_mut() {
-            let result = tunnel.update_timers(&mut out);
+        for session in self.by_number.values_mut() {
+            session.silence = session.silence.saturating_add(1);
+            if let Some(age) = session.tunnel.time_since_last_handshake() {
+                session.handshake = Instant::now().checked_sub(age);
+            }
+
+            let result = session.tunnel.update_timers(&mut out);
             if let TunnResult::WriteToNetwork(datagram) = result
-                && let Some(path) = *path
+                && let Some(path) = session.path
             {
                 send(path, datagram);
             }

@@ -29,9 +29,14 @@ pub(super) struct Ports(pub(super) Vec<UdpPort>);
 
 impl Ports {
     fn send(&self, to: UdpEnds, run: Run<'_>) {
-        if let Some(port) = self.0.get(usize::from(to.to.is_ipv6())) {
-            // As on any link, the ends repeat lost packets.
-            let _ = port.send(to, run);
+        let Some(port) = self.0.get(usize::from(to.to.is_ipv6())) else {
+            return;
+        };
+
+        // As on any link, the ends repeat lost packets.
+        let error = port.send(to, run).err();
+        if run.is_many() && error.and_then(|error| error.raw_os_error()) == Some(libc::EMSGSIZE) {
+            let _ = port.send_singly(to, run);
         }
     }
 
