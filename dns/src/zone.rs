@@ -112,9 +112,9 @@ pub enum Answer {
 /// Addresses a name resolves to.
 #[derive(Clone, Debug, Default)]
 struct Addresses {
-    /// Overlay addresses.
+    /// Overlay addresses with a listener.
     overlay: Vec<Ipv4Addr>,
-    /// Overlay addresses whose IPv6 address has a listener, too.
+    /// Overlay addresses whose IPv6 address has a listener.
     with_ipv6: Vec<Ipv4Addr>,
     /// Addresses outside the overlay, set with `weft dns add`.
     outside: Vec<IpAddr>,
@@ -307,6 +307,7 @@ impl Zone {
         let mut found = targets.iter().collect();
         prefer(&mut found, |e| client_kind.sees(&e.network));
         prefer(&mut found, |e| self.index.sees(client_kind, e));
+        View::keep_one_site(&mut found, self.view.me);
         Some(Addresses::of_endpoints(&found))
     }
 
@@ -414,6 +415,9 @@ impl Zone {
             let backends = self.view.backends(service);
             if !backends.is_empty() && backends.iter().all(|e| e.health().ipv4_only) {
                 found.with_ipv6.clear();
+            }
+            if !backends.is_empty() && backends.iter().all(|e| e.is_ipv6_only()) {
+                found.overlay.clear();
             }
             return Some(found);
         }
@@ -610,11 +614,12 @@ impl Addresses {
         }
     }
 
-    /// Removes IPv6 addresses without a listener. Some clients try them first, or in turn.
+    /// Leaves out addresses without a listener. Some clients try them first, or in turn.
     fn of_endpoints(endpoints: &[&Endpoint]) -> Self {
         let with_ipv6 = endpoints.iter().filter(|e| !e.health().ipv4_only);
+        let with_ipv4 = endpoints.iter().filter(|e| !e.is_ipv6_only());
         Self {
-            overlay: endpoints.iter().map(|e| e.ip).collect(),
+            overlay: with_ipv4.map(|e| e.ip).collect(),
             with_ipv6: with_ipv6.map(|e| e.ip).collect(),
             outside: Vec::new(),
         }
@@ -629,7 +634,8 @@ impl Addresses {
     }
 
     fn holds(&self, ip: IpAddr) -> bool {
-        let overlay = self.overlay.iter().copied().map(IpAddr::V4);
+        let overlay = self.overlay.iter().chain(&self.with_ipv6);
+        let overlay = overlay.copied().map(IpAddr::V4);
         overlay
             .chain(self.outside.iter().copied())
             .any(|one| one == ip)

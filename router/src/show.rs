@@ -15,8 +15,8 @@ use weft_model::carrier::Why;
 use weft_model::control::{PeerRow, Starting, Status};
 use weft_model::objects::{
     Attached, ENGINE_HEALTH_LABEL, EndpointKind, EndpointRow, HEALTH_LABEL, Labels, Liveness,
-    NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, is_interpreted,
-    is_plain_label,
+    NameRow, NetworkRow, NetworkView, NodeRow, PUBLISH_LABEL, PortReservation, Presence,
+    is_interpreted, is_plain_label,
 };
 use weft_model::underlay::{Offload, OffloadState};
 
@@ -338,7 +338,9 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
     let mut head = vec![
         "ENDPOINT", "NAMES", "ADDRESS", "NETWORK", "NODE", "PORTS", "LABELS",
     ];
-    let has_state = rows.iter().any(|row| row.lost || row.state.is_some());
+    let has_state = rows
+        .iter()
+        .any(|row| row.lost || row.state.is_some() || row.device.is_some());
     if has_state {
         head.push("STATE");
     }
@@ -349,15 +351,6 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
             EndpointKind::Container => list(&row.names),
         };
         let here = if row.local { " *" } else { "" };
-        let lost = match row.lost_for_secs {
-            Some(secs) => format!("lost for {}", duration(secs as f64)),
-            None => "lost".to_owned(),
-        };
-        let state = if row.lost {
-            lost
-        } else {
-            row.state.map_or("-", |state| state.word()).to_owned()
-        };
 
         let mut cells = vec![
             row.id.to_string(),
@@ -369,13 +362,41 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
             labels(&row.labels),
         ];
         if has_state {
-            cells.push(state);
+            cells.push(endpoint_state(row));
         }
         cells
     });
     table(&head, cells).unwrap_or_else(|| {
         "no containers are attached; try: weft run --name web -- CMD...".to_owned()
     })
+}
+
+fn endpoint_state(row: &EndpointRow) -> String {
+    let mut parts = Vec::new();
+    match (row.lost, row.lost_for_secs) {
+        (true, Some(secs)) => parts.push(format!("lost for {}", duration(secs as f64))),
+        (true, None) => parts.push("lost".to_owned()),
+        (false, _) => parts.extend(row.state.map(|state| state.word().to_owned())),
+    }
+
+    if let Some(device) = row.device {
+        let presence = match device.state {
+            Presence::Connected => Some("connected"),
+            Presence::Disconnected => Some("not connected"),
+            Presence::Revoked => Some("revoked"),
+            Presence::Unknown => (!row.lost).then_some("connection unknown"),
+        };
+        parts.extend(presence.map(str::to_owned));
+
+        let age = device.handshake_age_secs.map(|secs| duration(secs as f64));
+        parts.extend(age.map(|age| format!("handshake {age} ago")));
+    }
+
+    if parts.is_empty() {
+        "-".to_owned()
+    } else {
+        parts.join(", ")
+    }
 }
 
 /// Shows weft's labels and the first few plain ones. `--json` has the rest.

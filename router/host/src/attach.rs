@@ -363,6 +363,33 @@ impl Attacher {
             .await
     }
 
+    /// Replaces the labels of an external endpoint of this host.
+    pub(crate) async fn relabel_external(
+        &self,
+        view: &View,
+        wanted: &Endpoint,
+    ) -> Result<(), ApiError> {
+        let _ports = self.containers.ports.lock().await;
+        check_may_publish(view, &wanted.network, &wanted.labels)?;
+
+        let known = view.endpoint_at(wanted.ip).map(Endpoint::published_ports);
+        let mut added = wanted.clone();
+        let mut ports = wanted.published_ports().to_vec();
+        ports.retain(|port| !known.is_some_and(|known| known.contains(port)));
+        added.set_published_ports(&ports);
+        self.publisher
+            .check_container_ports(Some(&wanted.names), &added.labels)
+            .await?;
+
+        let command = Command::Describe {
+            id: wanted.id,
+            names: wanted.names.clone(),
+            labels: wanted.labels.to_map(),
+        };
+        self.core.command(command).await?;
+        Ok(())
+    }
+
     async fn register(
         &self,
         requested: &[Label],
@@ -370,17 +397,7 @@ impl Attacher {
         ip: Option<Ipv4Addr>,
         labels: &Labels,
     ) -> Result<Endpoint, ApiError> {
-        let view = self.core.current_view()?;
-        let is_internal = view
-            .network(network.as_str())
-            .is_some_and(|known| known.internal);
-        if labels.contains_key(PUBLISH_LABEL) && is_internal {
-            let text = format!(
-                "network \"{network}\" is internal, so its containers can't publish ports; \
-                 publish none, or choose another network"
-            );
-            return Err(ApiError::new(ErrorKind::Invalid, text));
-        }
+        check_may_publish(&*self.core.current_view()?, &network, labels)?;
 
         let mut names: Vec<Label> = Vec::new();
         for name in requested {
@@ -612,6 +629,20 @@ pub(crate) async fn blocking<T: Send + 'static>(
         Ok(outcome) => Ok(outcome?),
         Err(error) => Err(OperationError::Interrupted(error)),
     }
+}
+
+fn check_may_publish(view: &View, network: &NetworkName, labels: &Labels) -> Result<(), ApiError> {
+    let is_internal = view
+        .network(network.as_str())
+        .is_some_and(|known| known.internal);
+    if labels.contains_key(PUBLISH_LABEL) && is_internal {
+        let text = format!(
+            "network \"{network}\" is internal, so its containers can't publish ports; publish \
+             none, or choose another network"
+        );
+        return Err(ApiError::new(ErrorKind::Invalid, text));
+    }
+    Ok(())
 }
 
 fn check_request(request: &AttachRequest) -> Result<(), ApiError> {

@@ -1,23 +1,29 @@
 //! Attaches machines that run no weft: outside targets, LANs and WireGuard devices. The kernel's
 //! rules follow from their records.
 
+mod describe;
 mod devices;
+mod probing;
 mod request;
+mod revocation;
+mod srv;
 mod target;
+mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
-use tracing::info;
+use tracing::{info, warn};
+use weft_carrier::Marker;
 use weft_carrier::wireguard::DeviceState;
 use weft_core::crypto::x25519_public;
 use weft_core::node::Command;
-use weft_kernel::{KernelWarning, WeftNetns};
-use weft_model::layout::WIREGUARD_PORT;
+use weft_kernel::WeftNetns;
+use weft_model::layout::{LAN_MARKER, WIREGUARD_PORT};
 use weft_model::objects::{
     Detached, Endpoint, ExternalAttached, ExternalRequest, PublicKey, TargetState, Which,
 };
@@ -27,16 +33,14 @@ use weft_model::waits::{Limit, Usage};
 use weft_model::{EndpointId, ErrorKind, Secret};
 
 use self::devices::Devices;
-pub use self::devices::GatewayError;
+pub use self::devices::{DEVICES_FILE, GatewayError};
 use self::request::Decision;
+pub use self::warnings::ended_with;
 use crate::attach::Attacher;
 use crate::config::UpConfig;
 use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::reconcile::thread::Kernel;
-use crate::system::probe;
-use crate::warning::DaemonWarning;
-use crate::warning::stack::StackWarning;
 
 /// Interval at which the addresses of devices are saved, and failures are retried.
 const DEVICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,10 +54,13 @@ pub struct Externals {
     /// From `--advertise`, with the WireGuard port.
     advertised: Option<String>,
     devices: Mutex<Devices>,
+    lan_marker: Mutex<Option<Marker>>,
     /// Errors of the last lookups of targets.
     unresolved: Mutex<BTreeMap<EndpointId, String>>,
     /// Keeps two requests from attaching the same machine.
     attaching: tokio::sync::Mutex<()>,
+    /// Keeps a request and a report on a target from undoing each other's labels.
+    labelling: tokio::sync::Mutex<()>,
 }
 
 impl Externals {
@@ -79,13 +86,11 @@ impl Externals {
             advertised: name.or_else(|| {
                 Some(SocketAddr::new(config.advertise.first()?.ip(), port).to_string())
             }),
-            devices: Mutex::new(Devices::new(
-                secret,
-                port,
-                config.run_dir.join("wireguard.json"),
-            )),
+            devices: Mutex::new(Devices::new(secret, port, config)),
+            lan_marker: Mutex::default(),
             unresolved: Mutex::default(),
             attaching: tokio::sync::Mutex::default(),
+            labelling: tokio::sync::Mutex::default(),
         }
     }
 
@@ -95,32 +100,71 @@ impl Externals {
         request: ExternalRequest,
     ) -> Result<ExternalAttached, ApiError> {
         self.core.may_write().await;
-        let _guard = self.attaching.lock().await;
+        let guard = self.attaching.lock().await;
         let view = self.core.current_view()?;
-        let mut wanted = match request::decide(&view, &request).map_err(ApiError::invalid)? {
-            Decision::Attach(wanted) => wanted,
-            Decision::Unchanged(known) => return Ok(self.describe(&view, &known)),
+        let decision = request::decide(&view, &request).map_err(ApiError::invalid)?;
+        let endpoint = match decision {
+            Decision::Attach(wanted) => self.add(attacher, &view, wanted, request.ip).await?,
+            Decision::Relabel(wanted) => self.relabel(attacher, wanted).await?,
         };
 
+        if endpoint.is_device() && request.ipv4_only != endpoint.health().ipv4_only {
+            let id = endpoint.id;
+            let only = request.ipv4_only;
+            let command = Command::ListenOnIpv4 { id, only };
+            self.core.command(command).await?;
+        }
+        drop(guard);
+
+        Ok(self.describe(&view, &endpoint, request.ipv4_only).await)
+    }
+
+    async fn add(
+        self: &Arc<Self>,
+        attacher: &Attacher,
+        view: &View,
+        mut wanted: Endpoint,
+        ip: Option<Ipv4Addr>,
+    ) -> Result<Endpoint, ApiError> {
         if let Some(target) = wanted.outside_target() {
-            let usable = target::look_up(&view, target)
-                .await
-                .and_then(|found| target::usable(&view, &found.addresses));
-            let usable =
-                usable.map_err(|why| ApiError::invalid(format!("can't attach {target}: {why}")))?;
-            let mut state = TargetState::default();
-            state.addresses = target::select(&usable, &state);
+            let state = TargetState {
+                addresses: self.first_addresses(view, &wanted, target).await?,
+                ..TargetState::default()
+            };
             wanted.set_target_state(&state);
         }
 
-        let endpoint = attacher.allocate_external(wanted, request.ip).await?;
+        let endpoint = attacher.allocate_external(wanted, ip).await?;
         if let Err(error) = self.activate(attacher, &endpoint).await {
             attacher.release(endpoint.id).await;
             return Err(error);
         }
 
         info!(endpoint = %endpoint.id, ip = %endpoint.ip, "attached {}", endpoint.noun());
-        Ok(self.describe(&view, &endpoint))
+        Ok(endpoint)
+    }
+
+    /// Gives an attached endpoint the labels of `wanted`.
+    async fn relabel(
+        &self,
+        attacher: &Attacher,
+        mut wanted: Endpoint,
+    ) -> Result<Endpoint, ApiError> {
+        let guard = self.labelling.lock().await;
+        let view = self.core.current_view()?;
+        if let Some(known) = view.own_externals().find(|known| known.id == wanted.id) {
+            wanted.set_target_state(known.target_state());
+            wanted.keep_reports(Some(known));
+            if wanted == *known {
+                return Ok(wanted);
+            }
+        }
+        attacher.relabel_external(&view, &wanted).await?;
+        drop(guard);
+
+        attacher.publisher.serve().await?;
+        self.apply().await?;
+        Ok(wanted)
     }
 
     async fn activate(
@@ -158,6 +202,7 @@ impl Externals {
 
         self.core.may_write().await;
         self.core.command(Command::Release(endpoint.id)).await?;
+        self.reconcile_marker().await;
         self.reconcile_devices().await;
         self.apply().await?;
 
@@ -172,57 +217,6 @@ impl Externals {
         Ok(Some(Detached {
             ids: vec![endpoint.id],
         }))
-    }
-
-    fn describe(&self, view: &View, endpoint: &Endpoint) -> ExternalAttached {
-        let ipv6 = weft_kernel::ipv6_available();
-        let mut warnings = Vec::new();
-        let mut addresses = endpoint.target_state().addresses.clone();
-        for subnet in endpoint.subnets() {
-            let machine = subnet.hosts().take(2).last().unwrap_or(subnet.addr());
-            match probe::source_for(machine) {
-                Ok(own) if subnet.contains(&own) => addresses.push(own),
-                Ok(own) => {
-                    addresses.push(own);
-                    warnings.push(format!(
-                        "this host has no address in {subnet}; the routers in between must drop \
-                         forged sources"
-                    ));
-                }
-                Err(_) => warnings.push(format!(
-                    "this host has no route to {subnet}, so its machines get no replies"
-                )),
-            }
-        }
-
-        let mut gateway = None;
-        if endpoint.is_device() {
-            gateway = self.address(view);
-            for warning in &self.kernel.status().warnings {
-                if let KernelWarning::PortDropped { port, .. } = warning
-                    && *port == self.port
-                {
-                    warnings.push(warning.to_string());
-                }
-            }
-        }
-
-        ExternalAttached {
-            id: endpoint.id,
-            names: endpoint.names.clone(),
-            network: endpoint.network.clone(),
-            ip: endpoint.ip,
-            ip6: ipv6.then(|| view.plan.v6(endpoint.ip)),
-            dns: view.plan.dns4(),
-            ranges: [view.plan.range.into()]
-                .into_iter()
-                .chain(ipv6.then(|| view.plan.range6().into()))
-                .collect(),
-            addresses,
-            gateway_key: endpoint.is_device().then_some(self.key),
-            gateway,
-            warnings,
-        }
     }
 
     /// Returns the address that a device is most likely to reach from anywhere.
@@ -265,9 +259,38 @@ impl Externals {
         .unwrap_or_else(|error| Some(error.to_string()))
     }
 
-    /// Closes the WireGuard port permanently.
+    /// Makes the interface [`LAN_MARKER`] exist while this host serves a LAN.
+    async fn reconcile_marker(self: &Arc<Self>) {
+        let has_lan = |view: &View| view.own_externals().any(Endpoint::is_lan);
+        let is_wanted = self.core.view().is_some_and(|view| has_lan(&view));
+        if is_wanted == self.lan_marker.lock().is_some() {
+            return;
+        }
+        // A route must not be announced before the rules are in force.
+        if is_wanted && self.apply().await.is_err() {
+            return;
+        }
+
+        let this = self.clone();
+        let changed = spawn_blocking(move || {
+            let mut marker = this.lan_marker.lock();
+            let is_wanted = this.core.view().is_some_and(|view| has_lan(&view));
+            if !is_wanted || this.devices.lock().is_closed {
+                *marker = None;
+            } else if marker.is_none() {
+                *marker = Some(Marker::create(LAN_MARKER)?);
+            }
+            std::io::Result::Ok(())
+        });
+        if let Ok(Err(error)) = changed.await {
+            warn!(%error, "can't create the interface {LAN_MARKER}");
+        }
+    }
+
+    /// Closes the WireGuard port, and withdraws the LANs, permanently.
     pub fn close(&self) {
         self.devices.lock().close();
+        *self.lan_marker.lock() = None;
     }
 
     /// Runs for as long as the daemon lives.
@@ -286,57 +309,16 @@ impl Externals {
             }
             had_devices = has_devices;
 
+            self.detach_revoked(&view).await;
+            self.reconcile_marker().await;
+
+            let has_retries = has_devices || view.own_externals().any(Endpoint::is_lan);
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 Some(Ok(id)) = targets.tasks.join_next() => drop(targets.watched.remove(&id)),
-                () = tokio::time::sleep(DEVICE_INTERVAL), if has_devices => {}
+                () = tokio::time::sleep(DEVICE_INTERVAL), if has_retries => {}
             }
         }
-    }
-
-    pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
-        let gateway_failure = self.devices.lock().failure.clone();
-        let unresolved = self.unresolved.lock();
-
-        let mut warnings = Vec::new();
-        for endpoint in view.own_externals() {
-            let mut causes = Vec::new();
-            if let Some(why) = &endpoint.target_state().failure {
-                causes.push(why.clone());
-            } else if let Some(why) = unresolved.get(&endpoint.id) {
-                causes.push(format!(
-                    "it keeps its last address, because the lookup fails: {why}"
-                ));
-            }
-            if endpoint.is_device() {
-                causes.extend(gateway_failure.as_ref().map(ToString::to_string));
-            }
-            if let Some(hosts) = request::older_hosts(view, endpoint) {
-                causes.push(format!(
-                    "it needs weft 0.4.0 on all hosts; upgrade: {hosts}"
-                ));
-            }
-
-            let proxied = view
-                .services
-                .iter()
-                .find(|service| service.has_proxy_protocol() && service.selects(endpoint));
-            if let Some(service) = proxied {
-                causes.push(format!(
-                    "only containers get the PROXY protocol header of service {}",
-                    service.spec.name
-                ));
-            }
-
-            for why in causes {
-                warnings.push(DaemonWarning::Stack(StackWarning::ExternalImpaired {
-                    kind: endpoint.noun(),
-                    name: endpoint.called(),
-                    why,
-                }));
-            }
-        }
-        warnings
     }
 }
 

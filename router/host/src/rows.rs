@@ -76,6 +76,7 @@ fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
         node_id: endpoint.node.short(),
         local: endpoint.node == view.me,
         labels,
+        device: None,
         state: None,
         ports: endpoint
             .published_ports()

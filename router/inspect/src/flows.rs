@@ -205,7 +205,7 @@ fn datagrams(all: &Addresses, flow: &Tracked) -> FlowRow {
 
 pub(crate) fn is_cluster(view: &View, ip: IpAddr) -> bool {
     match ip {
-        IpAddr::V4(ip) => view.plan.range.contains(&ip),
+        IpAddr::V4(ip) => view.claims(ip),
         IpAddr::V6(ip) => view.plan.range6().contains(&ip),
     }
 }

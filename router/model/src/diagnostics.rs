@@ -130,6 +130,12 @@ pub enum Question {
     },
     /// The answer is [`Readers`].
     Readers,
+    /// State of that host's WireGuard devices. The answer is the next few
+    /// [`DeviceReport`](crate::objects::DeviceReport)s.
+    Devices {
+        /// Continue after this endpoint.
+        after: Option<EndpointId>,
+    },
 }
 
 /// A part of the JSON text of a container's [`Details`](crate::objects::Details).

@@ -32,6 +32,8 @@ pub enum User {
     Connection,
     /// Kubernetes' services, which have neither a device nor a route.
     KubernetesServices,
+    /// An outside target or a LAN, with its kind and name.
+    External(&'static str, String),
 }
 
 /// Default networks of a Kubernetes distribution.
@@ -238,6 +240,7 @@ impl fmt::Display for User {
             User::Member(name) => write!(f, "the member {name}"),
             User::Connection => f.write_str("has a connection with this host"),
             User::KubernetesServices => f.write_str("Kubernetes' services"),
+            User::External(noun, name) => write!(f, "the {noun} {name}"),
         }
     }
 }

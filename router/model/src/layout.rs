@@ -10,6 +10,9 @@ use crate::digest::sha256_parts;
 
 /// The host's own interface, in the host's namespace.
 pub const HOST_VETH: &str = "weft0";
+/// Interface without traffic that exists while this host serves a LAN. A routing daemon can make
+/// its announcement depend on it.
+pub const LAN_MARKER: &str = "weft-lan";
 /// The other end of that veth, in weft's namespace.
 pub const HOST_VETH_FAR: &str = "wh0";
 /// TAP of the `udp` carrier, in weft's namespace.

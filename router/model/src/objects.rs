@@ -9,6 +9,7 @@
 
 mod ability;
 mod details;
+mod device;
 mod drain;
 mod endpoint;
 mod entry;
@@ -35,6 +36,7 @@ use serde::{Deserialize, Serialize};
 
 pub use ability::Abilities;
 pub use details::*;
+pub use device::*;
 pub use drain::*;
 pub use endpoint::*;
 pub use entry::*;
@@ -71,6 +73,8 @@ pub enum Object {
     Network(Network),
     NetworkExtras(NetworkExtras),
     Rule(Rule),
+    /// The key of a WireGuard device that no host may serve.
+    RevokedKey(PublicKey),
     /// The cluster's newest secret.
     Secret(Secret<32>),
     /// Fingerprint of the newest secret that the writer accepts.
@@ -125,6 +129,7 @@ impl Object {
             Object::Network(_) => Kind::NETWORK,
             Object::NetworkExtras(_) => Kind::NETWORK_EXTRAS,
             Object::Rule(rule) => rule.kind(),
+            Object::RevokedKey(_) => Kind::REVOKED_KEY,
             Object::Secret(_) => Kind::SECRET,
             Object::AcceptedSecret(_) => Kind::ACCEPTED_SECRET,
             Object::PublishConflict(_) => Kind::PUBLISH_CONFLICT,
@@ -151,6 +156,7 @@ impl Object {
             Object::Network(n) => label_key(&n.name),
             Object::NetworkExtras(n) => label_key(&n.name),
             Object::Rule(rule) => rule.key(),
+            Object::RevokedKey(key) => key.0.to_vec(),
             Object::PublishConflict(c) => conflict_key(c.proto, c.port),
             // Only the last two sets are ever needed.
             Object::Voters(v) => vec![(v.version % 2) as u8],
@@ -192,6 +198,7 @@ impl Object {
             Object::Network(v) => versioned(kind, &(lineage, v.stored())),
             Object::NetworkExtras(v) => versioned(kind, &(lineage, v.stored())),
             Object::Rule(v) => versioned(kind, &(lineage, v)),
+            Object::RevokedKey(v) => versioned(kind, &(lineage, v.0)),
             Object::Secret(v) => versioned(kind, &(lineage, v.expose())),
             Object::AcceptedSecret(v) => versioned(kind, v),
             Object::MoreAddresses(v) => versioned(kind, &(&v.name, v.of, &v.ips)),
@@ -254,6 +261,9 @@ impl Object {
             }
             Kind::RULE | Kind::EXTENDED_RULE => {
                 read(kind, value).map(|(l, v)| (Object::Rule(v), l))
+            }
+            Kind::REVOKED_KEY => {
+                read(kind, value).map(|(l, v)| (Object::RevokedKey(PublicKey(v)), l))
             }
             Kind::SECRET => read(kind, value).map(|(l, v)| (Object::Secret(Secret::new(v)), l)),
             _ => None,

@@ -47,6 +47,11 @@ static NOT_PUBLIC: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
         .into()
 });
 
+/// Whether the internet can have this address. Only such an address is unique across sites.
+pub fn is_public(ip: IpAddr) -> bool {
+    !NOT_PUBLIC.iter().any(|net| net.contains(&ip))
+}
+
 /// Facts about the outside that only the client's host has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outside {

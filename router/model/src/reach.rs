@@ -25,7 +25,6 @@ pub use self::ports::{
     reserved_of,
 };
 use crate::admissions::{Admission, admissions_of};
-use crate::claims;
 use crate::objects::{
     Endpoint, Guest, Liveness, Member, NetworkView, OpenPort, Role, Selector, Service, ServicePort,
 };
@@ -226,17 +225,13 @@ enum Place {
 impl Place {
     fn of(view: &View, ip: IpAddr) -> Self {
         match ip {
-            IpAddr::V4(ip) if is_claimed(view, ip) => Self::Inside(ip),
+            IpAddr::V4(ip) if view.claims(ip) => Self::Inside(ip),
             IpAddr::V6(ip) if view.plan.range6().contains(&ip) => {
                 view.plan.v4_of(ip).map_or(Self::Unused, Self::Inside)
             }
             _ => Self::Outside,
         }
     }
-}
-
-fn is_claimed(view: &View, ip: Ipv4Addr) -> bool {
-    view.plan.range.contains(&ip) && claims::holds(&claims::claimed(view), ip)
 }
 
 /// The host and its address at which a client uses a published port.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::NodeName;
+use crate::claims;
 use crate::objects::{
     BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, Role, Rule, Selector, Servers,
     Service, Span, default_network,
@@ -85,8 +86,10 @@ fn flaw(view: &View, condition: &Selector) -> Option<Flaw> {
 /// Whether all of these addresses are the cluster's. A wide range, such as 0.0.0.0/0, is outside
 /// apart from the cluster.
 pub fn is_in_cluster(view: &View, net: &IpNet) -> bool {
-    let ranges = [IpNet::from(view.plan.range), view.plan.range6().into()];
-    ranges.iter().any(|range| range.contains(net))
+    match net {
+        IpNet::V4(net) => claims::cover(&claims::claimed(view), net),
+        IpNet::V6(net) => view.plan.range6().contains(net),
+    }
 }
 
 fn flaw_of_range(view: &View, net: &IpNet) -> Option<Flaw> {

@@ -19,7 +19,7 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
-use crate::objects::{Abilities, Kind, PortReservation, ProjectPart};
+use crate::objects::{Abilities, Kind, PortReservation, ProjectPart, PublicKey};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, PublishConflict, Rule, Service};
 use crate::path::{Path, PathInfo};
 use crate::sorted_diff::{Change, differing};
@@ -92,6 +92,8 @@ pub struct View {
     pub networks: Vec<NetworkView>,
     /// Policy rules in order.
     pub rules: Vec<Rule>,
+    /// Keys of WireGuard devices that no host may serve.
+    pub revoked_keys: BTreeSet<PublicKey>,
     /// Last writer of each rule, also of a removed one, and of each network's settings, by kind and
     /// key of the record.
     pub policy_writers: BTreeMap<(Kind, Vec<u8>), NodeId>,
@@ -177,6 +179,7 @@ impl View {
             names: Vec::new(),
             networks: Vec::new(),
             rules: Vec::new(),
+            revoked_keys: BTreeSet::new(),
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
             conflicts: Vec::new(),
@@ -332,12 +335,22 @@ impl View {
         hosts.filter(move |host| self.member(&host.node).is_some_and(|m| m.name == *name))
     }
 
-    /// The IPv4 address that corresponds to an address in the cluster's range.
+    /// The IPv4 address that corresponds to an address of the cluster. Other machines may use the
+    /// parts of the IPv4 range that the cluster does not claim.
     pub fn overlay_ip(&self, ip: IpAddr) -> Option<Ipv4Addr> {
         match ip {
-            IpAddr::V4(ip) => self.plan.range.contains(&ip).then_some(ip),
+            IpAddr::V4(ip) => self.claims(ip).then_some(ip),
             IpAddr::V6(ip) => self.plan.v4_of(ip),
         }
+    }
+
+    /// Whether [`claims::claimed`](crate::claims::claimed) contains the address.
+    pub fn claims(&self, ip: Ipv4Addr) -> bool {
+        self.plan.range.contains(&ip)
+            && (self.plan.default_network().contains(&ip)
+                || self.plan.vips().contains(&ip)
+                || self.networks.iter().any(|network| network.contains(ip))
+                || self.endpoint_at(ip).is_some())
     }
 
     pub fn member(&self, id: &NodeId) -> Option<&Member> {

@@ -226,6 +226,9 @@ fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
             removed.name, removed.node
         )
     });
+    for warning in &removed.warnings {
+        eprintln!("warning: {warning}");
+    }
     Ok(())
 }
 
@@ -278,6 +281,7 @@ fn attach(args: &AttachArgs, client: &Client) -> anyhow::Result<()> {
             network: args.endpoint.network.clone(),
             ip: args.endpoint.ip,
             labels,
+            ipv4_only: args.external.no_ipv6,
         };
         return super::external::attach(&args.external, request_for, args.json.json, client);
     }
@@ -371,6 +375,11 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
         .partition(|row| row.local);
     match (&own[..], others.first()) {
         ([one], _) => Ok(one.id),
+        ([], Some(other)) if other.device.is_some() => bail!(
+            "{name} is not attached on this host; run on {}: weft detach {name}; if the device is \
+             lost, run here: weft detach --revoke {name}",
+            other.node
+        ),
         ([], Some(other)) => bail!(
             "{name} is not attached on this host; run on {}: weft detach {name}",
             other.node
@@ -384,6 +393,12 @@ fn own_endpoint(name: &Label, client: &Client) -> anyhow::Result<EndpointId> {
 }
 
 fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
+    if let Some(device) = &args.id
+        && args.revoke
+    {
+        return super::external::revoke(device, args.json.json, client);
+    }
+
     let interfaces: Vec<Vec<Which>> = match (&args.id, args.target.find()?) {
         (Some(id), _) => vec![vec![Which::Id(own_endpoint(id, client)?)]],
         (None, Some(found)) => {

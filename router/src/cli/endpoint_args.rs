@@ -91,6 +91,7 @@ pub(crate) struct AttachArgs {
 Examples:
   weft detach 8a6f3c21d0be9475     the endpoint's id, from `weft ps`
   weft detach phone
+  weft detach --revoke phone       a lost phone, from any host
   weft detach --netns blue")]
 pub(crate) struct DetachArgs {
     /// Id or name of an endpoint on this host
@@ -100,6 +101,10 @@ pub(crate) struct DetachArgs {
         conflicts_with_all = ["netns", "pid", "container"]
     )]
     pub(crate) id: Option<Label>,
+    /// Revoke the key of this WireGuard device permanently. Works on any host, also while the
+    /// device's gateway is down
+    #[arg(long, requires = "id", conflicts_with_all = ["netns", "pid", "container", "ifname"])]
+    pub(crate) revoke: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
     /// Name of the interface in the namespace [default: eth0, or the first that weft attached]

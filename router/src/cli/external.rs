@@ -12,13 +12,13 @@ use qrcode::{EcLevel, QrCode};
 use serde::Serialize;
 use weft_core::crypto::x25519_public;
 use weft_host::core_thread::os_seed;
-use weft_model::Secret;
 use weft_model::layout::{WIREGUARD_MTU, WIREGUARD_PORT};
 use weft_model::objects::{
     DetachRequest, Detached, Domain, External, ExternalAttached, ExternalRequest, OutsideTarget,
-    PublicKey, Which,
+    PublicKey, RevokeRequest, Revoked, Which,
 };
-use weft_model::outside::Outside;
+use weft_model::outside::is_public;
+use weft_model::{Label, Secret};
 
 use crate::client::Client;
 use crate::show;
@@ -72,6 +72,14 @@ pub(crate) struct ExternalArgs {
         conflicts_with_all = ["lan", "outside"]
     )]
     gateway: Option<Gateway>,
+    /// Leave IPv6 out of the configuration, for a device that has it switched off
+    #[arg(
+        long,
+        requires = "wireguard",
+        conflicts_with_all = NAMESPACE,
+        conflicts_with_all = ["lan", "outside"]
+    )]
+    pub(super) no_ipv6: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -144,6 +152,7 @@ pub(super) fn attach(
         wireguard,
         public_key,
         gateway,
+        ..
     } = args;
 
     // The daemon never sees the private key.
@@ -156,7 +165,9 @@ pub(super) fn attach(
         None => External::Lan(lan.clone()),
     };
     let request = request_for(target);
-    let mut attached: ExternalAttached = client.post("/v1/external", &request)?;
+    let attached = client.post("/v1/external", &request);
+    let mut attached: ExternalAttached =
+        attached.map_err(|error| print_commands(error.into(), json))?;
 
     let secret = public_key.is_none().then_some(&secret);
     let configuration = if *wireguard {
@@ -195,10 +206,43 @@ pub(super) fn attach(
         eprintln!(
             "import this configuration in the WireGuard app; its private key is shown only once"
         );
+        if output.attached.ip6.is_some() {
+            eprintln!(
+                "if the device has IPv6 switched off, detach it, and attach it with --no-ipv6"
+            );
+        }
     }
     for warning in &output.attached.warnings {
         eprintln!("warning: {warning}");
     }
+    Ok(())
+}
+
+/// Prints the commands that follow the first line of an error, so that a shell can read them.
+fn print_commands(error: anyhow::Error, json: bool) -> anyhow::Error {
+    match error.to_string().split_once('\n') {
+        Some((cause, commands)) if !json => {
+            show::line(commands);
+            anyhow::anyhow!("{cause}")
+        }
+        _ => error,
+    }
+}
+
+pub(super) fn revoke(device: &Label, json: bool, client: &Client) -> anyhow::Result<()> {
+    let request = RevokeRequest {
+        device: device.clone(),
+    };
+    let revoked: Revoked = client.post("/v1/external/revoke", &request)?;
+
+    show::data(json, &revoked, |revoked| match &revoked.pending[..] {
+        [] => format!("revoked the key of {device}; done: the device is detached"),
+        gateways => format!(
+            "revoked the key of {device}; pending: {} detaches the device as soon as it reaches \
+             another host, and may serve it until then",
+            list(gateways)
+        ),
+    });
     Ok(())
 }
 
@@ -219,10 +263,7 @@ fn choose_gateway(attached: &mut ExternalAttached, chosen: Option<&Gateway>) {
 }
 
 fn is_private(address: SocketAddr) -> bool {
-    Outside::default()
-        .not_public()
-        .iter()
-        .any(|net| net.contains(&address.ip()))
+    !is_public(address.ip())
 }
 
 fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
@@ -280,9 +321,25 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
         list(&attached.names)
     );
     if let External::Outside(_) = target {
-        return format!(
+        let mut text = format!(
             "{head}\ncontainers reach it at {ip}, and this host forwards to {}",
             list(addresses)
+        );
+        if !attached.other_gateways.is_empty() {
+            let others = list(&attached.other_gateways);
+            text += &format!("\nit is the same server as on {others}; the gateways fail over");
+        }
+        return text;
+    }
+
+    let mut dhcp = String::new();
+    if let Some(via) = addresses.iter().find(|via| via.is_ipv4())
+        && let Some(range) = ranges.first()
+    {
+        dhcp = format!(
+            "if only ping works, the router drops connections whose replies bypass it; then give \
+             the route to the machines, as in dnsmasq.conf:\n  \
+             dhcp-option=option:classless-static-route,{range},{via},0.0.0.0/0,ROUTER\n"
         );
     }
 
@@ -293,8 +350,8 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
         ranges.map(move |range| format!("  ip route add {range} via {via}\n"))
     });
     format!(
-        "{head}\non the LAN's router, route the cluster's range to this host:\n{}\
-         on its name server, forward the cluster's domain, as in \
+        "{head}\non the LAN's router, route the cluster's range to this host:\n{}{dhcp}\
+         on the LAN's name server, forward the cluster's domain, as in \
          dnsmasq.conf:\n  server=/weft.internal/{dns}\n  rebind-domain-ok=/weft.internal/",
         routes.collect::<String>()
     )

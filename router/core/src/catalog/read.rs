@@ -9,7 +9,7 @@ use crate::record::Record;
 use crate::voters::Electorate;
 use weft_model::objects::{
     Birth, BoundName, Endpoint, Grant, Kind, Lineage, ManualName, Network, NetworkExtras,
-    NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation, ProjectPart,
+    NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation, ProjectPart, PublicKey,
     PublishConflict, Rule, Scope, ServiceRecord, Vote, Voters, default_network, label_key, older,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
@@ -316,6 +316,16 @@ impl Catalog {
             policy: policy.unwrap_or_default(),
             multicast: in_force.iter().all(|settings| settings.multicast),
         }
+    }
+
+    /// Keys of WireGuard devices that no host may serve.
+    pub fn revoked_keys(&self) -> BTreeSet<PublicKey> {
+        self.shared_objects(Kind::REVOKED_KEY)
+            .filter_map(|object| match object {
+                Object::RevokedKey(key) => Some(*key),
+                _ => None,
+            })
+            .collect()
     }
 
     /// All policy rules, in order.

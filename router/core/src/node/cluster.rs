@@ -261,6 +261,7 @@ impl Cluster {
             projects: replica.catalog.projects(&announcing),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
+            revoked_keys: replica.catalog.revoked_keys(),
             policy_writers: replica.catalog.policy_writers(),
             advertised: view::advertised(replica),
             admissions: view::admissions(replica),

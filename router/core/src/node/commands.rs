@@ -40,6 +40,7 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
         | Command::RemoveNetwork(_)
         | Command::ChangePolicy(_)
         | Command::CheckPolicy(_)
+        | Command::RevokeKey(_)
         | Command::SetMulticast(..) => (
             Rights::PUBLISH,
             "this host was invited without the right to change services, networks, names and \

@@ -18,7 +18,8 @@ use weft_model::control::TokenRequest;
 use weft_model::in_use::InUse;
 use weft_model::objects::{
     Announcement, BoundName, CheckResult, Endpoint, EndpointKind, Groups, NameSpec, NetworkSpec,
-    NetworkView, OccupiedPort, PolicyChange, PublishedPort, Service, ServiceSpec, WriteError,
+    NetworkView, OccupiedPort, PolicyChange, PublicKey, PublishedPort, Service, ServiceSpec,
+    WriteError,
 };
 use weft_model::path::Path;
 use weft_model::underlay::{HostName, UnderlayAddr};
@@ -366,6 +367,8 @@ pub enum Command {
     ChangePolicy(Vec<PolicyChange>),
     /// Only check that they can be made.
     CheckPolicy(Vec<PolicyChange>),
+    /// Forbid all hosts to serve the WireGuard device with this key.
+    RevokeKey(PublicKey),
     /// Enable or disable multicast in a network.
     SetMulticast(NetworkName, bool),
     /// Create an invitation.

@@ -8,6 +8,7 @@ use tracing::warn;
 use weft_core::node::{Command, Reply};
 use weft_host::core_thread::Message;
 use weft_host::error::{ApiError, unexpected};
+use weft_host::external::ended_with;
 use weft_host::rows;
 use weft_host::warning::stack::StackWarning;
 use weft_host::warning::{DaemonWarning, hosts_down};
@@ -121,10 +122,11 @@ impl Daemon {
         Ok(archive.await.map_err(anyhow::Error::from)??)
     }
 
-    pub(crate) fn endpoints(&self) -> Result<Vec<EndpointRow>, ApiError> {
+    pub(crate) async fn endpoints(&self) -> Result<Vec<EndpointRow>, ApiError> {
         let view = self.core.current_view()?;
         let mut rows = rows::endpoints(&view, &self.event_log.down_hosts(&view));
         rows::add_own_labels(&mut rows, &self.containers.lock());
+        self.externals.add_device_states(&view, &mut rows).await;
         Ok(rows)
     }
 
@@ -181,12 +183,31 @@ impl Daemon {
             false => Command::RemoveNode { node, force },
         };
 
-        match self.core.command(command).await? {
-            Reply::Removed { node, name } => Ok(Removed {
+        let before = self.core.current_view()?;
+        let reply = self.core.command(command).await;
+
+        // The node may be removed although the command fails, because its addresses are blocked.
+        let now = self.core.current_view()?;
+        let removed = before
+            .members
+            .iter()
+            .filter(|m| now.member(&m.id).is_none());
+        let warnings = removed.flat_map(|member| ended_with(&before, &member.id));
+        let warnings: Vec<String> = warnings.collect();
+
+        match reply {
+            Ok(Reply::Removed { node, name }) => Ok(Removed {
                 node: node.short(),
                 name,
+                warnings,
             }),
-            other => Err(unexpected(&other)),
+            Ok(other) => Err(unexpected(&other)),
+            Err(mut error) => {
+                for warning in warnings {
+                    error.text += &format!("; also, {warning}");
+                }
+                Err(error.into())
+            }
         }
     }
 

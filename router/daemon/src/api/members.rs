@@ -58,6 +58,7 @@ impl Daemon {
                 )?;
                 Ok(serde_json::to_vec(&part)?)
             }
+            Question::Devices { after } => Ok(self.externals.devices_for_member(after)),
             Question::Readers => {
                 let readers = self.docker_api.readers().await?;
                 Ok(serde_json::to_vec(&readers)?)

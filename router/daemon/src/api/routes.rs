@@ -35,7 +35,7 @@ use weft_model::events::EventsRequest;
 use weft_model::objects::{
     AttachRequest, CheckRequest, DetachRequest, DrainRequest, ExternalRequest, ModeSpec,
     MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyChanges, ReleaseRequest,
-    RemoveRequest, Rule, ServiceSpec,
+    RemoveRequest, RevokeRequest, Rule, ServiceSpec,
 };
 use weft_model::tap::TapRequest;
 use weft_model::{ErrorKind, Label, NameError};
@@ -117,6 +117,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/token", post(token))
         .route("/v1/attach", post(attach))
         .route("/v1/external", post(attach_external))
+        .route("/v1/external/revoke", post(revoke))
         .route("/v1/detach", post(detach))
         .route("/v1/check", post(check))
         .route("/v1/drain", post(drain))
@@ -186,7 +187,7 @@ async fn measured_peers(daemon: Shared) -> Answer {
 }
 
 async fn endpoints(daemon: Shared) -> Answer {
-    json(daemon.endpoints()?)
+    json(daemon.endpoints().await?)
 }
 
 async fn nodes(daemon: Shared) -> Answer {
@@ -257,6 +258,10 @@ async fn attach(daemon: Shared, Body(request): Body<AttachRequest>) -> Answer {
 
 async fn attach_external(daemon: Shared, Body(request): Body<ExternalRequest>) -> Answer {
     json(daemon.externals.attach(&daemon.attacher(), request).await?)
+}
+
+async fn revoke(daemon: Shared, Body(request): Body<RevokeRequest>) -> Answer {
+    json(daemon.externals.revoke(&request.device).await?)
 }
 
 async fn detach(daemon: Shared, Body(request): Body<DetachRequest>) -> Answer {

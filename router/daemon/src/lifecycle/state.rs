@@ -63,7 +63,7 @@ const FILES: [&str; 16] = [
     history::FILE,
 ];
 /// Files with the node's identity and data, which `weft reset` removes.
-const FORGOTTEN: [&str; 14] = [
+const FORGOTTEN: [&str; 15] = [
     RESTORED,
     REPLACED,
     IDENTITY,
@@ -73,6 +73,7 @@ const FORGOTTEN: [&str; 14] = [
     MEMBER,
     DATABASE,
     HOST_STATE,
+    weft_host::external::DEVICES_FILE,
     service::FLAGS,
     service::DOWN,
     events::FILE,

@@ -10,13 +10,17 @@ use weft_carrier::wireguard::{Device, DeviceState, Gateway};
 use weft_kernel::{KernelError, WeftNetns, veth_name};
 use weft_model::underlay::UdpEnds;
 use weft_model::view::View;
-use weft_model::{EndpointId, Secret};
+use weft_model::{EndpointId, Proto, Secret, reach};
 
+use crate::config::UpConfig;
 use crate::system::spool::Spool;
 use crate::system::whole_file;
 
 /// For each device, its address and the one of this host that it has used.
 type Paths = BTreeMap<EndpointId, (SocketAddr, Option<IpAddr>)>;
+
+/// Name of the file with the addresses of devices.
+pub const DEVICES_FILE: &str = "wireguard.json";
 
 /// Reason why the gateway does not serve a device.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -27,6 +31,11 @@ pub enum GatewayError {
         "can't open UDP port {port}: {cause}; to use another one: weft up --wireguard-port PORT"
     )]
     Port { port: u16, cause: Arc<io::Error> },
+    #[error(
+        "UDP port {port} is published for {holder}, so devices can't use it; publish another port, \
+         or run: weft up --wireguard-port PORT"
+    )]
+    Published { port: u16, holder: String },
     #[error(transparent)]
     Namespace(Arc<KernelError>),
     #[error("can't create the interface {name}: {cause}")]
@@ -37,20 +46,22 @@ pub(super) struct Devices {
     secret: Secret<32>,
     port: u16,
     gateway: Option<Gateway>,
-    /// Passes `paths` to the next daemon.
+    /// Passes `paths` to the next daemon, also after a reboot.
     file: PathBuf,
     paths: Paths,
     /// Writes `file`. Started with the first device.
     spool: Option<Spool<Paths>>,
     /// The next daemon may have the port.
-    is_closed: bool,
+    pub(super) is_closed: bool,
     pub(super) failure: Option<GatewayError>,
 }
 
 impl Devices {
-    pub(super) fn new(secret: Secret<32>, port: u16, file: PathBuf) -> Self {
-        // Without the file, each device returns by itself after 15 s.
+    pub(super) fn new(secret: Secret<32>, port: u16, config: &UpConfig) -> Self {
+        let file = config.state_dir.join(DEVICES_FILE);
+        // Version 0.4.0 has its file there. Without any, a device returns when it next sends.
         let paths = std::fs::read(&file)
+            .or_else(|_| std::fs::read(config.run_dir.join(DEVICES_FILE)))
             .ok()
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .unwrap_or_default();
@@ -85,6 +96,7 @@ impl Devices {
 
         let wanted = view
             .own_externals()
+            .filter(|e| !view.is_revoked(e))
             .filter_map(|e| {
                 let device = Device {
                     id: e.id,
@@ -96,7 +108,10 @@ impl Devices {
             })
             .collect();
 
-        let result = self.apply(&wanted, netns);
+        let result = self.apply(&wanted, netns).map_err(|error| match error {
+            GatewayError::Port { port, .. } => published(view, port).unwrap_or(error),
+            error => error,
+        });
         self.failure = result.clone().err();
         if result.is_ok() {
             self.save();
@@ -163,7 +178,8 @@ impl Devices {
     }
 
     pub(super) fn close(&mut self) {
-        if self.gateway.is_some() {
+        if let Some(gateway) = &self.gateway {
+            gateway.keep_interfaces();
             self.save();
         }
         if let Some(spool) = self.spool.take() {
@@ -175,6 +191,20 @@ impl Devices {
         self.gateway = None;
         self.is_closed = true;
     }
+}
+
+/// Returns the error for a port that weft itself occupies, because it is published.
+fn published(view: &View, port: u16) -> Option<GatewayError> {
+    let mut all = reach::published(view).into_iter();
+    let (_, (service, _)) = all.find(|(at, _)| at.span().has(Proto::Udp, port))?;
+
+    let holder = match view.selected(service).first() {
+        Some(backend) if service.is_of_containers() => {
+            format!("{} {}", backend.noun(), backend.called())
+        }
+        _ => format!("service {}", service.spec.name),
+    };
+    Some(GatewayError::Published { port, holder })
 }
 
 fn write(file: &Path, paths: &Paths) {

@@ -5,10 +5,10 @@ use weft_core::crypto::is_sound_noise_key;
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
     Abilities, Details, Endpoint, External, ExternalRequest, LIMIT_LABELS, LimitError, MAX_NAMES,
-    OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network,
+    OutsideTarget, PublicKey, Role, TargetState, WEFT_PREFIX, default_network, is_in_home_zone,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, Label};
+use weft_model::{EndpointId, Label, claims};
 
 /// Most external endpoints of one host.
 pub(super) const MAX_EXTERNAL: usize = 256;
@@ -17,7 +17,8 @@ const MAX_SUBNETS: usize = 8;
 pub(super) enum Decision {
     /// The endpoint has no id and no address yet.
     Attach(Endpoint),
-    Unchanged(Endpoint),
+    /// The endpoint is attached already, but may have other labels.
+    Relabel(Endpoint),
 }
 
 /// Reason why an external endpoint can't be attached.
@@ -41,8 +42,15 @@ pub(super) enum Refusal {
     },
     #[error("a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host")]
     HostFull,
-    #[error("this {noun} needs weft 0.4.0 on all hosts; first upgrade: {hosts}")]
-    OlderHosts { noun: &'static str, hosts: String },
+    #[error("this {noun} {older}")]
+    OlderHosts {
+        noun: &'static str,
+        older: OlderHosts,
+    },
+    #[error("the key {0} is revoked; create a new one on the device")]
+    RevokedKey(PublicKey),
+    #[error("only a WireGuard device can do without IPv6")]
+    NoDevice,
     #[error("it needs a name; add: --name NAME")]
     NoName,
     #[error("an endpoint can have at most {MAX_NAMES} names")]
@@ -55,7 +63,9 @@ pub(super) enum Refusal {
     WeakKey(PublicKey),
     #[error("a LAN has 1 to {MAX_SUBNETS} subnets")]
     SubnetCount,
-    #[error("{subnet} overlaps the cluster's range {range}; name only the subnets of the machines")]
+    #[error(
+        "{subnet} overlaps {range}, which the cluster uses; name only the subnets of the machines"
+    )]
     OverlapsCluster { subnet: IpNet, range: IpNet },
     #[error(
         "{subnet} overlaps {special}, which is never routed; name only the subnets of the machines"
@@ -64,6 +74,14 @@ pub(super) enum Refusal {
         subnet: IpNet,
         special: &'static str,
     },
+}
+
+/// Members that don't support an endpoint.
+#[derive(Debug, thiserror::Error)]
+#[error("needs weft {version} on all hosts; first upgrade: {hosts}")]
+pub(super) struct OlderHosts {
+    version: &'static str,
+    hosts: String,
 }
 
 #[deny(clippy::wildcard_enum_match_arm)]
@@ -81,6 +99,10 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
     check_target(view, &request.target)?;
     check_labels(view, &endpoint, &request.target)?;
     endpoint.set_external(Some(&request.target));
+    endpoint.hide_subnets_in(view.plan.range.into());
+    if request.ipv4_only && !endpoint.is_device() {
+        return Err(Refusal::NoDevice);
+    }
 
     let report_size = match endpoint.role() {
         Role::Outside(_) => TargetState::MAX_SIZE,
@@ -97,12 +119,13 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
         let is_same = known.names == endpoint.names
             && known.network == endpoint.network
             && request.ip.is_none_or(|ip| ip == known.ip)
-            && endpoint
-                .labels
-                .iter()
-                .all(|(key, value)| known.labels.get(key) == Some(value));
+            && known.outside_target() == endpoint.outside_target()
+            && known.subnets() == endpoint.subnets()
+            && known.device_key() == endpoint.device_key();
         if is_same {
-            return Ok(Decision::Unchanged(known.clone()));
+            endpoint.id = known.id;
+            endpoint.ip = known.ip;
+            return Ok(Decision::Relabel(endpoint));
         }
         return Err(Refusal::Collision {
             noun: known.noun(),
@@ -115,9 +138,9 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
         return Err(Refusal::HostFull);
     }
     match older_hosts(view, &endpoint) {
-        Some(hosts) => Err(Refusal::OlderHosts {
+        Some(older) => Err(Refusal::OlderHosts {
             noun: endpoint.noun(),
-            hosts,
+            older,
         }),
         None => Ok(Decision::Attach(endpoint)),
     }
@@ -126,17 +149,22 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
 /// Returns the members for which this endpoint can't be an ordinary container. They would drop the
 /// packets of a LAN, and connect to a target's name directly while its gateways are down.
 #[deny(clippy::wildcard_enum_match_arm)]
-pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<String> {
-    let hosts: Vec<&str> = view
-        .lacking(Abilities::EXTERNAL)
-        .map(|member| member.name.as_str())
-        .collect();
-    let needs_support = match endpoint.role() {
-        Role::Lan(_) => true,
-        Role::Outside(_) => endpoint.outside_name().is_some(),
-        Role::Host | Role::Container | Role::Device(_) => false,
+pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<OlderHosts> {
+    let (needed, version) = match endpoint.role() {
+        Role::Outside(_) if is_in_home_zone(endpoint.outside_name()?) => {
+            (Abilities::SITES, "0.5.0")
+        }
+        Role::Outside(_) | Role::Lan(_) => (Abilities::EXTERNAL, "0.4.0"),
+        Role::Host | Role::Container | Role::Device(_) => return None,
     };
-    (needs_support && !hosts.is_empty()).then(|| hosts.join(", "))
+    let hosts = hosts_lacking(view, needed)?;
+    Some(OlderHosts { version, hosts })
+}
+
+/// Lists the names of the members without these abilities, if there are any.
+pub(super) fn hosts_lacking(view: &View, needed: Abilities) -> Option<String> {
+    let hosts: Vec<&str> = view.lacking(needed).map(|m| m.name.as_str()).collect();
+    (!hosts.is_empty()).then(|| hosts.join(", "))
 }
 
 fn names(request: &ExternalRequest) -> Result<Vec<Label>, Refusal> {
@@ -160,7 +188,7 @@ fn names(request: &ExternalRequest) -> Result<Vec<Label>, Refusal> {
 fn collides(known: &Endpoint, new: &Endpoint) -> bool {
     let overlaps = |subnet: &IpNet| known.subnets().iter().any(|other| overlap(subnet, other));
     (known.network == new.network && known.names.first() == new.names.first())
-        || known.is_same_target(new)
+        || known.shares_outside_name(new)
         || new.subnets().iter().any(overlaps)
         || new
             .device_key()
@@ -216,6 +244,9 @@ fn check_labels(view: &View, endpoint: &Endpoint, target: &External) -> Result<(
 fn check_target(view: &View, target: &External) -> Result<(), Refusal> {
     match target {
         External::Wireguard(key) if !is_sound_noise_key(&key.0) => Err(Refusal::WeakKey(*key)),
+        External::Wireguard(key) if view.revoked_keys.contains(key) => {
+            Err(Refusal::RevokedKey(*key))
+        }
         External::Lan(subnets) if !(1..=MAX_SUBNETS).contains(&subnets.len()) => {
             Err(Refusal::SubnetCount)
         }
@@ -226,8 +257,9 @@ fn check_target(view: &View, target: &External) -> Result<(), Refusal> {
     }
 }
 
-fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), Refusal> {
-    for range in [view.plan.range.into(), view.plan.range6().into()] {
+pub(super) fn check_subnet(view: &View, subnet: &IpNet) -> Result<(), Refusal> {
+    let claimed = claims::claimed(view).into_iter().map(IpNet::from);
+    for range in claimed.chain([view.plan.range6().into()]) {
         if overlap(subnet, &range) {
             return Err(Refusal::OverlapsCluster {
                 subnet: *subnet,

@@ -4,33 +4,32 @@
 //! holds the result, and is written only when the result changes.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::{info, warn};
 use weft_core::node::{Command, CommandError};
-use weft_model::EndpointId;
 use weft_model::objects::{Endpoint, OutsideTarget, Probe, TargetState};
-use weft_model::reach::Traffic;
 use weft_model::view::View;
+use weft_model::{Backoff, EndpointId};
 
-use super::Externals;
+use super::{Externals, probing, srv};
 use crate::core_thread::Core;
+use crate::error::ApiError;
 use crate::name_server;
 use crate::system::host_addresses;
 use crate::system::lookup::Addresses;
-use crate::system::probe::{self, Outcome};
+use crate::system::probe;
 
 /// Interval of probes, and the shortest one of lookups.
 const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_TTL: Duration = Duration::from_secs(300);
-/// Two probes in a row must fail.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-const MAX_PROBES: usize = 8;
+/// Least time from a failure to the next report.
+const PAUSES: Backoff = Backoff::new(INTERVAL, Duration::from_secs(30));
 
 /// Reason why a target has no usable address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,8 +39,9 @@ pub(super) enum AddressError {
     Lookup(String),
     #[error("{ip} is {what}")]
     Forbidden { ip: IpAddr, what: &'static str },
-    #[error("{0} is a member's own address")]
-    Own(IpAddr),
+    /// An address of the gateway itself.
+    #[error("{ip} is {what}")]
+    Own { ip: IpAddr, what: &'static str },
     #[error("this host has no route to {0}")]
     NoRoute(IpAddr),
 }
@@ -73,12 +73,12 @@ pub(super) async fn look_up(
 }
 
 /// Returns the addresses that are allowed and have a route, those of IPv4 first. Fails if none is
-/// left.
-pub(super) fn usable(view: &View, addresses: &[IpAddr]) -> Found {
+/// left. `members`: addresses at which members have answered this host.
+fn usable(view: &View, addresses: &[IpAddr], members: &BTreeSet<IpAddr>) -> Found {
     let sorted: BTreeSet<IpAddr> = addresses.iter().map(IpAddr::to_canonical).collect();
     let checked: Vec<_> = sorted
         .into_iter()
-        .map(|ip| check_address(view, ip))
+        .map(|ip| check_address(view, ip, members))
         .collect();
 
     if checked.iter().any(Result::is_ok) {
@@ -88,74 +88,67 @@ pub(super) fn usable(view: &View, addresses: &[IpAddr]) -> Found {
     }
 }
 
-fn check_address(view: &View, ip: IpAddr) -> Result<IpAddr, AddressError> {
-    if let Some(what) = view.forbidden_target(ip) {
-        return Err(AddressError::Forbidden { ip, what });
-    }
-
-    match probe::source_for(ip) {
-        Ok(source) if source == ip => Err(AddressError::Own(ip)),
-        Ok(_) => Ok(ip),
-        Err(_) => Err(AddressError::NoRoute(ip)),
-    }
-}
-
-/// Selects an address of each IP version: the current one while it works, or else the next.
-/// `usable` is sorted.
-pub(super) fn select(usable: &[IpAddr], before: &TargetState) -> Vec<IpAddr> {
-    let of_version = |is_ipv4: bool| {
-        let mut all = usable.iter().filter(|ip| ip.is_ipv4() == is_ipv4);
-        let mut from_current = all.clone().skip_while(|ip| !before.addresses.contains(ip));
-        from_current
-            .nth(usize::from(before.failure.is_some()))
-            .or_else(|| all.next())
-            .copied()
-    };
-    [true, false].into_iter().filter_map(of_version).collect()
-}
-
-/// Returns the probes of which one must be answered. A firewall may pass ping and block the ports,
-/// so ping counts only if no port is known. `known`: probes that the target has answered for any
-/// gateway. `requested`: ports that clients use.
-fn candidates(known: &BTreeSet<Probe>, requested: &BTreeSet<Probe>) -> Vec<Probe> {
-    let ports = known
-        .iter()
-        .chain(requested.difference(known))
-        .filter(|probe| **probe != Probe::Ping);
-    let ports: Vec<Probe> = ports.copied().take(MAX_PROBES).collect();
-    if ports.is_empty() {
-        vec![Probe::Ping]
-    } else {
-        ports
-    }
-}
-
-/// Returns the first probe that is answered, or the last error.
-async fn first_answer(ip: IpAddr, probes: &[Probe]) -> Result<Probe, String> {
-    let mut running = JoinSet::new();
-    for &probe in probes {
-        running.spawn_blocking(move || match probe {
-            Probe::Port(port) => {
-                let to = SocketAddr::new(ip, port);
-                probe::half_open(to, PROBE_TIMEOUT)
-                    .map(|()| probe)
-                    .map_err(|error| format!("{to}: {}", error.kind()))
-            }
-            Probe::Ping if matches!(probe::ask(ip, Traffic::Echo), Outcome::Answered(_)) => {
-                Ok(probe)
-            }
-            Probe::Ping => Err(format!("{ip} does not answer ping")),
-        });
-    }
-
-    let mut errors = BTreeSet::new();
-    while let Some(Ok(result)) = running.join_next().await {
-        match result {
-            Ok(probe) => return Ok(probe),
-            Err(why) => errors.insert(why),
+fn check_address(
+    view: &View,
+    ip: IpAddr,
+    members: &BTreeSet<IpAddr>,
+) -> Result<IpAddr, AddressError> {
+    let source = probe::source_for(ip).ok();
+    if ip.is_loopback() || source == Some(ip) {
+        let what = if ip.is_loopback() {
+            "a loopback address"
+        } else {
+            "a member's own address"
         };
+        return Err(AddressError::Own { ip, what });
     }
-    Err(errors.pop_last().unwrap_or_default())
+
+    let of_member = members.contains(&ip).then_some("a member's own address");
+    match view.forbidden_target(ip).or(of_member) {
+        Some(what) => Err(AddressError::Forbidden { ip, what }),
+        None => source.map(|_| ip).ok_or(AddressError::NoRoute(ip)),
+    }
+}
+
+/// Returns the addresses of each IP version in the order in which they are tried: from the current
+/// one on. `usable` is sorted.
+fn by_version(usable: &[IpAddr], current: &[IpAddr]) -> Vec<Vec<IpAddr>> {
+    let versions = usable.chunk_by(|one, other| one.is_ipv4() == other.is_ipv4());
+    let rotated = versions.map(|addresses| {
+        let first = addresses.iter().position(|ip| current.contains(ip));
+        let mut addresses = addresses.to_vec();
+        addresses.rotate_left(first.unwrap_or(0));
+        addresses
+    });
+    rotated.collect()
+}
+
+/// Delays the reports of a target that fails again and again, because each is sent to all hosts.
+struct Damper {
+    last_change: Instant,
+    pause: Duration,
+}
+
+impl Damper {
+    /// Whether to report this state now. A new failure or address is never delayed.
+    fn admits(&mut self, before: &TargetState, state: &TargetState, now: Instant) -> bool {
+        if state == before {
+            return false;
+        }
+
+        let calm = now.saturating_duration_since(self.last_change);
+        if before.failure.is_some() && state.addresses == before.addresses {
+            if calm < self.pause {
+                return false;
+            }
+            self.pause = PAUSES.after(self.pause);
+        } else if before.failure.is_none() && calm > PAUSES.max * 2 {
+            self.pause = PAUSES.first;
+        }
+
+        self.last_change = now;
+        true
+    }
 }
 
 /// Stores a changed state in the endpoint's record.
@@ -208,6 +201,10 @@ impl Externals {
         };
 
         let check = async {
+            let mut damper = Damper {
+                last_change: Instant::now(),
+                pause: PAUSES.first,
+            };
             while let Some(view) = self.core.view() {
                 let Some(endpoint) = view.own_externals().find(|e| e.id == id) else {
                     break;
@@ -216,13 +213,7 @@ impl Externals {
                 if let Some(found) = found {
                     self.note_lookup(id, found.as_ref().err());
                     let state = self.examine(&view, endpoint, found).await;
-                    if let Err(error) = report(&self.core, endpoint, &state).await {
-                        warn!(
-                            endpoint = %id,
-                            %error,
-                            "can't report the state of an outside target"
-                        );
-                    }
+                    self.report_damped(id, state, &mut damper).await;
                 }
                 let _ = tokio::time::timeout(INTERVAL, answers.changed()).await;
             }
@@ -230,6 +221,30 @@ impl Externals {
 
         tokio::select! { () = resolve => {}, () = check => {} }
         self.note_lookup(id, None);
+    }
+
+    async fn report_damped(&self, id: EndpointId, state: TargetState, damper: &mut Damper) {
+        // The labels may have changed during the probes, and must not change during the report.
+        let _guard = self.labelling.lock().await;
+        let Some(view) = self.core.view() else { return };
+        let Some(endpoint) = view.own_externals().find(|e| e.id == id) else {
+            return;
+        };
+
+        // The record may hold a shorter text.
+        let mut changed = endpoint.clone();
+        changed.set_target_state(&state);
+        let before = endpoint.target_state();
+        let state = changed.target_state();
+        let state = if damper.admits(before, state, Instant::now()) {
+            state
+        } else {
+            before
+        };
+
+        if let Err(error) = report(&self.core, endpoint, state).await {
+            warn!(endpoint = %id, %error, "can't report the state of an outside target");
+        }
     }
 
     fn note_lookup(&self, id: EndpointId, error: Option<&AddressError>) {
@@ -240,15 +255,56 @@ impl Externals {
         };
     }
 
+    /// Returns the addresses with which a new target begins.
+    pub(super) async fn first_addresses(
+        &self,
+        view: &View,
+        wanted: &Endpoint,
+        target: &OutsideTarget,
+    ) -> Result<Vec<IpAddr>, ApiError> {
+        let why = match look_up(view, target).await {
+            Ok(found) => match self.usable(view, &found.addresses).await {
+                Ok(usable) => {
+                    return Ok(by_version(&usable, &[]).iter().map(|all| all[0]).collect());
+                }
+                Err(why @ AddressError::Own { .. }) => format!(
+                    "{why}; to let containers reach a program of this host: weft up --allow-host \
+                     PORT"
+                ),
+                Err(why) => why.to_string(),
+            },
+            Err(why) => match srv::advice(view, wanted).await {
+                Some(advice) => return Err(ApiError::invalid(advice)),
+                None => why.to_string(),
+            },
+        };
+        Err(ApiError::invalid(format!("can't attach {target}: {why}")))
+    }
+
+    /// A member with a private address may be at another site. It is at this one if it answers
+    /// there.
+    async fn usable(&self, view: &View, addresses: &[IpAddr]) -> Found {
+        let mut members = BTreeSet::new();
+        if addresses.iter().any(|ip| view.is_member_address(*ip)) {
+            let peers = self.core.peers().await;
+            let paths = peers.iter().flat_map(|peer| &peer.paths);
+            let answered = paths.filter(|path| path.answered);
+            members.extend(answered.filter_map(|path| Some(path.path.direct()?.socket().ip())));
+            members.retain(|ip| view.is_member_address(*ip));
+        }
+        usable(view, addresses, &members)
+    }
+
     async fn examine(&self, view: &View, endpoint: &Endpoint, found: Found) -> TargetState {
         let before = endpoint.target_state().clone();
-        // The last addresses outlive a failure of the resolvers (RFC 8767).
-        let found = match found {
-            Err(_) if !before.addresses.is_empty() => Ok(before.addresses.clone()),
-            found => found,
+        let usable = match found {
+            Ok(found) => self.usable(view, &found).await,
+            // The last addresses outlive a failure of the resolvers (RFC 8767).
+            Err(_) if !before.addresses.is_empty() => self.usable(view, &before.addresses).await,
+            Err(why) => Err(why),
         };
-        let usable = match found.and_then(|found| usable(view, &found)) {
-            Ok(usable) => usable,
+        let versions = match usable {
+            Ok(usable) => by_version(&usable, &before.addresses),
             Err(why) => {
                 return TargetState {
                     addresses: Vec::new(),
@@ -259,63 +315,74 @@ impl Externals {
         };
 
         let mut state = TargetState {
-            addresses: select(&usable, &before),
+            addresses: versions.iter().map(|addresses| addresses[0]).collect(),
             failure: None,
             probe: before.probe,
         };
-        let gateways: Vec<_> = view
-            .outside_targets()
-            .filter(|e| e.is_same_target(endpoint))
-            .collect();
+        let mut others: Vec<&Endpoint> = view.outside_targets().collect();
+        others.retain(|other| other.id != endpoint.id && other.is_same_target(endpoint));
 
         // A target gets no probes unless their result can change something. A new address is used
         // at once.
-        let has_choice = gateways.len() > 1 || usable.len() > state.addresses.len();
+        let has_choice = !others.is_empty() || versions.iter().any(|all| all.len() > 1);
         let is_new = before.failure.is_none() && state.addresses != before.addresses;
-        if has_choice
-            && !is_new
-            && let Some(ip) = state.addresses.first()
-        {
-            let known = gateways
-                .iter()
-                .filter_map(|e| e.target_state().probe)
-                .collect();
-            match self.probe(view, endpoint, *ip, &known).await {
-                Ok(probe) => state.probe = probe,
-                Err(why) => state.failure = Some(why),
+        if !has_choice || is_new {
+            return state;
+        }
+
+        for (index, addresses) in versions.iter().enumerate() {
+            // The first IP version decides about the target's health.
+            let decides = index == 0;
+            if !decides && (addresses.len() == 1 || state.failure.is_some()) {
+                continue;
+            }
+
+            match self.probe(view, endpoint, &others, addresses).await {
+                Ok((ip, probe)) if decides => (state.addresses[0], state.probe) = (ip, probe),
+                Ok((ip, _)) => state.addresses[index] = ip,
+                Err(why) if decides => state.failure = Some(why),
+                Err(_) => {}
             }
         }
         state
     }
 
-    /// Returns the probe that was answered, or `None` if the target is not known to answer any.
+    /// Returns the address to use, with the probe that it has answered. That is `None` if the
+    /// target is not known to answer any. `others` are its endpoints on other gateways.
     async fn probe(
         &self,
         view: &View,
         endpoint: &Endpoint,
-        ip: IpAddr,
-        known: &BTreeSet<Probe>,
-    ) -> Result<Option<Probe>, String> {
-        let last = endpoint
-            .target_state()
-            .probe
-            .filter(|probe| *probe != Probe::Ping);
-        if let Ok(probe) = first_answer(ip, last.as_slice()).await {
-            return Ok(Some(probe));
+        others: &[&Endpoint],
+        addresses: &[IpAddr],
+    ) -> Result<(IpAddr, Option<Probe>), String> {
+        let current = addresses[0];
+        let own = endpoint.target_state().probe;
+        let own_port = own.filter(|probe| *probe != Probe::Ping);
+        if let Ok(probe) = probing::first_answer(current, own_port.as_slice()).await {
+            return Ok((current, Some(probe)));
         }
 
         let netns = self.weft_netns.clone();
-        let requested = spawn_blocking(move || netns.requested_ports().unwrap_or_default())
-            .await
-            .unwrap_or_default();
-        let requested = requested
-            .iter()
-            .filter(|to| view.overlay_ip(to.ip()) == Some(endpoint.ip));
-        let probes = candidates(known, &requested.map(|to| Probe::Port(to.port())).collect());
+        let requested = spawn_blocking(move || netns.requested_ports().unwrap_or_default());
+        let mut requested = requested.await.unwrap_or_default();
+        requested.retain(|to| view.overlay_ip(to.ip()) == Some(endpoint.ip));
+        let requested = requested.iter().map(|to| Probe::Port(to.port())).collect();
 
-        match first_answer(ip, &probes).await {
-            Err(_) if known.is_empty() && probes == [Probe::Ping] => Ok(None),
-            answer => answer.map(Some),
+        let working = others.iter().filter(|other| !view.is_down(other));
+        let working = working.map(|other| other.target_state());
+        let working = working.filter(|state| state.failure.is_none());
+        let of_others: BTreeSet<Probe> = working.filter_map(|state| state.probe).collect();
+        let known = of_others.iter().copied().chain(own).collect();
+
+        match probing::first_working(addresses, &known, &requested).await {
+            Ok((ip, probe)) => Ok((ip, Some(probe))),
+            Err(_) if known.is_empty() => Ok((current, None)),
+            // The machine is up, but has closed the port for all gateways.
+            Err(error) if error.is_refused && of_others.iter().all(|p| *p == Probe::Ping) => {
+                Ok((current, None))
+            }
+            Err(error) => Err(error.why),
         }
     }
 }
@@ -325,27 +392,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_used_until_it_fails_or_leaves_the_answer() {
+    fn the_current_address_is_tried_first() {
         let [a, b, c] =
             ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        let state = |ip, fails: bool| TargetState {
-            addresses: vec![ip],
-            failure: fails.then(String::new),
-            probe: None,
-        };
-        assert_eq!(select(&[a, b, c], &state(b, false)), [b, c]);
-        assert_eq!(select(&[a, b], &state(a, true)), [b]);
-        assert_eq!(select(&[a, b], &state(b, true)), [a]);
-        assert_eq!(select(&[a], &state(b, false)), [a]);
+        assert_eq!(by_version(&[a, b, c], &[b]), [vec![b, a], vec![c]]);
+        assert_eq!(by_version(&[a], &[b]), [[a]]);
     }
 
     #[test]
-    fn a_port_scan_does_not_displace_the_known_port() {
-        let probes = candidates(
-            &[Probe::Port(5432), Probe::Ping].into(),
-            &(1..100).map(Probe::Port).collect(),
-        );
-        assert_eq!((probes[0], probes.len()), (Probe::Port(5432), MAX_PROBES));
-        assert!(!probes.contains(&Probe::Ping));
+    fn a_target_that_flaps_writes_ever_fewer_records() {
+        let start = Instant::now();
+        let mut damper = Damper {
+            last_change: start,
+            pause: PAUSES.first,
+        };
+
+        let mut reported = TargetState::default();
+        let mut records = 0;
+        for second in 1..=600 {
+            let state = TargetState {
+                failure: (second % 2 == 1).then(String::new),
+                ..TargetState::default()
+            };
+            if damper.admits(&reported, &state, start + Duration::from_secs(second)) {
+                reported = state;
+                records += 1;
+            } else {
+                assert!(reported.failure.is_some(), "a failure is delayed");
+            }
+        }
+        assert!((20..=50).contains(&records), "{records}");
     }
 }

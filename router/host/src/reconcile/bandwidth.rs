@@ -17,12 +17,14 @@ pub(super) struct BandwidthLimits {
 }
 
 impl BandwidthLimits {
-    /// Applies the limits. Returns true if another program had changed them.
+    /// Applies the limits. Returns true if another program had changed them. `devices`: the
+    /// interfaces that exist, by name.
     pub(super) fn reconcile(
         &mut self,
         weft_netns: &WeftNetns,
         view: &View,
         facts: &LocalFacts,
+        devices: &BTreeMap<String, u32>,
     ) -> bool {
         let mut wanted = BTreeMap::new();
         for veth in &facts.veths {
@@ -61,6 +63,8 @@ impl BandwidthLimits {
             }
         }
 
+        // The interface of a WireGuard device appears after its record.
+        wanted.retain(|veth, _| devices.contains_key(veth));
         let were_changed = changes > 0 && self.applied.as_ref() == Some(&wanted);
         self.applied = refused.is_empty().then_some(wanted);
         were_changed

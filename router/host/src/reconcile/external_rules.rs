@@ -1,7 +1,8 @@
 //! Finds tracked flows that outlive a change of outside targets or LANs. As with services, UDP
-//! flows move at once, and TCP connections stay until their endpoint is gone. No I/O.
+//! flows move at once, and TCP connections stay until their gateway is gone, or has failed
+//! while another one works. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
@@ -14,6 +15,10 @@ use weft_model::view::View;
 pub(super) struct ExternalRules {
     /// For each cluster address of an outside target, the one that new connections go to.
     gateways: BTreeMap<IpAddr, IpAddr>,
+    /// Targets whose gateways are not down, and reach them.
+    serving: BTreeSet<IpAddr>,
+    /// The serving targets whose gateways answer this host.
+    ready: BTreeSet<IpAddr>,
     translations: BTreeMap<IpAddr, IpAddr>,
     /// Subnets of this host's LANs, and the cluster's ranges.
     subnets: Vec<(IpNet, IpNet)>,
@@ -32,6 +37,18 @@ impl ExternalRules {
             })
         });
 
+        let mut serving = BTreeSet::new();
+        let mut ready = BTreeSet::new();
+        for target in view.outside_targets() {
+            let addresses = Family::BOTH.map(|family| family.address(&view.plan, target.ip));
+            if !view.is_down(target) && target.target_state().failure.is_none() {
+                serving.extend(addresses);
+                if view.is_within_reach(target) {
+                    ready.extend(addresses);
+                }
+            }
+        }
+
         let mut subnets = Vec::new();
         for &subnet in view.own_externals().flat_map(|e| e.subnets()) {
             let range = match subnet {
@@ -43,6 +60,8 @@ impl ExternalRules {
 
         Self {
             gateways: gateways.collect(),
+            serving,
+            ready,
             translations: view.translations(),
             subnets,
         }
@@ -50,7 +69,13 @@ impl ExternalRules {
 
     /// Decides for weft's namespace.
     pub(super) fn is_stale(&self, before: &Self, flow: &Tracked) -> bool {
-        has_moved(&before.gateways, &self.gateways, flow)
+        let to = flow.to.ip();
+        let through = flow.translated_to.ip();
+        match self.gateways.get(&to) {
+            _ if flow.proto == Proto::Udp => has_moved(&before.gateways, &self.gateways, flow),
+            Some(best) => self.ready.contains(best) && !self.serving.contains(&through),
+            None => before.gateways.contains_key(&to) && !self.gateways.contains_key(&through),
+        }
     }
 
     pub(super) fn is_stale_on_host(&self, before: &Self, flow: &Tracked) -> bool {
@@ -73,5 +98,58 @@ fn has_moved(
     match now.get(&flow.to.ip()) {
         Some(to) => flow.proto == Proto::Udp && *to != flow.translated_to.ip(),
         None => before.contains_key(&flow.to.ip()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    const FIRST: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 0, 1));
+    const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 32, 0, 2));
+
+    fn rules(gateways: &[(IpAddr, IpAddr)], serving: &[IpAddr]) -> ExternalRules {
+        ExternalRules {
+            gateways: gateways.iter().copied().collect(),
+            serving: serving.iter().copied().collect(),
+            ready: serving.iter().copied().collect(),
+            ..ExternalRules::default()
+        }
+    }
+
+    /// Whether connections to the first address end: through its gateway, and through the second.
+    fn ended(now: &ExternalRules) -> [bool; 2] {
+        let before = rules(&[(FIRST, FIRST), (SECOND, SECOND)], &[FIRST, SECOND]);
+        let client = ([10, 32, 9, 9], 4000).into();
+        [FIRST, SECOND].map(|through| {
+            let flow = Tracked {
+                proto: Proto::Tcp,
+                client,
+                to: (FIRST, 80).into(),
+                translated_to: (through, 80).into(),
+                translated_from: client,
+                phase: None,
+            };
+            now.is_stale(&before, &flow)
+        })
+    }
+
+    #[test]
+    fn connection_ends_only_if_another_gateway_can_take_over() {
+        let failed_over = [(FIRST, SECOND), (SECOND, SECOND)];
+        assert_eq!(ended(&rules(&failed_over, &[SECOND])), [true, false]);
+        assert_eq!(ended(&rules(&failed_over, &[])), [false, false]);
+
+        // The first gateway is only silent or draining.
+        let both = [FIRST, SECOND];
+        assert_eq!(ended(&rules(&failed_over, &both)), [false, false]);
+    }
+
+    #[test]
+    fn moved_connection_outlives_its_first_gateway() {
+        let now = rules(&[(SECOND, SECOND)], &[SECOND]);
+        assert_eq!(ended(&now), [true, false]);
     }
 }

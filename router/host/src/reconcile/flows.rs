@@ -120,11 +120,15 @@ impl Flows {
         }
     }
 
-    fn forget_external(&mut self, view: &View) -> Result<(), KernelError> {
+    fn forget_external(&mut self, view: &Arc<View>) -> Result<(), KernelError> {
         let now = ExternalRules::of(view);
         if now != self.external {
-            self.weft_netns
+            let ended = self
+                .weft_netns
                 .forget_flows(|flow| now.is_stale(&self.external, flow))?;
+            probes::probe_local_ends(&self.weft_netns, view, &ended);
+            self.notifier.update(view, ended);
+
             self.host
                 .forget_flows(|flow| now.is_stale_on_host(&self.external, flow))?;
             self.external = now;

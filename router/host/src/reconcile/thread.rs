@@ -423,7 +423,9 @@ impl Worker {
             }
         }
 
-        let limits_restored = self.bandwidth.reconcile(&self.weft_netns, &view, &facts);
+        let limits_restored =
+            self.bandwidth
+                .reconcile(&self.weft_netns, &view, &facts, &self.devices);
         if limits_restored {
             self.record_restored(Part::Netns);
         }

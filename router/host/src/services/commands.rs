@@ -53,6 +53,7 @@ impl Services {
                 .iter()
                 .any(|net| net.contains(&ipnet::IpNet::from(used.net)))
         });
+        in_use.extend(self.core.current_view()?.external_addresses());
 
         let command = Command::CreateNetwork(spec, in_use);
         match self.core.command(command).await? {

@@ -97,6 +97,24 @@ pub fn addresses(
     }))
 }
 
+/// Returns the hosts of a name's SRV records (RFC 2782).
+pub(crate) fn service_hosts(
+    at: SocketAddr,
+    timeout: Duration,
+    name: &str,
+) -> anyhow::Result<Vec<String>> {
+    let name = Name::from_labels(name.split('.').map(str::as_bytes))?;
+    let reply = Server { at, timeout }.query(&name, RecordType::SRV)?;
+    let hosts = reply
+        .answers
+        .iter()
+        .filter_map(|record| match &record.data {
+            RData::SRV(service) => Some(text_of(&service.target)),
+            _ => None,
+        });
+    Ok(hosts.collect())
+}
+
 /// Completes a name of one label with weft.internal, the containers' search domain.
 pub(crate) fn full_name(text: &str) -> anyhow::Result<String> {
     let name = text.trim_end_matches('.');

@@ -185,6 +185,11 @@ impl End {
             return Err(CheckError::LeavesCluster { host });
         }
 
+        // The gateway tests in place of a device, but hosts open other ports to hosts. The
+        // destination checks its listener.
+        let is_stand_in = self.endpoint.is_external() && matches!(open, Ok(Open::HostPort { .. }));
+        let traffic = if is_stand_in { Traffic::Echo } else { traffic };
+
         let restored = self.restored();
         let probing = self.start_probe(to, traffic);
         // Only the cluster's names are checked.

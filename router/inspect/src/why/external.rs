@@ -1,6 +1,8 @@
 //! Examines the path between a gateway and its external endpoint. Test packets for the rest of the
 //! path begin at the gateway.
 
+use std::net::IpAddr;
+
 use weft_host::external::Externals;
 use weft_host::system::probe::{self, Outcome};
 use weft_model::diagnostics::Step;
@@ -38,6 +40,19 @@ pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) ->
         Err(error) => error.to_string(),
     };
     Some(Fault::DeviceOffline { why }.at(Stage::Interface, place(view, endpoint)))
+}
+
+/// Returns a fault if the endpoint is an outside target without an address of the client's IP
+/// version.
+pub(super) fn ip_version(view: &View, endpoint: &Endpoint, to: IpAddr) -> Option<Step> {
+    let addresses = &endpoint.target_state().addresses;
+    if addresses.is_empty() || addresses.iter().any(|ip| ip.is_ipv4() == to.is_ipv4()) {
+        return None;
+    }
+
+    let version = if to.is_ipv4() { 4 } else { 6 };
+    let why = format!("it has no IPv{version} address, and weft doesn't translate IP versions");
+    Some(Fault::TargetUnreachable { why }.at(Stage::Listener, place(view, endpoint)))
 }
 
 /// Sends a test to the real address of an outside target. Returns `None` for other endpoints.

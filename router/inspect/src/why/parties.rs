@@ -1,9 +1,8 @@
 //! Resolves what the user typed (names, addresses, hosts, services) to a sender and a receiver. No
 //! I/O.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
-use ipnet::IpNet;
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
 use weft_model::explain::{Attempt, Facts};
 use weft_model::objects::{BoundName, Domain, Endpoint, Liveness, Member, Role, Service};
@@ -53,7 +52,9 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
         let found = endpoint_at(view, ip).or_else(|| host_endpoint(view, host_at(view, ip)?));
         return match found {
             Some(endpoint) => Ok(Sender::Endpoint(endpoint)),
-            None if IpNet::from(view.plan.range).contains(&ip) || host_at(view, ip).is_some() => {
+            None if (ip.is_ipv4() && view.overlay_ip(ip).is_some())
+                || host_at(view, ip).is_some() =>
+            {
                 Err(unknown(view, input))
             }
             None => Ok(Sender::Outside(ip)),
@@ -99,10 +100,11 @@ pub(super) fn receiver(
             return Ok(to_endpoint(view, backend, name));
         }
 
-        let description = format!("service {} at {}", service.spec.name, service.vip);
+        let vip = resolved(view, service.vip, &view.backends(service));
+        let description = format!("service {} at {vip}", service.spec.name);
         return Ok(Receiver {
             name,
-            ..Receiver::at(service.vip.into(), description)
+            ..Receiver::at(vip, description)
         });
     }
 
@@ -110,14 +112,30 @@ pub(super) fn receiver(
         Sender::Endpoint(from) if from.is_workload() => Some(facts.routing.endpoints(view, from)),
         Sender::Endpoint(_) | Sender::Outside(_) => None,
     };
-    let seen = called(view, name)
+    let mut named: Vec<&Endpoint> = called(view, name).collect();
+    if let Sender::Endpoint(from) = sender
+        && Domain::of_query(name).is_some()
+    {
+        let targets = view.outside_targets();
+        let mut meant: Vec<&Endpoint> = targets.filter(|e| has_dns_name(e, name)).collect();
+        View::keep_one_site(&mut meant, from.node);
+        named.retain(|e| !has_dns_name(e, name) || meant.contains(e));
+        // While their gateways are down, targets keep their DNS name.
+        if named.is_empty() {
+            named = meant;
+        }
+    }
+
+    let seen = named
+        .iter()
+        .copied()
         .filter(|to| {
             own.as_ref()
                 .is_none_or(|own| own.iter().any(|e| e.network == to.network))
         })
         .min_by_key(|to| !is_open(to));
     // A rule makes the name of a container in another network visible.
-    if let Some(endpoint) = seen.or_else(|| called(view, name).find(|to| is_open(to))) {
+    if let Some(endpoint) = seen.or_else(|| named.iter().copied().find(|to| is_open(to))) {
         let queried = if is_qualified(input) { input } else { name };
         return Ok(to_endpoint(view, endpoint, Some(queried.to_owned())));
     }
@@ -133,7 +151,7 @@ pub(super) fn receiver(
     }
 
     // The sender can't resolve these by name, but the user may mean them.
-    let endpoint = called(view, name).next().or_else(|| by_id(view, input));
+    let endpoint = named.first().copied().or_else(|| by_id(view, input));
     if let Some(endpoint) = endpoint {
         return Ok(to_endpoint(view, endpoint, None));
     }
@@ -167,7 +185,19 @@ fn may_reach(
 fn to_endpoint(view: &View, endpoint: &Endpoint, name: Option<String>) -> Receiver {
     Receiver {
         name,
-        ..Receiver::at(endpoint.ip.into(), in_words(view, endpoint))
+        ..Receiver::at(
+            resolved(view, endpoint.ip, &[endpoint]),
+            in_words(view, endpoint),
+        )
+    }
+}
+
+/// Returns `ip`, or its IPv6 address if the name of these servers resolves only to that.
+fn resolved(view: &View, ip: Ipv4Addr, servers: &[&Endpoint]) -> IpAddr {
+    if !servers.is_empty() && servers.iter().all(|server| server.is_ipv6_only()) {
+        view.plan.v6(ip).into()
+    } else {
+        ip.into()
     }
 }
 
@@ -254,6 +284,11 @@ fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> 
         name.as_ref().is_some_and(|name| e.names.contains(name))
             || (full.is_some() && e.outside_name() == full.as_ref())
     })
+}
+
+fn has_dns_name(target: &Endpoint, name: &str) -> bool {
+    let name = Domain::of_query(name);
+    name.is_some() && target.outside_name() == name.as_ref()
 }
 
 fn by_id<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {

@@ -13,6 +13,7 @@ use weft_model::reach::{Closed, Open, Traffic, reach};
 use weft_model::view::View;
 use weft_model::{NodeId, Proto, ServiceName};
 
+use super::external;
 use super::fault::Fault;
 use super::parties::{self, Receiver, Sender};
 use super::stage::Stage;
@@ -95,6 +96,9 @@ pub(super) fn trace(
 
     let destination = Destination::by(view, &open, traffic);
     trace.steps.extend(destination.service_step(view));
+    let servers = destination.to.iter();
+    let versions = servers.filter_map(|to| external::ip_version(view, to, receiver.address));
+    trace.steps.extend(versions.take(MAX_BACKENDS));
     trace.queries = queries(view, sender, receiver, traffic, &destination);
     trace
 }

@@ -45,6 +45,10 @@ use crate::plan::{path, veth_name};
 pub(crate) const TABLE: &str = "weft_fast";
 /// Name of its set of translated virtual IPs.
 pub(crate) const TRANSLATED: &str = "translated4";
+/// Name of its set of outside targets.
+pub(crate) const TARGETS: &str = "targets4";
+/// Most former outside targets that are remembered.
+const MAX_FORMER_TARGETS: usize = 256;
 
 /// Address, protocol and port that connections to a virtual IP are translated to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +64,9 @@ pub struct Backend {
 pub struct FastMemory {
     /// Every target that a virtual IP was translated to while the address had the same owner.
     pub(crate) translated: BTreeSet<Backend>,
+    /// Addresses of outside targets, also of former ones until another endpoint has them. Their
+    /// connections may continue through another gateway.
+    pub(crate) targets: BTreeSet<Ipv4Addr>,
 }
 
 impl FastMemory {
@@ -69,19 +76,37 @@ impl FastMemory {
         let known: BTreeSet<Ipv4Addr> = endpoints.map(|e| e.ip).collect();
         self.translated
             .retain(|backend| known.contains(&backend.ip));
+        self.note_targets(view, &known);
         self.translated.extend(backends);
 
-        // Any host may translate an outside target's address. A device's connections are counted
-        // for `weft top`.
+        // Any host may translate an outside target's address, and a gateway that of a LAN. A
+        // device's connections are counted for `weft top`.
         let devices = view.own_externals().filter(|e| e.is_device());
-        for endpoint in view.outside_targets().chain(devices) {
-            self.translated
-                .extend([Proto::Tcp, Proto::Udp].map(|proto| Backend {
-                    ip: endpoint.ip,
-                    proto,
-                    port: 0,
-                }));
+        let lans = view.own_inner_subnets().map(|(_, lan)| lan);
+        let own = devices.chain(lans).map(|e| e.ip);
+        for ip in own.chain(self.targets.iter().copied()) {
+            self.translated.extend(all_ports(ip));
         }
+    }
+
+    fn note_targets(&mut self, view: &View, known: &BTreeSet<Ipv4Addr>) {
+        let current: BTreeSet<Ipv4Addr> = view.outside_targets().map(|e| e.ip).collect();
+        let (reused, former): (Vec<Ipv4Addr>, Vec<Ipv4Addr>) = self
+            .former_targets(view)
+            .into_iter()
+            .partition(|ip| known.contains(ip));
+
+        for backend in reused.into_iter().flat_map(all_ports) {
+            self.translated.remove(&backend);
+        }
+        self.targets = current;
+        self.targets.extend(former.iter().take(MAX_FORMER_TARGETS));
+    }
+
+    /// Addresses of outside targets that were detached, or whose gateways were removed.
+    pub(crate) fn former_targets(&self, view: &View) -> Vec<Ipv4Addr> {
+        let current: BTreeSet<Ipv4Addr> = view.outside_targets().map(|e| e.ip).collect();
+        self.targets.difference(&current).copied().collect()
     }
 
     /// Contents of the table.
@@ -92,8 +117,13 @@ impl FastMemory {
         let types = "ipv4_addr . inet_proto . inet_service";
         let mut table = Table::default();
         table.set(TRANSLATED, SetKind::Plain, types, translated);
+        table.set(TARGETS, SetKind::Plain, "ipv4_addr", &self.targets);
         table
     }
+}
+
+fn all_ports(ip: Ipv4Addr) -> [Backend; 2] {
+    [Proto::Tcp, Proto::Udp].map(|proto| Backend { ip, proto, port: 0 })
 }
 
 /// Owner of a part of a network, and its MAC on a carrier.

@@ -151,6 +151,7 @@ fn host_egress(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guard
         .map(|ip| format!("ip saddr {range} ip saddr != {ip} oifname \"{HOST_VETH}\" masquerade"));
 
     let rules = rules![
+        lan::unmasqueraded(view),
         inward,
         // All connections to published ports pass this chain and end at this rule.
         "oifname \"{HOST_VETH}\" accept",

@@ -89,10 +89,10 @@ pub(super) fn pods_to_node(table: &mut Table, view: &View) -> Vec<String> {
     }
 
     address_sets(table, view, "base_pods", &pods);
-    let range = view.plan.range;
+    let claimed = super::netns::claimed(view);
     let range6 = view.plan.range6();
     rules![
-        "ip saddr @base_pods4 ip daddr != {range} accept",
+        "ip saddr @base_pods4 ip daddr != {claimed} accept",
         "ip6 saddr @base_pods6 ip6 daddr != {range6} accept"
     ]
 }

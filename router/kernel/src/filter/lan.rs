@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 
 use ipnet::{IpNet, Ipv4Net};
 use weft_model::admissions::{Admissions, admissions, admissions_of};
-use weft_model::layout::{HOST_VETH_FAR, PEER_MARK_MASK};
-use weft_model::nftables::{Family, Table, anonymous};
+use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, PEER_MARK_MASK};
+use weft_model::nftables::{Family, Policy, Table, anonymous};
 use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, PolicyMode, Service, Span};
 use weft_model::reach::{self, networks_apart};
 use weft_model::rules;
@@ -15,6 +15,9 @@ use weft_model::view::View;
 
 use super::policy::ports;
 use super::{address_sets, both, outside};
+
+/// `IPS_DST_NAT` of linux/netfilter/nf_conntrack_common.h.
+const DNAT_STATUS: u32 = 1 << 5;
 
 fn own_lans(view: &View) -> impl Iterator<Item = &Endpoint> {
     view.own_externals().filter(|e| e.is_lan())
@@ -63,6 +66,29 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) -> Vec<String> {
         );
     }
     jumps
+}
+
+/// Adds the chain that gives machines in the cluster's range the address of their LAN.
+pub(super) fn inner_chain(table: &mut Table, view: &View) {
+    let rules = view.own_inner_subnets().map(|(subnet, lan)| {
+        let from = from(subnet);
+        format!("iifname \"{HOST_VETH_FAR}\" {from} snat ip to {}", lan.ip)
+    });
+    let rules: Vec<String> = rules.collect();
+    if !rules.is_empty() {
+        let hook = "nat hook postrouting priority srcnat - 5";
+        table.base_chain("base_inner_lan", hook, Policy::Accept, rules);
+    }
+}
+
+/// Returns the host's rules that keep these machines from appearing as the host, unless they use
+/// a published port.
+pub(super) fn unmasqueraded(view: &View) -> Vec<String> {
+    let rules = view.own_inner_subnets().map(|(subnet, _)| {
+        let from = from(subnet);
+        format!("{from} oifname \"{HOST_VETH}\" ct status and {DNAT_STATUS:#x} == 0 accept")
+    });
+    rules.collect()
 }
 
 /// Returns the rules that accept connections to the servers that admit the LAN, and adds their

@@ -30,6 +30,7 @@ const IPV6_AND_TCP_HEADER: u16 = 40 + 20;
 /// Returns the base filter of weft's namespace. `memory` contains the present and former backends
 /// of virtual IPs, if known.
 pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>) -> Table {
+    let former_targets = memory.map(|memory| memory.former_targets(view));
     // kube-proxy needs connection tracking for all packets.
     let memory = if local.kube_proxy { None } else { memory };
 
@@ -42,6 +43,8 @@ pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>
     icmp_errors(&mut table, view, local);
     input_chains(&mut table, view);
     outside::netns_chains(&mut table, view);
+    outside::former_chain(&mut table, view, &former_targets.unwrap_or_default());
+    lan::inner_chain(&mut table, view);
     forward_chains(&mut table, view, local);
     table
 }
@@ -242,7 +245,7 @@ fn input_chains(table: &mut Table, view: &View) {
 }
 
 /// Returns the claimed ranges as an anonymous set. There is always at least one.
-fn claimed(view: &View) -> String {
+pub(super) fn claimed(view: &View) -> String {
     anonymous(claims::claimed(view))
 }
 
@@ -284,7 +287,8 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
 }
 
 /// Returns the rules that keep WireGuard devices from the networks around their gateway, whatever
-/// routes their users add.
+/// routes their users add. Adds the chain that gives clients outside of the cluster the name
+/// server's address, because a device accepts no others.
 fn devices(table: &mut Table, view: &View) -> Vec<String> {
     let devices: Vec<_> = view
         .own_externals()
@@ -297,7 +301,18 @@ fn devices(table: &mut Table, view: &View) -> Vec<String> {
 
     address_sets(table, view, "base_devices", &devices);
     let claimed = claimed(view);
+    let range = view.plan.range;
     let range6 = view.plan.range6();
+    let dns4 = view.plan.dns4();
+    let dns6 = view.plan.dns6();
+
+    let rules = rules![
+        "ip daddr @base_devices4 ip saddr != {range} snat ip to {dns4}",
+        "ip6 daddr @base_devices6 ip6 saddr != {range6} snat ip6 to {dns6}",
+    ];
+    let hook = "nat hook postrouting priority srcnat - 10";
+    table.base_chain("base_to_device", hook, Policy::Accept, rules);
+
     rules![
         "ip saddr @base_devices4 ip daddr != {claimed} counter reject with icmpx type \
          admin-prohibited",

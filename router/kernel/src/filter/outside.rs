@@ -10,6 +10,8 @@
 //! source is replaced because the client may be the gateway itself, or have an address that the
 //! gateway routes elsewhere.
 
+use std::net::Ipv4Addr;
+
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::rules;
@@ -61,6 +63,24 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) {
     if is_gateway(view) {
         gateway_chains(table, view);
     }
+}
+
+/// Adds the chain that resets open connections to former targets, which can't do that themselves.
+/// Connections that have moved to another gateway are translated before it.
+pub(super) fn former_chain(table: &mut Table, view: &View, former: &[Ipv4Addr]) {
+    if former.is_empty() {
+        return;
+    }
+
+    address_sets(table, view, "base_former", former);
+    let rules = both(|Family { ip, version, .. }| {
+        format!(
+            "{ip} daddr @base_former{version} tcp flags & (syn | rst) == 0 counter \
+             reject with tcp reset"
+        )
+    });
+    let hook = "filter hook prerouting priority filter";
+    table.base_chain("base_former", hook, Policy::Accept, rules.into());
 }
 
 fn gateway_chains(table: &mut Table, view: &View) {

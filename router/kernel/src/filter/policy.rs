@@ -169,6 +169,7 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
     let range = view.plan.range;
     let range6 = view.plan.range6();
     let carriers = carriers_text(view.vxlan.is_some());
+    let claimed = super::netns::claimed(view);
     outside::add(table, view, &local.outside);
 
     let rules = rules![
@@ -182,7 +183,7 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
         "ip6 saddr != {range6} return",
         for_host(view, local.host_ip, "daddr", "return"),
         outside::to_hosts(view),
-        "ip daddr != {range} jump base_outside",
+        "ip daddr != {claimed} jump base_outside",
         "ip6 daddr != {range6} jump base_outside",
         "tcp flags & (syn | ack) != syn jump base_midway",
         "ip saddr @base_guarded4 goto base_unruled",

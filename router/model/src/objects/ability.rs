@@ -38,6 +38,9 @@ impl Abilities {
     /// Keeps its records of Compose projects and reserved ports up to date. A host that has gone
     /// back to an older version still has these records, but they are outdated.
     pub const PROJECTS: Abilities = Abilities(1024);
+    /// Detaches devices whose keys are revoked, and reports the state of the others. Tells outside
+    /// targets with one DNS name apart by their first names, and accepts names in `home.arpa`.
+    pub const SITES: Abilities = Abilities(2048);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -50,7 +53,8 @@ impl Abilities {
             | Self::CLEANUP.0
             | Self::DETAILS.0
             | Self::EXTERNAL.0
-            | Self::PROJECTS.0,
+            | Self::PROJECTS.0
+            | Self::SITES.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps.

@@ -411,6 +411,9 @@ pub struct EndpointRow {
     /// Bandwidth limits in bits per second.
     #[serde(default, skip_serializing_if = "Limits::is_none")]
     pub limits: Limits,
+    /// Present for WireGuard devices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device: Option<super::DeviceRow>,
     /// Absent while it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<Condition>,

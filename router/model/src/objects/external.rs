@@ -17,6 +17,8 @@ use crate::{EndpointId, Label, NetworkName};
 
 /// Zones whose names never belong to an outside machine.
 const RESERVED_ZONES: [&str; 3] = [".weft.internal", ".localhost", ".arpa"];
+/// The zone of home networks (RFC 8375).
+const HOME_ZONE: &str = ".home.arpa";
 
 /// The machines that a user attaches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +41,7 @@ pub enum OutsideTarget {
 }
 
 /// An X25519 public key. Its text is Base64, as in wg(8).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PublicKey(pub [u8; 32]);
 
@@ -61,7 +63,7 @@ pub struct TargetState {
     pub failure: Option<String>,
 }
 
-/// Request to attach an external endpoint. Repeating it changes nothing.
+/// Request to attach an external endpoint. Repeating it changes only the labels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExternalRequest {
@@ -74,6 +76,9 @@ pub struct ExternalRequest {
     pub ip: Option<Ipv4Addr>,
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The device has no IPv6.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ipv4_only: bool,
 }
 
 /// Answer to [`ExternalRequest`].
@@ -83,7 +88,7 @@ pub struct ExternalAttached {
     pub names: Vec<Label>,
     pub network: NetworkName,
     pub ip: Ipv4Addr,
-    /// Absent if the gateway has no IPv6.
+    /// Absent if the gateway or the device has no IPv6.
     pub ip6: Option<Ipv6Addr>,
     pub dns: Ipv4Addr,
     /// The cluster's address ranges.
@@ -94,6 +99,9 @@ pub struct ExternalAttached {
     pub gateway_key: Option<PublicKey>,
     /// For a device, the gateway's name or address, with the port.
     pub gateway: Option<String>,
+    /// For an outside target, its other gateways.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_gateways: Vec<Label>,
     pub warnings: Vec<String>,
 }
 
@@ -141,14 +149,18 @@ impl FromStr for OutsideTarget {
         if top_level.parse::<u64>().is_ok() {
             return Err(TargetError::Malformed);
         }
-        if RESERVED_ZONES
-            .iter()
-            .any(|zone| name.as_str().ends_with(zone))
-        {
+
+        let mut reserved = RESERVED_ZONES.iter();
+        if reserved.any(|zone| name.as_str().ends_with(zone)) && !is_in_home_zone(&name) {
             return Err(TargetError::ReservedName(name));
         }
         Ok(Self::Name(name))
     }
+}
+
+/// Whether the name is in `home.arpa`. Version 0.4.0 can't read targets with such names.
+pub fn is_in_home_zone(name: &Domain) -> bool {
+    name.as_str().ends_with(HOME_ZONE)
 }
 
 impl fmt::Display for OutsideTarget {
@@ -215,6 +227,7 @@ mod tests {
     fn targets_are_read_as_people_type_them() {
         for (typed, read) in [
             (" DB.Example.com.\r\n", "db.example.com"),
+            ("nas.home.arpa", "nas.home.arpa"),
             ("[2001:db8::1]", "2001:db8::1"),
             ("::ffff:127.0.0.1", "127.0.0.1"),
         ] {
@@ -229,6 +242,7 @@ mod tests {
             "10.0.0.256",
             "10.0.0.0/8",
             "a.weft.internal",
+            "5.1.168.192.in-addr.arpa",
         ] {
             assert!(typed.parse::<OutsideTarget>().is_err(), "{typed}");
         }

@@ -61,6 +61,8 @@ impl Kind {
     pub const SECRET: Kind = Kind(15);
     /// A policy rule in a form that 0.3.0 can't read.
     pub const EXTENDED_RULE: Kind = Kind(16);
+    /// The public key of a WireGuard device that no host may serve.
+    pub const REVOKED_KEY: Kind = Kind(17);
     /// The newest secret that the writer accepts.
     pub const ACCEPTED_SECRET: Kind = Kind(128);
     /// Voids the writer's records of removed objects.

@@ -184,6 +184,9 @@ pub struct Removed {
     /// Short id.
     pub node: String,
     pub name: String,
+    /// Consequences, such as outside targets that had no other gateway.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// How far the replacement of the cluster's secret is.

@@ -6,8 +6,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 
 use super::View;
-use crate::PeerNumber;
+use crate::in_use::{InUse, User};
 use crate::objects::Endpoint;
+use crate::outside::is_public;
+use crate::{NodeId, PeerNumber};
 
 /// Metadata services that are not link-local: of Alibaba Cloud, Azure, Oracle Cloud, AWS, Google
 /// Cloud and Akamai.
@@ -32,6 +34,61 @@ impl View {
     /// External endpoints whose gateway is this host.
     pub fn own_externals(&self) -> impl Iterator<Item = &Endpoint> {
         self.own_endpoints().filter(|e| e.is_external())
+    }
+
+    /// External endpoints of all members, including those that are down.
+    pub fn externals(&self) -> impl Iterator<Item = &Endpoint> {
+        let away = self.away.iter().filter(|away| !away.is_removed);
+        let away = away.map(|away| &away.endpoint);
+        let away = away.filter(|e| e.is_external() && self.is_authorized(e));
+        self.endpoints
+            .iter()
+            .filter(|e| e.is_external())
+            .chain(away)
+    }
+
+    /// Whether it is a WireGuard device that no host may serve.
+    pub fn is_revoked(&self, endpoint: &Endpoint) -> bool {
+        let key = endpoint.device_key();
+        key.is_some_and(|key| self.revoked_keys.contains(&key))
+    }
+
+    /// Of outside targets with one DNS name, keeps those that the name means on `node`: the target
+    /// of its own site, or else the first by name. The choice does not depend on which ones work.
+    pub fn keep_one_site(found: &mut Vec<&Endpoint>, node: NodeId) {
+        let named = found.iter().filter(|e| e.has_chosen_name());
+        if let Some(&site) = named.min_by_key(|e| (e.node != node, e.names.first())) {
+            found.retain(|e| !e.is_namesake(site));
+        }
+    }
+
+    /// Real IPv4 addresses of outside targets and LANs, which a new network must not take.
+    pub fn external_addresses(&self) -> Vec<InUse> {
+        let mut in_use = Vec::new();
+        for endpoint in self.externals() {
+            let addresses = endpoint.target_state().addresses.iter();
+            let subnets = endpoint.subnets().iter().copied();
+            for net in addresses.map(|ip| IpNet::from(*ip)).chain(subnets) {
+                if let IpNet::V4(net) = net {
+                    let by = User::External(endpoint.noun(), endpoint.called().to_string());
+                    in_use.push(InUse { net, by });
+                }
+            }
+        }
+        in_use
+    }
+
+    /// Subnets of this host's LANs that are in the cluster's range, each with its LAN. Other hosts
+    /// would take their machines for endpoints, so these use the LAN's address.
+    pub fn own_inner_subnets(&self) -> impl Iterator<Item = (IpNet, &Endpoint)> {
+        let subnets = self
+            .own_externals()
+            .flat_map(|lan| lan.subnets().iter().map(move |net| (*net, lan)));
+        subnets.filter(|(net, _)| self.is_inner(net))
+    }
+
+    fn is_inner(&self, subnet: &IpNet) -> bool {
+        IpNet::from(self.plan.range).contains(subnet)
     }
 
     /// All outside targets, including those whose gateway is down.
@@ -82,7 +139,8 @@ impl View {
         }
     }
 
-    /// Returns what the address is, if no outside target may have it.
+    /// Returns what the address is, if no outside target may have it. A private address of
+    /// another member is allowed, because that member may be at another site.
     pub fn forbidden_target(&self, ip: IpAddr) -> Option<&'static str> {
         let ip = ip.to_canonical();
         let is_link_local = match ip {
@@ -94,17 +152,19 @@ impl View {
             IpAddr::V6(ip) => ip.is_unspecified() || ip.is_multicast(),
         };
         let is_of_cluster = match ip {
-            IpAddr::V4(ip) => self.plan.range.contains(&ip),
+            IpAddr::V4(ip) => self.claims(ip),
             IpAddr::V6(ip) => self.plan.range6().contains(&ip),
         };
+        let is_own = self.me().is_some_and(|me| me.host_addrs.contains(&ip));
+        let is_of_member = is_public(ip) && self.is_member_address(ip);
 
         let reasons = [
             (ip.is_loopback(), "a loopback address"),
             (is_link_local, "a link-local address"),
             (is_reserved, "no address of a single machine"),
-            (is_of_cluster, "in the cluster's range"),
+            (is_of_cluster, "in a network of the cluster's range"),
             (METADATA.contains(&ip), "a cloud's metadata service"),
-            (self.is_member_address(ip), "a member's own address"),
+            (is_own || is_of_member, "a member's own address"),
         ];
         reasons
             .into_iter()
@@ -157,9 +217,73 @@ impl View {
                 && let Some(gateway) = self.member(&lan.node)
                 && gateway.number.0 != 0
             {
-                subnets.extend(lan.subnets().iter().map(|&net| (gateway.number, net)));
+                let outer = lan.subnets().iter().filter(|net| !self.is_inner(net));
+                subnets.extend(outer.map(|&net| (gateway.number, net)));
             }
         }
         subnets
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::{External, Member, NetworkView};
+    use crate::{AddressPlan, ClusterId, EndpointId, Label};
+
+    fn target(node: u8, name: &str, target: &str) -> Endpoint {
+        let ip = [10, 32, 0, node].into();
+        let mut endpoint = Endpoint::new(EndpointId([node; 8]), NodeId([node; 32]), ip);
+        endpoint.names = vec![Label::parse(name).unwrap()];
+        endpoint.set_external(Some(&External::Outside(target.parse().unwrap())));
+        endpoint
+    }
+
+    fn view() -> View {
+        let cluster = ClusterId([1; 16]);
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+        View::empty(NodeId([1; 32]), cluster, plan)
+    }
+
+    #[test]
+    fn targets_are_the_same_by_first_name_or_by_dns_name() {
+        let berlin = target(1, "nas-berlin", "nas.lan");
+        assert!(!berlin.is_same_target(&target(2, "nas-paris", "nas.lan")));
+        assert!(berlin.is_same_target(&target(2, "nas-lan", "nas.lan")));
+        assert!(berlin.is_same_target(&target(2, "nas-berlin", "nas.example")));
+        assert!(berlin.is_same_target(&target(2, "nas-berlin", "192.168.1.5")));
+
+        let by_address = target(1, "a", "192.168.1.5");
+        assert!(!by_address.is_same_target(&target(2, "b", "192.168.1.5")));
+    }
+
+    #[test]
+    fn shared_dns_name_means_the_own_site_or_the_first() {
+        let paris = target(1, "nas-paris", "nas.lan");
+        let berlin = target(2, "nas-berlin", "nas.lan");
+        for (node, meant) in [(1, &paris), (2, &berlin), (3, &berlin)] {
+            let mut found = vec![&paris, &berlin];
+            View::keep_one_site(&mut found, NodeId([node; 32]));
+            assert_eq!(found, [meant]);
+        }
+    }
+
+    #[test]
+    fn only_claimed_addresses_and_unique_ones_of_members_are_forbidden() {
+        let mut view = view();
+        let [private, public, unclaimed]: [IpAddr; 3] =
+            ["192.168.1.5", "192.0.2.5", "10.40.0.5"].map(|ip| ip.parse().unwrap());
+        let mut far = Member::new(NodeId([2; 32]), Label::parse("far").unwrap());
+        far.host_addrs = vec![private, public];
+        view.members.push(far);
+
+        assert_eq!(view.forbidden_target(private), None);
+        assert_eq!(view.forbidden_target(unclaimed), None);
+        assert!(view.forbidden_target(public).is_some());
+
+        let block = "10.40.0.0/20".parse().unwrap();
+        let network = NetworkView::new(Label::parse("blue").unwrap(), block);
+        view.networks.push(network);
+        assert!(view.forbidden_target(unclaimed).is_some());
     }
 }

@@ -1,6 +1,6 @@
 // Converts the daemon's answer to lists for the page, with problems first, and adds the words for the filter.
 
-import { inOrder } from './words.js';
+import { inOrder, span } from './words.js';
 
 /** Packet loss from which on a host is marked as a problem, in percent. */
 const MUCH_LOSS = 5;
@@ -8,6 +8,9 @@ const HOST_STATES = { alive: ['good', 'up'], silent: ['warn', 'silent'], down: [
 const BACKEND_STATES = {
   lost: ['bad', 'lost'],
   ready: ['good', 'ready'], starting: ['plain', 'starting'], failing: ['bad', 'failing'], draining: ['rest', 'draining'],
+};
+const DEVICE_STATES = {
+  connected: ['good', 'connected'], disconnected: ['plain', 'not connected'], revoked: ['bad', 'revoked'], unknown: ['plain', 'connection unknown'],
 };
 const URGENCY = ['bad', 'warn', 'rest', 'plain', 'good'];
 
@@ -123,13 +126,19 @@ function service(row) {
   };
 }
 
+function device({ state, handshake_age_secs: age }) {
+  const [kind, text] = DEVICE_STATES[state] ?? DEVICE_STATES.unknown;
+  return { kind, state: age === null ? text : `${text}, handshake ${span(age)} ago` };
+}
+
 /** A container has the worst state of those for its services. */
 function container(row, services) {
   const labels = Object.entries(row.labels ?? {}).map(([key, value]) => `${key}=${value}`);
   const name = row.names[0] ?? row.id;
   const [lost, lostState] = BACKEND_STATES.lost;
   const all = services.flatMap(({ byId }) => byId.get(row.id) ?? []).sort(byUrgency);
-  const worst = row.lost ? { kind: lost, state: lostState } : all[0];
+  const own = row.device ? [device(row.device)] : [];
+  const worst = row.lost && row.device?.state !== 'revoked' ? { kind: lost, state: lostState } : [...own, ...all].sort((a, b) => URGENCY.indexOf(a.kind) - URGENCY.indexOf(b.kind))[0];
   return { ...row, kind: worst?.kind ?? 'plain', state: worst?.state, name, words: [row.id, ...row.names, row.ip, row.ip6, row.node, row.network, ...(row.ports ?? []), ...labels] };
 }
 

@@ -195,6 +195,7 @@ impl Cluster {
                 PolicyEdits::prepare(&changes, time, &self.replica, &self.peers)?;
                 out.push(Output::Reply(id, Ok(Reply::Done)));
             }
+            Command::RevokeKey(key) => self.put(now, &Object::RevokedKey(key), done, out)?,
             Command::SetMulticast(network, on) => {
                 let written = set_multicast(&network, on, time, &mut self.replica)?;
                 self.publish(now, written, done, out);

@@ -20,7 +20,7 @@ use self::contents::Contents;
 use self::programs::Programs;
 use crate::error::{Doing, KernelError, Result};
 use crate::filter::fastpath::program;
-use crate::filter::fastpath::{Backend, FastMemory, FastPath, TABLE, TRANSLATED};
+use crate::filter::fastpath::{Backend, FastMemory, FastPath, TABLE, TARGETS, TRANSLATED};
 use crate::filter::vxlan::CarrierTraffic;
 use crate::linux::fast::{POLL_INTERVAL, ingress};
 use crate::linux::namespace::fast_counters::FastCounters;
@@ -105,8 +105,13 @@ impl WeftNetns {
     pub fn fast_memory(&self) -> Result<FastMemory> {
         let read = self.run(|| nfnetlink::keys(TableFamily::Netdev, TABLE, TRANSLATED))?;
         let translated = read.doing(|| "read the fast path's memory".into())?;
+        let read = self.run(|| nfnetlink::keys(TableFamily::Netdev, TABLE, TARGETS))?;
+        let targets = read.doing(|| "read the fast path's memory".into())?;
+
+        let targets = targets.iter().filter_map(|key| key.first_chunk::<4>());
         Ok(FastMemory {
             translated: translated.iter().filter_map(|key| backend(key)).collect(),
+            targets: targets.map(|ip| Ipv4Addr::from(*ip)).collect(),
         })
     }
 

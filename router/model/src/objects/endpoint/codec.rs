@@ -33,14 +33,18 @@ use crate::underlay::{HostName, NAMES_LABEL};
 const DOCKER_API_LABEL: &str = "weft.docker-api";
 const OUTSIDE_LABEL: &str = "weft.outside";
 const LAN_LABEL: &str = "weft.lan";
+/// Subnets of a LAN inside the cluster's range. Version 0.4.0 must not read them: it would give
+/// their machines the address and the rights of the gateway.
+const INNER_LAN_LABEL: &str = "weft.lan.inner";
 const WIREGUARD_LABEL: &str = "weft.wireguard";
 const ADDRESSES_LABEL: &str = "weft.outside.addresses";
 const PROBE_LABEL: &str = "weft.outside.probe";
 const FAILURE_LABEL: &str = "weft.outside.failure";
 /// Labels that only `weft attach` and the gateway may set.
-pub const EXTERNAL_LABELS: [&str; 6] = [
+pub const EXTERNAL_LABELS: [&str; 7] = [
     OUTSIDE_LABEL,
     LAN_LABEL,
+    INNER_LAN_LABEL,
     WIREGUARD_LABEL,
     ADDRESSES_LABEL,
     PROBE_LABEL,
@@ -128,7 +132,8 @@ fn decode_external(labels: &Labels) -> Option<ExternalRole> {
             state: decode_target_state(labels),
         }))
     } else if labels.contains_key(LAN_LABEL) {
-        let subnets = parse_list(labels, LAN_LABEL);
+        let mut subnets = parse_list(labels, LAN_LABEL);
+        subnets.extend(parse_list::<IpNet>(labels, INNER_LAN_LABEL));
         Some(ExternalRole::Lan(IpNet::aggregate(&subnets)))
     } else if labels.contains_key(WIREGUARD_LABEL) {
         Some(ExternalRole::Device(parse(labels, WIREGUARD_LABEL)))
@@ -198,6 +203,17 @@ impl Endpoint {
             Some(External::Wireguard(key)) => {
                 self.labels.set(WIREGUARD_LABEL, Some(key.to_string()))
             }
+        }
+    }
+
+    /// Hides the subnets of a LAN that are in the cluster's range from older versions.
+    pub fn hide_subnets_in(&mut self, range: IpNet) {
+        let subnets = self.subnets().iter();
+        let (inner, outer): (Vec<IpNet>, Vec<IpNet>) =
+            subnets.partition(|net| range.contains(*net));
+        if !inner.is_empty() {
+            self.labels.set(LAN_LABEL, Some(join(outer)));
+            self.labels.set(INNER_LAN_LABEL, Some(join(inner)));
         }
     }
 

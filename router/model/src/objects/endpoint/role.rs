@@ -5,10 +5,13 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
+use std::net::IpAddr;
+
 use ipnet::IpNet;
 
 use super::codec::ExternalRole;
 use super::{Endpoint, EndpointKind};
+use crate::Label;
 use crate::objects::{Domain, OutsideTarget, PublicKey, TargetState};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,15 +148,41 @@ impl Endpoint {
         }
     }
 
+    /// Whether clients can reach it only by IPv6: it is an outside target without an IPv4 address.
+    pub fn is_ipv6_only(&self) -> bool {
+        let addresses = &self.target_state().addresses;
+        !addresses.is_empty() && addresses.iter().all(IpAddr::is_ipv6)
+    }
+
     /// Whether both are the same outside target. An address does not show that, because two sites
     /// may use the same subnet.
     pub fn is_same_target(&self, other: &Self) -> bool {
         if !self.is_outside() || !other.is_outside() || self.network != other.network {
             return false;
         }
-        match (self.outside_name(), other.outside_name()) {
-            (None, None) => self.names.first() == other.names.first(),
-            (own_name, other_name) => own_name == other_name,
-        }
+        self.names.first() == other.names.first()
+            || (self.shares_outside_name(other) && !self.is_namesake(other))
+    }
+
+    /// Whether both are outside targets with the same DNS name in one network.
+    pub fn shares_outside_name(&self, other: &Self) -> bool {
+        self.outside_name().is_some()
+            && self.outside_name() == other.outside_name()
+            && self.network == other.network
+    }
+
+    /// Whether both have the same DNS name, but the user has named them differently. Two sites may
+    /// each have a `nas.lan`.
+    pub fn is_namesake(&self, other: &Self) -> bool {
+        self.shares_outside_name(other)
+            && self.names.first() != other.names.first()
+            && self.has_chosen_name()
+            && other.has_chosen_name()
+    }
+
+    /// Whether its first name is not derived from the DNS name of an outside target.
+    pub fn has_chosen_name(&self) -> bool {
+        let derived = self.outside_name().map(|name| Label::near(name.as_str()));
+        derived.and_then(Result::ok).as_ref() != self.names.first()
     }
 }

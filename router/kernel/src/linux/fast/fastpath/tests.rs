@@ -87,6 +87,7 @@ fn config(translated: &[Backend]) -> ProgramConfig {
         routes,
         memory: FastMemory {
             translated: translated.iter().copied().collect(),
+            ..FastMemory::default()
         },
         allowed: None,
         ula: Some(plan().ula),

@@ -1,0 +1,136 @@
+//! Warnings about external endpoints.
+
+use weft_model::NodeId;
+use weft_model::objects::{Abilities, Endpoint};
+use weft_model::view::View;
+
+use super::{Externals, request};
+use crate::address_owner::node_name;
+use crate::warning::DaemonWarning;
+use crate::warning::stack::StackWarning;
+
+impl Externals {
+    pub fn warnings(&self, view: &View) -> Vec<DaemonWarning> {
+        let mut warnings = Vec::new();
+        for endpoint in view.externals() {
+            let causes = if view.is_revoked(endpoint) {
+                let gateway = node_name(view, &endpoint.node);
+                vec![format!(
+                    "its key is revoked, but {gateway} has not detached it yet"
+                )]
+            } else if endpoint.node == view.me {
+                self.impairments(view, endpoint)
+            } else {
+                continue;
+            };
+
+            for why in causes {
+                warnings.push(DaemonWarning::Stack(StackWarning::ExternalImpaired {
+                    kind: endpoint.noun(),
+                    name: endpoint.called(),
+                    why,
+                }));
+            }
+        }
+        warnings
+    }
+
+    fn impairments(&self, view: &View, endpoint: &Endpoint) -> Vec<String> {
+        let mut causes = of_names(view, endpoint);
+        if let Some(why) = &endpoint.target_state().failure {
+            causes.push(why.clone());
+        } else if let Some(why) = self.unresolved.lock().get(&endpoint.id) {
+            causes.push(format!(
+                "it keeps its last address, because the lookup fails: {why}"
+            ));
+        }
+
+        if endpoint.is_device() {
+            let devices = self.devices.lock();
+            causes.extend(devices.failure.as_ref().map(ToString::to_string));
+        }
+        for subnet in endpoint.subnets() {
+            let refusal = request::check_subnet(view, subnet).err();
+            causes.extend(refusal.map(|refusal| refusal.to_string()));
+        }
+        if let Some(older) = request::older_hosts(view, endpoint) {
+            causes.push(format!("it {older}"));
+        }
+
+        let mut services = view.services.iter();
+        if let Some(service) = services.find(|s| s.has_proxy_protocol() && s.selects(endpoint)) {
+            causes.push(format!(
+                "only containers get the PROXY protocol header of service {}",
+                service.spec.name
+            ));
+        }
+        causes
+    }
+}
+
+/// Returns warnings about other outside targets that have the endpoint's DNS name or first name.
+pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
+    let older = request::hosts_lacking(view, Abilities::SITES);
+    let mut warnings = Vec::new();
+
+    let mut targets = view.outside_targets();
+    if let Some(other) = targets.find(|other| other.is_namesake(endpoint))
+        && let Some(name) = endpoint.outside_name()
+    {
+        warnings.push(format!(
+            "{} on {} has the DNS name {name} too, but another --name, so it is another server; \
+             use these names instead of {name}, or for failover give both the same --name",
+            other.called(),
+            node_name(view, &other.node)
+        ));
+        warnings.extend(older.as_ref().map(|hosts| {
+            format!(
+                "hosts with weft 0.4.0 take it for {}, and may connect to the wrong server; \
+                 upgrade: {hosts}",
+                other.called()
+            )
+        }));
+    }
+
+    let mut same = view
+        .outside_targets()
+        .filter(|e| e.is_same_target(endpoint));
+    if let Some(other) = same.find(|other| other.outside_name() != endpoint.outside_name())
+        && let Some(hosts) = older
+    {
+        warnings.push(format!(
+            "hosts with weft 0.4.0 don't fail over to {}, whose DNS name differs; upgrade: {hosts}",
+            node_name(view, &other.node)
+        ));
+    }
+    warnings
+}
+
+/// Describes the external endpoints that end when this host is removed.
+pub fn ended_with(view: &View, node: &NodeId) -> Vec<String> {
+    let has_other_gateway = |endpoint: &Endpoint| {
+        view.externals().any(|other| {
+            let is_same_lan = other.is_lan()
+                && other.subnets() == endpoint.subnets()
+                && other.names.first() == endpoint.names.first();
+            other.node != *node && (other.is_same_target(endpoint) || is_same_lan)
+        })
+    };
+
+    let own = view.externals().filter(|e| e.node == *node);
+    let ended = own.filter(|e| !has_other_gateway(e)).map(|endpoint| {
+        let ends = format!(
+            "the {} {} had no other gateway, and is detached",
+            endpoint.noun(),
+            endpoint.called()
+        );
+        match endpoint.outside_name() {
+            Some(name) => format!(
+                "{ends}; containers now connect to {name} directly, from their own hosts' \
+                 addresses; to prevent that, run on another host: weft attach --outside {name}"
+            ),
+            None => format!("{ends}; attach it again on another host"),
+        }
+    });
+    ended.collect()
+}
