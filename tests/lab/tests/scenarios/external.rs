@@ -1,7 +1,12 @@
 //! Machines that run no weft: outside targets, LANs and WireGuard devices.
 
+mod devices;
+mod gateways;
 mod lan;
+mod managed;
 mod outside;
+mod sites;
+pub(crate) mod table;
 pub(crate) mod wireguard;
 
 use std::fmt::Display;
@@ -62,6 +67,31 @@ pub(crate) fn serve(machine: &Host) -> Spawned {
     )
 }
 
+/// Starts a name server for the domain `example` with these flags, such as
+/// `--host-record=a.example,192.0.2.5`. Its records have a TTL of 2 s.
+pub(crate) fn name_server(lab: &Lab, machine: &Host, records: &str) -> Spawned {
+    let flags = "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local-ttl=2";
+    let line = format!("dnsmasq {flags} --local=/example/ {records}");
+    let server = machine.spawn("dnsmasq", &words(&line));
+    lab.wait("the name server answers", 20, || {
+        machine.command("dig +time=1 @127.0.0.1 a.example").is_ok()
+    });
+    server
+}
+
+fn add_address(machine: &Host, address: &str) {
+    let line = format!("ip address add {address}/24 dev eth0");
+    machine.command(&line).ok();
+}
+
+/// The row of an endpoint in `weft ps`.
+fn row(host: &Host, name: &str) -> Value {
+    let rows = weft(host, "ps --json").json();
+    let mut rows = rows.as_array().unwrap().iter();
+    let row = rows.find(|row| row["names"][0] == name);
+    row.cloned().unwrap_or_default()
+}
+
 fn text(value: &Value) -> &str {
     value.as_str().unwrap()
 }
@@ -102,11 +132,12 @@ fn requests_without_effect_are_refused() {
     h1.reaches(&lab, "127.0.0.1:6786", "taken", "127.0.0.1");
     let member = format!("--outside {} --name x", h1.v4());
     for (flags, cause) in [
-        ("--outside 127.0.0.1 --name x", "loopback"),
+        ("--outside 127.0.0.1 --name x", "--allow-host"),
         ("--outside ::ffff:127.0.0.1 --name x", "loopback"),
         ("--outside 169.254.7.7 --name x", "link-local"),
         ("--outside 10.32.0.9 --name x", "cluster's range"),
         (&member, "member's own"),
+        (&member, "--allow-host"),
         ("--outside 192.0.2.5", "--name"),
         ("--outside 192.0.2.5:80 --name x", "without a port"),
         (

@@ -4,6 +4,7 @@
 
 mod cleanup;
 mod compose;
+mod external;
 mod outages;
 
 use std::collections::BTreeSet;

@@ -1,6 +1,7 @@
 //! Docker's containers and machines that run no weft.
 
 use super::docker::Engines;
+use crate::external::table::{self, Event};
 use crate::external::wireguard::Tunnel;
 use crate::external::{Client, attach, serve, weft};
 
@@ -41,4 +42,39 @@ fn containers_reach_a_target_and_answer_a_device_and_a_lan() {
         );
         pc.reaches(lab, format!("-4 {name}.weft.internal"), name, pc.v4());
     }
+}
+
+#[test]
+fn table_after_restart() {
+    table::check(Event::Restart, true);
+}
+
+#[test]
+fn table_after_kill() {
+    table::check(Event::Kill, true);
+}
+
+#[test]
+fn table_after_reboot() {
+    table::check(Event::Reboot, true);
+}
+
+#[test]
+fn table_after_policy_change() {
+    table::check(Event::PolicyChange, true);
+}
+
+#[test]
+fn table_after_death() {
+    table::check(Event::Death, true);
+}
+
+#[test]
+fn table_after_removal() {
+    table::check(Event::Removal, true);
+}
+
+#[test]
+fn table_after_partial_outage() {
+    table::check(Event::PartialOutage, true);
 }

@@ -246,6 +246,55 @@ fn bird_announces_the_range_from_two_hosts() {
     weft(h1, "down").ok();
     routes_through(&[h2]);
     h1.up(&[]);
+    routes_through(&[h1, h2]);
+    h2.kill9();
+    routes_through(&[h1]);
+    h2.up(&[]);
+    weft(h1, "detach office").ok();
+    routes_through(&[h2]);
+    attach(h1, &format!("--lan {} --name office", subnets(&router)));
     h2.isolate();
     routes_through(&[h1]);
+}
+
+#[test]
+fn machines_get_the_route_if_their_router_drops_invalid_connections() {
+    let lab = Lab::new("lan-firewall");
+    let office = lab.subnet("office");
+    let host = lab.host("h1", &office);
+    let pc = lab.client("pc", &office);
+    host.up(&[]);
+    let web = host.serve("web", &[]);
+    let advice = weft(&host, &format!("attach --lan {}/32 --name office", pc.v4())).ok();
+
+    // The router is the default gateway of the machine.
+    let router = lab.router();
+    router.sysctl("net.ipv4.conf.all.send_redirects", "0");
+    router.sysctl("net.ipv4.conf.br-office.send_redirects", "0");
+    router.nft(&format!(
+        "table ip strict {{ chain through {{ type filter hook forward priority 0; \
+         iifname br-office oifname br-office ip daddr {} tcp flags != syn ct state invalid drop; }}; }}",
+        web.ip()
+    ));
+    let route = advice
+        .lines()
+        .find(|line| line.contains("ip route"))
+        .unwrap();
+    router.run(&words(route.trim())).ok();
+    lab.wait("ping works", 20, || {
+        pc.command(&format!("ping -c1 -W1 {}", web.ip())).is_ok()
+    });
+
+    let option = advice
+        .lines()
+        .find(|line| line.contains("dhcp-option"))
+        .unwrap();
+    let option = option
+        .trim()
+        .replace("ROUTER", &office.gateway4().to_string());
+    pc.command(&format!("dnsmasq --test --conf-file=/dev/null --{option}"))
+        .ok();
+    let [range, via] = [1, 2].map(|at| option.split(',').nth(at).unwrap());
+    pc.command(&format!("ip route add {range} via {via}")).ok();
+    pc.reaches(&lab, web.ip(), "web", pc.v4());
 }

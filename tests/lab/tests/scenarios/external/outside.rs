@@ -6,23 +6,13 @@ use std::time::{Duration, Instant};
 use weft_lab::{Container, Host, Lab, Spawned};
 
 use super::{Client, IPERF, attach, prints, reboot, serve, text, throughput, weft};
-use crate::labels::{warns, words};
+use crate::labels::warns;
 
-const NAME: &str = "db.shop.example";
+pub(super) const NAME: &str = "db.shop.example";
 
-/// Starts a name server that knows [`NAME`], with a TTL of 2 s.
-fn name_server(lab: &Lab, machine: &Host, address: impl Display) -> Spawned {
-    let flags = "--no-daemon --conf-file=/dev/null --no-resolv --no-hosts --local=/example/";
-    let server = machine.spawn(
-        "dnsmasq",
-        &words(&format!("dnsmasq {flags} --host-record={NAME},{address},2")),
-    );
-    lab.wait("the name server answers", 20, || {
-        machine
-            .command(&format!("dig +time=1 @127.0.0.1 {NAME}"))
-            .is_ok()
-    });
-    server
+/// Starts a name server that knows [`NAME`].
+pub(super) fn name_server(lab: &Lab, machine: &Host, address: impl Display) -> Spawned {
+    super::name_server(lab, machine, &format!("--host-record={NAME},{address}"))
 }
 
 #[test]

@@ -10,14 +10,14 @@ use weft_lab::{Container, Host, Lab, Out};
 use super::{Client, IPERF, attach, prints, reboot, serve, text, throughput, weft};
 
 /// An interface of wg-quick.
-pub(crate) struct Tunnel<'a> {
-    machine: &'a Host,
+pub(crate) struct Tunnel {
+    machine: Host,
     /// Unique on this machine, because all wireguard-go share one directory for their sockets.
     name: String,
 }
 
-impl<'a> Tunnel<'a> {
-    pub(crate) fn up(machine: &'a Host, configuration: &str) -> Self {
+impl Tunnel {
+    pub(crate) fn up(machine: &Host, configuration: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!(
             "wg{}-{}",
@@ -37,7 +37,10 @@ impl<'a> Tunnel<'a> {
         )
         .unwrap();
         std::fs::set_permissions(resolvconf, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let tunnel = Self { machine, name };
+        let tunnel = Self {
+            machine: machine.clone(),
+            name,
+        };
         tunnel.quick("up").ok();
         tunnel
     }
@@ -51,7 +54,7 @@ impl<'a> Tunnel<'a> {
     }
 }
 
-impl Drop for Tunnel<'_> {
+impl Drop for Tunnel {
     fn drop(&mut self) {
         self.quick("down");
     }
