@@ -48,6 +48,15 @@ impl Move {
             )));
         }
 
+        if let Some(pinned) = containers.iter().find(|c| is_pinned(c, networks)) {
+            return Err(ApiError::conflict(format!(
+                "can't move container {}, because it refers to its network by id; nothing was \
+                 changed; stop its project (docker compose stop), repeat this command, and start \
+                 the project with: up -d --force-recreate",
+                pinned.details.name
+            )));
+        }
+
         // Compose creates containers after those that they depend on.
         containers.sort_by_key(|c| (c.parent().is_some(), c.details.created));
         Ok(Self(containers))
@@ -92,6 +101,15 @@ impl Move {
         }
         moved
     }
+}
+
+/// Whether a container could not start after one of these networks was replaced. Compose 2.26
+/// gives Docker the id of an external network instead of its name, and nothing can change it later.
+fn is_pinned(container: &Summary, networks: &BTreeSet<&str>) -> bool {
+    let mut joined = container.networks.iter();
+    joined.any(|(name, network)| {
+        networks.contains(name.as_str()) && network.network_id == container.network_mode
+    })
 }
 
 /// Returns the names of the containers in a network that don't belong to this project.

@@ -5,6 +5,26 @@ use std::time::Duration;
 use super::{Project, items, probes, run_on_machine, server_at, text, two_hosts};
 use crate::labels::words;
 
+/// Runs a command that moves both projects. Some versions of Compose create containers that can't
+/// move. They must keep running then, and the advice must work.
+fn move_all(project: &Project, neighbour: &Project, command: &str) {
+    let line = format!("weft compose --move-all {command}");
+    let moved = project.run(&line);
+    if moved.is_ok() {
+        return;
+    }
+
+    assert!(moved.stderr.contains("by id"), "{moved}");
+    for project in [project, neighbour] {
+        assert_ne!(project.run("docker compose ps -q").ok(), "");
+        project.run("docker compose stop -t 1").ok();
+    }
+    project.run(&line).ok();
+    for project in [project, neighbour] {
+        project.run("docker compose up -d --force-recreate").ok();
+    }
+}
+
 #[test]
 fn proxy_reaches_other_projects_through_an_external_network() {
     let engines = two_hosts("project-proxy");
@@ -31,7 +51,7 @@ fn proxy_reaches_other_projects_through_an_external_network() {
             .fails_with(1)
             .contains("--move-all")
     );
-    proxy.run("weft compose --move-all up -d").ok();
+    move_all(&proxy, &neighbour, "up -d --force-recreate");
     app.run("weft compose up -d").ok();
     for client in [&proxy, &neighbour] {
         for name in ["app", "blog-app-1", "app.t2_proxy"] {
@@ -43,14 +63,10 @@ fn proxy_reaches_other_projects_through_an_external_network() {
         assert_eq!(client.finds("proxy", "db"), "");
     }
 
-    assert!(
-        proxy
-            .run("weft compose release")
-            .ok()
-            .contains("neighbour-proxy-1")
-    );
+    let kept = proxy.run("weft compose release").ok();
+    assert!(kept.contains("neighbour-proxy-1"), "{kept}");
     assert_eq!(neighbour.finds("proxy", "app"), "app");
-    proxy.run("weft compose --move-all release").ok();
+    move_all(&proxy, &neighbour, "release");
     let inspect = "docker network inspect -f '{{.Driver}} {{.Labels.a}} {{(index .IPAM.Config 0).Subnet}}' t2_proxy";
     assert_eq!(proxy.run(inspect).ok(), "bridge b 172.28.0.0/24");
     assert_eq!(neighbour.finds("proxy", "proxy-proxy-1"), "proxy");
