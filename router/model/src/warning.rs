@@ -45,8 +45,8 @@ pub enum ClusterWarning {
     ObjectsLost {
         node: Node,
         records: usize,
-        /// The first of them.
-        objects: Vec<Named>,
+        /// Descriptions of the first of them.
+        objects: Vec<String>,
     },
     /// This node was removed from the cluster.
     Removed { by: Node },
@@ -287,12 +287,11 @@ impl fmt::Display for ClusterWarning {
                 records,
                 objects,
             } => {
-                let objects: Vec<String> = objects.iter().map(Named::to_string).collect();
                 write!(
                     f,
                     "the removal of {node} voided {records} of its last records, because this host \
-                     has no room or no right to copy them; check the rules, and create again: {}",
-                    objects.join(", ")
+                     has no room or no right to copy them; set these again: {}",
+                    objects.join("; ")
                 )
             }
             ClusterWarning::Removed { by } => write!(

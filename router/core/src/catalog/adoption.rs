@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use weft_model::objects::{Kind, Scope, WriteError};
+use weft_model::objects::{Kind, Object, Scope, WriteError};
 use weft_model::warning::Named;
 use weft_model::{NodeId, WallMicros};
 
-use super::log::slot_of;
+use super::log::{Slot, slot_of};
 use super::read::decode;
 use super::{Catalog, Written};
 use crate::identity::Identity;
@@ -42,19 +42,18 @@ impl Catalog {
         identity: &Identity,
         wall: WallMicros,
     ) -> Adopted {
-        // Companions come first, and have the key of their object. A service or network must not
-        // exist without its restrictions.
+        // Companions come first: a service or network must not exist without its restrictions.
         records.sort_by_key(|record| !record.kind().is_later());
         let mut incomplete = BTreeSet::new();
 
         let mut adopted = Adopted::default();
         for record in records {
-            let is_copied = !incomplete.contains(record.key())
+            let is_copied = !incomplete.contains(&object_of(&record))
                 && self
                     .copy(&record, identity, wall, &mut adopted.written)
                     .is_ok();
             if !is_copied {
-                incomplete.insert(record.key().to_vec());
+                incomplete.insert(object_of(&record));
                 adopted.left_out.push(record);
             }
         }
@@ -82,9 +81,28 @@ impl Catalog {
     }
 }
 
-/// The distinct objects of these records, with the named ones first.
-pub(crate) fn names_of(records: &[Record]) -> Vec<Named> {
+/// The slot of the object that a record belongs to.
+fn object_of(record: &Record) -> Slot {
+    let kind = match record.kind() {
+        Kind::SERVICE_EXTRAS => Kind::SERVICE,
+        Kind::NETWORK_EXTRAS => Kind::NETWORK,
+        Kind::MORE_ADDRESSES => Kind::NAME,
+        kind => kind,
+    };
+    (kind, record.key().to_vec())
+}
+
+/// Describes the distinct objects of these records.
+pub(crate) fn names_of(records: &[Record]) -> Vec<String> {
     let objects = records.iter().filter_map(decode);
-    let names: BTreeSet<Named> = objects.map(|(object, _)| Named::from(object)).collect();
+    let names = objects.map(|(object, _)| match object {
+        Object::Rule(rule) => format!("rule \"{rule}\""),
+        Object::RevokedKey(key) => format!("revocation of the key {key}"),
+        Object::NetworkExtras(extras) => format!("settings of network \"{}\"", extras.name),
+        Object::ServiceExtras(extras) => Named::Service(extras.name.clone()).to_string(),
+        Object::MoreAddresses(more) => Named::Name(more.name.clone()).to_string(),
+        object => Named::from(object).to_string(),
+    });
+    let names: BTreeSet<String> = names.collect();
     names.into_iter().collect()
 }

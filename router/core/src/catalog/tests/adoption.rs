@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::catalog::adoption::Adopted;
-use weft_model::warning::Named;
 
 /// The first node has the second one's service, but lacks the record before its last edit.
 fn with_gap_before(edit: &Service) -> Pair {
@@ -75,8 +74,5 @@ fn service_is_not_copied_without_its_companion() {
 
     let adopted = remove_writer(&mut pair, NOON);
     assert!(adopted.written.records.is_empty());
-    assert_eq!(
-        names_of(&adopted.left_out)[0],
-        Named::Service(edit.spec.name)
-    );
+    assert_eq!(names_of(&adopted.left_out), ["service \"web\""]);
 }
