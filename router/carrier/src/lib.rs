@@ -46,4 +46,4 @@ pub use path::table::{PeerEntry, PeerTable};
 pub use probe::VxlanProbes;
 pub use socket::source_ports::MAX_SOURCE_PORTS;
 pub use system::descriptors::Descriptors;
-pub use thread::tap::Marker;
+pub use thread::tap::create_marker;

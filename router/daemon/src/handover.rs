@@ -71,6 +71,7 @@ const DNS_UDP: &str = "dns-udp";
 const DNS_TCP: &str = "dns-tcp";
 const PLACEHOLDER: &str = "placeholder";
 const SHIELD: &str = "shield";
+const LAN_MARKER: &str = "lan-marker";
 /// Name servers in containers.
 const INSIDE: [(&str, Purpose); 3] = [
     ("inside-rules", Purpose::Rules),
@@ -92,6 +93,8 @@ pub(crate) struct Inheritance {
     pub(crate) placeholders: BTreeMap<Published, OwnedFd>,
     /// Owns the extra filter of the `vxlan` carrier.
     pub(crate) shield: Option<OwnedFd>,
+    /// Keeps the interface that shows that this host serves a LAN.
+    pub(crate) lan_marker: Option<OwnedFd>,
     /// Sockets of name servers in containers.
     pub(crate) inside: NamespaceSockets,
     /// Counter of relayed connections. It is used only if the same process starts again.
@@ -131,6 +134,7 @@ impl Inheritance {
             (UDP6, v6.as_slice()),
             (CONTROL, self.control.as_slice()),
             (SHIELD, self.shield.as_slice()),
+            (LAN_MARKER, self.lan_marker.as_slice()),
             (TAP, taps),
             (TCP, tcp),
             (DNS_UDP, &self.dns_udp),
@@ -165,6 +169,7 @@ impl Inheritance {
             (TCP, _) => self.carrier.tcp.push(fd),
             (CONTROL, _) => self.control = Some(fd),
             (SHIELD, _) => self.shield = Some(fd),
+            (LAN_MARKER, _) => self.lan_marker = Some(fd),
             (DNS_UDP, _) => self.dns_udp.push(fd),
             (DNS_TCP, _) => self.dns_tcp.push(fd),
             (PLACEHOLDER, Some(port)) => drop(self.placeholders.insert(port, fd)),

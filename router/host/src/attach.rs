@@ -138,7 +138,10 @@ impl Attacher {
         let _lock = self.containers.lock_netns_of(&which).await;
         let ids = self.containers.lock().which(&which);
         self.disconnect(&ids).await?;
-        Ok(Detached { ids })
+        Ok(Detached {
+            ids,
+            ..Detached::default()
+        })
     }
 
     /// Waits for data that the container's programs sent before they ended.

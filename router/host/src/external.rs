@@ -1,8 +1,10 @@
 //! Attaches machines that run no weft: outside targets, LANs and WireGuard devices. The kernel's
 //! rules follow from their records.
 
+mod addresses;
 mod describe;
 mod devices;
+mod marker;
 mod probing;
 mod request;
 mod revocation;
@@ -12,18 +14,18 @@ mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::task::{JoinSet, spawn_blocking};
-use tracing::{info, warn};
-use weft_carrier::Marker;
+use tracing::info;
 use weft_carrier::wireguard::DeviceState;
 use weft_core::crypto::x25519_public;
 use weft_core::node::Command;
 use weft_kernel::WeftNetns;
-use weft_model::layout::{LAN_MARKER, WIREGUARD_PORT};
+use weft_model::layout::WIREGUARD_PORT;
 use weft_model::objects::{
     Detached, Endpoint, ExternalAttached, ExternalRequest, PublicKey, TargetState, Which,
 };
@@ -34,6 +36,7 @@ use weft_model::{EndpointId, ErrorKind, Secret};
 
 use self::devices::Devices;
 pub use self::devices::{DEVICES_FILE, GatewayError};
+use self::marker::LanMarker;
 use self::request::Decision;
 pub use self::warnings::ended_with;
 use crate::attach::Attacher;
@@ -44,6 +47,8 @@ use crate::reconcile::thread::Kernel;
 
 /// Interval at which the addresses of devices are saved, and failures are retried.
 const DEVICE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which changes that have failed are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Externals {
     core: Core,
@@ -54,7 +59,7 @@ pub struct Externals {
     /// From `--advertise`, with the WireGuard port.
     advertised: Option<String>,
     devices: Mutex<Devices>,
-    lan_marker: Mutex<Option<Marker>>,
+    lan_marker: LanMarker,
     /// Errors of the last lookups of targets.
     unresolved: Mutex<BTreeMap<EndpointId, String>>,
     /// Keeps two requests from attaching the same machine.
@@ -64,11 +69,13 @@ pub struct Externals {
 }
 
 impl Externals {
+    /// `lan_marker` is the interface for LANs of the previous daemon, so that no route is withdrawn.
     pub fn new(
         core: Core,
         kernel: Kernel,
         weft_netns: Arc<WeftNetns>,
         secret: Secret<32>,
+        lan_marker: Option<OwnedFd>,
         config: &UpConfig,
     ) -> Self {
         let port = config.options.wireguard_port.unwrap_or(WIREGUARD_PORT);
@@ -87,7 +94,7 @@ impl Externals {
                 Some(SocketAddr::new(config.advertise.first()?.ip(), port).to_string())
             }),
             devices: Mutex::new(Devices::new(secret, port, config)),
-            lan_marker: Mutex::default(),
+            lan_marker: LanMarker::new(lan_marker),
             unresolved: Mutex::default(),
             attaching: tokio::sync::Mutex::default(),
             labelling: tokio::sync::Mutex::default(),
@@ -129,6 +136,7 @@ impl Externals {
         if let Some(target) = wanted.outside_target() {
             let state = TargetState {
                 addresses: self.first_addresses(view, &wanted, target).await?,
+                is_later: request::is_later(view, &wanted),
                 ..TargetState::default()
             };
             wanted.set_target_state(&state);
@@ -202,12 +210,14 @@ impl Externals {
 
         self.core.may_write().await;
         self.core.command(Command::Release(endpoint.id)).await?;
-        self.reconcile_marker().await;
         self.reconcile_devices().await;
         self.apply().await?;
 
+        let id = endpoint.id;
         let gone = [endpoint.ip.into(), view.plan.v6(endpoint.ip).into()];
         let forgotten = crate::attach::blocking(self.weft_netns.clone(), move |netns| {
+            // The previous daemon may have left the interface of a device.
+            netns.detach(&id)?;
             netns.forget_connections(&gone)
         })
         .await;
@@ -216,6 +226,9 @@ impl Externals {
         info!(endpoint = %endpoint.id, "detached {}", endpoint.noun());
         Ok(Some(Detached {
             ids: vec![endpoint.id],
+            warnings: warnings::fate_of_name(&view, endpoint)
+                .into_iter()
+                .collect(),
         }))
     }
 
@@ -259,48 +272,36 @@ impl Externals {
         .unwrap_or_else(|error| Some(error.to_string()))
     }
 
-    /// Makes the interface [`LAN_MARKER`] exist while this host serves a LAN.
-    async fn reconcile_marker(self: &Arc<Self>) {
-        let has_lan = |view: &View| view.own_externals().any(Endpoint::is_lan);
-        let is_wanted = self.core.view().is_some_and(|view| has_lan(&view));
-        if is_wanted == self.lan_marker.lock().is_some() {
-            return;
-        }
+    async fn reconcile_marker(self: &Arc<Self>, view: &View) {
+        let has_lan = view.own_externals().any(Endpoint::is_lan);
         // A route must not be announced before the rules are in force.
-        if is_wanted && self.apply().await.is_err() {
+        if self.lan_marker.is_absent() && (!has_lan || self.apply().await.is_err()) {
             return;
         }
 
         let this = self.clone();
-        let changed = spawn_blocking(move || {
-            let mut marker = this.lan_marker.lock();
-            let is_wanted = this.core.view().is_some_and(|view| has_lan(&view));
-            if !is_wanted || this.devices.lock().is_closed {
-                *marker = None;
-            } else if marker.is_none() {
-                *marker = Some(Marker::create(LAN_MARKER)?);
-            }
-            std::io::Result::Ok(())
-        });
-        if let Ok(Err(error)) = changed.await {
-            warn!(%error, "can't create the interface {LAN_MARKER}");
-        }
+        let _ = spawn_blocking(move || this.lan_marker.reconcile(has_lan)).await;
     }
 
-    /// Closes the WireGuard port, and withdraws the LANs, permanently.
-    pub fn close(&self) {
+    /// Closes the WireGuard port permanently. Returns the interface for LANs.
+    pub fn close(&self) -> Option<OwnedFd> {
         self.devices.lock().close();
-        *self.lan_marker.lock() = None;
+        self.lan_marker.close()
     }
 
     /// Runs for as long as the daemon lives.
     pub async fn watch(self: Arc<Self>) {
+        tokio::join!(self.watch_endpoints(), self.watch_slow_changes());
+    }
+
+    /// Never waits for the disk, so that a revoked device is cut off at once.
+    async fn watch_endpoints(self: &Arc<Self>) {
         let mut views = self.core.watch();
         let mut targets = TargetTasks::default();
         let mut had_devices = false;
 
         while let Some(view) = self.core.view() {
-            targets.start_missing(&self, &view);
+            targets.start_missing(self, &view);
 
             // One more pass after the last device is gone closes the port.
             let has_devices = view.own_externals().any(Endpoint::is_device);
@@ -309,14 +310,24 @@ impl Externals {
             }
             had_devices = has_devices;
 
-            self.detach_revoked(&view).await;
-            self.reconcile_marker().await;
-
-            let has_retries = has_devices || view.own_externals().any(Endpoint::is_lan);
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
                 Some(Ok(id)) = targets.tasks.join_next() => drop(targets.watched.remove(&id)),
-                () = tokio::time::sleep(DEVICE_INTERVAL), if has_retries => {}
+                () = tokio::time::sleep(DEVICE_INTERVAL), if has_devices => {}
+            }
+        }
+    }
+
+    async fn watch_slow_changes(self: &Arc<Self>) {
+        let mut views = self.core.watch();
+        while let Some(view) = self.core.view() {
+            self.reconcile_marker(&view).await;
+            self.detach_revoked(&view).await;
+
+            let has_externals = view.own_externals().next().is_some();
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep(RETRY_INTERVAL), if has_externals => {}
             }
         }
     }

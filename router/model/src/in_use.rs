@@ -240,7 +240,7 @@ impl fmt::Display for User {
             User::Member(name) => write!(f, "the member {name}"),
             User::Connection => f.write_str("has a connection with this host"),
             User::KubernetesServices => f.write_str("Kubernetes' services"),
-            User::External(noun, name) => write!(f, "the {noun} {name}"),
+            User::External(noun, name) => write!(f, "the cluster's {noun} {name}"),
         }
     }
 }

@@ -168,6 +168,13 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
             "{at} is a LAN, which accepts no connections; see: weft attach --outside"
         ));
     }
+
+    let is_outside = matches!(at, Selector::Outside(_) | Selector::Internet);
+    if is_outside && selects_only(view, from, |e| e.is_lan() || e.is_device()) {
+        notes.push(format!(
+            "{from} reaches only the cluster's addresses through weft; see: weft attach --outside"
+        ));
+    }
     notes
 }
 

@@ -412,12 +412,13 @@ fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
         ),
     };
 
-    let mut detached = Detached { ids: Vec::new() };
+    let mut detached = Detached::default();
     // Only the first interface that weft attached is removed.
     for references in interfaces {
         for which in references {
             let gone: Detached = client.post("/v1/detach", &DetachRequest { which })?;
             detached.ids.extend(gone.ids);
+            detached.warnings.extend(gone.warnings);
         }
         if !detached.ids.is_empty() {
             break;
@@ -431,6 +432,9 @@ fn detach(args: &DetachArgs, client: &Client) -> anyhow::Result<()> {
         let lines = detached.ids.iter().map(|id| format!("detached {id}\n"));
         lines.collect()
     });
+    for warning in &detached.warnings {
+        eprintln!("warning: {warning}");
+    }
     Ok(())
 }
 

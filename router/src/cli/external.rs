@@ -327,7 +327,10 @@ fn summary(target: &External, attached: &ExternalAttached) -> String {
         );
         if !attached.other_gateways.is_empty() {
             let others = list(&attached.other_gateways);
-            text += &format!("\nit is the same server as on {others}; the gateways fail over");
+            text += &format!(
+                "\nit is the same server as on {others}, so the gateways fail over; if it is not, \
+                 detach it, and attach it with a --name of its own"
+            );
         }
         return text;
     }

@@ -186,21 +186,14 @@ pub(crate) fn create_for_device(name: &str) -> io::Result<File> {
     Ok(tap)
 }
 
-/// An interface without traffic. The kernel removes it when it is dropped, or the process dies.
-#[derive(Debug)]
-pub struct Marker {
-    _tap: File,
-}
-
-impl Marker {
-    /// Creates the interface in the calling thread's namespace.
-    pub fn create(name: &str) -> io::Result<Self> {
-        let tap = open_tun()?;
-        let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
-        take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
-        sys::set_up(socket.as_fd(), name)?;
-        Ok(Self { _tap: tap })
-    }
+/// Creates an interface without traffic in the calling thread's namespace. The kernel removes it
+/// when the descriptor is closed, so also when the process dies.
+pub fn create_marker(name: &str) -> io::Result<OwnedFd> {
+    let tap = open_tun()?;
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+    take_over(&tap, socket.as_fd(), name, TapKind::OneQueue)?;
+    sys::set_up(socket.as_fd(), name)?;
+    Ok(tap.into())
 }
 
 fn open_tun() -> io::Result<File> {

@@ -157,7 +157,7 @@ pub(super) async fn serve(
     let exit = main_loop(&daemon, signals, &mut notices, &control, &mut name_server).await;
 
     daemon.docker_api.close().await;
-    daemon.externals.close();
+    let lan_marker = daemon.externals.close();
     drop(watch);
     drop(name_server.sockets);
     control.release();
@@ -168,7 +168,10 @@ pub(super) async fn serve(
         return Ok(End::HandedOver(Box::new(Handing {
             netns: daemon.setup.netns.clone(),
             successor,
-            inheritance: *inheritance,
+            inheritance: Inheritance {
+                lan_marker,
+                ..*inheritance
+            },
             carrier,
             name_server: name_server.handle,
             names_inside: daemon.names_inside.clone(),
@@ -176,6 +179,7 @@ pub(super) async fn serve(
         })));
     }
 
+    drop(lan_marker);
     daemon.event_log.report(&EventKind::Stopped);
     service_manager::stopping();
     finish(daemon, notices, tasks, underway, name_server.handle).await;
@@ -392,6 +396,8 @@ async fn duplicate_descriptors(
     let placeholders = daemon.placeholders.lock().await;
 
     Ok(Inheritance {
+        // It is added when the daemon stops using it.
+        lan_marker: None,
         carrier: carrier.descriptors()?,
         control: Some(control.duplicate()?),
         dns_udp: udp.into_iter().map(Into::into).collect(),

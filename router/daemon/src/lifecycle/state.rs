@@ -44,7 +44,7 @@ pub(super) const RESTORED: &str = "restored";
 pub(crate) const HOST_STATE: &str = "host-state.json";
 
 /// All files that weft keeps in its state directory.
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     RESTORED,
     REPLACED,
     LOCK,
@@ -55,6 +55,7 @@ const FILES: [&str; 16] = [
     MEMBER,
     DATABASE,
     HOST_STATE,
+    weft_host::external::DEVICES_FILE,
     esp::MEASURED,
     service::FLAGS,
     service::DOWN,

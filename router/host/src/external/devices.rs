@@ -52,7 +52,7 @@ pub(super) struct Devices {
     /// Writes `file`. Started with the first device.
     spool: Option<Spool<Paths>>,
     /// The next daemon may have the port.
-    pub(super) is_closed: bool,
+    is_closed: bool,
     pub(super) failure: Option<GatewayError>,
 }
 

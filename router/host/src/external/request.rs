@@ -32,14 +32,19 @@ pub(super) enum Refusal {
     #[error("the names and labels are too long; together they can have about 400 bytes")]
     TooLong,
     #[error(
-        "the {noun} {name} on this host has the same name, target, subnet or key; to replace it, \
-         first run: weft detach {id}"
+        "the {noun} {name} on this host has the same name, target, subnet or key, and only labels \
+         and ports can be changed; to replace it, first run: weft detach {id}"
     )]
     Collision {
         noun: &'static str,
         name: Label,
         id: EndpointId,
     },
+    #[error(
+        "the WireGuard device {name} exists; to change only its labels and ports, add: --public-key \
+         {key}; to give it a new key, first run: weft detach {name}"
+    )]
+    OtherKey { name: Label, key: PublicKey },
     #[error("a host can attach {MAX_EXTERNAL} targets, LANs and devices; use another host")]
     HostFull,
     #[error("this {noun} {older}")]
@@ -127,6 +132,14 @@ pub(super) fn decide(view: &View, request: &ExternalRequest) -> Result<Decision,
             endpoint.ip = known.ip;
             return Ok(Decision::Relabel(endpoint));
         }
+        if endpoint.is_device()
+            && known.names == endpoint.names
+            && let Some(key) = known.device_key()
+            && endpoint.device_key() != Some(key)
+        {
+            let name = known.called();
+            return Err(Refusal::OtherKey { name, key });
+        }
         return Err(Refusal::Collision {
             noun: known.noun(),
             name: known.called(),
@@ -165,6 +178,19 @@ pub(super) fn older_hosts(view: &View, endpoint: &Endpoint) -> Option<OlderHosts
 pub(super) fn hosts_lacking(view: &View, needed: Abilities) -> Option<String> {
     let hosts: Vec<&str> = view.lacking(needed).map(|m| m.name.as_str()).collect();
     (!hosts.is_empty()).then(|| hosts.join(", "))
+}
+
+/// Whether another server keeps the DNS name of a new target, because it was attached first.
+pub(super) fn is_later(view: &View, target: &Endpoint) -> bool {
+    let mut same = view.outside_targets().filter(|other| {
+        other.shares_outside_name(target) && other.names.first() == target.names.first()
+    });
+    match same.next() {
+        Some(same) => same.target_state().is_later,
+        None => view
+            .outside_targets()
+            .any(|other| other.is_namesake(target)),
+    }
 }
 
 fn names(request: &ExternalRequest) -> Result<Vec<Label>, Refusal> {

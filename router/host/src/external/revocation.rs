@@ -22,8 +22,10 @@ use crate::members::portion;
 
 /// How long a revocation waits for gateways that are up.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a list waits for the report of a gateway.
+/// How long a list waits for the report of a gateway, and the additional time for each device. One
+/// round trip fetches about 16 of them.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+const TIME_PER_DEVICE: Duration = Duration::from_millis(20);
 
 impl Externals {
     pub async fn revoke(&self, device: &Label) -> Result<Revoked, ApiError> {
@@ -74,8 +76,12 @@ impl Externals {
             return;
         }
 
-        let mut gateways: BTreeSet<NodeId> = devices.iter().map(|e| e.node).collect();
-        gateways.retain(|node| *node != view.me && view.understands(node, Abilities::SITES));
+        let mut gateways = BTreeMap::new();
+        for device in devices.iter().filter(|e| e.node != view.me) {
+            if view.is_within_reach(device) && view.understands(&device.node, Abilities::SITES) {
+                *gateways.entry(device.node).or_insert(REPORT_TIMEOUT) += TIME_PER_DEVICE;
+            }
+        }
         let mut reports = self.ask_gateways(view, gateways).await;
         reports.insert(view.me, self.reports().collect());
 
@@ -97,7 +103,7 @@ impl Externals {
     async fn ask_gateways(
         &self,
         view: &Arc<View>,
-        gateways: BTreeSet<NodeId>,
+        gateways: BTreeMap<NodeId, Duration>,
     ) -> BTreeMap<NodeId, Vec<DeviceReport>> {
         let question = |_, last: Option<&DeviceReport>| Question::Devices {
             after: last.map(|(id, _)| *id),
@@ -105,12 +111,12 @@ impl Externals {
 
         // One query each, so that a silent gateway hides no other one's devices.
         let mut queries = JoinSet::new();
-        for gateway in gateways {
+        for (gateway, limit) in gateways {
             let core = self.core.clone();
             let view = view.clone();
             queries.spawn(async move {
                 let gateway = [gateway];
-                timeout(REPORT_TIMEOUT, core.ask_members(&view, &gateway, question)).await
+                timeout(limit, core.ask_members(&view, &gateway, question)).await
             });
         }
 
@@ -158,7 +164,9 @@ fn key_of(view: &View, name: &Label) -> Result<PublicKey, ApiError> {
         ))),
         None => Err(ApiError::new(
             ErrorKind::NotFound,
-            format!("no WireGuard device has the name or id {name}; see: weft ps"),
+            format!(
+                "no WireGuard device has the name or id {name}; a revoked one is gone already; see: weft ps"
+            ),
         )),
     }
 }

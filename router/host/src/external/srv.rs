@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use tokio::task::spawn_blocking;
 use weft_model::Label;
-use weft_model::objects::{Domain, Endpoint, OutsideTarget, default_network};
+use weft_model::objects::{
+    Domain, EXTERNAL_LABELS, Endpoint, FULL_NAMES_LABEL, OutsideTarget, default_network,
+};
 use weft_model::view::View;
 
 use crate::name_server;
@@ -48,9 +50,21 @@ fn commands(name: &Domain, hosts: &[String], wanted: &Endpoint) -> Option<String
         })
         .collect();
 
+    let mut own_labels = wanted.labels.keys();
+    let has_flags = own_labels.any(|key| !is_derived(key)) || wanted.has_chosen_name();
+    let note = if has_flags {
+        ", and add your other flags"
+    } else {
+        ""
+    };
+
     let lines: String = lines.into_iter().collect();
     (!lines.is_empty())
-        .then(|| format!("{name} has no address, but lists servers; attach each of them with these commands{lines}"))
+        .then(|| format!("{name} has no address, but lists servers; attach each of them with these commands{note}{lines}"))
+}
+
+fn is_derived(label: &str) -> bool {
+    EXTERNAL_LABELS.contains(&label) || label == FULL_NAMES_LABEL
 }
 
 /// Returns `--name` for a host whose whole name is too long for an endpoint.

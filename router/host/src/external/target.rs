@@ -17,36 +17,23 @@ use weft_model::objects::{Endpoint, OutsideTarget, Probe, TargetState};
 use weft_model::view::View;
 use weft_model::{Backoff, EndpointId};
 
-use super::{Externals, probing, srv};
+use super::addresses::{AddressError, Found, by_version, may_be_member, usable};
+use super::probing::{self, Unanswered};
+use super::{Externals, srv};
 use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::name_server;
 use crate::system::host_addresses;
 use crate::system::lookup::Addresses;
-use crate::system::probe;
 
 /// Interval of probes, and the shortest one of lookups.
 const INTERVAL: Duration = Duration::from_secs(1);
 const MAX_TTL: Duration = Duration::from_secs(300);
 /// Least time from a failure to the next report.
 const PAUSES: Backoff = Backoff::new(INTERVAL, Duration::from_secs(30));
-
-/// Reason why a target has no usable address.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum AddressError {
-    /// Holds the resolver's message, so that the results of two lookups can be compared.
-    #[error("{0}")]
-    Lookup(String),
-    #[error("{ip} is {what}")]
-    Forbidden { ip: IpAddr, what: &'static str },
-    /// An address of the gateway itself.
-    #[error("{ip} is {what}")]
-    Own { ip: IpAddr, what: &'static str },
-    #[error("this host has no route to {0}")]
-    NoRoute(IpAddr),
-}
-
-type Found = Result<Vec<IpAddr>, AddressError>;
+/// How long a target must be silent here, and answer another gateway, before open connections are
+/// given up. Gateways notice a pause of the target itself at different times.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(5);
 
 /// Resolves a target with the host's own resolvers.
 pub(super) async fn look_up(
@@ -72,55 +59,8 @@ pub(super) async fn look_up(
         .map_err(|error| AddressError::Lookup(error.to_string()))
 }
 
-/// Returns the addresses that are allowed and have a route, those of IPv4 first. Fails if none is
-/// left. `members`: addresses at which members have answered this host.
-fn usable(view: &View, addresses: &[IpAddr], members: &BTreeSet<IpAddr>) -> Found {
-    let sorted: BTreeSet<IpAddr> = addresses.iter().map(IpAddr::to_canonical).collect();
-    let checked: Vec<_> = sorted
-        .into_iter()
-        .map(|ip| check_address(view, ip, members))
-        .collect();
-
-    if checked.iter().any(Result::is_ok) {
-        Ok(checked.into_iter().flatten().collect())
-    } else {
-        checked.into_iter().collect()
-    }
-}
-
-fn check_address(
-    view: &View,
-    ip: IpAddr,
-    members: &BTreeSet<IpAddr>,
-) -> Result<IpAddr, AddressError> {
-    let source = probe::source_for(ip).ok();
-    if ip.is_loopback() || source == Some(ip) {
-        let what = if ip.is_loopback() {
-            "a loopback address"
-        } else {
-            "a member's own address"
-        };
-        return Err(AddressError::Own { ip, what });
-    }
-
-    let of_member = members.contains(&ip).then_some("a member's own address");
-    match view.forbidden_target(ip).or(of_member) {
-        Some(what) => Err(AddressError::Forbidden { ip, what }),
-        None => source.map(|_| ip).ok_or(AddressError::NoRoute(ip)),
-    }
-}
-
-/// Returns the addresses of each IP version in the order in which they are tried: from the current
-/// one on. `usable` is sorted.
-fn by_version(usable: &[IpAddr], current: &[IpAddr]) -> Vec<Vec<IpAddr>> {
-    let versions = usable.chunk_by(|one, other| one.is_ipv4() == other.is_ipv4());
-    let rotated = versions.map(|addresses| {
-        let first = addresses.iter().position(|ip| current.contains(ip));
-        let mut addresses = addresses.to_vec();
-        addresses.rotate_left(first.unwrap_or(0));
-        addresses
-    });
-    rotated.collect()
+fn is_working(view: &View, target: &Endpoint) -> bool {
+    !view.is_down(target) && target.target_state().failure.is_none()
 }
 
 /// Delays the reports of a target that fails again and again, because each is sent to all hosts.
@@ -130,14 +70,16 @@ struct Damper {
 }
 
 impl Damper {
-    /// Whether to report this state now. A new failure or address is never delayed.
+    /// Whether to report this state now. A new failure, address or cut is never delayed.
     fn admits(&mut self, before: &TargetState, state: &TargetState, now: Instant) -> bool {
         if state == before {
             return false;
         }
 
         let calm = now.saturating_duration_since(self.last_change);
-        if before.failure.is_some() && state.addresses == before.addresses {
+        let is_urgent =
+            state.addresses != before.addresses || (state.is_cut_off && !before.is_cut_off);
+        if before.failure.is_some() && !is_urgent {
             if calm < self.pause {
                 return false;
             }
@@ -205,6 +147,7 @@ impl Externals {
                 last_change: Instant::now(),
                 pause: PAUSES.first,
             };
+            let mut alone_since = None;
             while let Some(view) = self.core.view() {
                 let Some(endpoint) = view.own_externals().find(|e| e.id == id) else {
                     break;
@@ -212,7 +155,12 @@ impl Externals {
                 let found = answers.borrow_and_update().clone();
                 if let Some(found) = found {
                     self.note_lookup(id, found.as_ref().err());
-                    let state = self.examine(&view, endpoint, found).await;
+                    let mut state = self.examine(&view, endpoint, found).await;
+                    alone_since = state
+                        .is_cut_off
+                        .then(|| alone_since.unwrap_or_else(Instant::now));
+                    state.is_cut_off =
+                        alone_since.is_some_and(|time| time.elapsed() >= CUT_OFF_AFTER);
                     self.report_damped(id, state, &mut damper).await;
                 }
                 let _ = tokio::time::timeout(INTERVAL, answers.changed()).await;
@@ -263,7 +211,7 @@ impl Externals {
         target: &OutsideTarget,
     ) -> Result<Vec<IpAddr>, ApiError> {
         let why = match look_up(view, target).await {
-            Ok(found) => match self.usable(view, &found.addresses).await {
+            Ok(found) => match self.usable(view, wanted, &found.addresses).await {
                 Ok(usable) => {
                     return Ok(by_version(&usable, &[]).iter().map(|all| all[0]).collect());
                 }
@@ -281,26 +229,32 @@ impl Externals {
         Err(ApiError::invalid(format!("can't attach {target}: {why}")))
     }
 
-    /// A member with a private address may be at another site. It is at this one if it answers
-    /// there.
-    async fn usable(&self, view: &View, addresses: &[IpAddr]) -> Found {
-        let mut members = BTreeSet::new();
-        if addresses.iter().any(|ip| view.is_member_address(*ip)) {
+    async fn usable(&self, view: &View, target: &Endpoint, addresses: &[IpAddr]) -> Found {
+        let addresses: Vec<IpAddr> = addresses.iter().map(IpAddr::to_canonical).collect();
+        let mut members: BTreeSet<IpAddr> = addresses.iter().copied().collect();
+        members.retain(|ip| view.is_member_address(*ip));
+
+        if !members.is_empty() {
             let peers = self.core.peers().await;
-            let paths = peers.iter().flat_map(|peer| &peer.paths);
-            let answered = paths.filter(|path| path.answered);
-            members.extend(answered.filter_map(|path| Some(path.path.direct()?.socket().ip())));
-            members.retain(|ip| view.is_member_address(*ip));
+            members.retain(|ip| {
+                let is_typed = target.outside_name().is_none();
+                let is_trusted = is_typed || target.target_state().addresses.contains(ip);
+                may_be_member(view, &peers, *ip, is_trusted)
+            });
         }
-        usable(view, addresses, &members)
+        usable(view, &addresses, &members)
     }
 
+    /// Returns the present state. It is cut off if the target is silent here, and answers another
+    /// gateway now.
     async fn examine(&self, view: &View, endpoint: &Endpoint, found: Found) -> TargetState {
         let before = endpoint.target_state().clone();
         let usable = match found {
-            Ok(found) => self.usable(view, &found).await,
+            Ok(found) => self.usable(view, endpoint, &found).await,
             // The last addresses outlive a failure of the resolvers (RFC 8767).
-            Err(_) if !before.addresses.is_empty() => self.usable(view, &before.addresses).await,
+            Err(_) if !before.addresses.is_empty() => {
+                self.usable(view, endpoint, &before.addresses).await
+            }
             Err(why) => Err(why),
         };
         let versions = match usable {
@@ -309,6 +263,7 @@ impl Externals {
                 return TargetState {
                     addresses: Vec::new(),
                     failure: Some(why.to_string()),
+                    is_cut_off: false,
                     ..before
                 };
             }
@@ -317,7 +272,8 @@ impl Externals {
         let mut state = TargetState {
             addresses: versions.iter().map(|addresses| addresses[0]).collect(),
             failure: None,
-            probe: before.probe,
+            is_cut_off: false,
+            ..before.clone()
         };
         let mut others: Vec<&Endpoint> = view.outside_targets().collect();
         others.retain(|other| other.id != endpoint.id && other.is_same_target(endpoint));
@@ -340,7 +296,11 @@ impl Externals {
             match self.probe(view, endpoint, &others, addresses).await {
                 Ok((ip, probe)) if decides => (state.addresses[0], state.probe) = (ip, probe),
                 Ok((ip, _)) => state.addresses[index] = ip,
-                Err(why) if decides => state.failure = Some(why),
+                Err(error) if decides => {
+                    let mut working = others.iter().filter(|other| is_working(view, other));
+                    state.is_cut_off = !error.is_refused && working.next().is_some();
+                    state.failure = Some(error.why);
+                }
                 Err(_) => {}
             }
         }
@@ -355,7 +315,7 @@ impl Externals {
         endpoint: &Endpoint,
         others: &[&Endpoint],
         addresses: &[IpAddr],
-    ) -> Result<(IpAddr, Option<Probe>), String> {
+    ) -> Result<(IpAddr, Option<Probe>), Unanswered> {
         let current = addresses[0];
         let own = endpoint.target_state().probe;
         let own_port = own.filter(|probe| *probe != Probe::Ping);
@@ -369,10 +329,8 @@ impl Externals {
         requested.retain(|to| view.overlay_ip(to.ip()) == Some(endpoint.ip));
         let requested = requested.iter().map(|to| Probe::Port(to.port())).collect();
 
-        let working = others.iter().filter(|other| !view.is_down(other));
-        let working = working.map(|other| other.target_state());
-        let working = working.filter(|state| state.failure.is_none());
-        let of_others: BTreeSet<Probe> = working.filter_map(|state| state.probe).collect();
+        let working = others.iter().filter(|other| is_working(view, other));
+        let of_others: BTreeSet<Probe> = working.filter_map(|e| e.target_state().probe).collect();
         let known = of_others.iter().copied().chain(own).collect();
 
         match probing::first_working(addresses, &known, &requested).await {
@@ -382,7 +340,7 @@ impl Externals {
             Err(error) if error.is_refused && of_others.iter().all(|p| *p == Probe::Ping) => {
                 Ok((current, None))
             }
-            Err(error) => Err(error.why),
+            Err(error) => Err(error),
         }
     }
 }
@@ -390,14 +348,6 @@ impl Externals {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_current_address_is_tried_first() {
-        let [a, b, c] =
-            ["192.0.2.1", "192.0.2.2", "2001:db8::1"].map(|ip| ip.parse::<IpAddr>().unwrap());
-        assert_eq!(by_version(&[a, b, c], &[b]), [vec![b, a], vec![c]]);
-        assert_eq!(by_version(&[a], &[b]), [[a]]);
-    }
 
     #[test]
     fn a_target_that_flaps_writes_ever_fewer_records() {

@@ -1,7 +1,7 @@
 //! Warnings about external endpoints.
 
 use weft_model::NodeId;
-use weft_model::objects::{Abilities, Endpoint};
+use weft_model::objects::{Abilities, Endpoint, default_network};
 use weft_model::view::View;
 
 use super::{Externals, request};
@@ -49,6 +49,9 @@ impl Externals {
             let devices = self.devices.lock();
             causes.extend(devices.failure.as_ref().map(ToString::to_string));
         }
+        if endpoint.is_lan() {
+            causes.extend(self.lan_marker.failure());
+        }
         for subnet in endpoint.subnets() {
             let refusal = request::check_subnet(view, subnet).err();
             causes.extend(refusal.map(|refusal| refusal.to_string()));
@@ -92,9 +95,20 @@ pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
         }));
     }
 
-    let mut same = view
-        .outside_targets()
-        .filter(|e| e.is_same_target(endpoint));
+    let mut same: Vec<&Endpoint> = view.outside_targets().collect();
+    same.retain(|other| other.is_same_target(endpoint));
+    if same
+        .iter()
+        .any(|one| same.iter().any(|other| one.is_namesake(other)))
+    {
+        warnings.push(
+            "it has no --name, and several servers have its DNS name, so it may fail over to the \
+             wrong one; detach it, and attach it with the --name of its server"
+                .to_owned(),
+        );
+    }
+
+    let mut same = same.into_iter();
     if let Some(other) = same.find(|other| other.outside_name() != endpoint.outside_name())
         && let Some(hosts) = older
     {
@@ -108,29 +122,47 @@ pub(super) fn of_names(view: &View, endpoint: &Endpoint) -> Vec<String> {
 
 /// Describes the external endpoints that end when this host is removed.
 pub fn ended_with(view: &View, node: &NodeId) -> Vec<String> {
-    let has_other_gateway = |endpoint: &Endpoint| {
-        view.externals().any(|other| {
+    let mut warnings = Vec::new();
+    for endpoint in view.externals().filter(|e| e.node == *node) {
+        let has_other_gateway = view.externals().any(|other| {
             let is_same_lan = other.is_lan()
                 && other.subnets() == endpoint.subnets()
                 && other.names.first() == endpoint.names.first();
             other.node != *node && (other.is_same_target(endpoint) || is_same_lan)
-        })
-    };
-
-    let own = view.externals().filter(|e| e.node == *node);
-    let ended = own.filter(|e| !has_other_gateway(e)).map(|endpoint| {
-        let ends = format!(
-            "the {} {} had no other gateway, and is detached",
-            endpoint.noun(),
-            endpoint.called()
-        );
-        match endpoint.outside_name() {
-            Some(name) => format!(
-                "{ends}; containers now connect to {name} directly, from their own hosts' \
-                 addresses; to prevent that, run on another host: weft attach --outside {name}"
-            ),
-            None => format!("{ends}; attach it again on another host"),
+        });
+        if !has_other_gateway {
+            warnings.push(format!(
+                "the {} {} had no other gateway, and is detached",
+                endpoint.noun(),
+                endpoint.called()
+            ));
         }
-    });
-    ended.collect()
+        warnings.extend(fate_of_name(view, endpoint));
+    }
+    warnings
+}
+
+/// Says where the DNS name of an outside target leads without this endpoint, unless another gateway
+/// of the same target has that name.
+pub(super) fn fate_of_name(view: &View, endpoint: &Endpoint) -> Option<String> {
+    let name = endpoint.outside_name()?;
+    let mut others: Vec<&Endpoint> = view.outside_targets().collect();
+    others.retain(|other| other.node != endpoint.node && other.outside_name() == Some(name));
+    if others.iter().any(|other| other.is_same_target(endpoint)) {
+        return None;
+    }
+
+    let fate = match others.first() {
+        Some(other) => format!("{name} now means {} for all containers", other.called()),
+        None => format!("containers now connect to {name} directly, from their own hosts"),
+    };
+    let network = if endpoint.network == default_network() {
+        String::new()
+    } else {
+        format!(" --network {}", endpoint.network)
+    };
+    Some(format!(
+        "{fate}; to undo that: weft attach --outside {name} --name {}{network}",
+        endpoint.called()
+    ))
 }

@@ -1,6 +1,6 @@
 //! Finds tracked flows that outlive a change of outside targets or LANs. As with services, UDP
-//! flows move at once, and TCP connections stay until their gateway is gone, or has failed
-//! while another one works. No I/O.
+//! flows move at once, and TCP connections stay until their gateway is gone, or is down
+//! or cut off while another one works. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -15,9 +15,9 @@ use weft_model::view::View;
 pub(super) struct ExternalRules {
     /// For each cluster address of an outside target, the one that new connections go to.
     gateways: BTreeMap<IpAddr, IpAddr>,
-    /// Targets whose gateways are not down, and reach them.
+    /// Targets whose gateways are neither down nor cut off from them.
     serving: BTreeSet<IpAddr>,
-    /// The serving targets whose gateways answer this host.
+    /// The serving targets that have no failure, and whose gateways answer this host.
     ready: BTreeSet<IpAddr>,
     translations: BTreeMap<IpAddr, IpAddr>,
     /// Subnets of this host's LANs, and the cluster's ranges.
@@ -41,11 +41,13 @@ impl ExternalRules {
         let mut ready = BTreeSet::new();
         for target in view.outside_targets() {
             let addresses = Family::BOTH.map(|family| family.address(&view.plan, target.ip));
-            if !view.is_down(target) && target.target_state().failure.is_none() {
+            let state = target.target_state();
+            let works = state.failure.is_none();
+            if !view.is_down(target) && (works || !state.is_cut_off) {
                 serving.extend(addresses);
-                if view.is_within_reach(target) {
-                    ready.extend(addresses);
-                }
+            }
+            if works && view.is_within_reach(target) {
+                ready.extend(addresses);
             }
         }
 

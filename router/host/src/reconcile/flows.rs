@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
 use weft_lb::{CurrentRules, Destinations};
 use weft_model::host::LocalVeth;
-use weft_model::objects::{PolicyMode, Rule};
+use weft_model::objects::{Labels, PolicyMode, Rule};
 use weft_model::outside::Outside;
 use weft_model::refusals::Refusals;
 use weft_model::view::View;
@@ -29,6 +29,32 @@ struct PolicyState {
     rules: Vec<Rule>,
     /// For each network, whether it is internal, and its mode.
     networks: Vec<(bool, PolicyMode)>,
+    /// Labels of external endpoints, which users can change, without reports.
+    labels: Vec<Labels>,
+}
+
+impl PolicyState {
+    fn of(view: &View) -> Self {
+        let mut labels = Vec::new();
+        if view.has_policy() {
+            for endpoint in view.endpoints.iter().filter(|e| e.is_external()) {
+                let mut endpoint = endpoint.clone();
+                endpoint.set_external(None);
+                endpoint.keep_reports(None);
+                labels.push(endpoint.labels.to_map());
+            }
+        }
+
+        Self {
+            rules: view.rules.clone(),
+            networks: view
+                .networks
+                .iter()
+                .map(|n| (n.internal, n.policy))
+                .collect(),
+            labels,
+        }
+    }
 }
 
 /// State of the last pass.
@@ -89,14 +115,7 @@ impl Flows {
         self.has_container_left |= !self.local_ips.is_subset(&local_ips);
         self.local_ips = local_ips;
 
-        let policy = PolicyState {
-            rules: view.rules.clone(),
-            networks: view
-                .networks
-                .iter()
-                .map(|n| (n.internal, n.policy))
-                .collect(),
-        };
+        let policy = PolicyState::of(view);
         let policed = (self.policy != policy).then(|| view.with_awaited());
         let refusals = policed.as_ref().map(|view| Refusals::new(view, outside));
         let backends_moved = balance.take_moves();

@@ -42,17 +42,15 @@ pub(super) fn device(externals: &Externals, view: &View, endpoint: &Endpoint) ->
     Some(Fault::DeviceOffline { why }.at(Stage::Interface, place(view, endpoint)))
 }
 
-/// Returns a fault if the endpoint is an outside target without an address of the client's IP
-/// version.
+/// Returns a fault if the endpoint has no address of the IP version of `to`.
 pub(super) fn ip_version(view: &View, endpoint: &Endpoint, to: IpAddr) -> Option<Step> {
-    let addresses = &endpoint.target_state().addresses;
-    if addresses.is_empty() || addresses.iter().any(|ip| ip.is_ipv4() == to.is_ipv4()) {
+    if !endpoint.lacks_version_of(to) {
         return None;
     }
 
     let version = if to.is_ipv4() { 4 } else { 6 };
     let why = format!("it has no IPv{version} address, and weft doesn't translate IP versions");
-    Some(Fault::TargetUnreachable { why }.at(Stage::Listener, place(view, endpoint)))
+    Some(Fault::ExternalLimit { why }.at(Stage::Listener, place(view, endpoint)))
 }
 
 /// Sends a test to the real address of an outside target. Returns `None` for other endpoints.

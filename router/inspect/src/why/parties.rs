@@ -157,7 +157,8 @@ pub(super) fn receiver(
     }
 
     let host = host_called(view, name).ok_or_else(|| unknown(view, input))?;
-    to_host(view, host, traffic).ok_or_else(|| unknown(view, input))
+    let is_ipv6 = matches!(sender, Sender::Outside(IpAddr::V6(_)));
+    to_host(view, host, traffic, is_ipv6).ok_or_else(|| unknown(view, input))
 }
 
 fn may_reach(
@@ -202,10 +203,19 @@ fn resolved(view: &View, ip: Ipv4Addr, servers: &[&Endpoint]) -> IpAddr {
 }
 
 /// Published ports are reached at the host's own address, all others at its address in the cluster.
-fn to_host(view: &View, host: &Member, traffic: Option<Traffic>) -> Option<Receiver> {
+fn to_host(
+    view: &View,
+    host: &Member,
+    traffic: Option<Traffic>,
+    is_ipv6: bool,
+) -> Option<Receiver> {
     let published = reach::published(view);
+    let own = host
+        .host_addrs
+        .iter()
+        .min_by_key(|ip| ip.is_ipv6() != is_ipv6);
     let address = if let Some(Traffic::Port(proto, port)) = traffic
-        && let Some(&first) = host.host_addrs.first()
+        && let Some(&first) = own
         && reach::published_at(&published, first, proto, port).is_some()
     {
         first

@@ -94,6 +94,20 @@ pub(super) fn trace(
     };
     trace.steps.push(Stage::Reach.fine(CLUSTER, reason));
 
+    if let Sender::Endpoint(from) = sender {
+        if open == Open::Outside && from.node != view.me {
+            let host = node_name(view, &from.node);
+            let text =
+                format!("only {host} can test connections out of the cluster; run this there");
+            trace.steps.push(Stage::WayOut.fine(host.as_str(), text));
+            return trace;
+        }
+        if let Some(fault) = external::ip_version(view, from, receiver.address) {
+            trace.steps.push(fault);
+            return trace;
+        }
+    }
+
     let destination = Destination::by(view, &open, traffic);
     trace.steps.extend(destination.service_step(view));
     let servers = destination.to.iter();

@@ -27,10 +27,15 @@ pub fn ended_filter(view: &View) -> Table {
     let hook = "filter hook prerouting priority filter";
     table.base_chain("base_ended", hook, Policy::Accept, rules);
 
-    // Clients of a published port get the refusal through the host that they connected to.
+    refusals_return(&mut table, "base_ended_replies");
+    table
+}
+
+/// Adds a chain by which clients of a published port get a refusal through the host that they
+/// connected to.
+pub(super) fn refusals_return(table: &mut Table, chain: &str) {
     let peer = format!("ct mark and {PEER_MARK_MASK:#x}");
     let rules = rules!["{peer} != 0 ct direction reply meta mark set {peer}"];
     let hook = "route hook output priority mangle - 1";
-    table.base_chain("base_ended_replies", hook, Policy::Accept, rules);
-    table
+    table.base_chain(chain, hook, Policy::Accept, rules);
 }

@@ -48,7 +48,7 @@ pub(crate) const TRANSLATED: &str = "translated4";
 /// Name of its set of outside targets.
 pub(crate) const TARGETS: &str = "targets4";
 /// Most former outside targets that are remembered.
-const MAX_FORMER_TARGETS: usize = 256;
+const MAX_FORMER_TARGETS: usize = 1024;
 
 /// Address, protocol and port that connections to a virtual IP are translated to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +100,10 @@ impl FastMemory {
             self.translated.remove(&backend);
         }
         self.targets = current;
-        self.targets.extend(former.iter().take(MAX_FORMER_TARGETS));
+
+        // Other machines may use the addresses of a removed network.
+        let former = former.into_iter().filter(|ip| view.claims(*ip));
+        self.targets.extend(former.take(MAX_FORMER_TARGETS));
     }
 
     /// Addresses of outside targets that were detached, or whose gateways were removed.

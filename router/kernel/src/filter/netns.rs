@@ -261,6 +261,7 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "ct state established ct direction reply accept",
         "ct state related goto base_related",
         "ct state invalid meta l4proto != {{ 1, 58 }} counter drop",
+        outside::missing_versions(table, view),
         lan::netns_chains(table, view),
         devices(table, view),
         policy.guarded,

@@ -10,13 +10,14 @@
 //! source is replaced because the client may be the gateway itself, or have an address that the
 //! gateway routes elsewhere.
 
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::rules;
 use weft_model::view::View;
 
+use super::ended::refusals_return;
 use super::{address_sets, both};
 
 /// Sets of target and TCP port of recent connections, for IPv4 and IPv6. The gateway probes these
@@ -63,6 +64,30 @@ pub(super) fn netns_chains(table: &mut Table, view: &View) {
     if is_gateway(view) {
         gateway_chains(table, view);
     }
+}
+
+/// Returns the rules that refuse TCP to this host's targets and devices in an IP version that they
+/// lack. Clients of services and published ports would get no ICMP error.
+pub(super) fn missing_versions(table: &mut Table, view: &View) -> Vec<String> {
+    let mut rules = Vec::new();
+    for family @ Family { ip, .. } in Family::BOTH {
+        let addresses = view.own_externals().filter_map(|endpoint| {
+            let address = family.address(&view.plan, endpoint.ip);
+            endpoint.lacks_version_of(address).then_some(address)
+        });
+        let addresses: Vec<IpAddr> = addresses.collect();
+        if !addresses.is_empty() {
+            let addresses = anonymous(addresses);
+            rules.push(format!(
+                "{ip} daddr {addresses} meta l4proto tcp counter reject with tcp reset"
+            ));
+        }
+    }
+
+    if !rules.is_empty() {
+        refusals_return(table, "base_version_replies");
+    }
+    rules
 }
 
 /// Adds the chain that resets open connections to former targets, which can't do that themselves.

@@ -149,10 +149,13 @@ pub struct DetachRequest {
 }
 
 /// Answer to [`DetachRequest`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Detached {
     /// Endpoints that were removed.
     pub ids: Vec<EndpointId>,
+    /// Consequences, such as a DNS name that now leads elsewhere.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// Request to check that an attachment is unchanged.

@@ -61,6 +61,11 @@ pub struct TargetState {
     pub probe: Option<Probe>,
     /// Why the gateway can't reach the target.
     pub failure: Option<String>,
+    /// The target has been silent for some seconds, while it answered another gateway. So open
+    /// connections through this one are lost.
+    pub is_cut_off: bool,
+    /// Another target had its DNS name first.
+    pub is_later: bool,
 }
 
 /// Request to attach an external endpoint. Repeating it changes only the labels.

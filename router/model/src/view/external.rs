@@ -54,10 +54,12 @@ impl View {
     }
 
     /// Of outside targets with one DNS name, keeps those that the name means on `node`: the target
-    /// of its own site, or else the first by name. The choice does not depend on which ones work.
+    /// of its own site, or else the one that was attached first. The choice does not depend on which ones work.
     pub fn keep_one_site(found: &mut Vec<&Endpoint>, node: NodeId) {
         let named = found.iter().filter(|e| e.has_chosen_name());
-        if let Some(&site) = named.min_by_key(|e| (e.node != node, e.names.first())) {
+        let site =
+            named.min_by_key(|e| (e.node != node, e.target_state().is_later, e.names.first()));
+        if let Some(&site) = site {
             found.retain(|e| !e.is_namesake(site));
         }
     }
@@ -228,7 +230,7 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::objects::{External, Member, NetworkView};
+    use crate::objects::{External, Member, NetworkView, TargetState};
     use crate::{AddressPlan, ClusterId, EndpointId, Label};
 
     fn target(node: u8, name: &str, target: &str) -> Endpoint {
@@ -266,6 +268,15 @@ mod tests {
             View::keep_one_site(&mut found, NodeId([node; 32]));
             assert_eq!(found, [meant]);
         }
+
+        let mut later = berlin.clone();
+        later.set_target_state(&TargetState {
+            is_later: true,
+            ..TargetState::default()
+        });
+        let mut found = vec![&later, &paris];
+        View::keep_one_site(&mut found, NodeId([3; 32]));
+        assert_eq!(found, [&paris]);
     }
 
     #[test]

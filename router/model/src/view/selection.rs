@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::View;
 use crate::Label;
-use crate::objects::{Domain, Endpoint, Groups, Selector, Service, is_for_all};
+use crate::objects::{BoundName, Domain, Endpoint, Groups, Selector, Service, is_for_all};
 
 /// The index of a view, built when it is first needed. Only the core's views keep it, because
 /// nobody changes them. A copy may be changed, so it scans everything.
@@ -66,6 +66,10 @@ fn at_positions<'a>(
         .filter_map(|&position| endpoints.get(position as usize))
 }
 
+fn is_dotted(name: &BoundName) -> bool {
+    name.as_str().contains('.')
+}
+
 impl View {
     /// All endpoints of `service` in any state, ordered by address.
     pub fn selected(&self, service: &Service) -> Vec<&Endpoint> {
@@ -84,6 +88,11 @@ impl View {
         let mut positions = match selector {
             Selector::Name(name) => {
                 let mut positions = index.named(name.as_str()).to_vec();
+                if is_dotted(name) {
+                    let all = self.endpoints.iter().zip(0..);
+                    let targets = all.filter(|(e, _)| e.is_outside() && is_selected(e));
+                    positions.extend(targets.map(|(_, at)| at));
+                }
                 if let Some(service) = self.service(name.as_str()) {
                     positions.extend(index.candidates(service));
                 }
@@ -140,6 +149,8 @@ impl View {
                 let service = self.service(name.as_str());
                 endpoint.has_name(name.as_str())
                     || service.is_some_and(|service| service.selects(endpoint))
+                    || (is_dotted(name)
+                        && self.has_outside_name(endpoint, |own| own == name.as_str()))
             }
             Selector::Label(key, value) => endpoint.labels.get(key) == Some(value),
             Selector::Network(network) => endpoint.network == *network,
@@ -153,15 +164,27 @@ impl View {
 
     /// Whether the name is that of an outside target, or means the endpoint's name in the cluster.
     fn has_domain(&self, endpoint: &Endpoint, name: &Domain) -> bool {
-        if let Some(own) = endpoint.outside_name()
-            && name.matches(own.as_str())
-        {
+        if self.has_outside_name(endpoint, |own| name.matches(own)) {
             return true;
         }
         !name.is_wildcard()
             && name
                 .in_cluster()
                 .is_some_and(|name| self.selects(&Selector::Name(name), endpoint))
+    }
+
+    /// Whether an outside target has a matching DNS name on any of its gateways. Connections to
+    /// that name may fail over to each of them.
+    fn has_outside_name(&self, endpoint: &Endpoint, matches: impl Fn(&str) -> bool) -> bool {
+        if !endpoint.is_outside() {
+            return false;
+        }
+
+        let same = self.outside_targets().filter(|other| {
+            other.network == endpoint.network && other.names.first() == endpoint.names.first()
+        });
+        let mut names = same.chain([endpoint]).filter_map(Endpoint::outside_name);
+        names.any(|name| matches(name.as_str()))
     }
 
     /// Services with published ports, in the order of [`Self::balanced`].

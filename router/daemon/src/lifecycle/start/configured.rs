@@ -55,6 +55,7 @@ pub(super) struct Configured {
     network: Network,
     /// Control socket of an earlier daemon.
     control: Option<OwnedFd>,
+    lan_marker: Option<OwnedFd>,
     core: Core,
     notices: mpsc::UnboundedReceiver<Notice>,
     view: Arc<View>,
@@ -163,6 +164,7 @@ impl Joined {
             facts,
             network,
             control: inheritance.control,
+            lan_marker: inheritance.lan_marker,
             core,
             notices,
             view,
@@ -213,6 +215,7 @@ impl Configured {
                 self.kernel.clone(),
                 network.weft_netns.clone(),
                 facts.wireguard_secret.clone(),
+                self.lan_marker,
                 config,
             )),
             core: self.core.clone(),

@@ -32,13 +32,16 @@ pub(super) fn is_established(flow: &Tracked) -> bool {
     flow.phase == Some(TcpPhase::Established)
 }
 
-/// Whether this host balanced the flow for its own programs, or for a client outside the cluster.
+/// Whether the client is a program of this host or a machine of its LANs, or this host balanced the
+/// flow for a client outside the cluster.
 fn entered_through_host(view: &View, flow: &Tracked) -> bool {
-    flow.to != flow.translated_to
-        && view.overlay_ip(flow.client.ip()).is_none_or(|ip| {
-            let client = view.endpoint_at(ip);
-            client.is_some_and(|client| client.is_host())
-        })
+    let is_balanced = flow.to != flow.translated_to;
+    match view.client_at(flow.client.ip()) {
+        Some(client) if client.is_host() || client.is_lan() => {
+            is_balanced || client.node == view.me
+        }
+        _ => is_balanced && view.overlay_ip(flow.client.ip()).is_none(),
+    }
 }
 
 /// Probes that may have had no effect: packets can be lost, and a new backend is in the rules a

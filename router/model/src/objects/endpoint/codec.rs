@@ -40,8 +40,9 @@ const WIREGUARD_LABEL: &str = "weft.wireguard";
 const ADDRESSES_LABEL: &str = "weft.outside.addresses";
 const PROBE_LABEL: &str = "weft.outside.probe";
 const FAILURE_LABEL: &str = "weft.outside.failure";
+const FLAGS_LABEL: &str = "weft.outside.flags";
 /// Labels that only `weft attach` and the gateway may set.
-pub const EXTERNAL_LABELS: [&str; 7] = [
+pub const EXTERNAL_LABELS: [&str; 8] = [
     OUTSIDE_LABEL,
     LAN_LABEL,
     INNER_LAN_LABEL,
@@ -49,6 +50,7 @@ pub const EXTERNAL_LABELS: [&str; 7] = [
     ADDRESSES_LABEL,
     PROBE_LABEL,
     FAILURE_LABEL,
+    FLAGS_LABEL,
 ];
 /// Labels in which a host reports about its endpoints. Users can't set them.
 pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LABEL];
@@ -57,6 +59,11 @@ pub(in crate::objects) const REPORT_LABELS: [&str; 2] = [HEALTH_LABEL, GROUPS_LA
 const WILDCARD: &str = "*";
 /// Entry in the health label of a container whose servers listen on IPv4 only.
 const IPV4_ONLY: &str = "ipv4-only";
+/// Flags of an outside target.
+const CUT_OFF: &str = "cut";
+const LATER: &str = "later";
+/// Bytes that remain for a failure. Records of 0.4.0 have no additional room for flags.
+const MAX_FAILURE_BESIDE_FLAGS: usize = 50;
 
 /// The meaning of an endpoint's labels. The methods of [`Endpoint`] describe each field.
 pub(super) struct Fields {
@@ -147,6 +154,8 @@ fn decode_target_state(labels: &Labels) -> TargetState {
         addresses: parse_list(labels, ADDRESSES_LABEL),
         probe: text(labels, PROBE_LABEL).map(|port| port.parse().map_or(Probe::Ping, Probe::Port)),
         failure: text(labels, FAILURE_LABEL).map(short_reason),
+        is_cut_off: items(labels, FLAGS_LABEL).any(|flag| flag == CUT_OFF),
+        is_later: items(labels, FLAGS_LABEL).any(|flag| flag == LATER),
     }
 }
 
@@ -223,8 +232,19 @@ impl Endpoint {
             Probe::Port(port) => port.to_string(),
             Probe::Ping => "ping".to_owned(),
         });
-        let failure = state.failure.as_deref().map(short_reason);
+        let flags = [(state.is_cut_off, CUT_OFF), (state.is_later, LATER)].into_iter();
+        let flags = flags.filter_map(|(is_set, flag)| is_set.then_some(flag));
+        let flags = non_empty(join(flags));
 
+        let mut failure = state.failure.as_deref().map(short_reason);
+        while flags.is_some()
+            && let Some(why) = &mut failure
+            && why.len() > MAX_FAILURE_BESIDE_FLAGS
+        {
+            why.pop();
+        }
+
+        self.labels.set(FLAGS_LABEL, flags);
         self.labels.set(ADDRESSES_LABEL, addresses);
         self.labels.set(PROBE_LABEL, probe);
         self.labels.set(FAILURE_LABEL, failure);

@@ -129,6 +129,8 @@ impl Endpoint {
             addresses: Vec::new(),
             probe: None,
             failure: None,
+            is_cut_off: false,
+            is_later: false,
         };
         self.outside_server().map_or(&EMPTY, |server| &server.state)
     }
@@ -150,8 +152,19 @@ impl Endpoint {
 
     /// Whether clients can reach it only by IPv6: it is an outside target without an IPv4 address.
     pub fn is_ipv6_only(&self) -> bool {
-        let addresses = &self.target_state().addresses;
-        !addresses.is_empty() && addresses.iter().all(IpAddr::is_ipv6)
+        self.lacks_version_of(self.ip.into())
+    }
+
+    /// Whether it is an outside target or a device without an address of the IP version of `ip`.
+    pub fn lacks_version_of(&self, ip: IpAddr) -> bool {
+        match self.role() {
+            Role::Outside(server) => {
+                let addresses = &server.state.addresses;
+                !addresses.is_empty() && addresses.iter().all(|own| own.is_ipv4() != ip.is_ipv4())
+            }
+            Role::Device(_) => ip.is_ipv6() && self.health().ipv4_only,
+            Role::Host | Role::Container | Role::Lan(_) => false,
+        }
     }
 
     /// Whether both are the same outside target. An address does not show that, because two sites

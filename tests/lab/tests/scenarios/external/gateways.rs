@@ -13,6 +13,7 @@ struct Scene {
     app: Container,
     /// The address of the target on the first gateway, with its port.
     first: String,
+    db: Host,
     server: Spawned,
     _dns: Spawned,
     lab: Lab,
@@ -40,6 +41,7 @@ impl Scene {
             app: hosts[0].serve("app", &[]),
             first: format!("{}:80", text(&first["ip"])),
             server: serve(&db),
+            db,
             hosts,
             _dns: dns,
             lab,
@@ -68,6 +70,13 @@ impl Scene {
     }
 }
 
+/// The packet counters of a machine's table `seen`.
+fn counters(machine: &Host) -> Vec<u32> {
+    let table = machine.command("nft list table ip seen").ok();
+    let numbers = table.split("packets ").skip(1);
+    Vec::from_iter(numbers.map(|rest| rest.split(' ').next().unwrap().parse().unwrap()))
+}
+
 #[test]
 fn connections_end_with_their_gateway_but_moved_ones_outlive_its_removal() {
     let scene = Scene::new("outside-removal");
@@ -86,6 +95,10 @@ fn connections_end_with_their_gateway_but_moved_ones_outlive_its_removal() {
         "{removal}"
     );
     assert!(!removal.stderr.contains("target db"), "{removal}");
+    assert!(
+        removal.stderr.contains("to a.example directly"),
+        "{removal}"
+    );
     wait_for_answers(lab, &moved[0]);
     weft(h1, "restart").ok();
     wait_for_answers(lab, &moved[0]);
@@ -103,11 +116,62 @@ fn connections_end_with_their_gateway_but_moved_ones_outlive_its_removal() {
 fn detaching_resets_open_connections() {
     let scene = Scene::new("outside-detach");
     let gateway = &scene.hosts[1];
-    let mut clients = scene.connect(gateway);
+    let mut clients = Vec::from(scene.connect(gateway));
 
-    weft(gateway, "detach db").ok();
+    let hub = &scene.hosts[0];
+    let pc = scene.lab.client("pc", hub.subnet());
+    attach(hub, &format!("--lan {}/32 --name office", pc.v4()));
+    pc.command(&format!("ip route add 10.32.0.0/12 via {}", hub.v4()))
+        .ok();
+    for machine in [&pc, hub] {
+        let mut client = machine.spawn_tool("idle", &["linger", &scene.first]);
+        client.wait_for("db ", Duration::from_secs(20));
+        clients.push(client);
+    }
+
+    let detached = weft(gateway, "detach db");
+    assert!(detached.stderr.contains("--name db"), "{detached}");
     scene.are_reset(&mut clients);
     assert!(scene.server.stdout().contains("who"));
+}
+
+#[test]
+fn a_pause_of_the_target_itself_ends_no_connection() {
+    let scene = Scene::new("outside-pause");
+    let Scene { lab, hosts, db, .. } = &scene;
+    let mut clients = scene.connect(&hosts[1]);
+    prints(lab, &hosts[2], "ps --local --json", r#"probe": "80""#);
+
+    db.isolate();
+    for gateway in &hosts[1..] {
+        warns(lab, gateway, "outside target db");
+    }
+    db.reconnect();
+    lab.wait("both gateways reach it", 20, || {
+        !weft(&hosts[0], "ps --json").ok().contains("failure")
+    });
+    wait_for_answers(lab, &clients[0]);
+    assert_eq!(clients[1].ended(), None);
+}
+
+#[test]
+fn a_rule_for_the_dns_name_follows_the_failover() {
+    let scene = Scene::new("outside-rule");
+    let Scene {
+        lab, hosts, app, ..
+    } = &scene;
+    weft(&hosts[0], "policy allow app a.example:80").ok();
+    weft(&hosts[0], "policy enforce default").ok();
+    app.reaches(lab, "a.example", "db", hosts[1].v4());
+
+    let other = attach(
+        &hosts[0],
+        &format!("--outside {} --name other", scene.db.v4()),
+    );
+    assert_eq!(app.get(text(&other["ip"])), None);
+
+    hosts[1].isolate();
+    app.reaches(lab, "a.example", "db", hosts[2].v4());
 }
 
 #[test]
@@ -130,14 +194,9 @@ fn checks_and_probes_never_reach_the_server_s_program() {
     .ok();
     prints(&lab, &host, "service inspect db", "ready");
 
-    let counts = || {
-        let table = db.command("nft list table ip seen").ok();
-        let numbers = table.split("packets ").skip(1);
-        Vec::from_iter(numbers.map(|rest| rest.split(' ').next().unwrap().parse::<u32>().unwrap()))
-    };
-    lab.wait("twenty checks have passed", 20, || counts()[0] >= 20);
+    lab.wait("twenty checks have passed", 20, || counters(&db)[0] >= 20);
     // The kernel completes a handshake after all if the daemon is suspended for 200 ms.
-    assert!(counts()[1] < 10, "{:?}", counts());
+    assert!(counters(&db)[1] < 10, "{:?}", counters(&db));
 }
 
 #[test]
@@ -162,10 +221,11 @@ fn clients_do_not_change_the_health_of_a_target() {
         "table ip seen { chain in { type filter hook input priority 0; \
                      tcp dport 81 counter; }; }",
     );
-    assert_eq!(app.get("syslog:81"), None);
-    lab.wait("the gateway has tried the port", 20, || {
-        let table = one.command("nft list table ip seen").ok();
-        (5..100).any(|count| table.contains(&format!("packets {count} ")))
+    let mut attempts = 0;
+    lab.wait("the gateway has tried the port, too", 20, || {
+        assert_eq!(app.get("syslog:81"), None);
+        attempts += 1;
+        counters(&one)[0] >= attempts + 3
     });
     assert_eq!(reports(), before, "{}", host.log());
 

@@ -243,6 +243,11 @@ fn bird_announces_the_range_from_two_hosts() {
         router.reaches(&lab, web.ip(), "web", router.v4());
     };
     routes_through(&[h1, h2]);
+    let index = || h1.command("ip -o link show weft-lan").ok()[..3].to_owned();
+    let before = index();
+    weft(h1, "restart").ok();
+    assert_eq!(index(), before);
+
     weft(h1, "down").ok();
     routes_through(&[h2]);
     h1.up(&[]);
@@ -271,11 +276,14 @@ fn machines_get_the_route_if_their_router_drops_invalid_connections() {
     let router = lab.router();
     router.sysctl("net.ipv4.conf.all.send_redirects", "0");
     router.sysctl("net.ipv4.conf.br-office.send_redirects", "0");
-    router.nft(&format!(
-        "table ip strict {{ chain through {{ type filter hook forward priority 0; \
-         iifname br-office oifname br-office ip daddr {} tcp flags != syn ct state invalid drop; }}; }}",
-        web.ip()
-    ));
+    // It is also the LAN's switch, and must not filter what it only bridges.
+    router
+        .run(&words("sysctl -e net.bridge.bridge-nf-call-iptables=0"))
+        .ok();
+    router.nft(
+        "table ip strict { chain routed { type filter hook forward priority 0; \
+         ct state invalid drop; }; }",
+    );
     let route = advice
         .lines()
         .find(|line| line.contains("ip route"))
@@ -284,6 +292,9 @@ fn machines_get_the_route_if_their_router_drops_invalid_connections() {
     lab.wait("ping works", 20, || {
         pc.command(&format!("ping -c1 -W1 {}", web.ip())).is_ok()
     });
+
+    // The router sees the end of the handshake, but has not seen its middle.
+    assert_eq!(pc.get(web.ip()), None);
 
     let option = advice
         .lines()

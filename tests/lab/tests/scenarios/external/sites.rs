@@ -24,7 +24,10 @@ fn two_offices_keep_their_own_server_of_one_dns_name() {
     let local = paris.serve("local", &[]);
     attach(berlin, "--outside nas.home.arpa --name nas-berlin");
     prints(&lab, paris, "ps", "nas-berlin");
-    let second = attach(paris, "--outside nas.home.arpa --name nas-paris");
+    let second = attach(
+        paris,
+        "--outside nas.home.arpa --name a-nas --name nas-paris",
+    );
     assert!(second["warnings"].to_string().contains("another server"));
     warns(&lab, berlin, "another server");
 
@@ -32,13 +35,15 @@ fn two_offices_keep_their_own_server_of_one_dns_name() {
     app.reaches(&lab, "nas-paris", "nas-p", paris.v4());
     app.reaches(&lab, "nas.home.arpa", "nas-b", berlin.v4());
     local.reaches(&lab, "nas.home.arpa", "nas-p", paris.v4());
-    prints(&lab, paris, "why local nas.home.arpa:80", "nas-paris");
+    prints(&lab, paris, "why local nas.home.arpa:80", "a-nas");
 
     berlin.isolate();
     prints(&lab, hub, "why app nas.home.arpa:80 --json", "host-down");
     for name in ["nas-berlin", "nas.home.arpa"] {
         assert_eq!(app.get(name), None, "{name}");
     }
+    let removal = weft(hub, "node rm berlin");
+    assert!(removal.stderr.contains("now means a-nas"), "{removal}");
 }
 
 #[test]
@@ -55,6 +60,9 @@ fn a_member_at_another_site_may_have_the_address_of_a_target() {
     for (machine, last) in hosts.iter().chain([&nas]).zip([2, 5, 6, 5]) {
         add_address(machine, &format!("192.168.77.{last}"));
     }
+    let records = "--host-record=nas.example,192.168.77.5 --host-record=near.example,192.168.77.6";
+    let _dns = name_server(&lab, &nas, records);
+    hosts[0].use_name_server(nas.v4().into());
     lab.cluster(&hosts);
 
     let gateway = &hosts[0];
@@ -67,8 +75,15 @@ fn a_member_at_another_site_may_have_the_address_of_a_target() {
     lab.wait("the neighbour answers there", 20, || {
         gateway.peer("near")["path"] == "192.168.77.6:6783"
     });
-    let refusal = weft(gateway, "attach --outside 192.168.77.6 --name x").fails_with(1);
-    assert!(refusal.contains("a member's own address"), "{refusal}");
+    for target in ["192.168.77.6", "near.example"] {
+        let refusal = weft(gateway, &format!("attach --outside {target} --name x")).fails_with(1);
+        assert!(refusal.contains("a member's own address"), "{refusal}");
+    }
+
+    lab.wait("the other one is known to be elsewhere", 20, || {
+        weft(gateway, "attach --outside nas.example").is_ok()
+    });
+    app.reaches(&lab, "nas.example", "nas", "192.168.77.2");
 }
 
 /// Returns two hosts, and two machines beside the second one in an unclaimed part of the range.
@@ -107,6 +122,7 @@ fn unclaimed_addresses_of_the_range_can_be_targets_and_be_named_in_rules() {
     weft(&h2, "policy allow near 10.40.0.0/24:80").ok();
     near.reaches(&lab, "10.40.0.5", "nas", "10.40.0.2");
     prints(&lab, &h2, "why near 10.40.0.5:80", "near reaches");
+    prints(&lab, &h1, "why near 10.40.0.5:80", "not tested");
 }
 
 #[test]
@@ -160,7 +176,12 @@ fn a_target_with_only_ipv6_has_no_ipv4_address() {
         &h2,
         &format!("--outside {} --name nas --label tier=files", nas.v6()),
     );
-    weft(&h2, "service create files --port 80 --select tier=files").ok();
+    let check = "--health tcp --when-unready refuse --publish 8080:80";
+    weft(
+        &h2,
+        &format!("service create files --port 80 --select tier=files {check}"),
+    )
+    .ok();
     for name in ["nas", "files"] {
         app.reaches(&lab, name, "nas", h2.v6());
         assert_eq!(
@@ -176,6 +197,13 @@ fn a_target_with_only_ipv6_has_no_ipv4_address() {
         &format!("why app {}:80", text(&target["ip"])),
         "no IPv4",
     );
+
+    for host in [&h1, &h2] {
+        nas.reaches(&lab, format!("[{}]:8080", host.v6()), "nas", h2.v6());
+        // The connection is refused, and does not time out.
+        nas.command(&format!("curl -m 20 {}:8080", host.v4()))
+            .fails_with(7);
+    }
 }
 
 #[test]
@@ -190,7 +218,17 @@ fn attaching_again_replaces_the_labels() {
     let flags = format!("--outside {} --name nas", nas.v4());
     let first = attach(&host, &format!("{flags} --label old=1 -p 8080:80"));
     assert_eq!(first["warnings"].to_string(), "[]");
+    let app = host.serve("app", &[]);
+    weft(&host, "policy allow app old=1").ok();
+    weft(&host, "policy enforce default").ok();
+    let server = format!("{}:80", text(&first["ip"]));
+    let mut open = app.spawn_tool(&host, "hold", &["hold", &server]);
+    weft_lab::wait_for_answers(&lab, &open);
+
     let second = attach(&host, &format!("{flags} --label new=1 -p 8081:80"));
+    lab.wait("the rule admits the connection no more", 8, || {
+        open.ended().is_some()
+    });
     assert_eq!(first, second);
 
     let labels = &row(&host, "nas")["labels"];

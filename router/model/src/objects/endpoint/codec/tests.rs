@@ -193,12 +193,14 @@ proptest! {
     }
 
     #[test]
-    fn a_report_fits_its_room(v4: Ipv4Addr, v6: Ipv6Addr, why in ".{0,200}") {
+    fn a_report_fits_its_room(v4: Ipv4Addr, v6: Ipv6Addr, why in ".{0,200}", flag: bool) {
         let mut target = labelled(&[]);
         target.set_target_state(&TargetState {
             addresses: vec![v4.into(), v6.into()],
             probe: Some(Probe::Port(u16::MAX)),
             failure: Some(why),
+            is_cut_off: flag,
+            is_later: flag,
         });
         let labels = target.labels;
         prop_assert!(label_bytes(&labels) + 2 * labels.len() <= TargetState::MAX_SIZE);

@@ -26,6 +26,12 @@ pub(super) enum Feature {
     RuleByName,
     RuleByLabel,
     RuleByNetwork,
+    /// A wildcard or a range, for the servers that have one.
+    RuleByPattern,
+    /// `@internet`, for a machine that is not attached.
+    RuleForInternet,
+    /// `--allow-from`.
+    RuleOfServer,
     RuleByService,
     Watch,
     Why,
@@ -105,7 +111,7 @@ impl Kind {
 }
 
 impl Feature {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::Name,
         Self::Service,
         Self::HealthCheck,
@@ -115,6 +121,9 @@ impl Feature {
         Self::RuleByName,
         Self::RuleByLabel,
         Self::RuleByNetwork,
+        Self::RuleByPattern,
+        Self::RuleForInternet,
+        Self::RuleOfServer,
         Self::RuleByService,
         Self::Watch,
         Self::Why,

@@ -129,7 +129,7 @@ pub(super) fn check_all(world: &World, cells: &[Cell]) -> Vec<String> {
     for rule in BTreeSet::from_iter(ruled.iter().filter_map(|test| test.rule())) {
         weft(&world.hub, &format!("policy rm {rule}")).ok();
     }
-    run(&ruled, |test| test.connects(test.is_to_own_host()));
+    run(&ruled, |test| test.connects(test.needs_no_rule()));
 
     world.set_policy("watch");
     run(&with(|feature| feature == Feature::Watch), |test| {
@@ -206,7 +206,24 @@ impl<'a> Test<'a> {
             (Feature::RuleByName, _) if self.server.kind() == Kind::TargetByName => {
                 [client, NAME.to_owned()]
             }
-            (Feature::RuleByName, _) => [client, server],
+            (Feature::RuleByPattern, _) if self.server.kind() == Kind::TargetByName => {
+                [client, "*.shop.example".to_owned()]
+            }
+            (Feature::RuleByPattern, _) if self.server.kind() == Kind::Outsider => [
+                client,
+                format!("{}.0/24", server.rsplit_once('.').unwrap().0),
+            ],
+            (Feature::RuleForInternet, _) if self.server.kind() == Kind::Outsider => {
+                [client, "@internet".to_owned()]
+            }
+            (Feature::RuleOfServer, true) => return None,
+            (
+                Feature::RuleByName
+                | Feature::RuleByPattern
+                | Feature::RuleForInternet
+                | Feature::RuleOfServer,
+                _,
+            ) => [client, server],
             (Feature::RuleByLabel, true) => [client, server].map(|name| format!("party={name}")),
             (Feature::RuleByLabel, false) => [format!("party={client}"), server],
             (Feature::RuleByNetwork, true) => {
@@ -298,9 +315,14 @@ impl<'a> Test<'a> {
         expect(why.is_ok() == works && !blames_others, why)
     }
 
-    /// The ports that a host opens to its own containers need no rule.
-    fn is_to_own_host(&self) -> bool {
-        self.server.kind() == Kind::Host && self.cell.client.site == self.cell.server.site
+    /// Whether the server admits the client by itself, as a host admits its own containers.
+    fn needs_no_rule(&self) -> bool {
+        let is_near = self.cell.client.site == self.cell.server.site;
+        (self.server.kind() == Kind::Host && is_near)
+            || self
+                .world
+                .admitted(self.server)
+                .contains(&self.client.name())
     }
 
     fn reaches_right_server(&self) -> Verdict {
@@ -318,7 +340,7 @@ impl<'a> Test<'a> {
 
     fn is_suggested(&self) -> Verdict {
         self.get(&self.destination())?;
-        if self.is_to_own_host() {
+        if self.needs_no_rule() {
             return Ok(());
         }
 
@@ -389,11 +411,15 @@ impl<'a> Test<'a> {
             // The machine's own packets don't pass through weft.
             Exception::BeyondCluster => says(&self.why(&address, 80), exception.in_manual()),
             Exception::NoBackend => {
-                let answer = self.get(&self.destination());
-                let services = weft(&self.world.hub, "service ls");
-                expect(
-                    answer.is_err() || answer.as_deref() == Ok("spare"),
-                    format!("{answer:?} {services}"),
+                let name = self.server.name();
+                let service = format!("none{}", self.cell.number);
+                weft(
+                    &self.world.hub,
+                    &format!("service create {service} --port 80 --select party={name}"),
+                );
+                says(
+                    &weft(&self.world.hub, &format!("why spare {service}:80 --json")),
+                    "no-backend",
                 )
             }
             Exception::HostNeedsNoRule => {

@@ -93,7 +93,8 @@ impl World {
     pub(super) fn start(event: Event, cells: &[Cell]) -> Self {
         let with_docker = cells.iter().any(|cell| cell.has(Kind::Docker));
         let lab = Lab::new(&format!("table-{event:?}").to_lowercase());
-        let [cloud, berlin, paris, internet] = ["a", "b", "c", "d"].map(|name| lab.subnet(name));
+        // The last subnet has no public addresses.
+        let [berlin, paris, internet, cloud] = ["a", "b", "c", "d"].map(|name| lab.subnet(name));
         let hub = lab.host("hub", &cloud);
         let gateways = [lab.host("berlin", &berlin), lab.host("paris", &paris)];
         let [db, stranger] = ["db", "stranger"].map(|name| lab.client(name, &internet));
@@ -194,7 +195,22 @@ impl World {
         if limits.any(|cell| cell.server == actor.0 && cell.exception().is_none()) {
             flags += &format!(" --label {LIMIT}");
         }
+        let admitted = self.admitted(actor);
+        if !admitted.is_empty() {
+            flags += &format!(" --label weft.allow-from={}", admitted.join(","));
+        }
         flags
+    }
+
+    /// The clients that a server declares.
+    pub(super) fn admitted(&self, server: Actor) -> Vec<String> {
+        let cells = self.cells.iter().filter(|cell| {
+            cell.feature == Feature::RuleOfServer
+                && cell.exception().is_none()
+                && cell.server.kind.is_workload()
+                && cell.ends()[1].name() == server.name()
+        });
+        Vec::from_iter(cells.map(|cell| cell.ends()[0].name()))
     }
 
     /// Starts a container, in place of an earlier one.
