@@ -348,6 +348,7 @@ mod tests {
             dns_tcp: vec![descriptor()],
             placeholders: BTreeMap::from([(port, descriptor())]),
             shield: Some(descriptor()),
+            lan_marker: Some(descriptor()),
             inside: INSIDE.map(|(_, purpose)| (purpose, descriptor())).into(),
             relays: Relays::default(),
         };

@@ -29,6 +29,7 @@ pub mod outside;
 pub mod path;
 mod plan;
 mod proto;
+pub mod public;
 pub mod reach;
 pub mod refusals;
 pub mod routing;

@@ -17,7 +17,7 @@ use weft_model::objects::{
     DetachRequest, Detached, Domain, External, ExternalAttached, ExternalRequest, OutsideTarget,
     PublicKey, RevokeRequest, Revoked, Which,
 };
-use weft_model::outside::is_public;
+use weft_model::public::is_public;
 use weft_model::{Label, Secret};
 
 use crate::client::Client;

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use super::View;
 use crate::in_use::{InUse, User};
 use crate::objects::Endpoint;
-use crate::outside::is_public;
+use crate::public::is_public;
 use crate::{NodeId, PeerNumber};
 
 /// Metadata services that are not link-local: of Alibaba Cloud, Azure, Oracle Cloud, AWS, Google
