@@ -213,7 +213,9 @@ impl Cell {
                 Exception::LanToHost => client == Kind::Lan && server == Kind::Host && is_inside,
                 Exception::NoBackend => feature.needs_backend() && !server.is_workload(),
                 Exception::HostNeedsNoRule => {
-                    client == Kind::Host && (feature.is_rule() || feature == Feature::Watch)
+                    let is_unseen = feature == Feature::Flows && server == Kind::Outsider;
+                    client == Kind::Host
+                        && (feature.is_rule() || feature == Feature::Watch || is_unseen)
                 }
                 Exception::NoLimit => feature == Feature::Limit && !has_limits,
                 Exception::OtherIpVersion => {

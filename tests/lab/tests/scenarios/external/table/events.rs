@@ -86,10 +86,7 @@ fn happen(world: &World, cells: &[Cell]) {
         }
         Event::Death | Event::Removal => {
             gateway.isolate();
-            world.lab.wait("Berlin is down", 30, || {
-                let host_down = |host| weft(host, "status --json").stdout.contains("host-down");
-                host_down(&world.hub) && host_down(world.gateway(Site::Paris))
-            });
+            wait_until_down(world);
             if world.event == Event::Removal {
                 weft(&world.hub, "node rm berlin").ok();
             }
@@ -112,6 +109,13 @@ fn happen(world: &World, cells: &[Cell]) {
     }
 }
 
+fn wait_until_down(world: &World) {
+    world.lab.wait("Berlin is down", 30, || {
+        let host_down = |host| weft(host, "status --json").stdout.contains("host-down");
+        host_down(&world.hub) && host_down(world.gateway(Site::Paris))
+    });
+}
+
 fn is_container_in_berlin(actor: Actor) -> bool {
     matches!(actor.kind(), Kind::Run | Kind::Docker) && actor.0.site == Site::Berlin
 }
@@ -126,6 +130,7 @@ fn reboot_with_containers(world: &World, cells: &[Cell]) {
     let gateway = world.gateway(Site::Berlin);
     gateway.kill9();
     weft(gateway, "down").ok();
+    wait_until_down(world);
     gateway.up(&HOST_FLAGS);
     for &actor in &containers {
         world.start_container(actor);
@@ -143,6 +148,8 @@ fn check_connection(world: &World, connection: &mut Connection) -> Result<(), St
         Event::Restart | Event::Kill | Event::PolicyChange => false,
         Event::PartialOutage => has_substitute,
         Event::Reboot if is_container_in_berlin(*actor) => return Ok(()),
+        // As behind any firewall that has rebooted, a machine that waits for a reply gets none.
+        Event::Reboot if actor.kind() == Kind::Lan => return Ok(()),
         Event::Reboot => true,
         Event::Death | Event::Removal if has_substitute => true,
         // A direct connection to a container of that host hangs, too.

@@ -17,7 +17,7 @@ const TARGET: &str = "192.168.77.5";
 const LAN: &str = "192.168.77.128/25";
 const LAN_MACHINE: &str = "192.168.77.130";
 const LIMIT: &str = "weft.limit-egress=16mbit";
-pub(super) const HOST_FLAGS: [&str; 2] = ["--allow-host", "80"];
+pub(super) const HOST_FLAGS: [&str; 2] = ["--allow-host=80", "--allow-host=80@hosts"];
 
 /// The end of a connection that a party is.
 #[derive(Clone, Copy, PartialEq)]
