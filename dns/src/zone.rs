@@ -227,10 +227,14 @@ impl Zone {
 
     fn overlay_ip(&self, client: IpAddr) -> Option<Ipv4Addr> {
         let client = client.to_canonical();
-        self.view.overlay_ip(client).or_else(|| {
-            let mut lans = self.index.own_lans.iter();
-            lans.find_map(|(subnet, ip)| subnet.contains(&client).then_some(*ip))
-        })
+        let mut lans = self.index.own_lans.iter();
+        let lan = lans.find_map(|(subnet, ip)| subnet.contains(&client).then_some(*ip));
+
+        match client {
+            // The container of a removed network must not count as the host.
+            IpAddr::V4(ip) if self.view.plan.range.contains(&ip) && lan.is_none() => Some(ip),
+            _ => self.view.overlay_ip(client).or(lan),
+        }
     }
 
     /// Returns those of these endpoints that are containers of this host.
