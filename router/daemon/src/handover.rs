@@ -357,7 +357,7 @@ mod tests {
             taken.add(part.name, part.port, part.fd.try_clone().unwrap());
         }
         taken.add("of-a-later-weft", None, descriptor());
-        assert_eq!(names(&given).len(), 13);
+        assert_eq!(names(&given).len(), 14);
         assert_eq!(names(&taken), names(&given));
     }
 }

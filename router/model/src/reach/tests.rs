@@ -363,7 +363,7 @@ fn metadata_services_are_never_translated_to() {
         ("255.255.255.255", 0),
         ("::1", 0),
         ("fe80::1", 0),
-        ("10.40.0.1", 0),
+        ("10.32.0.77", 0),
     ] {
         let mut view = view();
         view.endpoints.push(with_label(
