@@ -78,8 +78,8 @@ pub struct LocalFacts {
     pub host_addrs: Vec<IpAddr>,
     /// Address of Docker's default bridge, for which `host-gateway` stands in `--add-host`.
     pub docker_bridge: Option<Ipv4Addr>,
-    /// Pairs of addresses that one container has in one network: the one that it connects from, and
-    /// the one that its ports lead to.
+    /// Pairs of addresses that one container has: one that it may connect from, and one that its
+    /// ports may lead to.
     pub second_addresses: BTreeSet<(Ipv4Addr, Ipv4Addr)>,
     /// Addresses outside of the cluster, with their networks. They are not routed to the cluster,
     /// even if it claims them.

@@ -45,6 +45,13 @@ impl Driver {
         let additional = self.additional_endpoints(&inspected).await;
         let view = self.core.view().context("the daemon is stopping")?;
 
+        if !additional.is_empty() {
+            let joined = inspected.network_settings.joined();
+            let of_docker = joined.filter_map(|joined| self.endpoint_of(&joined.endpoint));
+            let all: Vec<EndpointId> = of_docker.chain(additional.values().copied()).collect();
+            self.note_second_addresses(&view, &all);
+        }
+
         for joined in inspected.network_settings.joined() {
             let Some(endpoint) = self.endpoint_of(&joined.endpoint) else {
                 continue;
@@ -62,8 +69,7 @@ impl Driver {
             let old = network
                 .ok()
                 .and_then(|network| additional.get(&network).copied());
-            if let Some(old) = old {
-                self.note_second_address(&view, endpoint, old);
+            if old.is_some() {
                 // The names resolve to the container's previous address.
                 let cleared = self.describe(&endpoint, |endpoint| {
                     moved = endpoint.labels.get(PUBLISH_LABEL).cloned();
@@ -128,12 +134,17 @@ impl Driver {
         Ok(())
     }
 
-    /// Lets a container reach its own published ports, although they lead to its other address.
-    fn note_second_address(&self, view: &View, second: EndpointId, named: EndpointId) {
+    /// Lets a container reach its own published ports, although they lead to another of its
+    /// addresses. That may be in another network than its default route.
+    fn note_second_addresses(&self, view: &View, endpoints: &[EndpointId]) {
         let present: BTreeSet<EndpointId> = view.own_endpoints().map(|e| e.id).collect();
         self.publisher.kernel.change(|inputs| {
-            inputs.second_endpoints.retain(|id, _| present.contains(id));
-            inputs.second_endpoints.insert(second, named);
+            let pairs = &mut inputs.second_endpoints;
+            pairs.retain(|(from, to)| present.contains(from) && present.contains(to));
+            for from in endpoints {
+                let others = endpoints.iter().filter(|to| *to != from);
+                pairs.extend(others.map(|to| (*from, *to)));
+            }
         });
     }
 

@@ -74,8 +74,8 @@ pub struct LocalInputs {
     pub host_addrs: Vec<IpAddr>,
     /// Address of Docker's default bridge.
     pub docker_bridge: Option<Ipv4Addr>,
-    /// Endpoints that restarted containers got in addition, each with the one that has its names.
-    pub(crate) second_endpoints: BTreeMap<EndpointId, EndpointId>,
+    /// Pairs of endpoints of one container, if it has got a second address at a restart.
+    pub(crate) second_endpoints: BTreeSet<(EndpointId, EndpointId)>,
     /// The host's resolvers, without weft's name server.
     pub resolvers: Vec<IpAddr>,
     pub publishing: Publishing,
@@ -470,7 +470,7 @@ impl Worker {
         let ips: BTreeMap<_, _> = facts.veths.iter().map(|veth| (veth.id, veth.ip)).collect();
         let pairs = inputs.second_endpoints.iter();
         facts.second_addresses = pairs
-            .filter_map(|(second, named)| Some((*ips.get(second)?, *ips.get(named)?)))
+            .filter_map(|(from, to)| Some((*ips.get(from)?, *ips.get(to)?)))
             .collect();
         facts.resolvers = inputs.resolvers;
         facts.kube_proxy = inputs.kube_proxy;
