@@ -148,7 +148,8 @@ step_stacks() {
 }
 
 step_browser() {
-    needs_root && packaging/need "${host_packages[@]}" chromium:chromium chromedriver:chromium-driver || return
+    needs_root && packaging/need "${host_packages[@]}" "${wireguard_packages[@]}" || return
+    packaging/need chromium:chromium chromedriver:chromium-driver || return
     scenarios ui::page:: --test-threads 2
 }
 

@@ -7,6 +7,8 @@ use weft_lab::{Container, Host, Lab};
 
 use super::browser::Browser;
 use super::{Ui, large};
+use crate::external::attach;
+use crate::external::wireguard::Tunnel;
 
 #[test]
 fn the_page_shows_a_cluster_and_what_fails_in_it() {
@@ -92,6 +94,13 @@ fn the_page_shows_what_a_dead_host_had_and_ports_that_containers_publish() {
     };
     shows("all backends", &["3 of 3 ready"]);
     shows("a published port", &["Published ports", "8088"]);
+
+    let device = attach(h2, "--wireguard --name phone");
+    shows("an absent device", &["phone", "not connected"]);
+    let phone = lab.client("phone", h2.subnet());
+    let _tunnel = Tunnel::up(&phone, device["configuration"].as_str().unwrap());
+    shows("a device", &["connected, handshake"]);
+
     h3.isolate();
     shows("what is lost", &["2 of 3 ready", "1, unreachable", "lost"]);
 }
