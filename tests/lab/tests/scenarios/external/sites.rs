@@ -126,6 +126,19 @@ fn unclaimed_addresses_of_the_range_can_be_targets_and_be_named_in_rules() {
 }
 
 #[test]
+fn a_pod_reaches_its_node_at_an_unclaimed_address() {
+    let lab = Lab::new("pod-unclaimed");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&["--kube-proxy"]);
+    add_address(&host, "10.40.0.2");
+    let _kubelet = serve(&host);
+
+    let pod = host.serve_with("pod", &["--label", "weft.pod=true"]);
+    pod.reaches(&lab, "10.40.0.2", "h1", pod.ip());
+    assert_eq!(host.serve("other", &[]).get("10.40.0.2"), None);
+}
+
+#[test]
 fn a_lan_in_the_range_enters_with_its_endpoint_s_address_and_under_the_policy() {
     let lab = Lab::new("lan-unclaimed");
     let ([h1, h2], [nas, pc]) = site_in_the_range(&lab);
