@@ -26,6 +26,7 @@ use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_host::core_thread::Clock;
 use weft_host::system::signals::Signals;
 use weft_host::system::whole_file;
+use weft_kubernetes::client::{ApiClient, POD_ACCOUNT};
 use weft_model::NetworkName;
 use weft_model::control::{Status, TokenReply};
 use weft_model::objects::{Liveness, NodeRow};
@@ -48,7 +49,7 @@ pub(crate) struct NodeArgs {
     #[arg(long, default_value = "weft")]
     secret: String,
     /// Directory with the service account's token, ca.crt and namespace
-    #[arg(long, default_value = "/var/run/secrets/kubernetes.io/serviceaccount")]
+    #[arg(long, default_value = POD_ACCOUNT)]
     account: PathBuf,
     /// The host's directory of CNI plugins
     #[arg(long, default_value = "/host/cni-bin")]
@@ -94,7 +95,7 @@ fn next_step(own: &Own, stored: Option<&TokenBody>, now: u64) -> Step {
 }
 
 pub(crate) fn run(args: &NodeArgs) -> Result<ExitCode> {
-    let secret = SecretClient::new(&args.account, &args.secret)?;
+    let secret = SecretClient::new(ApiClient::new(&args.account), &args.secret);
     // kubelet creates them for all users.
     for directory in [DEFAULT_STATE_DIR, DEFAULT_RUN_DIR] {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o700))

@@ -1,0 +1,3 @@
+//! The parts of weft that talk to Kubernetes' API server.
+
+pub mod client;
