@@ -54,6 +54,20 @@ impl Catalog {
             .fold(0, |sum, slot| sum ^ self.slot_sum(slot));
     }
 
+    /// Timestamp below which the digest excludes tombstones.
+    #[cfg(feature = "deviations")]
+    pub fn tombstone_horizon(&self) -> Stamp {
+        self.forgettable
+    }
+
+    /// The bits of the digest that change when the horizon advances to this timestamp.
+    #[cfg(feature = "deviations")]
+    pub fn digest_change_at(&self, horizon: Stamp) -> u64 {
+        let slots = self.shared.keys();
+        let excluded = slots.filter(|slot| self.is_tombstone_before(slot, horizon));
+        excluded.fold(0, |sum, slot| sum ^ self.slot_sum(slot))
+    }
+
     fn is_forgettable(&self, slot: &Slot, settled: u64) -> bool {
         let writers = self.shared.get(slot).into_iter().flatten();
         let mut logs = writers.filter_map(|writer| self.logs.get(writer));
@@ -69,9 +83,13 @@ impl Catalog {
     }
 
     pub(super) fn is_old_tombstone(&self, slot: &Slot) -> bool {
+        self.is_tombstone_before(slot, self.forgettable)
+    }
+
+    fn is_tombstone_before(&self, slot: &Slot, horizon: Stamp) -> bool {
         let is_old = self
             .latest(slot)
-            .is_some_and(|record| record.is_tombstone() && record.stamp() < self.forgettable);
+            .is_some_and(|record| record.is_tombstone() && record.stamp() < horizon);
         // A record that replaced a tombstone from a clock that was ahead has an earlier timestamp,
         // and is in force.
         is_old && self.winner(slot).is_some_and(Record::is_tombstone)

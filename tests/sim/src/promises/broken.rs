@@ -19,6 +19,9 @@ use crate::world::{World, true_wall};
 
 /// Clocks with a smaller error count as correct, in microseconds.
 const CLOCK_TOLERATED: i64 = 30_000_000;
+/// Largest distance between the tombstone horizons of hosts whose clocks count as correct, in
+/// microseconds.
+const MAX_HORIZON_DISTANCE: u64 = 2 * CLOCK_TOLERATED as u64;
 
 impl Ledger {
     /// Returns the differences between running nodes and the promises, at a time when all should
@@ -84,7 +87,7 @@ impl Ledger {
             }
         }
         let values: BTreeSet<_> = digests.values().collect();
-        if values.len() > 1 {
+        if values.len() > 1 && !clocks_explain_digests(world, hosts) {
             lines.push(format!("digests differ: {digests:x?}"));
             lines.extend(where_they_differ(world, hosts));
         }
@@ -272,6 +275,36 @@ fn surplus_endpoints(shell: &mut Shell) -> Option<Vec<EndpointId>> {
         .iter()
         .filter(|endpoint| ring.owner(endpoint.ip) != Some(endpoint.node));
     Some(displaced.map(|endpoint| endpoint.id).collect())
+}
+
+/// Whether the digests differ only in old tombstones, which a host with a fast clock excludes
+/// before the others do.
+fn clocks_explain_digests(world: &World<Shell>, hosts: usize) -> bool {
+    let members: Vec<_> = world
+        .running()
+        .filter(|(host, _)| *host < hosts)
+        .filter_map(|(host, shell)| {
+            let clock = world.hosts[host].clock();
+            Some((clock, shell.digest()?, shell.node().catalog()?))
+        })
+        .collect();
+    let horizons = members
+        .iter()
+        .map(|(_, _, catalog)| catalog.tombstone_horizon());
+    let (Some(earliest), Some(latest)) = (horizons.clone().min(), horizons.max()) else {
+        return false;
+    };
+
+    let mut by_clock = BTreeMap::new();
+    let mut at_latest = BTreeSet::new();
+    for (clock, digest, catalog) in members {
+        if *by_clock.entry(clock).or_insert(digest) != digest {
+            return false;
+        }
+        at_latest.insert(digest ^ catalog.digest_change_at(latest));
+    }
+
+    at_latest.len() == 1 && latest.wall().0 - earliest.wall().0 <= MAX_HORIZON_DISTANCE
 }
 
 /// Logs and chains on which the nodes disagree.

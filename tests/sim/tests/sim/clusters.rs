@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 115] = [
+const MENDED: [(u64, usize); 116] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -120,6 +120,7 @@ const MENDED: [(u64, usize); 115] = [
     (68_368_311_920_382, 9),
     (68_368_311_920_552, 3),
     (185_882_065_248_909, 8),
+    (32_286_735_940_275, 6),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.
