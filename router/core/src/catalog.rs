@@ -8,6 +8,9 @@
 //! - of two different records with the same writer, generation and sequence, which only a copy of
 //!   the writer can cause, the one with the lower hash is kept, and a warning is raised.
 //!
+//! The exception is two checkpoints that supersede each other. Their writer resolves that
+//! (`rivals.rs`).
+//!
 //! INVARIANT: which records are in force depends only on the records, and on no clock. For
 //! owner-written kinds that is each writer's own record; for cluster-wide kinds the last record
 //! that no other one replaces (`order.rs`).
@@ -36,6 +39,7 @@ mod gaps;
 mod log;
 mod order;
 mod read;
+mod rivals;
 mod sendable;
 mod services;
 mod stamps;
@@ -165,6 +169,9 @@ pub struct Catalog {
     overwritten: Vec<Record>,
     /// Own swept records that a peer still has.
     returned: BTreeMap<Slot, Record>,
+    /// Highest floor of an own checkpoint that makes a peer refuse the stored one; 0 if none is
+    /// known.
+    rival_floor: u64,
     gaps: Gaps,
     /// See [`Self::set_cut_off`].
     is_cut_off: bool,
@@ -197,6 +204,7 @@ impl Catalog {
             collided: false,
             overwritten: Vec::new(),
             returned: BTreeMap::new(),
+            rival_floor: 0,
             gaps: Gaps::default(),
             is_cut_off: false,
             tracker: Tracker::default(),
@@ -321,6 +329,7 @@ impl Catalog {
     ) -> Result<Applied, DropReason> {
         let writer = record.writer();
         self.note_returned(record);
+        self.note_rival(record);
 
         self.check_place(record)?;
         let rights = check_writer(record, roster)?;
@@ -559,7 +568,9 @@ impl Catalog {
             return false;
         }
 
-        let is_before_checkpoint = record.kind().is_voidable() && record.sequence() < log.floor;
+        let is_before_checkpoint = record.kind().is_voidable()
+            && record.sequence() < log.floor
+            && !self.is_later_own_checkpoint(record);
         is_before_checkpoint
             || log.has_swept(record)
             || !log.retention.includes(record)

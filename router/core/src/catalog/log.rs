@@ -310,7 +310,7 @@ impl Log {
 }
 
 /// Returns the sequence below which a valid checkpoint voids records.
-fn floor_of(checkpoint: &Record) -> Option<u64> {
+pub(super) fn floor_of(checkpoint: &Record) -> Option<u64> {
     read_checkpoint(checkpoint.value()).filter(|floor| *floor <= checkpoint.sequence())
 }
 

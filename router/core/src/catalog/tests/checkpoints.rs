@@ -53,6 +53,95 @@ fn checkpoint_of_a_copy_that_voids_less_applies_in_any_order() {
     assert_eq!(reader.endpoints_of(&me.id()).count(), 3);
 }
 
+/// Returns the logs of two copies of node 1, with one endpoint and a checkpoint each. The second
+/// copy has the later generation and the lower sequences.
+fn rival_logs(roster: &Roster) -> [Vec<Record>; 2] {
+    let me = identity(1);
+    let mut copies = [catalog(1, roster), catalog(1, roster)];
+    copies[0].leave_gap(NOON);
+    copies[1].generation = Generation(2);
+
+    for (number, copy) in (1..).zip(&mut copies) {
+        copy.put(&endpoint(1, number), &me, NOON).unwrap();
+        copy.compact(&me, NOON, &mut Written::default()).unwrap();
+    }
+    copies.map(|copy| copy.records_after(&me.id(), 0))
+}
+
+/// Returns the catalog of a node in its third start, which has applied this log of node 1.
+fn with_log(node: u8, log: &[Record], roster: &Roster) -> Catalog {
+    let mut catalog = catalog(node, roster);
+    catalog.generation = Generation(3);
+    insert_all(&mut catalog, log, roster, NOON);
+    catalog.extend(&identity(1).id(), 0, u64::MAX, roster);
+    catalog
+}
+
+/// Exchanges the whole log of node 1, often enough for the records that a new floor lets in.
+fn exchange(writer: &mut Catalog, reader: &mut Catalog, roster: &Roster) {
+    let id = writer.me;
+    for _ in 0..2 {
+        insert_all(writer, &reader.records_after(&id, 0), roster, NOON);
+        insert_all(reader, &writer.records_after(&id, 0), roster, NOON);
+    }
+}
+
+#[test]
+fn writer_accepts_the_checkpoint_of_a_later_copy_below_its_floor() {
+    let roster = roster(2);
+    let me = identity(1);
+    let [earlier, later] = rival_logs(&roster);
+    let mut writer = with_log(1, &earlier, &roster);
+    let mut reader = with_log(2, &later, &roster);
+
+    exchange(&mut writer, &mut reader, &roster);
+    assert!(same(&writer, &reader));
+    assert_eq!(writer.endpoints_of(&me.id()).count(), 2);
+    assert_eq!(writer.replace_rivals(&me, NOON), Ok(Written::default()));
+}
+
+#[test]
+fn writer_replaces_checkpoints_that_divide_its_readers() {
+    let roster = roster(3);
+    let me = identity(1);
+    let logs = rival_logs(&roster);
+
+    for own in &logs {
+        let mut writer = with_log(1, own, &roster);
+        let mut readers = [
+            with_log(2, &logs[1], &roster),
+            with_log(3, &logs[0], &roster),
+        ];
+        for reader in &mut readers {
+            exchange(&mut writer, reader, &roster);
+        }
+        assert!(!same(&readers[0], &readers[1]));
+
+        let written = writer.replace_rivals(&me, NOON).unwrap();
+        for reader in &mut readers {
+            insert_all(reader, &written.records, &roster, NOON);
+            reader.extend(&me.id(), 0, u64::MAX, &roster);
+            assert!(same(&writer, reader));
+            assert_eq!(reader.endpoints_of(&me.id()).count(), 2);
+        }
+
+        insert_all(&mut writer, &logs.concat(), &roster, NOON);
+        assert_eq!(writer.replace_rivals(&me, NOON), Ok(Written::default()));
+    }
+}
+
+#[test]
+fn earlier_start_writes_no_checkpoint_that_readers_would_refuse() {
+    let roster = roster(2);
+    let [earlier, later] = rival_logs(&roster);
+    let mut writer = with_log(1, &later, &roster);
+    writer.generation = Generation(1);
+
+    insert_all(&mut writer, &earlier, &roster, NOON);
+    let written = writer.replace_rivals(&identity(1), NOON);
+    assert_eq!(written, Ok(Written::default()));
+}
+
 #[test]
 fn record_is_sent_until_the_one_that_replaces_it_is_durable() {
     let me = identity(1);

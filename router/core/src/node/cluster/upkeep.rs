@@ -154,6 +154,7 @@ impl Cluster {
         self.upkeep.begin_housekeeping(now);
         self.end_pause(now, out);
 
+        self.replace_rival_checkpoints(now, out);
         self.clean_up(now, out);
         let catalog = &self.replica.catalog;
         for peer in self.peers.distant_to_settle(catalog, &self.sync) {
@@ -262,6 +263,24 @@ impl Cluster {
             .catalog
             .repair(&self.replica.me, self.time(now));
         self.publish_rewritten(now, written, out);
+    }
+
+    /// Runs with the housekeeping and not at once, so that a copy's grants have time to arrive. The
+    /// new checkpoint voids those that are missing.
+    fn replace_rival_checkpoints(&mut self, now: Now, out: &mut Vec<Output>) {
+        if !self.may_write() || self.writing.refusal().is_some() {
+            return;
+        }
+
+        let written = self
+            .replica
+            .catalog
+            .replace_rivals(&self.replica.me, self.time(now));
+        if let Ok(written) = written
+            && !written.records.is_empty()
+        {
+            self.publish(now, written, Vec::new(), out);
+        }
     }
 
     /// Deletes the tombstones and replaced records that all members have.
