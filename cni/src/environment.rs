@@ -13,6 +13,7 @@ pub(crate) struct CniArgs {
     /// `dns_config`.
     pub(crate) is_pod: bool,
     pub(crate) pod_namespace: Option<String>,
+    pub(crate) pod_uid: Option<String>,
     /// Names of the container.
     pub(crate) names: Vec<String>,
     /// Labels that the orchestrator's arguments stand for.
@@ -122,6 +123,7 @@ impl Environment {
                     args.names.push(value.to_owned());
                 }
                 "K8S_POD_NAMESPACE" => args.pod_namespace = Some(value.to_owned()),
+                "K8S_POD_UID" if !value.is_empty() => args.pod_uid = Some(value.to_owned()),
                 "K8S_POD_INFRA_CONTAINER_ID" => args.is_pod = true,
                 "NOMAD_JOB_ID" => args.label(NOMAD_JOB, value),
                 "NOMAD_GROUP_NAME" => args.label(NOMAD_GROUP, value),

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use weft_model::objects::{
     AttachRequest, Attached, CheckRequest, DetachRequest, Detached, NetworkRow, POD_LABEL,
-    PUBLISH_LABEL, Target, Which, default_network,
+    POD_NAMESPACE_LABEL, POD_UID_LABEL, PUBLISH_LABEL, Target, Which, default_network,
 };
 
 use crate::config::NetConf;
@@ -99,7 +99,10 @@ pub(crate) fn request(
     if conf.kubernetes {
         labels.insert(POD_LABEL.to_owned(), "true".to_owned());
         if let Some(namespace) = &args.pod_namespace {
-            labels.insert("kubernetes.namespace".to_owned(), namespace.clone());
+            labels.insert(POD_NAMESPACE_LABEL.to_owned(), namespace.clone());
+        }
+        if let Some(uid) = &args.pod_uid {
+            labels.insert(POD_UID_LABEL.to_owned(), uid.clone());
         }
     }
     if let Some(ports) = conf.ports()? {

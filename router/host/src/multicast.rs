@@ -210,7 +210,8 @@ impl Multicast {
             return false;
         };
         let to = packet.to;
-        let Some(found) = self.routes.lock().find(&view, sender, &packet) else {
+        let isolation = self.kernel.isolation();
+        let Some(found) = self.routes.lock().find(&view, isolation, sender, &packet) else {
             return false;
         };
         if is_own {

@@ -10,6 +10,7 @@ mod flows;
 pub mod history;
 pub mod host_facts;
 pub mod host_record;
+mod isolation;
 pub(crate) mod lookups;
 pub mod pace;
 mod published_path;

@@ -10,6 +10,8 @@
 //! networks' address blocks from there, and tests compare the rules of all hosts with it
 //! (`tests/kernel/reach.rs`).
 //!
+//! Kubernetes' NetworkPolicy has chains of its own in both namespaces (`filter/isolation.rs`).
+//!
 //! # Chains of weft's namespace
 //!
 //! Hook and priority, or the calling chain, are in parentheses.
@@ -61,13 +63,15 @@
 //!
 //! Every packet of the carriers passes all chains at `prerouting`, `input`, `output` and
 //! `postrouting`. So each hook has at most one chain there, apart from `base_redirects` on hosts
-//! with kube-proxy. Chains of type `nat` only see the first packet of a connection.
+//! with kube-proxy and `base_pods_input` on those with isolated pods. Chains of type `nat` only see
+//! the first packet of a connection.
 
 mod connection_limit;
 mod ended;
 pub(crate) mod fastpath;
 mod host;
 mod icmp_errors;
+mod isolation;
 mod kube_proxy;
 mod lan;
 mod lookups;
@@ -89,6 +93,7 @@ pub(crate) use self::connection_limit::CROWDED;
 pub use self::connection_limit::connection_limit_filter;
 pub use self::ended::ended_filter;
 pub use self::host::{Guard, host_filter};
+pub use self::isolation::{host_isolation, netns_isolation};
 pub use self::netns::netns_filter;
 pub use self::policy::MAX_UNMATCHED;
 pub(crate) use self::policy::{UNMATCHED, name_set};

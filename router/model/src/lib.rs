@@ -19,6 +19,7 @@ pub mod flows;
 pub mod host;
 mod id;
 pub mod in_use;
+pub mod isolation;
 pub mod labels;
 pub mod layout;
 pub mod multicast;

@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::isolation::{Direction, Isolation, Port};
 use crate::layout::container_at;
+use crate::nftables::Family;
 use crate::objects::{Abilities, Endpoint, PolicyMode, Role, is_group};
 use crate::reach::{Traffic, admitted};
 use crate::view::View;
@@ -19,6 +21,33 @@ pub struct Receivers<'a> {
     /// Containers that no policy rule allows to get it, if the network has a policy. They get it
     /// unless the policy is enforced.
     pub unmatched: Vec<&'a Endpoint>,
+}
+
+impl Receivers<'_> {
+    /// Applies the rules of this host's pods. Another host hands a packet to all of its receivers,
+    /// so it gets the packet only if the sender may reach them all.
+    pub fn isolate(
+        &mut self,
+        view: &View,
+        isolation: &Isolation,
+        from: &Endpoint,
+        family: Family,
+        traffic: Option<Traffic>,
+    ) {
+        let port = traffic.and_then(Port::of);
+        let allows = |pod: &Endpoint, direction: Direction, peer: &Endpoint| {
+            let peer = family.address(&view.plan, peer.ip);
+            pod.node != view.me || isolation.allows(view, pod, direction, peer, port)
+        };
+
+        let (mut reached, refused): (Vec<&Endpoint>, Vec<&Endpoint>) =
+            self.reached.iter().partition(|to| {
+                allows(from, Direction::Egress, to) && allows(to, Direction::Ingress, from)
+            });
+        reached
+            .retain(|to| to.node == view.me || refused.iter().all(|other| other.node != to.node));
+        self.reached = reached;
+    }
 }
 
 /// Destination of a packet that is distributed.

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use weft_kernel::UnmatchedFlow;
+use weft_model::isolation::Isolation;
 use weft_model::multicast::{Destination, receivers};
+use weft_model::nftables::Family;
 use weft_model::objects::{Endpoint, PolicyMode};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
@@ -23,7 +25,8 @@ const MAX_FRAGMENTED: usize = 64;
 struct Flow {
     sender: Ipv4Addr,
     to: Destination,
-    /// Set only if a network has a policy.
+    is_ipv6: bool,
+    /// Set only if a network has a policy, or pods may have one.
     traffic: Option<Traffic>,
 }
 
@@ -51,6 +54,8 @@ pub struct Found {
 pub struct Routes {
     /// Revision of the view for which `known` is valid.
     revision: u64,
+    /// The rules of pods for which `known` is valid.
+    isolation: Option<Arc<Isolation>>,
     known: BTreeMap<Flow, Arc<Route>>,
     /// Traffic of fragmented packets, by sender and ID. Only their first fragment has a port.
     fragmented: VecDeque<((Ipv4Addr, u32), Option<Traffic>)>,
@@ -59,14 +64,23 @@ pub struct Routes {
 
 impl Routes {
     /// Returns the receivers of a packet, and counts it. `None` if its sender is unknown.
-    pub fn find(&mut self, view: &View, sender: Ipv4Addr, packet: &Packet<'_>) -> Option<Found> {
-        if self.revision != view.revision || self.known.len() >= MAX_ENTRIES {
+    pub fn find(
+        &mut self,
+        view: &View,
+        isolation: Option<Arc<Isolation>>,
+        sender: Ipv4Addr,
+        packet: &Packet<'_>,
+    ) -> Option<Found> {
+        let is_current = self.revision == view.revision
+            && self.isolation.as_ref().map(Arc::as_ptr) == isolation.as_ref().map(Arc::as_ptr);
+        if !is_current || self.known.len() >= MAX_ENTRIES {
             self.revision = view.revision;
+            self.isolation = isolation;
             self.known.clear();
         }
 
         let has_policy = view.networks.iter().any(|n| n.policy != PolicyMode::Off);
-        let traffic = if has_policy {
+        let traffic = if has_policy || self.isolation.is_some() {
             self.traffic(sender, packet)
         } else {
             None
@@ -75,6 +89,7 @@ impl Routes {
         let flow = Flow {
             sender,
             to,
+            is_ipv6: packet.to.is_ipv6(),
             traffic,
         };
 
@@ -127,7 +142,11 @@ impl Routes {
             hosts: Vec::new(),
             packets,
         };
-        let receivers = receivers(view, from, to, traffic);
+        let mut receivers = receivers(view, from, to, traffic);
+        if let Some(isolation) = &self.isolation {
+            let family = if flow.is_ipv6 { Family::V6 } else { Family::V4 };
+            receivers.isolate(view, isolation, from, family, traffic);
+        }
         for receiver in receivers.reached {
             if receiver.node == view.me {
                 route.here.push(receiver.id);

@@ -14,7 +14,7 @@ use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
 use weft_lb::{CurrentRules, Destinations};
 use weft_model::host::LocalVeth;
-use weft_model::objects::{Labels, PolicyMode, Rule};
+use weft_model::objects::{Labels, POD_LABEL_PREFIX, PolicyMode, Rule};
 use weft_model::outside::Outside;
 use weft_model::refusals::Refusals;
 use weft_model::view::View;
@@ -29,7 +29,8 @@ struct PolicyState {
     rules: Vec<Rule>,
     /// For each network, whether it is internal, and its mode.
     networks: Vec<(bool, PolicyMode)>,
-    /// Labels of external endpoints, which users can change, without reports.
+    /// Labels that users can change: those of external endpoints without reports, and those that
+    /// pods have in Kubernetes.
     labels: Vec<Labels>,
 }
 
@@ -42,6 +43,14 @@ impl PolicyState {
                 endpoint.set_external(None);
                 endpoint.keep_reports(None);
                 labels.push(endpoint.labels.to_map());
+            }
+
+            for pod in view.endpoints.iter().filter(|e| e.is_pod()) {
+                let mut own = pod.labels.to_map();
+                own.retain(|key, _| key.starts_with(POD_LABEL_PREFIX));
+                if !own.is_empty() {
+                    labels.push(own);
+                }
             }
         }
 

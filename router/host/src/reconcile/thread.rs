@@ -24,6 +24,7 @@ use weft_kernel::{
     ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host, plan_netns,
 };
 use weft_model::host::{LocalFacts, Publishing};
+use weft_model::isolation::Isolation;
 use weft_model::layout::VXLAN_PORT;
 use weft_model::nftables::Table;
 use weft_model::objects::OpenPorts;
@@ -40,6 +41,7 @@ use super::flows::Flows;
 use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
+use super::isolation::IsolationTables;
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
 use super::routed::Routed;
@@ -82,6 +84,8 @@ pub struct LocalInputs {
     /// Ports of this host that containers may connect to.
     pub host_ports: OpenPorts,
     pub kube_proxy: bool,
+    /// `None` unless Kubernetes' NetworkPolicy is enforced.
+    pub isolation: Option<Arc<Isolation>>,
     /// Set while the port is open.
     pub(crate) wireguard_port: Option<u16>,
     /// Number of connections that a container may have open.
@@ -178,6 +182,7 @@ impl Kernel {
             ipv6,
             own_networks: Vec::new(),
             balance: None,
+            isolation: IsolationTables::default(),
             routed: Routed::default(),
             bandwidth: BandwidthLimits::default(),
             connection_limits: ConnectionLimits::default(),
@@ -230,6 +235,10 @@ impl Kernel {
         let lans = self.status().lans;
         let names = self.lookups.lock().usable(view, seconds());
         Outside { names, lans }
+    }
+
+    pub fn isolation(&self) -> Option<Arc<Isolation>> {
+        self.inputs.lock().isolation.clone()
     }
 
     /// Changes the local facts.
@@ -304,6 +313,7 @@ struct Worker {
     /// Networks in which the host itself has addresses, as of the last pass.
     own_networks: Vec<IpNet>,
     balance: Option<Balance>,
+    isolation: IsolationTables,
     routed: Routed,
     flows: Flows,
     bandwidth: BandwidthLimits,
@@ -385,6 +395,7 @@ impl Worker {
         let mut inputs = self.kernel.inputs.lock().clone();
         let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
+        let isolation = inputs.isolation.take();
         self.container_connections = inputs.container_connections;
 
         self.vxlan.guard(&view);
@@ -392,6 +403,7 @@ impl Worker {
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
         self.fast.prepare(&view, &facts, &balance.plan);
+        self.isolation.update(&view, &facts, isolation);
 
         // Without its awaited endpoints, a policy would reset their connections.
         let policed = view.with_awaited();
@@ -581,7 +593,13 @@ impl Worker {
             .netns_table
             .reconcile(
                 nft::Where::Netns(&self.weft_netns),
-                &[&filter, &limits, &ended, &balance.netns_rules],
+                &[
+                    &filter,
+                    &limits,
+                    &ended,
+                    &balance.netns_rules,
+                    &self.isolation.netns,
+                ],
             )
             .map_err(|error| Refused::at(Part::NetnsRules, &error));
         if self.netns_table.was_changed() {
@@ -617,7 +635,10 @@ impl Worker {
         let filter = filter::host_filter(view, facts, &guard);
         let result = self
             .host_table
-            .reconcile(nft::Where::Host(&self.host), &[&filter, &balance.host])
+            .reconcile(
+                nft::Where::Host(&self.host),
+                &[&filter, &balance.host, &self.isolation.host],
+            )
             .map_err(|error| Refused::at(Part::HostRules, &error));
         if self.host_table.was_changed() {
             self.record_restored(Part::HostRules);

@@ -48,11 +48,11 @@ pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
 }
 
 /// Returns the address of weft's name server.
-fn server(view: &View, family: Family) -> IpAddr {
+pub(super) fn server(view: &View, family: Family) -> IpAddr {
     family.address(&view.plan, view.plan.dns4())
 }
 
-fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> {
+pub(super) fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> {
     local
         .resolvers
         .iter()

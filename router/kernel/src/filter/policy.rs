@@ -317,7 +317,7 @@ fn sorted(rules: impl Iterator<Item = [String; 2]>) -> Vec<String> {
 
 /// Adds a chain that is named after its rules, and returns the name. The hashed text determines the
 /// name, so it must not change between versions.
-fn hashed_chain(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
+pub(super) fn hashed_chain(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
     let text: String = rules.iter().flat_map(|rule| ["  ", rule, "\n"]).collect();
     let name = format!("{prefix}_{}", hash(&text));
     table.chain(&name, rules);
@@ -325,7 +325,7 @@ fn hashed_chain(table: &mut Table, prefix: &str, rules: Vec<String>) -> String {
 }
 
 /// Adds a map from addresses of one IP version to chains.
-fn jump_map<'a>(
+pub(super) fn jump_map<'a>(
     table: &mut Table,
     name: &str,
     Family { version, addr, .. }: Family,

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Condition, Endpoint, LIMIT_LABELS, Lineage, MAX_LABEL_COUNT,
-    MAX_LABEL_PART, Object, PROJECT_LABEL, REPORT_LABELS, WEIGHT_LABEL,
+    MAX_LABEL_PART, Object, POD_NAMESPACE_LABEL, POD_UID_LABEL, PROJECT_LABEL, REPORT_LABELS,
+    WEIGHT_LABEL,
 };
 
 pub type Labels = BTreeMap<String, String>;
@@ -139,7 +140,12 @@ impl Details {
     pub fn apply_to(&self, endpoint: &mut Endpoint, selected: &BTreeSet<String>) {
         let mut labels = endpoint.labels.to_map();
         let reports = REPORT_LABELS.map(|key| labels.remove_entry(key));
-        labels.retain(|key, _| is_interpreted(key));
+        let identity: &[&str] = if endpoint.is_pod() {
+            &[POD_NAMESPACE_LABEL, POD_UID_LABEL]
+        } else {
+            &[]
+        };
+        labels.retain(|key, _| is_interpreted(key) || identity.contains(&key.as_str()));
         endpoint.labels = labels.into();
         endpoint.set_details_revision(self.revision);
 

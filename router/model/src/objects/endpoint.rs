@@ -16,6 +16,7 @@ pub use self::labels::EndpointLabels;
 pub use self::role::{OutsideServer, Role};
 use super::network::default_network;
 use super::{Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, Rate};
+use crate::isolation::PodId;
 use crate::underlay::HostName;
 use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId};
 
@@ -31,6 +32,11 @@ pub const MAX_LABEL_PART: usize = 63;
 pub const FULL_NAMES_LABEL: &str = "weft.names";
 /// Label of a Kubernetes pod whose CNI configuration has the key `kubernetes`.
 pub const POD_LABEL: &str = "weft.pod";
+/// Labels that identify a pod. Its record always has them.
+pub const POD_NAMESPACE_LABEL: &str = "kubernetes.namespace";
+pub const POD_UID_LABEL: &str = "kubernetes.uid";
+/// Prefix of the labels that a pod has in Kubernetes.
+pub const POD_LABEL_PREFIX: &str = "kubernetes.label.";
 /// Label with the compose project. Containers of one project find each other first.
 pub const PROJECT_LABEL: &str = "com.docker.compose.project";
 
@@ -255,6 +261,19 @@ impl Endpoint {
 
     pub fn is_pod(&self) -> bool {
         self.labels.fields().is_pod
+    }
+
+    /// Whether it is the pod with this namespace and name.
+    pub fn is_pod_called(&self, namespace: &str, name: &str) -> bool {
+        let own_namespace = self.labels.get(POD_NAMESPACE_LABEL);
+        self.is_pod()
+            && own_namespace.is_some_and(|own| own == namespace)
+            && Label::near(name).is_ok_and(|name| self.names.contains(&name))
+    }
+
+    /// `None` for other containers, and for pods that 0.4.0 has attached.
+    pub fn pod_id(&self) -> Option<PodId> {
+        self.labels.fields().pod_id
     }
 
     /// Name of its compose project.

@@ -15,8 +15,12 @@ use std::str::FromStr;
 
 use ipnet::IpNet;
 
-use super::{Endpoint, FULL_NAMES_LABEL, HostSettings, OutsideServer, POD_LABEL, PROJECT_LABEL};
+use super::{
+    Endpoint, FULL_NAMES_LABEL, HostSettings, OutsideServer, POD_LABEL, POD_NAMESPACE_LABEL,
+    POD_UID_LABEL, PROJECT_LABEL,
+};
 use crate::Label;
+use crate::isolation::PodId;
 use crate::objects::groups::must_be_joined;
 use crate::objects::health::short_reason;
 use crate::objects::{
@@ -71,6 +75,7 @@ pub(super) struct Fields {
     pub(super) host: HostSettings,
     pub(super) is_ephemeral: bool,
     pub(super) is_pod: bool,
+    pub(super) pod_id: Option<PodId>,
     pub(super) project: Option<String>,
     pub(super) full_names: Vec<String>,
     pub(super) details_revision: Option<u64>,
@@ -112,6 +117,7 @@ impl Fields {
             host: decode_host(labels),
             is_ephemeral: labels.contains_key(EPHEMERAL_LABEL),
             is_pod: labels.contains_key(POD_LABEL),
+            pod_id: decode_pod_id(labels),
             project: labels.get(PROJECT_LABEL).cloned(),
             full_names: parse_list(labels, FULL_NAMES_LABEL),
             details_revision: text(labels, DETAILS_LABEL)
@@ -147,6 +153,12 @@ fn decode_external(labels: &Labels) -> Option<ExternalRole> {
     } else {
         None
     }
+}
+
+fn decode_pod_id(labels: &Labels) -> Option<PodId> {
+    labels.get(POD_LABEL)?;
+    let namespace = labels.get(POD_NAMESPACE_LABEL)?;
+    Some(PodId::new(namespace, labels.get(POD_UID_LABEL)?))
 }
 
 fn decode_target_state(labels: &Labels) -> TargetState {

@@ -1,0 +1,327 @@
+//! The effect of Kubernetes' NetworkPolicy objects on the pods of one host.
+//!
+//! The rules name pods, not addresses. The packet filter takes the addresses from the view. So a
+//! new pod is known as soon as its endpoint is, and rules that are out of date never apply to the
+//! next owner of an address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
+
+use crate::digest::sha256;
+use crate::nftables::Family;
+use crate::objects::Endpoint;
+use crate::traffic::Traffic;
+use crate::view::View;
+use crate::{EndpointId, Proto};
+
+/// A hash of a pod's namespace and UID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PodId(u64);
+
+impl PodId {
+    pub fn new(namespace: &str, uid: &str) -> Self {
+        Self(short_hash(&format!("{namespace}/{uid}")))
+    }
+}
+
+/// A hash of the selectors that define a group of pods. It stays when the members change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct GroupId(u64);
+
+impl GroupId {
+    pub fn new(definition: &str) -> Self {
+        Self(short_hash(definition))
+    }
+}
+
+impl fmt::Display for GroupId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+fn short_hash(text: &str) -> u64 {
+    let hash = sha256(text.as_bytes());
+    u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"))
+}
+
+/// The connections of a pod: those that it accepts, or those that it opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Ingress,
+    Egress,
+}
+
+impl fmt::Display for Direction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Ingress => "ingress",
+            Self::Egress => "egress",
+        })
+    }
+}
+
+/// The protocols that a NetworkPolicy can name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Transport {
+    Tcp,
+    Udp,
+    Sctp,
+}
+
+impl From<Proto> for Transport {
+    fn from(proto: Proto) -> Self {
+        match proto {
+            Proto::Tcp => Self::Tcp,
+            Proto::Udp => Self::Udp,
+        }
+    }
+}
+
+/// The port of a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Port {
+    pub transport: Transport,
+    pub number: u16,
+}
+
+impl Port {
+    pub fn of(traffic: Traffic) -> Option<Self> {
+        match traffic {
+            Traffic::Echo => None,
+            Traffic::Port(proto, number) => Some(Self {
+                transport: proto.into(),
+                number,
+            }),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PortRange {
+    pub transport: Transport,
+    pub first: u16,
+    /// Included in the range.
+    pub last: u16,
+}
+
+impl PortRange {
+    pub fn contains(&self, port: Port) -> bool {
+        self.transport == port.transport && (self.first..=self.last).contains(&port.number)
+    }
+}
+
+impl From<Port> for PortRange {
+    fn from(port: Port) -> Self {
+        Self {
+            transport: port.transport,
+            first: port.number,
+            last: port.number,
+        }
+    }
+}
+
+/// An `ipBlock`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Block {
+    pub cidr: IpNet,
+    pub except: Vec<IpNet>,
+}
+
+impl Block {
+    pub fn contains(&self, ip: IpAddr) -> bool {
+        self.cidr.contains(&ip) && !self.except.iter().any(|net| net.contains(&ip))
+    }
+
+    /// Returns prefixes that cover exactly its addresses.
+    pub fn prefixes(&self) -> Vec<IpNet> {
+        let mut prefixes = Vec::new();
+        let mut undecided = vec![self.cidr.trunc()];
+        while let Some(net) = undecided.pop() {
+            if self.except.iter().any(|except| except.contains(&net)) {
+                continue;
+            }
+
+            if self.except.iter().any(|except| net.contains(except)) {
+                undecided.extend(net.subnets(net.prefix_len() + 1).into_iter().flatten());
+            } else {
+                prefixes.push(net);
+            }
+        }
+        prefixes
+    }
+}
+
+/// Connections that a pod may have. All conditions that are present must hold.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Permit {
+    /// Ports of the server.
+    pub ports: Option<PortRange>,
+    /// Pods at the other end.
+    pub group: Option<GroupId>,
+    /// Addresses at the other end.
+    pub block: Option<Block>,
+}
+
+/// For each direction, `None` if no policy selects the pod.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PodRules {
+    pub ingress: Option<BTreeSet<Permit>>,
+    pub egress: Option<BTreeSet<Permit>>,
+}
+
+/// The rules of one host. The daemon stores them as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Isolation {
+    /// The pods of this host. Pods that are missing here get no connections.
+    pub pods: BTreeMap<PodId, PodRules>,
+    /// Members of the groups that the permits name.
+    pub groups: BTreeMap<GroupId, BTreeSet<PodId>>,
+    /// Pods on all hosts whose records lack the UID, because 0.4.0 has attached them.
+    pub unlabelled: BTreeMap<EndpointId, PodId>,
+}
+
+/// The other end of a pod's connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub pod: Option<PodId>,
+    /// Its address. A host's address in the cluster also stands for the host's own addresses.
+    pub addresses: Vec<IpAddr>,
+}
+
+impl Isolation {
+    pub fn pod_of(&self, endpoint: &Endpoint) -> Option<PodId> {
+        let unlabelled = || self.unlabelled.get(&endpoint.id).copied();
+        endpoint.pod_id().or_else(unlabelled)
+    }
+
+    /// Returns the permits of an endpoint of this host, or `None` if it is not isolated.
+    pub fn permits(&self, endpoint: &Endpoint, direction: Direction) -> Option<&BTreeSet<Permit>> {
+        static NOTHING: BTreeSet<Permit> = BTreeSet::new();
+        if !endpoint.is_pod() {
+            return None;
+        }
+
+        let Some(rules) = self.pod_of(endpoint).and_then(|id| self.pods.get(&id)) else {
+            return Some(&NOTHING);
+        };
+        match direction {
+            Direction::Ingress => rules.ingress.as_ref(),
+            Direction::Egress => rules.egress.as_ref(),
+        }
+    }
+
+    /// Whether an endpoint of this host may have a connection with this address. `port` is `None`
+    /// for protocols without ports.
+    pub fn allows(
+        &self,
+        view: &View,
+        endpoint: &Endpoint,
+        direction: Direction,
+        peer: IpAddr,
+        port: Option<Port>,
+    ) -> bool {
+        self.permits(endpoint, direction).is_none_or(|permits| {
+            let peer = self.peer_at(view, peer);
+            let mut permits = permits.iter();
+            permits.any(|permit| self.matches(permit, &peer, port))
+        })
+    }
+
+    pub fn matches(&self, permit: &Permit, peer: &Peer, port: Option<Port>) -> bool {
+        let has_port = |range: PortRange| port.is_some_and(|port| range.contains(port));
+        let has_pod = |group: GroupId| {
+            let members = self.groups.get(&group).zip(peer.pod);
+            members.is_some_and(|(members, pod)| members.contains(&pod))
+        };
+        let has_address = |block: &Block| peer.addresses.iter().any(|ip| block.contains(*ip));
+
+        permit.ports.is_none_or(has_port)
+            && permit.group.is_none_or(has_pod)
+            && permit.block.as_ref().is_none_or(has_address)
+    }
+
+    pub fn peer_at(&self, view: &View, address: IpAddr) -> Peer {
+        let overlay_ip = view.overlay_ip(address);
+        let endpoint = known_endpoints(view).find(|e| Some(e.ip) == overlay_ip);
+
+        let mut addresses = vec![address];
+        if endpoint.is_some_and(Endpoint::is_host) {
+            let aliases = host_aliases(view).into_iter();
+            addresses.extend(aliases.filter_map(|(own, alias)| (alias == address).then_some(own)));
+        }
+        Peer {
+            pod: endpoint.and_then(|endpoint| self.pod_of(endpoint)),
+            addresses,
+        }
+    }
+
+    /// Returns the IPv4 addresses of all pods of the cluster.
+    pub fn addresses(&self, view: &View) -> BTreeMap<PodId, Vec<Ipv4Addr>> {
+        let mut addresses: BTreeMap<PodId, Vec<Ipv4Addr>> = BTreeMap::new();
+        for endpoint in known_endpoints(view) {
+            if let Some(pod) = self.pod_of(endpoint) {
+                addresses.entry(pod).or_default().push(endpoint.ip);
+            }
+        }
+        addresses
+    }
+}
+
+/// Returns the endpoints of all members. Those of hosts that are down are included, so that their
+/// connections outlast the outage. An endpoint may occur twice.
+pub fn known_endpoints(view: &View) -> impl Iterator<Item = &Endpoint> {
+    let down = view.away.iter().filter(|away| !away.is_removed);
+    view.endpoints.iter().chain(down.map(|away| &away.endpoint))
+}
+
+/// Returns each address of a host, with the host's address in the cluster of the same IP version.
+/// Pods see the latter, but administrators write the former into an `ipBlock`.
+pub fn host_aliases(view: &View) -> Vec<(IpAddr, IpAddr)> {
+    let mut aliases = Vec::new();
+    for host in known_endpoints(view).filter(|e| e.is_host()) {
+        let addresses = view.member(&host.node).into_iter();
+        for own in addresses.flat_map(|member| &member.host_addrs) {
+            aliases.push((*own, Family::of(*own).address(&view.plan, host.ip)));
+        }
+    }
+    aliases
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn small_net() -> impl Strategy<Value = IpNet> {
+        (any::<u8>(), 24u8..=32)
+            .prop_map(|(last, length)| IpNet::new([192, 0, 2, last].into(), length).unwrap())
+    }
+
+    proptest! {
+        #[test]
+        fn prefixes_of_a_block_cover_each_of_its_addresses_once(
+            cidr in small_net(),
+            except in prop::collection::vec(small_net(), 0..5),
+        ) {
+            let block = Block { cidr, except };
+            let prefixes = block.prefixes();
+            for ip in (0..=255).map(|last| IpAddr::from([192, 0, 2, last])) {
+                let count = prefixes.iter().filter(|net| net.contains(&ip)).count();
+                prop_assert_eq!(count, usize::from(block.contains(ip)));
+            }
+        }
+    }
+
+    #[test]
+    fn ids_of_stored_rules_never_change() {
+        let id = serde_json::to_string(&PodId::new("shop", "1")).unwrap();
+        assert_eq!(id, "17342562341970067665");
+    }
+}
