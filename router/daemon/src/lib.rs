@@ -15,7 +15,7 @@ pub mod starting;
 mod vectors;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use weft_host::config::Options;
@@ -69,6 +69,8 @@ struct Daemon {
     /// Warning that systemd-resolved can't be configured.
     resolved: Reported,
     externals: Arc<weft_host::external::Externals>,
+    /// Present with `--kubernetes`.
+    kubernetes: OnceLock<Arc<weft_kubernetes::Controller>>,
     setup: Setup,
 }
 

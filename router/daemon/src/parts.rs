@@ -60,6 +60,7 @@ impl Daemon {
             event_log: self.event_log.clone(),
             externals: self.externals.clone(),
             relays: self.publisher().relays().await,
+            kubernetes: self.kubernetes.get().cloned(),
         }
     }
 

@@ -193,7 +193,11 @@ impl Options {
         for options in [&mut options, &mut requested] {
             options.state_dir = Some(state_dir.clone());
             options.run_dir = Some(run_dir.clone());
+            if let Some(account) = options.kubernetes.take() {
+                options.kubernetes = Some(directory(Some(account), "")?);
+            }
         }
+        options.kube_proxy |= options.kubernetes.is_some();
 
         let log = options.log.get_or_insert_with(|| DEFAULT_LOG.to_owned());
         Ok(UpConfig {

@@ -9,11 +9,13 @@
 
 mod addresses;
 mod check;
+mod cluster_ip;
 mod down;
 mod external;
 mod fault;
 mod group;
 mod namespace;
+mod network_policy;
 mod parties;
 mod stage;
 mod trace;
@@ -40,6 +42,7 @@ use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;
 use weft_host::warning::to_warning;
 use weft_kernel::{Host, WeftNetns};
+use weft_kubernetes::Controller;
 use weft_model::control::PeerRow;
 use weft_model::diagnostics::{
     Observations, PathCheck, PathRole, Question as Asked, Step, Why, WhyRequest,
@@ -77,6 +80,7 @@ pub struct Tracer {
     pub event_log: Arc<EventLog>,
     pub relays: Relays,
     pub externals: Arc<Externals>,
+    pub kubernetes: Option<Arc<Controller>>,
 }
 
 impl Tracer {
@@ -101,19 +105,17 @@ impl Tracer {
         };
 
         let mut steps = self.cluster_steps(&view);
-        let trace = match self.traced(&view, &request, traffic).await {
+        let mut trace = match self.traced(&view, &request, traffic).await {
             Ok(trace) => trace,
             Err(unknown) => {
                 let place = match &unknown {
                     Fault::HostDown { host, .. } | Fault::HostRemoved { host } => host,
                     _ => CLUSTER,
                 };
-                Trace {
-                    steps: vec![unknown.at(Stage::Name, place)],
-                    queries: Vec::new(),
-                }
+                Trace::failed(unknown.at(Stage::Name, place))
             }
         };
+        network_policy::apply(self.kubernetes.as_deref(), &view, &mut trace).await;
         steps.extend(trace.steps);
 
         let host_down = steps
@@ -201,6 +203,14 @@ impl Tracer {
             let hosts = hosts.map(|host| host.id).into_iter().collect();
             (facts.routing, _) = routes::of_hosts(&self.core, &self.containers, view, hosts).await;
             facts.local = self.kernel.outside(view);
+        }
+
+        let kubernetes = self.kubernetes.as_deref();
+        if let Sender::Endpoint(from) = sender
+            && let Some(route) =
+                cluster_ip::find(kubernetes, view, from, &request.to, traffic).await?
+        {
+            return Ok(cluster_ip::trace(view, &facts, from, &route));
         }
 
         let receiver = match parties::receiver(view, &facts, &sender, &request.to, Some(traffic)) {

@@ -85,7 +85,7 @@ mod tests {
                 "dscp" => "copy",
                 "no-offload" => "gso",
                 "log" => "debug",
-                "state-dir" | "run-dir" => "/srv/weft",
+                "state-dir" | "run-dir" | "kubernetes" => "/srv/weft",
                 _ => "3",
             };
             assert_ne!(

@@ -25,6 +25,8 @@ Examples:
   weft why web debian.org:443    from a container to the internet
   weft why client 224.0.0.251    which containers get multicast packets to this group
   weft why 192.0.2.9 h2:8080     from a client outside the cluster to a published port
+  weft why shop/web-0 db.shop.svc:5432
+                                 from a pod to a service of Kubernetes, with its NetworkPolicy
 
 Exit status: 0 if it works, 1 if not; the last lines then say what is broken, where, and how to
 fix it.")]
@@ -102,13 +104,15 @@ fn parse_port(text: &str) -> Result<u16, String> {
     }
 }
 
-/// `web`, `web:80`, `web:53/udp`, `10.32.0.7:80`, `fd00::7`, `[fd00::7]:80`.
+/// `web`, `web:80`, `web:53/udp`, `10.32.0.7:80`, `fd00::7`, `[fd00::7]:80`, `shop/web-0:80`.
 fn parse_destination(text: &str) -> Result<Destination, String> {
     let (rest, proto) = match text.rsplit_once('/') {
         Some((rest, "udp")) => (rest, Some(Proto::Udp)),
         Some((rest, "tcp")) => (rest, Some(Proto::Tcp)),
-        Some((_, other)) => return Err(format!("\"{other}\" is neither tcp nor udp")),
-        None => (text, None),
+        Some((rest, other)) if rest.contains(':') => {
+            return Err(format!("\"{other}\" is neither tcp nor udp"));
+        }
+        _ => (text, None),
     };
 
     let (who, port) = match rest.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
@@ -148,6 +152,7 @@ mod tests {
         assert_eq!(read("web"), at("web", None, None));
         assert_eq!(read("web:80"), at("web", Some(80), None));
         assert_eq!(read("web:53/udp"), at("web", Some(53), Some(Proto::Udp)));
+        assert_eq!(read("shop/web-0:80"), at("shop/web-0", Some(80), None));
         assert_eq!(read("fd00::7"), at("fd00::7", None, None));
         assert_eq!(
             read("[fd00::7]:80/tcp"),

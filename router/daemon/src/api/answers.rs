@@ -50,9 +50,8 @@ impl Daemon {
         others.extend(relays.proxy_listeners().warnings(&view));
         others.extend(weft_host::docker::projects::second_copies(&view));
         others.extend(weft_host::publish::unheld_addresses(&view));
-        if self.lacks_kube_proxy(&view) {
-            others.push(DaemonWarning::Stack(StackWarning::KubeProxyOff));
-        }
+        let of_pods = self.pod_warnings(&view).await;
+        others.extend(of_pods.into_iter().map(DaemonWarning::Stack));
         others.extend(relays.warnings());
 
         others.extend(self.names.warnings(&view));
@@ -85,11 +84,22 @@ impl Daemon {
         warnings
     }
 
-    /// Whether this host has pods, but runs without `--kube-proxy`.
-    fn lacks_kube_proxy(&self, view: &View) -> bool {
-        let mut is_enabled = false;
-        self.kernel.change(|inputs| is_enabled = inputs.kube_proxy);
-        !is_enabled && view.own_pods().next().is_some()
+    async fn pod_warnings(&self, view: &View) -> Vec<StackWarning> {
+        if let Some(kubernetes) = self.kubernetes.get() {
+            return kubernetes.warnings().await;
+        }
+        if view.own_pods().next().is_none() {
+            return Vec::new();
+        }
+
+        let mut has_kube_proxy = false;
+        self.kernel
+            .change(|inputs| has_kube_proxy = inputs.kube_proxy);
+        if has_kube_proxy {
+            vec![StackWarning::NetworkPolicyOff]
+        } else {
+            vec![StackWarning::KubeProxyOff, StackWarning::NetworkPolicyOff]
+        }
     }
 
     /// Returns the use of the cluster's limits and of this daemon's.

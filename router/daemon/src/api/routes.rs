@@ -244,7 +244,11 @@ async fn token(daemon: Shared, Body(request): Body<TokenRequest>) -> Answer {
     json(daemon.token(request).await?)
 }
 
-async fn attach(daemon: Shared, Body(request): Body<AttachRequest>) -> Answer {
+async fn attach(daemon: Shared, Body(mut request): Body<AttachRequest>) -> Answer {
+    if let Some(kubernetes) = daemon.kubernetes.get() {
+        kubernetes.admit(&mut request).await?;
+    }
+
     let is_of_runtime = request.container_id.is_some();
     let attacher = daemon.attacher();
     let attached = attacher.attach(request).await?;

@@ -242,6 +242,9 @@ fn spawn_host_tasks(
     has_vxlan: bool,
 ) {
     tasks.spawn(label_host(daemon.clone(), run_config.clone()));
+    if let Some(kubernetes) = daemon.kubernetes.get() {
+        tasks.spawn(kubernetes.clone().run());
+    }
     if run_config.options.docker_api {
         tasks.spawn(daemon.docker_api.clone().serve(run_config.run_dir.clone()));
     }

@@ -44,7 +44,7 @@ pub(super) const RESTORED: &str = "restored";
 pub(crate) const HOST_STATE: &str = "host-state.json";
 
 /// All files that weft keeps in its state directory.
-const FILES: [&str; 17] = [
+const FILES: [&str; 18] = [
     RESTORED,
     REPLACED,
     LOCK,
@@ -62,9 +62,10 @@ const FILES: [&str; 17] = [
     events::FILE,
     events::OLDER,
     history::FILE,
+    weft_kubernetes::saved::FILE,
 ];
 /// Files with the node's identity and data, which `weft reset` removes.
-const FORGOTTEN: [&str; 15] = [
+const FORGOTTEN: [&str; 16] = [
     RESTORED,
     REPLACED,
     IDENTITY,
@@ -80,6 +81,7 @@ const FORGOTTEN: [&str; 15] = [
     events::FILE,
     events::OLDER,
     history::FILE,
+    weft_kubernetes::saved::FILE,
 ];
 /// Exists in the root directory of every ext file system.
 const LOST_AND_FOUND: &str = "lost+found";

@@ -10,8 +10,8 @@ use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    AttachRequest, ContainerPorts, Details, Endpoint, EndpointLabels, Engine, MAX_LABEL_BYTES,
-    Target, default_network, label_bytes,
+    AttachRequest, ContainerPorts, Details, Endpoint, EndpointLabels, Engine, Labels,
+    MAX_LABEL_BYTES, Target, default_network, label_bytes,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
@@ -136,6 +136,18 @@ impl Attacher {
             self.containers.changed();
         }
         details
+    }
+
+    /// Replaces those labels of an attached container whose keys have this prefix.
+    pub fn replace_labels(&self, id: EndpointId, prefix: &str, labels: Labels) {
+        let Some(stored) = self.containers.lock().details(&id) else {
+            return;
+        };
+
+        let mut details = Details::clone(&stored);
+        details.labels.retain(|key, _| !key.starts_with(prefix));
+        details.labels.extend(labels);
+        self.update_details(id, details);
     }
 
     /// Adds what a new container's engine knows of it. The engine answers once the container has

@@ -28,7 +28,7 @@ type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<()>;
 const PORTS: RangeInclusive<u16> = 1..=u16::MAX;
 
 /// All keys, each with the function that reads its value.
-pub(super) const KEYS: [(&str, Setter); 28] = [
+pub(super) const KEYS: [(&str, Setter); 29] = [
     ("name", |to, v| {
         put(&mut to.options.name, typed::node_name(&v.text()?))
     }),
@@ -91,6 +91,9 @@ pub(super) const KEYS: [(&str, Setter); 28] = [
     ("kube-proxy", |to, v| {
         to.options.kube_proxy = v.switch()?;
         Ok(())
+    }),
+    ("kubernetes", |to, v| {
+        put(&mut to.options.kubernetes, typed::directory(&v.text()?))
     }),
     ("docker-api", |to, v| {
         to.options.docker_api = v.switch()?;

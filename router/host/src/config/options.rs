@@ -183,6 +183,15 @@ pub struct Options {
         value_parser = BoolishValueParser::new()
     )]
     pub kube_proxy: bool,
+    /// Enforce Kubernetes' NetworkPolicy. DIR has a service account's files `token` and `ca.crt`,
+    /// and outside of a pod `server` with the API server's URL. Implies --kube-proxy
+    #[arg(
+        long,
+        value_name = "DIR",
+        env = "WEFT_KUBERNETES",
+        hide_env_values = true
+    )]
+    pub kubernetes: Option<PathBuf>,
     /// DSCP field of the tunnel packets: `clear`, or `copy` from the inner packets [default: clear]
     #[arg(
         long,

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context, Result};
 use nix::sys::socket::{SockType, getsockopt, sockopt};
@@ -32,10 +32,12 @@ use weft_dns::container::{self, Endpoints, OtherServers, Shared};
 use weft_dns::zone::Project;
 use weft_dns::{PendingQueries, Sockets, Upstreams, ViewSource};
 use weft_kernel::{DnsRedirect, ENGINE_RESOLVER, NetnsWorker, RedirectTarget, unredirected};
+use weft_model::isolation::Direction;
 use weft_model::{EndpointId, Proto};
 
 use super::attachments::{Attachment, Attachments, Namespace};
 use super::private_names::PrivateNames;
+use crate::reconcile::thread::Kernel;
 use crate::system::in_netns::run_in_netns;
 use crate::system::service_manager;
 
@@ -52,6 +54,8 @@ pub struct NamesInside {
     shared: Shared,
     worker: NetnsWorker,
     hosts: Upstreams,
+    /// Empty while the daemon starts.
+    kernel: Arc<OnceLock<Kernel>>,
     /// By the inode numbers of their namespaces.
     served: Arc<Mutex<BTreeMap<u64, Served>>>,
 }
@@ -91,7 +95,12 @@ impl Purpose {
 
 impl NamesInside {
     /// `hosts`: the resolvers of this host.
-    pub fn new(view: ViewSource, hosts: Upstreams, shared: Shared) -> Result<Self> {
+    pub fn new(
+        view: ViewSource,
+        hosts: Upstreams,
+        kernel: Arc<OnceLock<Kernel>>,
+        shared: Shared,
+    ) -> Result<Self> {
         Ok(Self {
             view,
             private: Arc::default(),
@@ -100,6 +109,7 @@ impl NamesInside {
                 .context("can't start the thread for containers' namespaces")?,
             served: Arc::default(),
             hosts,
+            kernel,
         })
     }
 
@@ -291,6 +301,8 @@ impl NamesInside {
             redirect: redirect.clone(),
             worker: self.worker.clone(),
             hosts: self.hosts.clone(),
+            endpoints: endpoints.clone(),
+            kernel: self.kernel.clone(),
         };
         let server = container::serve(&self.shared, sockets, endpoints.clone(), original_servers)?;
 
@@ -408,6 +420,8 @@ struct OriginalServers {
     redirect: Arc<DnsRedirect>,
     worker: NetnsWorker,
     hosts: Upstreams,
+    endpoints: Endpoints,
+    kernel: Arc<OnceLock<Kernel>>,
 }
 
 impl OriginalServers {
@@ -418,11 +432,27 @@ impl OriginalServers {
         server: SocketAddr,
         make: fn(SocketAddr) -> io::Result<T>,
     ) -> io::Result<T> {
-        if self.is_of_host(server) {
+        if self.is_of_host(server) && !self.is_isolated_pod() {
             make(server)
         } else {
             run_in_netns(&self.worker, &self.netns, move || make(server)).await
         }
+    }
+
+    /// Whether a NetworkPolicy may restrict the queries, which then have to pass the packet filter.
+    fn is_isolated_pod(&self) -> bool {
+        let isolation = self.kernel.get().map(Kernel::isolation);
+        let isolation = match isolation {
+            Some(None) => return false,
+            Some(Some(isolation)) => isolation,
+            // These rules isolate every pod.
+            None => Arc::default(),
+        };
+
+        let view = (self.view)();
+        let ids = self.endpoints.with(|ids| ids.clone());
+        let mut own = view.own_endpoints().filter(|e| ids.contains(&e.id));
+        own.any(|endpoint| isolation.permits(endpoint, Direction::Egress).is_some())
     }
 
     fn is_of_host(&self, server: SocketAddr) -> bool {

@@ -38,6 +38,16 @@ pub enum StackWarning {
     },
     /// This host has pods, but runs without `--kube-proxy`.
     KubeProxyOff,
+    /// This host has pods, but runs without `--kubernetes`.
+    NetworkPolicyOff,
+    /// A part of a NetworkPolicy is invalid or unknown.
+    NetworkPolicyIgnored { policy: String, why: String },
+    /// Changes of pods, namespaces or policies don't arrive.
+    KubernetesUnreachable {
+        why: String,
+        /// An earlier state of the policies is in force.
+        has_rules: bool,
+    },
     /// systemd-resolved does not forward the cluster's domain to weft.
     ResolvedRefused { why: String },
 }
@@ -82,6 +92,26 @@ impl Display for StackWarning {
                 "pods on this host can't reach Kubernetes services; to forward them: weft up \
                  --kube-proxy",
             ),
+            Self::NetworkPolicyOff => f.write_str(
+                "Kubernetes' NetworkPolicy objects have no effect on the pods of this host; to \
+                 enforce them, apply the manifest of this version of weft, or see --kubernetes \
+                 in: weft up --help",
+            ),
+            Self::NetworkPolicyIgnored { policy, why } => write!(
+                f,
+                "a part of NetworkPolicy {policy} allows nothing, because {why}"
+            ),
+            Self::KubernetesUnreachable { why, has_rules } => {
+                let effect = if *has_rules {
+                    "the last known policies stay in force"
+                } else {
+                    "no NetworkPolicy is enforced yet"
+                };
+                write!(
+                    f,
+                    "can't watch Kubernetes, so {effect}, and new pods wait: {why}"
+                )
+            }
             Self::ResolvedRefused { why } => write!(
                 f,
                 "programs on this host can't resolve NAME.weft.internal, because weft can't \

@@ -192,8 +192,9 @@ impl End {
 
         let restored = self.restored();
         let probing = self.start_probe(to, traffic);
-        // Only the cluster's names are checked.
-        let name = name.filter(|name| !name.contains('.') || is_qualified(name));
+        // Only the cluster's names are checked. Pods find them only with the cluster's domain.
+        let is_pod = self.endpoint.is_pod();
+        let name = name.filter(|name| is_qualified(name) || !(is_pod || name.contains('.')));
         let resolving = self.blocking(move |end| Some(end.check_resolver(&name?, to)));
         let routes = self.blocking(move |end| end.check_routes(Stage::WayOut, to));
         let from = self.endpoint.node;
@@ -301,7 +302,7 @@ impl End {
             let probe = || probe::echoes(ip, bytes);
             // A policy may keep a container from pinging other hosts. The host's own packets take
             // the same tunnel.
-            let arrive = match end.view.has_policy() {
+            let arrive = match end.view.has_policy() || end.endpoint.is_pod() {
                 true => end.tracer.host.run(probe).ok(),
                 false => end.namespace.run(probe).ok(),
             };

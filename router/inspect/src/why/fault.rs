@@ -107,6 +107,29 @@ pub(crate) enum Fault {
         #[serde(skip)]
         repair: Option<String>,
     },
+    /// These policies of Kubernetes isolate the pod, and none of them allows the connection.
+    NetworkPolicy {
+        /// `NAMESPACE/NAME`, as are the policies.
+        pod: String,
+        direction: String,
+        peer: String,
+        policies: Vec<String>,
+    },
+    /// Kubernetes' API server does not list the pod.
+    PodUnknown,
+    /// Kubernetes' services can't be read.
+    ServicesUnknown {
+        why: String,
+    },
+    /// A service of Kubernetes lacks the port.
+    NoServicePort {
+        service: String,
+        ports: Vec<String>,
+    },
+    /// A service of Kubernetes has no backend that is ready.
+    NoEndpoints {
+        service: String,
+    },
     /// The service publishes its ports only for these addresses.
     SourceNotListed {
         service: ServiceName,
@@ -377,7 +400,13 @@ impl Remedy for Fault {
                  {NARROWEST} bytes"
             )),
             Fault::InternalNetwork { repair, .. } | Fault::Policy { repair, .. } => repair.clone(),
+            Fault::NetworkPolicy { policies, .. } => describe("networkpolicy", policies.first()?),
+            Fault::NoServicePort { service, .. } | Fault::NoEndpoints { service } => {
+                describe("service", service)
+            }
             Fault::NotPublished
+            | Fault::PodUnknown
+            | Fault::ServicesUnknown { .. }
             | Fault::DnsAlone
             | Fault::ExternalLimit { .. }
             | Fault::TargetUnreachable { .. }
@@ -398,6 +427,12 @@ impl Remedy for Fault {
 fn is_outside(name: &str) -> bool {
     let name = name.trim_end_matches('.');
     name.contains('.') && !name.ends_with(".internal")
+}
+
+/// Returns the command that shows an object of Kubernetes. `name` is `NAMESPACE/NAME`.
+fn describe(kind: &str, name: &str) -> Option<String> {
+    let (namespace, name) = name.split_once('/')?;
+    Some(format!("kubectl -n {namespace} describe {kind} {name}"))
 }
 
 impl fmt::Display for Fault {
@@ -502,6 +537,33 @@ impl fmt::Display for Fault {
                 f,
                 "network {network} enforces its policy, and no rule allows this"
             ),
+            Fault::NetworkPolicy {
+                pod,
+                direction,
+                peer,
+                policies,
+            } => write!(
+                f,
+                "NetworkPolicy {} isolates {pod}, and no {direction} rule allows this port and {peer}",
+                policies.join(", ")
+            ),
+            Fault::PodUnknown => f.write_str(
+                "the API server does not list this pod as running, so it gets no connections",
+            ),
+            Fault::ServicesUnknown { why } => {
+                write!(
+                    f,
+                    "unknown, because Kubernetes' services can't be read: {why}"
+                )
+            }
+            Fault::NoServicePort { service, ports } => write!(
+                f,
+                "service {service} has only these ports for TCP and UDP: {}",
+                ports.join(", ")
+            ),
+            Fault::NoEndpoints { service } => {
+                write!(f, "service {service} has no backend that is ready")
+            }
             Fault::SourceNotListed {
                 service, listed, ..
             } => write!(

@@ -62,7 +62,7 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
     }
 
     let name = short(input);
-    let found = called(view, name).next();
+    let found = pod_called(view, input).or_else(|| called(view, name).next());
     let found = found.or_else(|| by_id(view, input));
     let found = found.or_else(|| host_endpoint(view, host_called(view, name)?));
     // The name of a service stands for any of its backends.
@@ -83,6 +83,10 @@ pub(super) fn receiver(
 ) -> Result<Receiver, Fault> {
     if let Ok(address) = input.parse::<IpAddr>() {
         return Ok(Receiver::at(address, address_in_words(view, address)));
+    }
+
+    if let Some(pod) = pod_called(view, input) {
+        return Ok(to_endpoint(view, pod, None));
     }
 
     let is_open = |to: &Endpoint| may_reach(view, facts, sender, to, traffic);
@@ -257,7 +261,7 @@ pub(super) fn place(view: &View, endpoint: &Endpoint) -> String {
     }
 }
 
-fn address_in_words(view: &View, address: IpAddr) -> String {
+pub(super) fn address_in_words(view: &View, address: IpAddr) -> String {
     if let Some(endpoint) = endpoint_at(view, address) {
         return in_words(view, endpoint);
     }
@@ -296,6 +300,13 @@ fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> 
     })
 }
 
+/// Finds a pod by `NAMESPACE/NAME`.
+fn pod_called<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {
+    let (namespace, name) = input.split_once('/')?;
+    let mut endpoints = view.endpoints.iter();
+    endpoints.find(|e| e.is_pod_called(namespace, name))
+}
+
 fn has_dns_name(target: &Endpoint, name: &str) -> bool {
     let name = Domain::of_query(name);
     name.is_some() && target.outside_name() == name.as_ref()
@@ -322,7 +333,9 @@ fn refers_to_away(input: &str, away: &Away) -> bool {
         let is_host = endpoint.is_host() && Label::near(host).is_ok_and(|host| host == name);
         is_host || endpoint.names.contains(&name)
     });
-    is_named || endpoint.ip.to_string() == input || endpoint.has_name(input)
+    let pod = input.split_once('/');
+    let is_pod = pod.is_some_and(|(namespace, name)| endpoint.is_pod_called(namespace, name));
+    is_named || is_pod || endpoint.ip.to_string() == input || endpoint.has_name(input)
 }
 
 fn unknown(view: &View, input: &str) -> Fault {

@@ -15,6 +15,7 @@ use weft_model::{NodeId, Proto, ServiceName};
 
 use super::external;
 use super::fault::Fault;
+use super::network_policy::{PodEnd, pod_ends};
 use super::parties::{self, Receiver, Sender};
 use super::stage::Stage;
 
@@ -30,6 +31,21 @@ pub(super) struct Trace {
     pub(crate) steps: Vec<Step>,
     /// Queries for other hosts. Empty after a fault that needs no further examination.
     pub(super) queries: Vec<Query>,
+    /// Ends at which Kubernetes' NetworkPolicy has yet to be applied.
+    pub(super) pod_ends: Vec<PodEnd>,
+}
+
+impl Trace {
+    pub(super) fn failed(step: Step) -> Self {
+        Self {
+            steps: vec![step],
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn has_fault(&self) -> bool {
+        self.steps.iter().any(|step| !step.ok)
+    }
 }
 
 /// Query for one host.
@@ -93,6 +109,8 @@ pub(super) fn trace(
         }
     };
     trace.steps.push(Stage::Reach.fine(CLUSTER, reason));
+    let destination = Destination::by(view, &open, traffic);
+    trace.pod_ends = pod_ends(view, sender, receiver.address, traffic, &destination);
 
     if let Sender::Endpoint(from) = sender {
         if open == Open::Outside && from.node != view.me {
@@ -108,7 +126,6 @@ pub(super) fn trace(
         }
     }
 
-    let destination = Destination::by(view, &open, traffic);
     trace.steps.extend(destination.service_step(view));
     let servers = destination.to.iter();
     let versions = servers.filter_map(|to| external::ip_version(view, to, receiver.address));
@@ -157,8 +174,9 @@ fn queries(
     queries.extend(entrance.map(|host_endpoint| Query::new(host_endpoint, PathRole::Passes)));
 
     for endpoint in destination.to.iter().take(MAX_BACKENDS) {
+        // A NetworkPolicy may refuse an echo request in the other direction.
         let back = begins
-            .filter(|from| from.id != endpoint.id)
+            .filter(|from| from.id != endpoint.id && !from.is_pod() && !endpoint.is_pod())
             .map(|from| IpAddr::from(from.ip))
             .filter(|ip| reach(view, endpoint.ip.into(), *ip, Traffic::Echo).is_ok());
         let part = PathRole::Answers {
@@ -186,15 +204,15 @@ fn stand_in(view: &View, but: Option<NodeId>) -> Option<&Endpoint> {
 
 /// Where packets arrive.
 #[derive(Debug)]
-struct Destination<'a> {
+pub(super) struct Destination<'a> {
     /// Possible receivers.
-    to: Vec<&'a Endpoint>,
+    pub(super) to: Vec<&'a Endpoint>,
     /// Port or echo request as the receivers see it.
-    traffic: Traffic,
+    pub(super) traffic: Traffic,
     /// Service that forwards the packets, and its port.
-    service: Option<(&'a Service, u16)>,
+    pub(super) service: Option<(&'a Service, u16)>,
     /// Host whose published port forwards the packets.
-    by: Option<NodeId>,
+    pub(super) by: Option<NodeId>,
 }
 
 impl<'a> Destination<'a> {

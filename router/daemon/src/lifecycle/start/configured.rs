@@ -3,7 +3,7 @@
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, bail};
@@ -29,7 +29,9 @@ use weft_host::store::disk::Disk;
 use weft_host::system::machine_size;
 use weft_host::warning::{DaemonWarning, Reported, name_shared};
 use weft_inspect::events::EventLog;
+use weft_kubernetes::{Controller, saved};
 use weft_model::control::SOCKET;
+use weft_model::isolation::Isolation;
 use weft_model::objects::{EPHEMERAL_LABEL, EndpointKind, Liveness, default_network};
 use weft_model::view::View;
 
@@ -99,6 +101,7 @@ impl Joined {
         let names_inside = Arc::new(NamesInside::new(
             views.clone(),
             names.upstreams.clone(),
+            names.kernel.clone(),
             names.for_containers(views),
         )?);
         let inside = std::mem::take(&mut inheritance.inside);
@@ -132,6 +135,8 @@ impl Joined {
             &config.state_dir,
         )?;
         underway.kernel = Some((kernel.clone(), kernel_thread));
+        let isolation = last_isolation(config);
+        kernel.change(|inputs| inputs.isolation = isolation);
         let _ = names.kernel.set(kernel.clone());
 
         // Published ports must be known before the first rules replace the old ones, or clients'
@@ -243,8 +248,13 @@ impl Configured {
             confinement: Reported::default(),
             labels: Reported::default(),
             resolved: Reported::default(),
+            kubernetes: OnceLock::new(),
             setup: setup(config, &facts, network.vxlan_warning.clone()),
         });
+        if let Some(account) = &config.options.kubernetes {
+            let controller = Controller::new(account, &config.state_dir, daemon.attacher())?;
+            let _ = daemon.kubernetes.set(Arc::new(controller));
+        }
 
         restore_containers(&daemon, config.run_dir.as_path(), &facts, &view).await;
         log_warnings(&facts.lost_files);
@@ -289,6 +299,15 @@ impl Configured {
             group_frames: network.group_frames,
         })
     }
+}
+
+/// Returns the rules for pods that the last daemon had in force.
+fn last_isolation(config: &UpConfig) -> Option<Arc<Isolation>> {
+    if config.options.kubernetes.is_none() {
+        saved::remove(&config.state_dir);
+        return None;
+    }
+    saved::load(&config.state_dir)
 }
 
 fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>) -> Setup {
