@@ -58,6 +58,7 @@ mod multicast;
 mod names;
 mod names_inside;
 mod neighbours;
+mod network_policy;
 mod networks;
 mod offloads;
 mod outages;

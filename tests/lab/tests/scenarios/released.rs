@@ -5,6 +5,7 @@
 mod cleanup;
 mod compose;
 mod external;
+mod network_policy;
 mod outages;
 
 use std::collections::BTreeSet;

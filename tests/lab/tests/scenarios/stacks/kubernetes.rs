@@ -2,6 +2,7 @@
 //! `examples/kubernetes/weft.yaml`.
 
 mod cluster;
+mod network_policy;
 
 use serde_json::json;
 use weft_lab::{Host, Out};

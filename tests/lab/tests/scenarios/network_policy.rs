@@ -1,0 +1,233 @@
+//! Kubernetes' NetworkPolicy, with a simulated API server. `stacks/kubernetes` has a real one.
+
+mod api;
+mod detours;
+pub(crate) mod generated;
+mod measurements;
+pub(crate) mod model;
+pub(crate) mod nodes;
+mod outages;
+pub(crate) mod probes;
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_lab::{answers, wait_for_answers};
+
+use crate::labels::warns;
+use generated::{Kubernetes, Testbed};
+use model::Model;
+use nodes::Nodes;
+use probes::{Protocol, Site};
+
+/// Returns the spec of a policy that admits only the pods with the label `pod=CLIENT` to those with
+/// `pod=SERVER`.
+pub(crate) fn only_from(server: &str, client: &str) -> Value {
+    json!({
+        "podSelector": {"matchLabels": {"pod": server}},
+        "ingress": [{"from": [{"podSelector": {"matchLabels": {"pod": client}}}]}],
+    })
+}
+
+/// Returns the spec of a policy that lets the pods with the label `pod=CLIENT` reach these peers.
+fn only_to(client: &str, peers: &Value) -> Value {
+    json!({
+        "podSelector": {"matchLabels": {"pod": client}},
+        "policyTypes": ["Egress"],
+        "egress": [{"to": peers}],
+    })
+}
+
+#[test]
+fn packets_and_why_agree_with_a_model_of_generated_policies() {
+    let nodes = Nodes::new("netpol-model");
+    let machine = nodes.lab.client("outside", &nodes.lab.subnet("c"));
+    let outside = Site::open(&machine.netns().path());
+
+    let mut model = Model::default();
+    let mut pods = Vec::new();
+    for (number, name) in ["x/a", "x/b", "x/c", "y/a", "y/b", "z/c"]
+        .iter()
+        .enumerate()
+    {
+        let pod = nodes.pod(number % 2, name);
+        model
+            .pods
+            .push(nodes.service(&pod, &format!("10.96.0.{}", 20 + number)));
+        pods.push(pod);
+    }
+    for name in ["x", "y", "z"] {
+        let labels = json!({"kubernetes.io/metadata.name": name});
+        model.namespaces.insert(name.to_owned(), labels);
+    }
+
+    let mut testbed = Testbed {
+        model,
+        sites: pods.iter().map(|pod| &pod.site).chain([&outside]).collect(),
+        outside: machine.v4().into(),
+    };
+    testbed.compare(&nodes.lab, &nodes, 12);
+    for host in &nodes.hosts {
+        assert_eq!(host.status()["warnings"], json!([]));
+    }
+}
+
+#[test]
+fn a_pod_waits_for_a_policy_that_was_created_before_it() {
+    let nodes = Nodes::new("netpol-first");
+    let client = nodes.pod(0, "x/b");
+    nodes.api.with(|api| api.stalled = Some("networkpolicies"));
+    nodes.policy("x/closed", only_from("a", "nobody"));
+    nodes.api.with(|api| api.requests.clear());
+
+    let sandbox = nodes.schedule(0, "x/a");
+    let netns = sandbox.netns.clone();
+    let server = std::thread::scope(|scope| {
+        let starting = scope.spawn(|| sandbox.start(&json!({})));
+        nodes.lab.wait("the daemon asks for the policies", 20, || {
+            nodes.api.with(|api| !api.requests.is_empty())
+        });
+        // Another pod, which needs no new policy, starts in the meantime.
+        nodes.pod(0, "y/a");
+        assert!(!netns.ip(&["link", "show", "eth0"]).is_ok());
+
+        nodes.api.with(|api| api.stalled = None);
+        starting.join().unwrap()
+    });
+    assert!(
+        !client
+            .site
+            .reaches(&server.site, server.port(80), Protocol::Tcp, true)
+    );
+    nodes.admits(&server.site, &client.site, client.port(80));
+}
+
+#[test]
+fn an_open_connection_lasts_as_long_as_a_policy_allows_it() {
+    let nodes = Nodes::new("netpol-open");
+    let server = nodes.pod(0, "x/a");
+    let client = nodes.pod(1, "x/b");
+    let other = nodes.pod(1, "x/c");
+    let mut serving = server.spawn_tool(&["serve", "--port", "90"]);
+    serving.wait_for("ready", Duration::from_secs(10));
+    nodes.admits(&client.site, &server.site, server.port(80));
+    let hold = client.spawn_tool(&["hold", &server.port(90).to_string()]);
+    wait_for_answers(&nodes.lab, &hold);
+
+    nodes.policy("x/p", only_from("a", "b"));
+    nodes.refuses(&other.site, &server.site, server.port(80));
+    wait_for_answers(&nodes.lab, &hold);
+
+    nodes.policy("x/p", only_from("a", "c"));
+    nodes.admits(&other.site, &server.site, server.port(80));
+    nodes.refuses(&client.site, &server.site, server.port(80));
+    let before = answers(&hold);
+    nodes.refuses(&client.site, &server.site, server.port(80));
+    assert_eq!(answers(&hold), before);
+}
+
+#[test]
+fn why_follows_a_service_and_names_the_policy() {
+    let nodes = Nodes::new("netpol-why");
+    let server = nodes.pod(0, "x/a");
+    let client = nodes.pod(1, "x/b");
+    nodes.pod(1, "y/b");
+    nodes.service(&server, "10.96.0.20");
+    nodes.policy("x/front", only_from("a", "b"));
+    nodes.admits(&client.site, &server.site, server.port(80));
+
+    for node in 0..2 {
+        nodes.lab.wait("the policy refuses", 20, || {
+            nodes.why(node, "y/b", "a.x.svc:80")["fault"] == "network-policy"
+        });
+        let refused = nodes.why(node, "y/b", "a.x.svc.cluster.local:80");
+        let text = refused["text"].as_str().unwrap();
+        assert!(
+            text.contains("NetworkPolicy x/front isolates x/a"),
+            "{refused}"
+        );
+        assert_eq!(
+            refused["repair"],
+            "kubectl -n x describe networkpolicy front"
+        );
+
+        for to in ["a.x.svc", "x/a:80", "10.96.0.20:81"] {
+            let allowed = nodes.why(node, "x/b", to);
+            assert_eq!(allowed["works"], true, "{allowed}");
+            assert!(allowed.to_string().contains("x/front allows"), "{allowed}");
+            assert!(
+                !allowed["text"].to_string().contains("besides"),
+                "{allowed}"
+            );
+        }
+    }
+
+    let fault = |to| nodes.why(0, "x/b", to)["fault"].clone();
+    assert_eq!(fault("a.x.svc:82"), "no-service-port");
+    assert_eq!(fault("a.y.svc:80"), "name-unknown");
+    nodes.api.delete_all("endpointslices");
+    assert_eq!(fault("a.x.svc:80"), "no-endpoints");
+    nodes.api.with(|api| api.is_down = true);
+    assert_eq!(fault("a.x.svc:80"), "services-unknown");
+}
+
+#[test]
+fn rules_of_weft_select_a_pods_labels_and_both_policies_must_allow() {
+    let nodes = Nodes::new("netpol-labels");
+    let [h1, h2] = &nodes.hosts;
+    let nas = h2.serve("nas", &[]);
+    let to = (nas.ip(), 80).into();
+    let web = nodes.pod(0, "x/a");
+    nodes.api.change("pods", "x", "a", |pod| {
+        pod["metadata"]["labels"]["weft.allow-from"] = json!("nas");
+        pod["metadata"]["labels"]["team"] = json!("red");
+    });
+    nodes.admits(&web.site, &web.site, to);
+
+    for client in ["kubernetes.label.team=blue", "team=red"] {
+        h1.weft(&["policy", "allow", client, "nas:80"]).ok();
+    }
+    h1.weft(&["policy", "enforce", "default"]).ok();
+    nodes.refuses(&web.site, &web.site, to);
+    assert!(!nas.ask("tcp", &web.port(80).to_string()).is_ok());
+
+    nodes.set_team("x", Some("a"), "blue");
+    nodes.admits(&web.site, &web.site, to);
+    nodes.policy("x/p", only_to("a", &json!([{"podSelector": {}}])));
+    nodes.refuses(&web.site, &web.site, to);
+    nodes.api.delete_all("networkpolicies");
+    nodes.admits(&web.site, &web.site, to);
+
+    let mut hold = web.spawn_tool(&["hold", &to.to_string()]);
+    wait_for_answers(&nodes.lab, &hold);
+    nodes.set_team("x", Some("a"), "green");
+    nodes
+        .lab
+        .wait("the connection ends", 20, || hold.ended().is_some());
+}
+
+#[test]
+fn a_node_warns_about_policies_without_effect() {
+    let nodes = Nodes::stopped("netpol-off");
+    let enforcing = ["--kubernetes", &nodes.accounts[1]];
+    nodes
+        .lab
+        .cluster_with(&nodes.hosts, [&["--kube-proxy"], &enforcing]);
+    let mut spec = only_from("a", "nobody");
+    spec["ingress"][0]["from"] = json!([{"ipBlock": {"cidr": "10.0.0.0/33"}}]);
+    nodes.policy("x/p", spec);
+
+    let server = nodes.pod(0, "x/a");
+    let client = nodes.pod(1, "x/b");
+    nodes.admits(&client.site, &server.site, server.port(80));
+    warns(
+        &nodes.lab,
+        &nodes.hosts[0],
+        "NetworkPolicy objects have no effect",
+    );
+    warns(
+        &nodes.lab,
+        &nodes.hosts[1],
+        "NetworkPolicy x/p allows nothing",
+    );
+}
