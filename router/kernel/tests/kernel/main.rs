@@ -15,6 +15,7 @@ mod dns_turn;
 mod filter;
 mod gather;
 mod host;
+mod isolation;
 mod lab;
 mod limits;
 mod looked_up;
