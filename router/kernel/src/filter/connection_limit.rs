@@ -10,6 +10,9 @@
 //!
 //! Above the limit, only the excess is dropped. As soon as a connection ends, another one may be
 //! opened.
+//!
+//! DNS queries over UDP have lists of their own. Most clients use a new socket for each query, and
+//! the kernel tracks it for 30 seconds, so they would otherwise use up the limit.
 
 use weft_model::layout::VETH_PREFIX;
 use weft_model::nftables::{Family, Policy, SetKind, Table};
@@ -17,6 +20,8 @@ use weft_model::rules;
 
 /// Number of lists per address.
 const LISTS: u32 = 16;
+/// The default limit of machines whose table is large enough.
+const FULL_LIMIT: u32 = 8192;
 /// Maximum number of elements of each set.
 const SET_SIZE: u32 = 65_535;
 /// How long a container is reported after its last dropped connection.
@@ -30,22 +35,41 @@ pub(crate) const CROWDED: [&str; 2] = ["base_crowded4", "base_crowded6"];
 /// weft's namespace.
 pub fn connection_limit_filter(max: u32) -> Table {
     let mut table = Table::default();
-    let limit = (max / LISTS * 9 / 8).max(1);
-
-    let mut rules = rules!["meta mark set numgen inc mod {LISTS}"];
-    for (Family { ip, version, addr }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
-        let open = format!("base_open{version}");
-        table.dynamic_set(&open, SetKind::Dynamic(SET_SIZE), &format!("{addr} . mark"));
+    for (Family { addr, .. }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
         table.dynamic_set(crowded, SetKind::Expiring(SET_SIZE, None), addr);
-        rules.push(format!(
-            "add @{open} {{ {ip} saddr . meta mark ct count over {limit} }} update @{crowded} {{ \
-             {ip} saddr timeout {REPORTED} counter }} drop"
-        ));
     }
-    table.chain("base_opening", rules![rules, "meta mark set 0"]);
+
+    let per_list = (max / LISTS * 9 / 8).max(1);
+    let rules = counting_rules(&mut table, "base_open", LISTS, per_list);
+    table.chain("base_opening", rules);
+    let rules = counting_rules(&mut table, "base_queries", query_lists(max), per_list);
+    table.chain("base_querying", rules);
 
     let hook = "nat hook prerouting priority dstnat - 20";
-    let rules = rules!["iifname \"{VETH_PREFIX}*\" jump base_opening"];
+    let rules = rules![
+        "iifname \"{VETH_PREFIX}*\" udp dport 53 goto base_querying",
+        "iifname \"{VETH_PREFIX}*\" jump base_opening",
+    ];
     table.base_chain("base_crowd", hook, Policy::Accept, rules);
     table
+}
+
+/// Returns the number of lists for a container's DNS queries. Machines with a small table have a
+/// lower limit, and no room for more queries than connections.
+fn query_lists(max: u32) -> u32 {
+    if max >= FULL_LIMIT { 4 * LISTS } else { LISTS }
+}
+
+/// Adds the sets with the lists. Returns the rules that count a new connection, or drop it.
+fn counting_rules(table: &mut Table, name: &str, lists: u32, per_list: u32) -> Vec<String> {
+    let mut rules = rules!["meta mark set numgen inc mod {lists}"];
+    for (Family { ip, version, addr }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
+        let open = format!("{name}{version}");
+        table.dynamic_set(&open, SetKind::Dynamic(SET_SIZE), &format!("{addr} . mark"));
+        rules.push(format!(
+            "add @{open} {{ {ip} saddr . meta mark ct count over {per_list} }} update @{crowded} \
+             {{ {ip} saddr timeout {REPORTED} counter }} drop"
+        ));
+    }
+    rules![rules, "meta mark set 0"]
 }

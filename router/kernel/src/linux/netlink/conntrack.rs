@@ -34,6 +34,7 @@ const CTA_FILTER_ORIG_FLAGS: u16 = 1;
 /// `CTA_FILTER_F_CTA_PROTO_NUM`, from the kernel's internal header `nf_internals.h`.
 const BY_PROTOCOL: u32 = 1 << 3;
 const CTA_TUPLE_IP: u16 = 1;
+const CTA_TUPLE_ZONE: u16 = 3;
 pub(crate) const CTA_TUPLE_PROTO: u16 = 2;
 pub(crate) const CTA_PROTO_NUM: u16 = 1;
 pub(crate) const CTA_PROTO_SRC_PORT: u16 = 2;
@@ -106,12 +107,24 @@ pub(crate) fn open_by_client(min: usize) -> io::Result<BTreeMap<IpAddr, usize>> 
         let state = TCP_STATE.into_iter().try_fold(body, attribute);
         let original = attribute(body, CTA_TUPLE_ORIG).unwrap_or_default();
         if !state.is_some_and(|state| TCP_CLOSED.contains(&state))
+            && counts_as_connection(original)
             && let Some(client) = addresses(original).first()
         {
             *counts.entry(*client).or_default() += 1;
         }
     })?;
     Ok(counts)
+}
+
+/// DNS queries have a limit of their own. A connection's second pass, after kube-proxy, is in
+/// another zone.
+fn counts_as_connection(original: &[u8]) -> bool {
+    let proto = [CTA_TUPLE_PROTO, CTA_PROTO_NUM]
+        .into_iter()
+        .try_fold(original, attribute);
+    let is_query =
+        proto == Some(&[Proto::Udp.number()]) && port(original, CTA_PROTO_DST_PORT) == Some(53);
+    !is_query && attribute(original, CTA_TUPLE_ZONE).is_none()
 }
 
 /// Builds the request for all flows of one protocol.
