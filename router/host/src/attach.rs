@@ -9,7 +9,8 @@
 pub mod engines;
 pub mod labels;
 pub(crate) mod mismatches;
-pub(crate) mod reattach;
+pub(crate) mod pods;
+mod reattach;
 pub(crate) mod removed_offline;
 pub(crate) mod several_networks;
 pub(crate) mod stopped;
@@ -246,6 +247,8 @@ impl Attacher {
     /// Moves attachments to new addresses if other nodes own the old ones now.
     pub async fn update_addresses(&self, view: &View) {
         let mut moved = mismatches::moved(view, &self.containers.lock());
+        // Kubernetes would not notice a pod's new address.
+        moved.retain(|(_, endpoint)| !endpoint.is_pod());
         // A stopped container has no interface to change. It gets the new address when it starts
         // again.
         moved.retain(|(attachment, _)| attachment.again.is_none() || attachment.reopen().is_some());

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::admissions::declared_clients;
 use crate::objects::{
-    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, Labels, MAX_WEIGHT,
-    POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError, REPLICATED_LABEL, RuleError, SERVICE_LABEL,
-    Selector, WEFT_PREFIX, WEIGHT_LABEL, common_labels, is_declared, read_allow_from,
-    read_declared_ports,
+    ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
+    LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
+    REPLICATED_LABEL, RuleError, SERVICE_LABEL, Selector, WEFT_PREFIX, WEIGHT_LABEL, common_labels,
+    is_declared, read_allow_from, read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName};
@@ -198,6 +198,7 @@ impl Labelled<'_> {
             // The driver reports it, because the container may have no endpoint.
             NETWORK_LABEL => Ok(()),
             POD_LABEL if is_in_record => Ok(()),
+            FULL_NAMES_LABEL | LOCAL_PORTS_LABEL if self.endpoint.is_pod() => Ok(()),
             _ => Err(NoEffect::Unknown),
         }
     }

@@ -45,6 +45,7 @@ impl Daemon {
 
         let view = self.core.current_view()?;
         others.extend(self.limit_warnings(&view).await);
+        others.extend(self.attacher().pod_warnings(&view));
 
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));

@@ -2,7 +2,6 @@
 //! uses.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,13 +9,13 @@ use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    AttachRequest, ContainerPorts, Details, Endpoint, EndpointLabels, Engine, Labels,
-    MAX_LABEL_BYTES, Target, default_network, label_bytes,
+    AttachRequest, Details, Endpoint, EndpointLabels, Engine, Labels, MAX_LABEL_BYTES, Target,
+    default_network, label_bytes,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
 
-use super::{Attacher, PODMAN_ID_PREFIX, engines};
+use super::{Attacher, PODMAN_ID_PREFIX, engines, pods};
 use crate::containers::attachments::{Attachment, Namespace};
 use crate::core_thread::Clock;
 use crate::engine;
@@ -73,38 +72,13 @@ pub(super) fn take_details(
         ..Endpoint::new(EndpointId([0; 8]), view.me, view.plan.dns4())
     };
     if endpoint.is_pod() {
-        bind_ports_to_node(view, &mut endpoint);
+        pods::complete_record(&mut endpoint);
     }
 
     let details = basic_details(&endpoint, namespace);
     details.apply_to(&mut endpoint, &Selected::of(view).keys(&details.labels));
     request.labels = endpoint.labels.to_map();
     Ok(details)
-}
-
-/// Publishes a pod's `hostPort` at the addresses of its own node only: those of IPv4, if it has
-/// any.
-fn bind_ports_to_node(view: &View, pod: &mut Endpoint) {
-    let mut addresses = view
-        .me()
-        .map(|me| me.host_addrs.clone())
-        .unwrap_or_default();
-    if addresses.iter().any(IpAddr::is_ipv4) {
-        addresses.retain(IpAddr::is_ipv4);
-    }
-    addresses.push(Ipv4Addr::LOCALHOST.into());
-
-    let bound = pod.published_ports().iter().flat_map(|&ports| {
-        addresses.iter().map(move |ip| ContainerPorts {
-            addr: ports.addr.or(Some(*ip)),
-            ..ports
-        })
-    });
-    let bound: BTreeSet<ContainerPorts> = bound.collect();
-    let bound: Vec<ContainerPorts> = bound.into_iter().collect();
-    if !bound.is_empty() {
-        pod.set_published_ports(&bound);
-    }
 }
 
 /// Returns the engine that has more labels than the request had. podman passes none to its plugins.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use weft_model::objects::{
-    ContainerPorts, Endpoint, PROJECT_LABEL, PUBLISH_LABEL, Published, Span, is_declared,
+    ContainerPorts, Endpoint, PROJECT_LABEL, Published, Span, is_declared, published_ports_text,
     read_container_ports,
 };
 use weft_model::view::View;
@@ -115,7 +115,7 @@ impl Publisher {
         names: Option<&[Label]>,
         labels: &BTreeMap<String, String>,
     ) -> Result<Vec<Published>, ApiError> {
-        let Some(label) = labels.get(PUBLISH_LABEL) else {
+        let Some(label) = published_ports_text(labels) else {
             return Ok(Vec::new());
         };
         let invalid = |error| ApiError::new(ErrorKind::Invalid, error);

@@ -1,7 +1,7 @@
 //! Warnings about labels, and about the programs that work with weft.
 
 use std::fmt::{self, Display};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Serialize;
 use weft_model::{Label, NodeName, ServiceName};
@@ -29,6 +29,17 @@ pub enum StackWarning {
         kind: &'static str,
         name: Label,
         why: String,
+    },
+    /// Pods of several Kubernetes namespaces have this name.
+    PodNameAmbiguous {
+        name: Label,
+        namespaces: Vec<String>,
+    },
+    /// The address of a running pod belongs to another node now.
+    PodAddressLost {
+        namespace: String,
+        pod: Label,
+        address: Ipv4Addr,
     },
     /// A Compose service with a volume has containers on several hosts.
     SecondCopy {
@@ -73,6 +84,21 @@ impl Display for StackWarning {
                  port opens on the host that gets it"
             ),
             Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
+            Self::PodNameAmbiguous { name, namespaces } => write!(
+                f,
+                "the name {name} stands for pods in the namespaces {}; to select one of them, use: \
+                 {name}.NAMESPACE.pod",
+                namespaces.join(", ")
+            ),
+            Self::PodAddressLost {
+                namespace,
+                pod,
+                address,
+            } => write!(
+                f,
+                "pod {namespace}/{pod} has no network, because its address {address} no longer \
+                 belongs to this node; to replace it: kubectl -n {namespace} delete pod {pod}"
+            ),
             Self::SecondCopy {
                 project,
                 service,

@@ -23,7 +23,8 @@ pub use choice::{Choice, MAX_WEIGHT, Prefer, WEIGHT_LABEL};
 pub(crate) use container_ports::seniority;
 pub use container_ports::services_of_containers;
 pub use container_ports::{
-    ContainerPorts, LOCAL_PORTS_LABEL, PUBLISH_LABEL, read_container_ports, write_container_ports,
+    ContainerPorts, LOCAL_PORTS_LABEL, PUBLISH_LABEL, published_ports_text, read_container_ports,
+    write_container_ports,
 };
 pub use declared::{
     CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,

@@ -161,3 +161,31 @@ fn a_node_follows_its_machine_s_name_unless_named_explicitly() {
     up("delta", "");
     is_called("mine");
 }
+
+/// Kubernetes would go on using the old address.
+#[test]
+fn a_running_pod_gets_no_new_address_and_is_named() {
+    let lab = Lab::new("pod-moves");
+    let [h1, h2] = lab.two();
+    h1.up(&["--range", "10.64.0.0/12"]);
+    h2.up(&["--kube-proxy"]);
+    let labels = [
+        "--label",
+        "weft.pod=true",
+        "--label",
+        "kubernetes.namespace=shop",
+    ];
+    let pod = h2.serve_with("web", &labels);
+
+    h2.join(&h1);
+    let warning = crate::disks::warning(&h2, "pod-address-lost").unwrap();
+    let text = warning["text"].as_str().unwrap();
+    assert!(text.ends_with("kubectl -n shop delete pod web"), "{text}");
+    let addresses = pod.run(&["ip", "-4", "address"]).ok();
+    assert!(addresses.contains(&pod.ip().to_string()), "{addresses}");
+
+    pod.stop();
+    lab.wait("the warning ends", 20, || {
+        crate::disks::warning(&h2, "pod-address-lost").is_none()
+    });
+}

@@ -7,6 +7,7 @@ mod compose;
 mod external;
 mod network_policy;
 mod outages;
+mod pods;
 
 use std::collections::BTreeSet;
 

@@ -29,8 +29,8 @@ use crate::objects::{
     HEALTH_LABEL, Health, HealthState, LIMIT_MULTICAST_LABEL, LOCAL_PORTS_LABEL, Labels,
     LimitError, Limits, OutsideTarget, PORTS_LABEL, PUBLISH_LABEL, PortError, Probe, PublicKey,
     Rate, SERVICE_LABEL, Selector, ServicePort, Span, TargetState, WEIGHT_LABEL, parse_host_port,
-    read_allow_from, read_container_ports, read_declared_ports, write_container_ports,
-    write_host_ports,
+    published_ports_text, read_allow_from, read_container_ports, read_declared_ports,
+    write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
 
@@ -127,7 +127,7 @@ impl Fields {
                 .unwrap_or_default(),
             engine_health: decode_engine_health(labels),
             groups: text(labels, GROUPS_LABEL).map(Groups::read),
-            published_ports: text(labels, PUBLISH_LABEL).map(read_container_ports),
+            published_ports: published_ports_text(labels).map(read_container_ports),
             local_ports: parse_list(labels, LOCAL_PORTS_LABEL),
             limits: Limits::valid(labels),
             multicast_limit: parse(labels, LIMIT_MULTICAST_LABEL),
@@ -191,7 +191,7 @@ fn decode_engine_health(labels: &Labels) -> Condition {
 
 fn decode_declaration(labels: &Labels) -> Declaration {
     let ports = text(labels, PORTS_LABEL);
-    let check_ports = ports.or(text(labels, PUBLISH_LABEL));
+    let check_ports = ports.or(published_ports_text(labels));
     let clients = text(labels, ALLOW_FROM_LABEL).unwrap_or_default();
 
     Declaration {
@@ -289,6 +289,16 @@ impl Endpoint {
     pub fn set_local_ports(&mut self, ports: &[ContainerPorts]) {
         self.labels
             .set(LOCAL_PORTS_LABEL, non_empty(write_container_ports(ports)));
+    }
+
+    /// Lets only the endpoint's own host serve its ports. Older versions see no ports at all,
+    /// because they would open them too.
+    pub fn keep_ports_on_node(&mut self) {
+        let ports = self.published_ports().to_vec();
+        if !ports.is_empty() {
+            self.set_local_ports(&ports);
+            self.labels.set(PUBLISH_LABEL, Some(String::new()));
+        }
     }
 
     pub(super) fn clear_declared_service(&mut self) {

@@ -116,6 +116,15 @@ impl fmt::Display for ContainerPorts {
     }
 }
 
+/// Returns the list of an endpoint's ports. If [`PUBLISH_LABEL`] is empty, all of them are local.
+pub fn published_ports_text(labels: &BTreeMap<String, String>) -> Option<&str> {
+    let published = labels.get(PUBLISH_LABEL)?;
+    match labels.get(LOCAL_PORTS_LABEL) {
+        Some(local) if published.is_empty() => Some(local),
+        _ => Some(published),
+    }
+}
+
 /// Parses the label.
 pub fn read_container_ports(label: &str) -> Result<Vec<ContainerPorts>, PortError> {
     let parts = label.split(',').map(str::trim).filter(|p| !p.is_empty());
