@@ -1,6 +1,7 @@
 //! The CNI commands: ADD, DEL, CHECK, STATUS, GC and VERSION.
 
 use serde_json::{Value, json};
+use weft_model::control::PODS_REFUSED_FILE;
 use weft_model::objects::{
     AttachRequest, Attached, CheckRequest, DetachRequest, Detached, NetworkRow, POD_LABEL,
     POD_NAMESPACE_LABEL, POD_UID_LABEL, PUBLISH_LABEL, Target, Which, default_network,
@@ -32,7 +33,10 @@ pub(crate) fn run(
     environment: &Environment,
 ) -> Result<Option<Value>, CniError> {
     match command {
-        "ADD" => add(conf, environment).map(Some),
+        "ADD" => {
+            check_node(conf, Code::TryAgainLater)?;
+            add(conf, environment).map(Some)
+        }
         "DEL" => del(conf, environment).map(|()| None),
         "CHECK" => {
             require_version(conf, Version::V040, command)?;
@@ -40,6 +44,7 @@ pub(crate) fn run(
         }
         "STATUS" => {
             require_version(conf, Version::V110, command)?;
+            check_node(conf, Code::NotAvailable)?;
             status(conf).map(|()| None)
         }
         "GC" => {
@@ -52,6 +57,14 @@ pub(crate) fn run(
                 "CNI_COMMAND \"{command:.20}\" is not one of ADD, DEL, CHECK, STATUS, GC, VERSION"
             ),
         )),
+    }
+}
+
+/// Fails while weft's pod keeps new pods off this Kubernetes node.
+fn check_node(conf: &NetConf, code: Code) -> Result<(), CniError> {
+    match std::fs::read_to_string(conf.socket.with_file_name(PODS_REFUSED_FILE)) {
+        Ok(reason) if conf.kubernetes => Err(CniError::new(code, reason.trim())),
+        _ => Ok(()),
     }
 }
 

@@ -25,6 +25,8 @@ pub const PODMAN_ID_PREFIX: &str = "netavark:";
 /// [`DetachRequest`](crate::objects::DetachRequest) is stored there as a file `*.json`, which the
 /// next daemon processes first.
 pub const DEFERRED_DETACH_DIR: &str = "left";
+/// File in the run directory with the reason why this Kubernetes node must get no new pods.
+pub const PODS_REFUSED_FILE: &str = "pods-refused";
 
 /// An error: one line with the cause and what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
