@@ -201,6 +201,16 @@ impl TokenBody {
         limit.map_or(Rights::ALL, |bits| Rights(bits & !EPHEMERAL))
     }
 
+    /// Whether nodes that join with the token may change services and publish ports.
+    pub fn may_publish(&self) -> bool {
+        self.rights().has(Rights::PUBLISH)
+    }
+
+    /// Whether nodes that join with the token may invite others.
+    pub fn may_invite(&self) -> bool {
+        self.rights().has(Rights::INVITE)
+    }
+
     /// Whether nodes that join with the token are removed when they stop or vanish.
     pub fn is_ephemeral(&self) -> bool {
         self.limit().is_some_and(|bits| bits & EPHEMERAL != 0)

@@ -8,6 +8,7 @@ mod damage;
 mod machine;
 mod membership;
 pub mod run;
+pub(crate) mod saved_node;
 mod serve;
 mod start;
 mod state;

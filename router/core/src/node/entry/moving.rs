@@ -101,6 +101,12 @@ pub fn holds(stored: &Stored, me: &NodeId) -> Option<String> {
     Moving::of(stored, me).err().map(|error| error.to_string())
 }
 
+/// Whether a node knows that it is no member of its cluster any more.
+pub fn is_removed(stored: &Stored, me: &NodeId) -> bool {
+    matches!(cluster_of(stored), Ok(Some(_)))
+        && Meta::restore(stored).is_ok_and(|meta| !meta.roster.is_member(me))
+}
+
 /// Fails with the first object or member that makes the cluster more than a container host.
 pub(in crate::node) fn check_movable(
     roster: &Roster,

@@ -1,0 +1,46 @@
+//! Reads from the state directory what a start of the daemon would find.
+
+use std::fs;
+use std::path::Path;
+use std::time::SystemTime;
+
+use anyhow::Result;
+use weft_core::node;
+use weft_host::store::database;
+
+use super::membership::MEMBER;
+use super::state::{self, StateDir};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SavedNode {
+    /// The host is in no cluster.
+    Absent,
+    Member,
+    /// The node has learned of its removal, so that no daemon starts with it.
+    Removed,
+}
+
+impl SavedNode {
+    /// Fails while a daemon runs, and if the state is damaged.
+    pub fn read(state_dir: &Path) -> Result<Self> {
+        let state = StateDir::open(state_dir)?;
+        state.settle_identity()?;
+        if !state::examine(state_dir)? {
+            return Ok(Self::Absent);
+        }
+
+        let me = state.identity_id()?;
+        // If the database were opened, the next daemon would not trust it to be complete.
+        let stored = database::from_bytes(&fs::read(state.database())?)?;
+        if node::is_removed(&stored, &me) {
+            Ok(Self::Removed)
+        } else {
+            Ok(Self::Member)
+        }
+    }
+}
+
+/// Returns when this host created or joined its cluster.
+pub fn member_since(state_dir: &Path) -> Option<SystemTime> {
+    state_dir.join(MEMBER).metadata().ok()?.modified().ok()
+}
