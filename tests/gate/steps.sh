@@ -139,6 +139,7 @@ step_apps() {
 step_stacks() {
     local resolved
     engines_of trixie && packaging/need "${server_packages[@]}" keepalived:keepalived openssl:openssl strip:binutils || return
+    packaging/need "${compiler_packages[@]}" && tests/released || return
     from_conda stacks traefik=3 nomad kubernetes-{server,node,client}=1.34 etcd coredns cni-plugins || return
     # It is unpacked on a server of the lab. Installing it would change this machine's resolver.
     resolved=systemd-resolved=$(dpkg-query --show --showformat='${Version}' systemd)

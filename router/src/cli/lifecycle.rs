@@ -81,7 +81,7 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             move_to_other_cluster(options, &status, &client, json)?;
             return Ok(ExitCode::SUCCESS);
         }
-        if by_service && !is_in_foreground(&client)? {
+        if args.take_over || (by_service && !is_in_foreground(&client)?) {
             config.take_over = true;
             return run_in_foreground(config, json);
         }

@@ -44,6 +44,9 @@ pub(crate) struct UpArgs {
     /// Program to install on the hosts of --on that have no weft [default: this program]
     #[arg(long, value_name = "FILE", requires = "on")]
     pub(crate) program: Option<PathBuf>,
+    /// Take over from the running daemon, for weft's next pod on a Kubernetes node
+    #[arg(long, hide = true, requires = "foreground")]
+    pub(crate) take_over: bool,
     #[command(flatten)]
     pub(crate) options: Options,
     #[command(flatten)]
@@ -64,6 +67,7 @@ mod tests {
             "on",
             "program",
             "rebind",
+            "take-over",
             "foreground",
             "json",
             "unset",

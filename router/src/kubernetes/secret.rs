@@ -1,13 +1,96 @@
-//! Reads and writes the invitation in one Secret, with the pod's service account.
+//! The Secret with the invitation, and with a list of the members that are Kubernetes nodes.
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use data_encoding::BASE64;
 use hyper::StatusCode;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use weft_core::token::Token;
 use weft_kubernetes::client::ApiClient;
 
-const KEY: &str = "invitation";
+use super::nodes::NodeRef;
+
+const INVITATION: &str = "invitation";
+const ELECTED: &str = "elected";
+/// Prefix of a member's short id in the key of its [`Entry`].
+const MEMBER: &str = "member.";
+
+/// What a member says about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Entry {
+    pub(super) cluster: String,
+    /// When it created or joined the cluster, in seconds since 1970.
+    pub(super) since: u64,
+    /// Absent with the manifest of 0.4.0.
+    pub(super) node: Option<NodeRef>,
+}
+
+/// Entries by the members' short ids.
+pub(super) type Entries = BTreeMap<String, Entry>;
+
+pub(super) struct Content {
+    version: Value,
+    pub(super) invitation: Option<Token>,
+    /// The cluster that the nodes chose by themselves. An administrator's invitation is for another
+    /// one.
+    pub(super) elected: Option<String>,
+    pub(super) entries: Entries,
+}
+
+impl Content {
+    fn parse(secret: &Value) -> Result<Self> {
+        let mut content = Self {
+            version: secret["metadata"]["resourceVersion"].clone(),
+            invitation: None,
+            elected: None,
+            entries: Entries::new(),
+        };
+
+        for (key, value) in secret["data"].as_object().into_iter().flatten() {
+            let bytes = BASE64.decode(value.as_str().unwrap_or_default().as_bytes())?;
+            let text = String::from_utf8_lossy(&bytes);
+            if key == INVITATION && !text.trim().is_empty() {
+                content.invitation = Some(Token::parse(&text).context("the Secret's invitation")?);
+            } else if key == ELECTED {
+                content.elected = Some(text.into_owned());
+            } else if let Some(member) = key.strip_prefix(MEMBER)
+                // A live member replaces its damaged entry.
+                && let Ok(entry) = serde_json::from_str(&text)
+            {
+                content.entries.insert(member.to_owned(), entry);
+            }
+        }
+        Ok(content)
+    }
+}
+
+/// Keys to set or to remove.
+#[derive(Default)]
+pub(super) struct Changes(Map<String, Value>);
+
+impl Changes {
+    pub(super) fn set_invitation(&mut self, invitation: &str) {
+        self.set(INVITATION.to_owned(), invitation);
+    }
+
+    pub(super) fn set_elected(&mut self, cluster: &str) {
+        self.set(ELECTED.to_owned(), cluster);
+    }
+
+    pub(super) fn set_entry(&mut self, member: &str, entry: &Entry) {
+        self.set(format!("{MEMBER}{member}"), &json!(entry).to_string());
+    }
+
+    pub(super) fn remove_entry(&mut self, member: &str) {
+        self.0.insert(format!("{MEMBER}{member}"), Value::Null);
+    }
+
+    fn set(&mut self, key: String, text: &str) {
+        self.0.insert(key, BASE64.encode(text.as_bytes()).into());
+    }
+}
 
 pub(super) struct SecretClient {
     api: ApiClient,
@@ -22,31 +105,25 @@ impl SecretClient {
         }
     }
 
-    /// Returns the Secret's version, and its invitation if it has one.
-    pub(super) async fn read(&self) -> Result<(Value, Option<Token>)> {
-        let secret: Value = self.api.get(&self.path().await?).await?;
-
-        let text = String::from_utf8(
-            BASE64.decode(secret["data"][KEY].as_str().unwrap_or_default().as_bytes())?,
-        )?;
-        let invitation = if text.trim().is_empty() {
-            None
-        } else {
-            Some(Token::parse(&text).context("the Secret's invitation")?)
-        };
-        Ok((secret["metadata"]["resourceVersion"].clone(), invitation))
+    pub(super) async fn read(&self) -> Result<Content> {
+        Content::parse(&self.api.get(&self.path().await?).await?)
     }
 
-    /// Returns false if the Secret has changed since this version.
-    pub(super) async fn replace(&self, version: &Value, invitation: &str) -> Result<bool> {
-        let patch = json!({
-            "metadata": {"resourceVersion": version},
-            "data": {KEY: BASE64.encode(invitation.as_bytes())},
-        });
+    /// Applies the changes, whatever other nodes have written.
+    pub(super) async fn write(&self, changes: Changes) -> Result<()> {
+        if !changes.0.is_empty() {
+            let patch = json!({"data": changes.0});
+            self.api.patch(&self.path().await?, &patch).await?;
+        }
+        Ok(())
+    }
+
+    /// Applies the changes, unless the Secret has changed since it was read.
+    pub(super) async fn write_if_unchanged(&self, read: &Content, changes: Changes) -> Result<()> {
+        let patch = json!({"metadata": {"resourceVersion": read.version}, "data": changes.0});
         match self.api.patch(&self.path().await?, &patch).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.is(StatusCode::CONFLICT) => Ok(false),
-            Err(error) => Err(error.into()),
+            Err(error) if !error.is(StatusCode::CONFLICT) => Err(error.into()),
+            _ => Ok(()),
         }
     }
 

@@ -85,3 +85,22 @@ fn above_the_limit_only_the_excess_is_refused() {
     drop((max, more, keeper));
     lab.wait("it has room again", 30, || ask("1").is_ok());
 }
+
+#[test]
+fn queries_to_another_name_server_have_a_limit_of_their_own() {
+    let lab = Lab::new("queries");
+    let [host, outside] = lab.two();
+    up(&host);
+    let client = host.serve("client", &[]);
+    let mut server = outside.spawn_tool("web", &["serve", "--port", "80"]);
+    server.wait_for("ready", Duration::from_secs(10));
+
+    let to = outside.v4();
+    let flood = format!("for n in {{1..6000}}; do echo >/dev/udp/{to}/53; done 2>/dev/null; true");
+    client.run(&["bash", "-c", &flood]).ok();
+
+    let count = ["cat", "/proc/sys/net/netfilter/nf_conntrack_count"];
+    let tracked: usize = host.run(&count).ok().trim().parse().unwrap();
+    assert!((LIMIT / 2..LIMIT * 2).contains(&tracked), "{tracked}");
+    client.ask("tcp", &format!("{to}:80")).ok();
+}

@@ -2,7 +2,10 @@
 //! `examples/kubernetes/weft.yaml`.
 
 mod cluster;
+mod nat;
 mod network_policy;
+mod nodes;
+mod pods;
 
 use serde_json::json;
 use weft_lab::{Host, Out};
@@ -28,7 +31,11 @@ fn one_manifest_makes_weft_the_pod_network() {
     let before = settings();
     let mut cluster = Cluster::new();
     cluster.add_node(&["--proxy-mode=iptables", "--masquerade-all"]);
-    cluster.add_node(&["--proxy-mode=nftables"]);
+    cluster.add_node(&[
+        "--proxy-mode=nftables",
+        "--detect-local-mode=InterfaceNamePrefix",
+        "--pod-interface-name-prefix=weft0",
+    ]);
     cluster.apply(&example("kubernetes/weft.yaml"));
     cluster.wait("both nodes are in one cluster", || {
         cluster
@@ -43,12 +50,11 @@ fn one_manifest_makes_weft_the_pod_network() {
         check_nodes(&cluster, &outside, here, there);
     }
     check_names(&cluster, &outside);
-    cluster
-        .kubectl("-n kube-system rollout restart daemonset weft")
-        .ok();
-    cluster
-        .kubectl("-n kube-system rollout status daemonset weft --timeout 300s")
-        .ok();
+    pods::check_many_queries(&cluster);
+    pods::check_host_ports(&cluster, &outside);
+    pods::check_local_load_balancer(&cluster);
+    pods::check_restart(&cluster);
+    pods::check_namesakes(&cluster, &outside);
     check_pods(&cluster, 0, 1);
     check_policy(&cluster);
     check_late_node(&mut cluster);

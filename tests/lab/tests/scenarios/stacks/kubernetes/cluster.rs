@@ -10,23 +10,30 @@ use crate::packages::{made, programs};
 const CERTIFICATES: &str = r#"cd "$0"
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=lab -keyout ca.key -out ca.crt
     openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -keyout server.key -out server.crt -CA ca.crt -CAkey ca.key \
-        -addext basicConstraints=CA:FALSE -addext "subjectAltName=IP:$1,IP:10.96.0.1""#;
+        -addext basicConstraints=CA:FALSE -addext "subjectAltName=IP:$1,IP:$2.0.1""#;
 
 pub(super) struct Cluster {
     /// The first one also runs the control plane.
     pub(super) nodes: Vec<Server>,
     pub(super) subnet: Subnet,
+    /// The first two numbers of the services' addresses.
+    services: &'static str,
     image: Vec<u8>,
     pub(super) lab: Lab,
 }
 
 impl Cluster {
     pub(super) fn new() -> Self {
-        let lab = Lab::new("kubernetes");
+        Self::with_services("kubernetes", "10.96")
+    }
+
+    pub(super) fn with_services(name: &str, services: &'static str) -> Self {
+        let lab = Lab::new(name);
         let image = fs::read(made("image", &programs(&lab), "image", &[])).unwrap();
         Self {
             nodes: Vec::new(),
             subnet: lab.subnet("a"),
+            services,
             image,
             lab,
         }
@@ -34,9 +41,11 @@ impl Cluster {
 
     /// Adds the node `n0`, `n1` and so on. `flags` are for kube-proxy.
     pub(super) fn add_node(&mut self, flags: &[&str]) {
-        let host = self
-            .lab
-            .host(&format!("n{}", self.nodes.len()), &self.subnet);
+        self.add_node_in(&self.subnet.clone(), flags);
+    }
+
+    pub(super) fn add_node_in(&mut self, subnet: &Subnet, flags: &[&str]) {
+        let host = self.lab.host(&format!("n{}", self.nodes.len()), subnet);
         // The release's settings include global ones.
         let units = host.dir().join("server/changed/etc/systemd/system");
         fs::create_dir_all(&units).unwrap();
@@ -53,6 +62,7 @@ impl Cluster {
                 CERTIFICATES,
                 self.lab.dir().to_str().unwrap(),
                 &address,
+                self.services,
             ])
             .ok();
         }
@@ -82,6 +92,7 @@ impl Cluster {
                     "control",
                     &bin,
                     &address,
+                    self.services,
                 ])
                 .ok();
         }
@@ -102,6 +113,7 @@ impl Cluster {
                         "node",
                         &bin,
                         &address,
+                        &format!("{}.0.10", self.services),
                     ],
                     flags,
                 ]
@@ -119,6 +131,12 @@ impl Cluster {
             "'{}' --kubeconfig /etc/kubernetes/config {line}",
             crate::stacks::program("kubectl")
         ))
+    }
+
+    /// Waits until all of weft's pods are up to date and ready.
+    pub(super) fn wait_for_rollout(&self) {
+        let status = "-n kube-system rollout status daemonset weft --timeout 20s";
+        self.wait("weft's pods are ready", || self.kubectl(status).is_ok());
     }
 
     pub(super) fn apply(&self, manifest: &str) {

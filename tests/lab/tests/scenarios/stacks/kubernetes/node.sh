@@ -1,8 +1,8 @@
 #!/bin/bash
-# Makes a server of the lab a Kubernetes node. Arguments: the directory of the programs, the server's address, and further flags
-# of kube-proxy. Docker has the image `lab`, and /weft.tar is weft's.
+# Makes a server of the lab a Kubernetes node. Arguments: the directory of the programs, the server's address, that of the name
+# server, and further flags of kube-proxy. Docker has the image `lab`, and /weft.tar is weft's.
 set -eu
-bin=$1 address=$2
+bin=$1 address=$2 dns=$3
 cd /etc/kubernetes
 docker save lab >/lab.tar
 systemctl stop docker.socket docker containerd
@@ -30,6 +30,16 @@ restrict_oom_score_adj = true
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "/opt/cni/bin"
 END
+# containerd 2 has no disable_cgroup, and the lab's servers have no cgroup controllers.
+if [[ $(containerd --version) == */v2\ * ]]; then
+    install -D /dev/stdin /usr/local/sbin/runc <<'END'
+#!/bin/bash
+if [[ $* =~ create\ --bundle\ ([^ ]+) ]]; then
+    sed -Ei 's/"(cpu|memory|pids|unified|hugepageLimits)":/"unused-\1":/g' "${BASH_REMATCH[1]}/config.json"
+fi
+PATH=/usr/sbin:/usr/bin exec runc "$@"
+END
+fi
 systemctl start containerd
 for image in /lab.tar /weft.tar; do ctr -n k8s.io images import "$image"; done
 ctr -n k8s.io images tag docker.io/library/{lab,pause}:latest
@@ -47,9 +57,9 @@ evictionHard: {memory.available: 1Mi}
 imageGCHighThresholdPercent: 100
 resolvConf: ""
 clusterDomain: cluster.local
-clusterDNS: [10.96.0.10]
+clusterDNS: [$dns]
 END
 start() { systemd-run --quiet --same-dir --unit "$1" "$bin/$1" --kubeconfig config "${@:2}"; }
 start kubelet --config kubelet.yaml --node-ip "$address"
 start kube-proxy --conntrack-max-per-core 0 --conntrack-min 0 --conntrack-tcp-timeout-established 0s \
-    --conntrack-tcp-timeout-close-wait 0s "${@:3}"
+    --conntrack-tcp-timeout-close-wait 0s "${@:4}"

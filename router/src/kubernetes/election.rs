@@ -1,0 +1,191 @@
+//! Decides which cluster a node belongs to, and who writes the invitation.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use weft_core::token::TokenBody;
+use weft_model::control::TokenRequest;
+use weft_model::objects::{Liveness, NodeRow};
+
+use super::nodes::Node;
+use super::secret::Entries;
+
+/// Age in seconds at which an invitation is renewed. A new address or cluster secret takes this
+/// long to get into it.
+const RENEW_AFTER: u64 = 300;
+const INVITATION_TTL: u64 = 3600;
+/// How long a new node leaves an empty Secret to members that have not annotated their Nodes.
+const FOUNDING_DELAY: Duration = Duration::from_secs(20);
+
+/// This node and its cluster.
+pub(super) struct Own {
+    pub(super) cluster: String,
+    pub(super) me: NodeRow,
+    /// All members, including this one.
+    pub(super) members: Vec<NodeRow>,
+    /// This node's pods, as `NAMESPACE/NAME`.
+    pub(super) pods: Vec<String>,
+}
+
+impl Own {
+    /// Whether this node can move to another cluster without harm.
+    fn is_unused(&self) -> bool {
+        self.members.len() == 1 && self.pods.is_empty()
+    }
+
+    pub(super) fn is_up(&self, member: &str) -> bool {
+        let mut rows = self.members.iter();
+        rows.any(|row| row.node == member && row.liveness != Liveness::Down)
+    }
+}
+
+pub(super) fn may_invite(member: &NodeRow) -> bool {
+    !member.lacks.iter().any(|right| right == "invite")
+}
+
+/// The content of the Secret.
+pub(super) struct Stored<'a> {
+    pub(super) invitation: Option<&'a TokenBody>,
+    pub(super) elected: Option<&'a str>,
+    pub(super) entries: &'a Entries,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Stay,
+    Renew,
+    /// Invite to this node's unused cluster, unless there are members already.
+    Found,
+    /// Invite to this node's cluster, in place of no invitation or a weaker cluster's.
+    Claim,
+    /// Move to the Secret's cluster.
+    Join,
+    /// Leave a cluster that was created by mistake, and join as a new member.
+    Leave,
+    Conflict(Conflict),
+}
+
+/// The Secret is for another cluster, and this node can't move yet.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Conflict {
+    /// It moves once its pods are gone.
+    HasPods,
+    /// The other cluster has more nodes, but this one must not be given up without an
+    /// administrator.
+    Outnumbered,
+    /// Most nodes are in this cluster, so the Secret is probably wrong.
+    WrongSecret,
+}
+
+/// `now` is in seconds since 1970.
+pub(super) fn next_step(own: &Own, stored: &Stored<'_>, now: u64) -> Step {
+    let may_invite = may_invite(&own.me);
+    let Some(invitation) = stored.invitation else {
+        return match (may_invite, own.is_unused()) {
+            (false, _) => Step::Stay,
+            (true, true) => Step::Found,
+            (true, false) => Step::Claim,
+        };
+    };
+
+    let cluster = invitation.cluster.to_string();
+    if cluster != own.cluster {
+        return step_in_conflict(own, stored, &cluster);
+    }
+
+    let is_current = invitation.is_reusable()
+        && now < invitation.issued_at + RENEW_AFTER
+        && own.is_up(&invitation.issuer.short());
+    if is_current || !may_invite {
+        Step::Stay
+    } else {
+        Step::Renew
+    }
+}
+
+fn step_in_conflict(own: &Own, stored: &Stored<'_>, other: &str) -> Step {
+    let is_elected = stored.elected == Some(other);
+    let ours = Rank::of(&own.cluster, stored.entries);
+    let theirs = Rank::of(other, stored.entries);
+    if is_elected && ours > theirs && !own.is_unused() && may_invite(&own.me) {
+        return Step::Claim;
+    }
+
+    let is_mistake = is_elected && theirs > ours && theirs.age > ours.age;
+    if is_mistake && own.pods.is_empty() {
+        Step::Leave
+    } else if own.is_unused() {
+        Step::Join
+    } else if is_mistake || own.members.len() == 1 {
+        Step::Conflict(Conflict::HasPods)
+    } else if theirs.nodes >= ours.nodes {
+        Step::Conflict(Conflict::Outnumbered)
+    } else {
+        Step::Conflict(Conflict::WrongSecret)
+    }
+}
+
+/// The cluster with more nodes wins, and else the older one. Age alone would let an old disk
+/// displace a whole cluster.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    nodes: usize,
+    age: Option<Reverse<u64>>,
+}
+
+impl Rank {
+    fn of(cluster: &str, entries: &Entries) -> Self {
+        let own = entries.values().filter(|entry| entry.cluster == cluster);
+        Self {
+            nodes: own.clone().count(),
+            age: own.map(|entry| Reverse(entry.since)).max(),
+        }
+    }
+}
+
+/// Returns the request for an invitation with the restrictions of the previous one, and with those
+/// of this node.
+pub(super) fn invitation_request(own: &Own, previous: Option<&TokenBody>) -> TokenRequest {
+    let previous = previous.filter(|body| body.cluster.to_string() == own.cluster);
+    let may_publish = !own.me.lacks.iter().any(|right| right == "publish");
+    TokenRequest {
+        ttl_secs: INVITATION_TTL,
+        uses: 1,
+        reusable: true,
+        no_publish: !may_publish || previous.is_some_and(|body| !body.may_publish()),
+        no_invite: previous.is_some_and(|body| !body.may_invite()),
+        ephemeral: own.me.ephemeral || previous.is_some_and(TokenBody::is_ephemeral),
+    }
+}
+
+/// Whether a node may create the cluster when the Secret has no invitation.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Founding {
+    Now,
+    /// Members of an older version may exist.
+    Later,
+    /// These Nodes are members of a cluster.
+    Never(Vec<String>),
+}
+
+/// `others` are the other Nodes, if this node may list them. The Secret has been empty for
+/// `waited`.
+pub(super) fn founding(others: Option<&[Node]>, waited: Duration) -> Founding {
+    let members = others.into_iter().flatten();
+    let members = members.filter(|node| node.member.is_some());
+    let members: Vec<String> = members.map(|node| node.id.name.clone()).collect();
+    if !members.is_empty() {
+        return Founding::Never(members);
+    }
+
+    // A Node without a pod network is not ready.
+    let may_have_members = others.is_none_or(|nodes| nodes.iter().any(|node| node.is_ready));
+    if may_have_members && waited < FOUNDING_DELAY {
+        Founding::Later
+    } else {
+        Founding::Now
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests;

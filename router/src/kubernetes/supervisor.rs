@@ -1,0 +1,272 @@
+//! Starts the daemon in the way that this node's state requires, and watches it.
+
+mod member;
+
+use std::path::Path;
+use std::process::ExitStatus;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail};
+use weft_daemon::SavedNode;
+use weft_host::config::DEFAULT_RUN_DIR;
+use weft_host::system::signals::Signals;
+use weft_kubernetes::client::ApiClient;
+
+use super::daemon::{self, Daemon, Start};
+use super::election::{self, Founding};
+use super::nodes::{self, MEMBER_ANNOTATION, Node};
+use super::secret::SecretClient;
+use super::settings::Settings;
+use super::succession::Succession;
+use super::{NodeArgs, range, readiness};
+use crate::client::ClientError;
+
+/// Pause after the daemon has ended. `weft reset` needs it to delete the state.
+const RESTART_DELAY: Duration = Duration::from_secs(3);
+/// Most pods or nodes that a message names.
+const MAX_NAMED: usize = 20;
+
+/// When the next pass runs.
+#[derive(Clone, Copy)]
+enum Next {
+    /// Something has just changed.
+    Soon,
+    /// The node waits for other nodes or for an administrator.
+    Waiting,
+    Settled,
+}
+
+impl Next {
+    fn delay(self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Soon => 1,
+            Self::Waiting => 3,
+            Self::Settled => 15,
+        })
+    }
+}
+
+struct Supervisor<'a> {
+    args: &'a NodeArgs,
+    settings: Settings,
+    api: ApiClient,
+    secret: SecretClient,
+    succession: Succession,
+    daemon: Option<Daemon>,
+    /// This pod has installed its version of the plugin.
+    has_installed: bool,
+    /// Since when this node could have created the cluster.
+    empty_since: Option<Instant>,
+    last_warning: Option<String>,
+}
+
+/// Runs until a signal arrives, or the daemon fails.
+pub(super) async fn run(args: &NodeArgs, settings: Settings) -> Result<()> {
+    let mut signals = Signals::listen()?;
+    let api = ApiClient::new(&args.account);
+    let mut supervisor = Supervisor {
+        args,
+        settings,
+        secret: SecretClient::new(api.clone(), &args.secret),
+        api,
+        succession: Succession::claim(Path::new(DEFAULT_RUN_DIR))?,
+        daemon: None,
+        has_installed: false,
+        empty_since: None,
+        last_warning: None,
+    };
+
+    tokio::select! {
+        outcome = supervisor.supervise() => outcome?,
+        () = signals.received() => {}
+    }
+    supervisor.stop_daemon().await
+}
+
+impl Supervisor<'_> {
+    async fn supervise(&mut self) -> Result<()> {
+        loop {
+            let outcome = self.pass().await;
+            let pause = tokio::time::sleep(self.report(outcome).delay());
+
+            let Some(daemon) = &mut self.daemon else {
+                pause.await;
+                continue;
+            };
+            tokio::select! {
+                () = pause => {}
+                status = daemon.ended() => self.on_daemon_ended(status?).await?,
+            }
+        }
+    }
+
+    /// Logs a failure, unless the previous pass had the same one.
+    fn report(&mut self, outcome: Result<Next>) -> Next {
+        let warning = outcome.as_ref().err().map(|error| format!("{error:#}"));
+        if warning != self.last_warning
+            && let Some(warning) = &warning
+        {
+            eprintln!("weft: warning: {warning}");
+        }
+        self.last_warning = warning;
+        outcome.unwrap_or(Next::Waiting)
+    }
+
+    /// Fails if the daemon has failed for a reason that no pass can remove.
+    async fn on_daemon_ended(&mut self, status: ExitStatus) -> Result<()> {
+        let was_joining = self.daemon.take().is_some_and(|daemon| daemon.is_joining);
+        if was_joining && !status.success() {
+            readiness::refuse_pods(
+                "can't join with the Secret's invitation; the log has the cause. If no member is \
+                 left, remove the key invitation from the Secret",
+            )?;
+        } else if !status.success() && self.saved_node() != SavedNode::Removed {
+            bail!("the daemon has ended ({status})");
+        }
+
+        tokio::time::sleep(RESTART_DELAY).await;
+        Ok(())
+    }
+
+    async fn pass(&mut self) -> Result<Next> {
+        if !self.succession.is_in_charge()? {
+            return Ok(Next::Soon);
+        }
+
+        let status = match daemon::status().await {
+            // The daemon reports its own start.
+            Err(error) if error.downcast_ref().is_some_and(ClientError::may_pass) => {
+                return Ok(Next::Soon);
+            }
+            status => status?,
+        };
+        match (&mut self.daemon, status) {
+            (None, None) => self.start().await,
+            (None, Some(status)) => {
+                daemon::check_is_of_pod(&status)?;
+                self.start_daemon(Start::TakeOver).await
+            }
+            (Some(daemon), Some(status)) if daemon.has_pid(status.pid) => {
+                daemon.is_joining = false;
+                if daemon::is_removed(&status) {
+                    self.stop_daemon().await?;
+                    return Ok(Next::Soon);
+                }
+                self.reconcile(&daemon::own(status).await?).await
+            }
+            (Some(_), _) => Ok(Next::Soon),
+        }
+    }
+
+    async fn start_daemon(&mut self, start: Start) -> Result<Next> {
+        self.daemon = Some(Daemon::start(start).await?);
+        Ok(Next::Soon)
+    }
+
+    async fn stop_daemon(&mut self) -> Result<()> {
+        if let Some(daemon) = &mut self.daemon {
+            daemon.stop().await?;
+        }
+        self.daemon = None;
+        Ok(())
+    }
+
+    /// A member starts without the API server.
+    async fn start(&mut self) -> Result<Next> {
+        match self.saved_node() {
+            SavedNode::Member => self.start_daemon(Start::Resume).await,
+            SavedNode::Absent => self.enter().await,
+            SavedNode::Removed => self.forget_removed_node().await,
+        }
+    }
+
+    /// Unreadable state counts as a member's, so that the daemon reports the cause.
+    fn saved_node(&self) -> SavedNode {
+        SavedNode::read(&self.settings.state_dir).unwrap_or(SavedNode::Member)
+    }
+
+    /// Joins the cluster, or creates it.
+    async fn enter(&mut self) -> Result<Next> {
+        if !readiness::refuses_pods() {
+            readiness::refuse_pods("this node is in no cluster yet")?;
+        }
+        if let Some(node) = self.own_node().await? {
+            nodes::annotate(&self.api, &node, None).await?;
+        }
+
+        if let Some(invitation) = self.secret.read().await?.invitation {
+            self.empty_since = None;
+            return self.start_daemon(Start::Join(invitation.into())).await;
+        }
+        let nodes = nodes::list(&self.api).await?;
+        if !self.may_found(nodes.clone())? {
+            return Ok(Next::Waiting);
+        }
+        let range =
+            range::choose(&self.api, &nodes.unwrap_or_default(), self.settings.range).await?;
+        self.start_daemon(Start::Found(range)).await
+    }
+
+    fn may_found(&mut self, mut nodes: Option<Vec<Node>>) -> Result<bool> {
+        if let Some(nodes) = &mut nodes {
+            nodes.retain(|node| Some(&node.id.name) != self.args.node.as_ref());
+        }
+
+        let waited = self.empty_since.get_or_insert_with(Instant::now).elapsed();
+        let reason = match election::founding(nodes.as_deref(), waited) {
+            Founding::Now => return Ok(true),
+            Founding::Later => "waiting some seconds for an invitation from other nodes".to_owned(),
+            Founding::Never(members) => format!(
+                "waiting for an invitation from the members {}; if they will never return, delete \
+                 their Nodes, or run: kubectl annotate nodes --all {MEMBER_ANNOTATION}-",
+                listed(&members)
+            ),
+        };
+        readiness::refuse_pods(&reason)?;
+        Ok(false)
+    }
+
+    /// Deletes the key of a removed node, so that the next pass joins with a new one.
+    async fn forget_removed_node(&self) -> Result<Next> {
+        let obstacle = match self.own_node().await? {
+            None if self.args.node.is_none() => {
+                "to join again, run in this pod: weft reset".to_owned()
+            }
+            None => "it joins again when its Node exists".to_owned(),
+            Some(node) if daemon::has_containers(&self.settings.state_dir)? => format!(
+                "it joins again when its pods are gone; delete them: {}",
+                listed(&nodes::pods(&self.api, &node.id.name).await?)
+            ),
+            Some(_) => {
+                eprintln!("weft: this node was removed from the cluster; joining with a new key");
+                daemon::forget(&self.settings.state_dir)?;
+                readiness::refuse_pods("this node is in no cluster yet")?;
+                return Ok(Next::Soon);
+            }
+        };
+
+        readiness::refuse_pods(&format!(
+            "this node was removed from the cluster; {obstacle}"
+        ))?;
+        Ok(Next::Waiting)
+    }
+
+    async fn own_node(&self) -> Result<Option<Node>> {
+        match &self.args.node {
+            Some(name) => Ok(nodes::get(&self.api, name).await?),
+            None => Ok(None),
+        }
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    match names.len() {
+        0 => "none".to_owned(),
+        1..=MAX_NAMED => names.join(", "),
+        all => format!(
+            "{} and {} more",
+            names[..MAX_NAMED].join(", "),
+            all - MAX_NAMED
+        ),
+    }
+}

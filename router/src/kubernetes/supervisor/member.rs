@@ -1,0 +1,188 @@
+//! Keeps a running member in the cluster of the Secret.
+
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, anyhow, bail};
+use weft_core::token::Token;
+use weft_model::control::TokenReply;
+
+use super::{Next, Supervisor, listed};
+use crate::kubernetes::daemon::{self, Start};
+use crate::kubernetes::election::{self, Conflict, Own, Step, Stored};
+use crate::kubernetes::nodes::{self, Node};
+use crate::kubernetes::secret::{Changes, Content, Entry};
+use crate::kubernetes::{departures, plugin, readiness};
+
+impl Supervisor<'_> {
+    /// Compares the running daemon's cluster with the Secret.
+    pub(super) async fn reconcile(&mut self, own: &Own) -> Result<Next> {
+        let (node, content) = match self.register(own).await {
+            Ok(registered) => registered,
+            Err(error) => {
+                // A node that worked keeps working without the API server.
+                if plugin::is_installed(self.args) && !readiness::refuses_pods() {
+                    self.set_ready()?;
+                }
+                return Err(error);
+            }
+        };
+
+        let stored = Stored {
+            invitation: content.invitation.as_ref().map(Token::body),
+            elected: content.elected.as_deref(),
+            entries: &content.entries,
+        };
+        let now = seconds(SystemTime::now());
+        match election::next_step(own, &stored, now) {
+            Step::Stay => {
+                self.settle(own, node.as_ref(), &content).await?;
+                check_invitation(&stored, now)?;
+                Ok(Next::Settled)
+            }
+            Step::Renew => {
+                let renewed = self.invite(own, &content, Changes::default()).await;
+                self.settle(own, node.as_ref(), &content).await?;
+                renewed.map(|()| Next::Settled)
+            }
+            Step::Found => self.found(own, &content).await,
+            Step::Claim => self.claim(own, &content, Changes::default()).await,
+            step @ (Step::Join | Step::Leave) => self.change_cluster(&step, content).await,
+            Step::Conflict(conflict) => report_conflict(own, &conflict),
+        }
+    }
+
+    /// Keeps this member's entry in the Secret. Returns this node's Node, and the Secret.
+    async fn register(&self, own: &Own) -> Result<(Option<Node>, Content)> {
+        let node = self.own_node().await?;
+        let content = self.secret.read().await?;
+        let known = content.entries.get(&own.me.node);
+
+        // The entry outlives the Node, so that this member is removed when it is down.
+        let id = node.as_ref().map(|node| node.id.clone());
+        let since = weft_daemon::member_since(&self.settings.state_dir);
+        let entry = Entry {
+            cluster: own.cluster.clone(),
+            since: since.map_or(u64::MAX, seconds),
+            node: id.or_else(|| known?.node.clone()),
+        };
+        if known == Some(&entry) {
+            return Ok((node, content));
+        }
+
+        let mut changes = Changes::default();
+        for (member, other) in &content.entries {
+            if other.node.is_some() && other.node == entry.node && other.cluster != own.cluster {
+                changes.remove_entry(member);
+            }
+        }
+        changes.set_entry(&own.me.node, &entry);
+        self.secret.write(changes).await?;
+        Ok((node, self.secret.read().await?))
+    }
+
+    /// Does the work of a node that is in the right cluster.
+    async fn settle(&mut self, own: &Own, node: Option<&Node>, content: &Content) -> Result<()> {
+        self.empty_since = None;
+        self.set_ready()?;
+        if let Some(node) = node {
+            nodes::annotate(&self.api, node, Some(&own.me.node)).await?;
+        }
+        departures::remove(&self.api, &self.secret, own, &content.entries).await
+    }
+
+    fn set_ready(&mut self) -> Result<()> {
+        if !self.has_installed {
+            readiness::accept_pods()?;
+            plugin::install(self.args).context("can't install the CNI plugin")?;
+            self.has_installed = true;
+        }
+        Ok(readiness::set_ready()?)
+    }
+
+    async fn found(&mut self, own: &Own, content: &Content) -> Result<Next> {
+        let nodes = nodes::list(&self.api).await?;
+        if !self.may_found(nodes)? {
+            return Ok(Next::Waiting);
+        }
+
+        // Entries of an earlier cluster must not count in a conflict. Live members write theirs
+        // again.
+        let mut changes = Changes::default();
+        for member in content.entries.keys().filter(|id| **id != own.me.node) {
+            changes.remove_entry(member);
+        }
+        self.claim(own, content, changes).await
+    }
+
+    async fn claim(&self, own: &Own, content: &Content, mut changes: Changes) -> Result<Next> {
+        changes.set_elected(&own.cluster);
+        self.invite(own, content, changes).await?;
+        Ok(Next::Soon)
+    }
+
+    async fn invite(&self, own: &Own, content: &Content, mut changes: Changes) -> Result<()> {
+        let previous = content.invitation.as_ref().map(Token::body);
+        let request = election::invitation_request(own, previous);
+        let reply: TokenReply = daemon::call(move |client| client.post("/v1/token", &request))
+            .await
+            .map_err(|error| anyhow!("can't create an invitation: {error}"))?;
+
+        changes.set_invitation(&reply.token);
+        self.secret.write_if_unchanged(content, changes).await
+    }
+
+    async fn change_cluster(&mut self, step: &Step, content: Content) -> Result<Next> {
+        // The next pass sees the pods that have started until now.
+        if !readiness::refuses_pods() {
+            readiness::refuse_pods("this node moves to the cluster of the Secret's invitation")?;
+            return Ok(Next::Soon);
+        }
+
+        if *step == Step::Leave {
+            daemon::reset().await?;
+        }
+        self.stop_daemon().await?;
+        match content.invitation {
+            Some(invitation) => self.start_daemon(Start::Join(invitation.into())).await,
+            None => Ok(Next::Soon),
+        }
+    }
+}
+
+/// Fails if new nodes can't join, because this node may not renew the invitation.
+fn check_invitation(stored: &Stored<'_>, now: u64) -> Result<()> {
+    if stored.invitation.is_none_or(|body| body.expires_at <= now) {
+        bail!(
+            "new nodes can't join: the Secret has no valid invitation, and this node may not \
+             invite; store a new one there, from: weft token --reusable"
+        );
+    }
+    Ok(())
+}
+
+fn report_conflict(own: &Own, conflict: &Conflict) -> Result<Next> {
+    let cluster = &own.cluster;
+    let cause = format!("this node is in cluster {cluster}, but the Secret invites to another one");
+    let pods = listed(&own.pods);
+
+    match conflict {
+        Conflict::HasPods => readiness::refuse_pods(&format!(
+            "{cause}; it moves there when its pods are gone; delete them: {pods}"
+        ))?,
+        Conflict::Outnumbered => readiness::refuse_pods(&format!(
+            "{cause}; to move it there, delete its pods ({pods}), then run in this pod: weft reset"
+        ))?,
+        Conflict::WrongSecret => {
+            readiness::accept_pods()?;
+            readiness::set_unready(&format!(
+                "{cause}; remove the key invitation from the Secret, and the members store theirs"
+            ))?;
+        }
+    }
+    Ok(Next::Waiting)
+}
+
+fn seconds(time: SystemTime) -> u64 {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default().as_secs()
+}
