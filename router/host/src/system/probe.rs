@@ -95,7 +95,8 @@ fn any(like: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether an IP packet of this length, in bytes, arrives and returns unfragmented.
+/// Whether an IP packet of this length, in bytes, arrives and returns. It is only fragmented if
+/// the path asks for that.
 pub fn echoes(to: IpAddr, bytes: u16) -> bool {
     let headers = if to.is_ipv6() { 40 } else { 20 };
     echo(to, bytes.saturating_sub(headers)).is_ok()
@@ -121,6 +122,8 @@ fn echo(to: IpAddr, length: u16) -> io::Result<()> {
             match socket.read(&mut buffer) {
                 Ok(length) if is_reply(to.is_ipv6(), &nonce, &buffer[..length]) => return Ok(()),
                 Err(error) if is_timeout(&error) => break,
+                // The path is narrower and says so. The kernel fragments the next request.
+                Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => break,
                 Err(error) => return Err(error),
                 Ok(_) => {}
             }

@@ -260,6 +260,31 @@ fn why_names_changes_on_a_host() {
     lab.wait("the way out is open once more", 10, works);
 }
 
+/// The routes are narrower than the tunnel for a moment after a change of the path.
+#[test]
+fn why_reports_no_loss_if_the_sender_learns_the_path_mtu() {
+    let lab = Lab::new("why-narrow");
+    let [h1, h2] = lab.pair_with(&lab.subnet("a"), [&["--kube-proxy"], &[]]);
+    let client = h1.serve("client", &[]);
+    let _db = h2.serve("db", &[]);
+    lab.wait("the path works", 10, || {
+        ask_why(&h1, "client", "db:80")["works"] == true
+    });
+
+    let narrow = r#"
+        hop=$(ip -n "$0" -o route get "$1" | grep -o "via .* dev [^ ]*")
+        ip -n "$0" route add "$1" $hop mtu 1300 table 77
+        ip -n "$0" rule add to "$1" lookup 77 pref 1"#;
+    let netns = h1.status()["netns"].as_str().unwrap().to_owned();
+    let peer = h2.overlay_ip().to_string();
+    h1.run(&["sh", "-ec", narrow, &netns, &peer]).ok();
+
+    let output = ask_why(&h1, "client", "db:80");
+    assert_eq!(output["works"], true, "{output:#}");
+    let route = client.run(&["ip", "route", "get", &peer]).ok();
+    assert!(route.contains("mtu 1300"), "{route}");
+}
+
 #[test]
 fn why_names_dead_and_suspended_hosts() {
     let scene = Scene::new("why-hosts");
