@@ -182,7 +182,8 @@ fn status(conf: &NetConf) -> Result<(), CniError> {
     let wanted = conf.network.clone().unwrap_or_else(default_network);
     let reason = match networks.iter().find(|row| row.network.name == wanted) {
         None => format!("there is no network {wanted}; to create it: weft network create {wanted}"),
-        Some(row) if row.network.used >= row.network.size => format!(
+        // Kubernetes would take all nodes out of service, with their running pods.
+        Some(row) if row.network.used >= row.network.size && !conf.kubernetes => format!(
             "all {} addresses of the network {wanted} are in use",
             row.network.size
         ),

@@ -1,13 +1,10 @@
 # weft as the pod network of a Kubernetes cluster: kubectl apply -f weft.yaml
 # See docs/kubernetes.md.
 
-# weft's options. After a change: kubectl -n kube-system rollout restart daemonset weft
+# weft's options go under the key weft.toml. It is absent here, so that applying this file keeps them.
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: weft, namespace: kube-system}
-data:
-  weft.toml: |
-    docker = "off"
 ---
 # The nodes keep an invitation in this Secret. Everyone who can read it can join the cluster.
 apiVersion: v1
@@ -89,6 +86,7 @@ spec:
           image: localhost/weft:0.5.0
           args: [kubernetes-node]
           env:
+            - {name: WEFT_DOCKER, value: "off"}
             - {name: WEFT_KUBERNETES, value: /var/run/secrets/kubernetes.io/serviceaccount}
             - {name: WEFT_NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
           securityContext: {privileged: true}

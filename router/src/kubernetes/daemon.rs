@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
+use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use ipnet::Ipv4Net;
@@ -11,7 +12,8 @@ use nix::unistd::Pid;
 use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, Command};
 use weft_core::token::Token;
-use weft_host::config::DEFAULT_RUN_DIR;
+use weft_daemon::SavedNode;
+use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_kernel::WeftNetns;
 use weft_model::control::Status;
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
@@ -113,7 +115,26 @@ pub(super) fn check_is_of_pod(status: &Status) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn own(status: Status) -> Result<Own> {
+/// Returns the warning about a pod whose address belongs to another node now.
+fn lost_address(status: &Status) -> Option<String> {
+    let mut warnings = status.warning_details.iter();
+    let lost = warnings.find(|warning| warning.code == "pod-address-lost")?;
+    Some(lost.text.clone())
+}
+
+/// Unreadable state counts as a member's, so that the daemon reports the cause.
+pub(super) fn saved_node() -> SavedNode {
+    let read = SavedNode::read(Path::new(DEFAULT_STATE_DIR));
+    read.unwrap_or(SavedNode::Member { is_movable: false })
+}
+
+/// Returns when this node created or joined its cluster.
+pub(super) fn member_since() -> Option<SystemTime> {
+    weft_daemon::member_since(Path::new(DEFAULT_STATE_DIR))
+}
+
+/// `has_data`: the cluster is known to have more than this node's containers.
+pub(super) async fn own(status: Status, has_data: bool) -> Result<Own> {
     let members: Vec<NodeRow> = call(|client| client.get("/v1/nodes")).await?;
     let endpoints: Vec<EndpointRow> = call(|client| client.get("/v1/endpoints")).await?;
 
@@ -122,6 +143,8 @@ pub(super) async fn own(status: Status) -> Result<Own> {
         .iter()
         .filter(|row| row.local && row.kind == EndpointKind::Container);
     Ok(Own {
+        lost_address: lost_address(&status),
+        has_data,
         cluster: status.cluster,
         me: me.context("the daemon does not list this node")?,
         members,
@@ -138,8 +161,8 @@ fn pod_name(row: &EndpointRow) -> String {
 }
 
 /// Whether containers are attached while no daemon runs.
-pub(super) fn has_containers(state_dir: &Path) -> Result<bool> {
-    let name = weft_daemon::weft_netns_of(state_dir);
+pub(super) fn has_containers() -> Result<bool> {
+    let name = weft_daemon::weft_netns_of(Path::new(DEFAULT_STATE_DIR));
     let name = name.context("can't read this node's key")?;
     if !Path::new(weft_kernel::NETNS_DIR).join(&name).exists() {
         return Ok(false);
@@ -158,7 +181,8 @@ pub(super) async fn reset() -> Result<()> {
 }
 
 /// Deletes the key, interfaces and rules of a node whose daemon does not run.
-pub(super) fn forget(state_dir: &Path) -> Result<()> {
+pub(super) fn forget() -> Result<()> {
+    let state_dir = Path::new(DEFAULT_STATE_DIR);
     weft_daemon::remove_leftovers(state_dir, Path::new(DEFAULT_RUN_DIR))?;
     weft_daemon::forget(state_dir)
 }

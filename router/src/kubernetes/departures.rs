@@ -1,41 +1,58 @@
 //! Removes the members whose Nodes were deleted.
 
 use anyhow::{Context, Result, ensure};
+use serde::de::IgnoredAny;
 use weft_kubernetes::client::ApiClient;
-use weft_model::objects::{Liveness, NodeRow, RemoveRequest, Removed};
+use weft_model::objects::{Liveness, NodeRow, RemoveRequest};
 
 use super::daemon;
 use super::election::{Own, may_invite};
 use super::nodes::{self, Node, NodeRef};
-use super::secret::{Changes, Entries, SecretClient};
+use super::secret::{Changes, Entries, Entry, SecretClient};
 
-/// Removes members that are down and whose Nodes are gone, and the Secret's obsolete entries.
+/// Most entries of removed members. A Secret has room for some thousand entries.
+const MAX_REMOVED: usize = 500;
+
+/// Removes members that are down and whose Nodes are gone, and updates the Secret's entries. `now`
+/// is in seconds since 1970.
 pub(super) async fn remove(
     api: &ApiClient,
     secret: &SecretClient,
     own: &Own,
     entries: &Entries,
+    now: u64,
 ) -> Result<()> {
     if !is_responsible(own, entries) {
         return Ok(());
     }
 
-    let mut obsolete = Changes::default();
+    let mut changes = Changes::default();
     let mut departed = Vec::new();
-    for (id, entry) in entries.iter().filter(|(id, _)| !own.is_up(id)) {
+    let is_absent = |(id, entry): &(&String, &Entry)| entry.removed.is_none() && !own.is_up(id);
+    for (id, entry) in entries.iter().filter(is_absent) {
         let member = own.members.iter().find(|row| row.node == *id);
         if member.is_none() && entry.cluster == own.cluster {
-            obsolete.remove_entry(id);
+            // The smaller side of a split may not know the newest members.
+            if is_larger_side(own, &[]) {
+                let mut entry = entry.clone();
+                entry.removed = Some(now);
+                changes.set_entry(id, &entry);
+            }
         } else if let Some(node) = &entry.node
             && is_gone(id, node, nodes::get(api, &node.name).await?.as_ref())
         {
             match member {
                 Some(member) => departed.push(member),
-                None => obsolete.remove_entry(id),
+                None => changes.remove_entry(id),
             }
         }
     }
-    secret.write(obsolete).await?;
+
+    for id in long_removed(entries) {
+        changes.remove_entry(id);
+    }
+    restore_entries(api, own, entries, &mut changes).await?;
+    secret.write(changes).await?;
 
     if let Some(member) = departed.first() {
         ensure!(
@@ -52,19 +69,70 @@ pub(super) async fn remove(
     Ok(())
 }
 
+fn long_removed(entries: &Entries) -> impl Iterator<Item = &String> {
+    let mut removed: Vec<(u64, &String)> = entries
+        .iter()
+        .filter_map(|(id, entry)| Some((entry.removed?, id)))
+        .collect();
+    removed.sort_unstable();
+    removed
+        .into_iter()
+        .rev()
+        .skip(MAX_REMOVED)
+        .map(|(_, id)| id)
+}
+
+/// Writes the entries of members that were down when the Secret was lost.
+async fn restore_entries(
+    api: &ApiClient,
+    own: &Own,
+    entries: &Entries,
+    changes: &mut Changes,
+) -> Result<()> {
+    let members = own.members.iter().map(|row| &row.node);
+    let missing: Vec<&String> = members
+        .filter(|id| !own.is_up(id) && !entries.contains_key(*id))
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    for node in nodes::list(api).await?.unwrap_or_default() {
+        if let Some(member) = node.member.filter(|id| missing.contains(&id)) {
+            let entry = Entry {
+                cluster: own.cluster.clone(),
+                since: u64::MAX,
+                node: Some(node.id),
+                removed: None,
+            };
+            changes.set_entry(&member, &entry);
+        }
+    }
+    Ok(())
+}
+
 async fn remove_member(member: &NodeRow) -> Result<()> {
     let name = &member.name;
     eprintln!("weft: removing {name} from the cluster: it is down, and its Node was deleted");
 
-    let request = RemoveRequest {
-        node: member.node.clone(),
-        force: false,
-        cancel: false,
+    let ask = |cancel| {
+        let request = RemoveRequest {
+            node: member.node.clone(),
+            force: false,
+            cancel,
+        };
+        daemon::call(move |client| client.post::<IgnoredAny>("/v1/nodes/remove", &request))
     };
-    daemon::call(move |client| client.post::<Removed>("/v1/nodes/remove", &request))
-        .await
-        .with_context(|| format!("the removal of {name} is not complete"))?;
-    Ok(())
+
+    let outcome = ask(false).await;
+    if outcome.is_err() {
+        // A pending removal would take effect even if the host and its Node returned. This fails
+        // if none is pending.
+        let _ = ask(true).await;
+    }
+    outcome
+        .map(drop)
+        .with_context(|| format!("the removal of {name} is not complete"))
 }
 
 /// One member is enough. If it does not act, it is down itself soon.
@@ -128,6 +196,18 @@ mod tests {
         let responsible = orders.map(|up| is_responsible(&own(&up, &[2]), &entries));
         assert_eq!(responsible.iter().filter(|is| **is).count(), 1);
         assert!(!responsible[0], "it is no Kubernetes node");
+    }
+
+    #[test]
+    fn only_the_latest_removals_are_kept() {
+        let removal = |at: u64| {
+            let (_, mut entry) = entry(1);
+            entry.removed = Some(at);
+            (at.to_string(), entry)
+        };
+        let mut entries: Entries = (0..=MAX_REMOVED as u64).map(removal).collect();
+        entries.extend([entry(2)]);
+        assert_eq!(long_removed(&entries).collect::<Vec<_>>(), ["0"]);
     }
 
     #[test]

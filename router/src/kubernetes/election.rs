@@ -25,17 +25,52 @@ pub(super) struct Own {
     pub(super) members: Vec<NodeRow>,
     /// This node's pods, as `NAMESPACE/NAME`.
     pub(super) pods: Vec<String>,
+    /// The cluster is known to have services, rules or the like, which a move would lose.
+    pub(super) has_data: bool,
+    /// Says which running pod has an address that belongs to another node now.
+    pub(super) lost_address: Option<String>,
 }
 
 impl Own {
     /// Whether this node can move to another cluster without harm.
     fn is_unused(&self) -> bool {
-        self.members.len() == 1 && self.pods.is_empty()
+        self.is_movable() && self.pods.is_empty()
+    }
+
+    /// Whether only pods keep this node from moving to another cluster.
+    fn is_movable(&self) -> bool {
+        self.members.len() == 1 && !self.has_data
     }
 
     pub(super) fn is_up(&self, member: &str) -> bool {
         let mut rows = self.members.iter();
         rows.any(|row| row.node == member && row.liveness != Liveness::Down)
+    }
+}
+
+/// What the Secret's entries say about this node's membership.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    Member,
+    /// It is marked as removed, but members that may contradict have not been heard yet.
+    InDoubt,
+    Removed,
+}
+
+/// A member that talks to this node knows better than the Secret.
+pub(super) fn standing(own: &Own, entries: &Entries) -> Standing {
+    let is_removed = |row: &NodeRow| {
+        let entry = entries.get(&row.node);
+        entry.is_some_and(|entry| entry.removed.is_some())
+    };
+    let others = || own.members.iter().filter(|row| !is_removed(row));
+
+    if others().any(|row| row.me || row.liveness == Liveness::Alive) {
+        Standing::Member
+    } else if others().all(|row| row.liveness == Liveness::Down) {
+        Standing::Removed
+    } else {
+        Standing::InDoubt
     }
 }
 
@@ -60,8 +95,6 @@ pub(super) enum Step {
     Claim,
     /// Move to the Secret's cluster.
     Join,
-    /// Leave a cluster that was created by mistake, and join as a new member.
-    Leave,
     Conflict(Conflict),
 }
 
@@ -111,14 +144,13 @@ fn step_in_conflict(own: &Own, stored: &Stored<'_>, other: &str) -> Step {
         return Step::Claim;
     }
 
-    let is_mistake = is_elected && theirs > ours && theirs.age > ours.age;
-    if is_mistake && own.pods.is_empty() {
-        Step::Leave
-    } else if own.is_unused() {
+    // Members with 0.4.0 have no entries.
+    let live = own.members.iter().filter(|row| own.is_up(&row.node));
+    if own.is_unused() {
         Step::Join
-    } else if is_mistake || own.members.len() == 1 {
+    } else if own.is_movable() {
         Step::Conflict(Conflict::HasPods)
-    } else if theirs.nodes >= ours.nodes {
+    } else if theirs.nodes >= ours.nodes.max(live.count()) {
         Step::Conflict(Conflict::Outnumbered)
     } else {
         Step::Conflict(Conflict::WrongSecret)
@@ -135,7 +167,8 @@ struct Rank {
 
 impl Rank {
     fn of(cluster: &str, entries: &Entries) -> Self {
-        let own = entries.values().filter(|entry| entry.cluster == cluster);
+        let members = entries.values().filter(|entry| entry.removed.is_none());
+        let own = members.filter(|entry| entry.cluster == cluster);
         Self {
             nodes: own.clone().count(),
             age: own.map(|entry| Reverse(entry.since)).max(),

@@ -19,7 +19,6 @@ fn refusal_file() -> PathBuf {
 }
 
 pub(super) fn set_ready() -> io::Result<()> {
-    remove(&refusal_file())?;
     write(Path::new(STATE_FILE), READY).map(drop)
 }
 

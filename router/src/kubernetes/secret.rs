@@ -17,7 +17,7 @@ const ELECTED: &str = "elected";
 /// Prefix of a member's short id in the key of its [`Entry`].
 const MEMBER: &str = "member.";
 
-/// What a member says about itself.
+/// A member that is a Kubernetes node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Entry {
     pub(super) cluster: String,
@@ -25,6 +25,10 @@ pub(super) struct Entry {
     pub(super) since: u64,
     /// Absent with the manifest of 0.4.0.
     pub(super) node: Option<NodeRef>,
+    /// When it was found removed, in seconds since 1970. A host that was off may find no member to
+    /// tell it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) removed: Option<u64>,
 }
 
 /// Entries by the members' short ids.

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use ipnet::Ipv4Net;
-use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig, directory};
+use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig};
 
 pub(super) struct Settings {
-    pub(super) state_dir: PathBuf,
     pub(super) range: Option<Ipv4Net>,
 }
 
@@ -16,18 +15,24 @@ impl Settings {
     pub(super) fn read() -> Result<Self> {
         let file = FileConfig::load(path("WEFT_CONFIG").as_deref())?.options;
         let run_dir = path("WEFT_RUN_DIR").or(file.run_dir);
-        ensure!(
-            run_dir.is_none_or(|path| path == Path::new(DEFAULT_RUN_DIR)),
-            "the CNI plugin needs the run directory {DEFAULT_RUN_DIR}; remove the option run-dir"
-        );
-
+        check_directory("run-dir", run_dir, DEFAULT_RUN_DIR)?;
         let state_dir = path("WEFT_STATE_DIR").or(file.state_dir);
+        check_directory("state-dir", state_dir, DEFAULT_STATE_DIR)?;
+
         let range = env::var("WEFT_RANGE").ok().map(|text| text.parse());
         Ok(Self {
-            state_dir: directory(state_dir, DEFAULT_STATE_DIR)?,
             range: range.transpose().context("WEFT_RANGE")?.or(file.range),
         })
     }
+}
+
+/// Only the default directories are volumes. Others would be empty in each new pod.
+fn check_directory(option: &str, configured: Option<PathBuf>, default: &str) -> Result<()> {
+    ensure!(
+        configured.is_none_or(|path| path == Path::new(default)),
+        "weft's pod must use the volume {default}; remove the option {option}"
+    );
+    Ok(())
 }
 
 fn path(variable: &str) -> Option<PathBuf> {

@@ -6,11 +6,12 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use weft_daemon::SavedNode;
 use weft_host::config::DEFAULT_RUN_DIR;
 use weft_host::system::signals::Signals;
 use weft_kubernetes::client::ApiClient;
+use weft_model::Backoff;
 
 use super::daemon::{self, Daemon, Start};
 use super::election::{self, Founding};
@@ -22,7 +23,7 @@ use super::{NodeArgs, range, readiness};
 use crate::client::ClientError;
 
 /// Pause after the daemon has ended. `weft reset` needs it to delete the state.
-const RESTART_DELAY: Duration = Duration::from_secs(3);
+const RESTART_DELAY: Backoff = Backoff::new(Duration::from_secs(3), Duration::from_secs(30));
 /// Most pods or nodes that a message names.
 const MAX_NAMED: usize = 20;
 
@@ -57,10 +58,16 @@ struct Supervisor<'a> {
     has_installed: bool,
     /// Since when this node could have created the cluster.
     empty_since: Option<Instant>,
+    /// The Secret has told this node of its removal.
+    is_removed: bool,
+    /// This node's cluster has data that a move would lose.
+    has_data: bool,
+    /// How often the daemon has failed since this node was last in order.
+    failures: u32,
     last_warning: Option<String>,
 }
 
-/// Runs until a signal arrives, or the daemon fails.
+/// Runs until a signal arrives, or the daemon fails to take over.
 pub(super) async fn run(args: &NodeArgs, settings: Settings) -> Result<()> {
     let mut signals = Signals::listen()?;
     let api = ApiClient::new(&args.account);
@@ -73,6 +80,9 @@ pub(super) async fn run(args: &NodeArgs, settings: Settings) -> Result<()> {
         daemon: None,
         has_installed: false,
         empty_since: None,
+        is_removed: false,
+        has_data: false,
+        failures: 0,
         last_warning: None,
     };
 
@@ -112,7 +122,8 @@ impl Supervisor<'_> {
         outcome.unwrap_or(Next::Waiting)
     }
 
-    /// Fails if the daemon has failed for a reason that no pass can remove.
+    /// Fails if the previous pod's daemon still runs, so that that pod is in charge again.
+    /// Otherwise the container stays, because a repair may need `kubectl exec`.
     async fn on_daemon_ended(&mut self, status: ExitStatus) -> Result<()> {
         let was_joining = self.daemon.take().is_some_and(|daemon| daemon.is_joining);
         if was_joining && !status.success() {
@@ -121,10 +132,18 @@ impl Supervisor<'_> {
                  left, remove the key invitation from the Secret",
             )?;
         } else if !status.success() && self.saved_node() != SavedNode::Removed {
-            bail!("the daemon has ended ({status})");
+            ensure!(
+                !matches!(daemon::status().await, Ok(Some(_))),
+                "the daemon can't take over ({status})"
+            );
+            readiness::set_unready(&format!(
+                "the daemon has ended ({status}); the log has the cause, and the commands that it \
+                 advises work in this pod"
+            ))?;
         }
 
-        tokio::time::sleep(RESTART_DELAY).await;
+        tokio::time::sleep(RESTART_DELAY.delay(self.failures)).await;
+        self.failures += u32::from(!status.success());
         Ok(())
     }
 
@@ -152,7 +171,8 @@ impl Supervisor<'_> {
                     self.stop_daemon().await?;
                     return Ok(Next::Soon);
                 }
-                self.reconcile(&daemon::own(status).await?).await
+                self.reconcile(&daemon::own(status, self.has_data).await?)
+                    .await
             }
             (Some(_), _) => Ok(Next::Soon),
         }
@@ -174,19 +194,23 @@ impl Supervisor<'_> {
     /// A member starts without the API server.
     async fn start(&mut self) -> Result<Next> {
         match self.saved_node() {
-            SavedNode::Member => self.start_daemon(Start::Resume).await,
+            SavedNode::Member { .. } => self.start_daemon(Start::Resume).await,
             SavedNode::Absent => self.enter().await,
             SavedNode::Removed => self.forget_removed_node().await,
         }
     }
 
-    /// Unreadable state counts as a member's, so that the daemon reports the cause.
     fn saved_node(&self) -> SavedNode {
-        SavedNode::read(&self.settings.state_dir).unwrap_or(SavedNode::Member)
+        match daemon::saved_node() {
+            SavedNode::Member { .. } if self.is_removed => SavedNode::Removed,
+            saved => saved,
+        }
     }
 
     /// Joins the cluster, or creates it.
     async fn enter(&mut self) -> Result<Next> {
+        self.is_removed = false;
+        self.has_data = false;
         if !readiness::refuses_pods() {
             readiness::refuse_pods("this node is in no cluster yet")?;
         }
@@ -233,13 +257,13 @@ impl Supervisor<'_> {
                 "to join again, run in this pod: weft reset".to_owned()
             }
             None => "it joins again when its Node exists".to_owned(),
-            Some(node) if daemon::has_containers(&self.settings.state_dir)? => format!(
+            Some(node) if daemon::has_containers()? => format!(
                 "it joins again when its pods are gone; delete them: {}",
                 listed(&nodes::pods(&self.api, &node.id.name).await?)
             ),
             Some(_) => {
                 eprintln!("weft: this node was removed from the cluster; joining with a new key");
-                daemon::forget(&self.settings.state_dir)?;
+                daemon::forget()?;
                 readiness::refuse_pods("this node is in no cluster yet")?;
                 return Ok(Next::Soon);
             }

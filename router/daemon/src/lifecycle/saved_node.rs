@@ -15,7 +15,10 @@ use super::state::{self, StateDir};
 pub enum SavedNode {
     /// The host is in no cluster.
     Absent,
-    Member,
+    Member {
+        /// The cluster has only this host's containers, so the host can join another one.
+        is_movable: bool,
+    },
     /// The node has learned of its removal, so that no daemon starts with it.
     Removed,
 }
@@ -35,7 +38,8 @@ impl SavedNode {
         if node::is_removed(&stored, &me) {
             Ok(Self::Removed)
         } else {
-            Ok(Self::Member)
+            let is_movable = node::holds(&stored, &me).is_none();
+            Ok(Self::Member { is_movable })
         }
     }
 }

@@ -9,8 +9,8 @@ use tracing::{debug, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{Labelled, Selected};
 use weft_model::objects::{
-    AttachRequest, Details, Endpoint, EndpointLabels, Engine, Labels, MAX_LABEL_BYTES, Target,
-    default_network, label_bytes,
+    AttachRequest, Details, Endpoint, EndpointLabels, Engine, FULL_NAMES_LABEL, Labels,
+    MAX_LABEL_BYTES, Target, default_network, label_bytes,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind};
@@ -75,7 +75,11 @@ pub(super) fn take_details(
         pods::complete_record(&mut endpoint);
     }
 
-    let details = basic_details(&endpoint, namespace);
+    let mut details = basic_details(&endpoint, namespace);
+    if endpoint.is_pod() {
+        // The record keeps it. In the details, 0.4.0 would report it as unknown.
+        details.labels.remove(FULL_NAMES_LABEL);
+    }
     details.apply_to(&mut endpoint, &Selected::of(view).keys(&details.labels));
     request.labels = endpoint.labels.to_map();
     Ok(details)

@@ -39,6 +39,8 @@ pub(crate) fn own(up: &[u8], down: &[u8]) -> Own {
         me: row(&up[0]),
         members: up.iter().chain(down).map(row).collect(),
         pods: Vec::new(),
+        has_data: false,
+        lost_address: None,
     }
 }
 
@@ -64,6 +66,7 @@ pub(crate) fn entry(member: u8) -> (String, Entry) {
         cluster: cluster(OURS),
         since: 0,
         node: Some(node(&format!("n{member}"), None).id),
+        removed: None,
     };
     (id(member), entry)
 }
@@ -98,6 +101,7 @@ fn contest(own: &Own, ours: &[u64], theirs: &[u64], elected: Option<u8>) -> Step
             cluster: cluster(number),
             since,
             node: None,
+            removed: None,
         };
         (id(member), entry)
     });
@@ -152,11 +156,36 @@ fn existing_members_displace_a_newcomer_s_cluster() {
 }
 
 #[test]
-fn newcomers_leave_their_cluster_once_their_pods_are_gone() {
-    let step = |own: &Own| contest(own, &[900, 900], &[10, 20], Some(THEIRS));
-    let waits = Step::Conflict(Conflict::HasPods);
-    assert_eq!(step(&with_pod(own(&[1, 2], &[]))), waits);
-    assert_eq!(step(&own(&[1, 2], &[])), Step::Leave);
+fn only_an_administrator_gives_up_a_cluster_with_members_or_data() {
+    let step = |own: &Own| contest(own, &[900], &[10, 20], Some(THEIRS));
+    let outnumbered = Step::Conflict(Conflict::Outnumbered);
+    assert_eq!(step(&own(&[1, 2], &[])), outnumbered);
+
+    let mut alone = own(&[1], &[]);
+    assert_eq!(step(&alone), Step::Join);
+    alone.has_data = true;
+    assert_eq!(step(&alone), outnumbered);
+}
+
+#[test]
+fn members_without_entries_count_against_a_reset() {
+    let step = contest(&own(&[1, 8, 9], &[]), &[10], &[900], None);
+    assert_eq!(step, Step::Conflict(Conflict::WrongSecret));
+}
+
+#[test]
+fn node_believes_its_removal_only_if_no_member_talks_to_it() {
+    let mut entries = Entries::from([1, 2, 3].map(entry));
+    assert_eq!(standing(&own(&[1], &[2, 3]), &entries), Standing::Member);
+
+    for member in [1, 2] {
+        entries.get_mut(&id(member)).unwrap().removed = Some(5);
+    }
+    assert_eq!(standing(&own(&[1, 2], &[3]), &entries), Standing::Removed);
+    let mut own = own(&[1, 3], &[2]);
+    assert_eq!(standing(&own, &entries), Standing::Member);
+    own.members[1].liveness = Liveness::Unheard;
+    assert_eq!(standing(&own, &entries), Standing::InDoubt);
 }
 
 #[test]

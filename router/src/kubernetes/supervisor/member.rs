@@ -4,11 +4,12 @@ use std::time::SystemTime;
 
 use anyhow::{Context, Result, anyhow, bail};
 use weft_core::token::Token;
+use weft_daemon::SavedNode;
 use weft_model::control::TokenReply;
 
 use super::{Next, Supervisor, listed};
 use crate::kubernetes::daemon::{self, Start};
-use crate::kubernetes::election::{self, Conflict, Own, Step, Stored};
+use crate::kubernetes::election::{self, Conflict, Own, Standing, Step, Stored};
 use crate::kubernetes::nodes::{self, Node};
 use crate::kubernetes::secret::{Changes, Content, Entry};
 use crate::kubernetes::{departures, plugin, readiness};
@@ -21,11 +22,24 @@ impl Supervisor<'_> {
             Err(error) => {
                 // A node that worked keeps working without the API server.
                 if plugin::is_installed(self.args) && !readiness::refuses_pods() {
-                    self.set_ready()?;
+                    self.set_ready(own)?;
                 }
                 return Err(error);
             }
         };
+
+        match election::standing(own, &content.entries) {
+            Standing::Member => {}
+            Standing::InDoubt => {
+                readiness::refuse_pods("the Secret says that this node was removed")?;
+                return Ok(Next::Soon);
+            }
+            Standing::Removed => {
+                self.is_removed = true;
+                self.stop_daemon().await?;
+                return Ok(Next::Soon);
+            }
+        }
 
         let stored = Stored {
             invitation: content.invitation.as_ref().map(Token::body),
@@ -46,7 +60,7 @@ impl Supervisor<'_> {
             }
             Step::Found => self.found(own, &content).await,
             Step::Claim => self.claim(own, &content, Changes::default()).await,
-            step @ (Step::Join | Step::Leave) => self.change_cluster(&step, content).await,
+            Step::Join => self.change_cluster(content).await,
             Step::Conflict(conflict) => report_conflict(own, &conflict),
         }
     }
@@ -59,13 +73,15 @@ impl Supervisor<'_> {
 
         // The entry outlives the Node, so that this member is removed when it is down.
         let id = node.as_ref().map(|node| node.id.clone());
-        let since = weft_daemon::member_since(&self.settings.state_dir);
+        let since = daemon::member_since();
         let entry = Entry {
             cluster: own.cluster.clone(),
             since: since.map_or(u64::MAX, seconds),
             node: id.or_else(|| known?.node.clone()),
+            removed: None,
         };
-        if known == Some(&entry) {
+        let is_member = election::standing(own, &content.entries) == Standing::Member;
+        if known == Some(&entry) || !is_member {
             return Ok((node, content));
         }
 
@@ -83,20 +99,28 @@ impl Supervisor<'_> {
     /// Does the work of a node that is in the right cluster.
     async fn settle(&mut self, own: &Own, node: Option<&Node>, content: &Content) -> Result<()> {
         self.empty_since = None;
-        self.set_ready()?;
+        self.set_ready(own)?;
         if let Some(node) = node {
             nodes::annotate(&self.api, node, Some(&own.me.node)).await?;
         }
-        departures::remove(&self.api, &self.secret, own, &content.entries).await
+        let now = seconds(SystemTime::now());
+        departures::remove(&self.api, &self.secret, own, &content.entries, now).await
     }
 
-    fn set_ready(&mut self) -> Result<()> {
+    fn set_ready(&mut self, own: &Own) -> Result<()> {
         if !self.has_installed {
             readiness::accept_pods()?;
             plugin::install(self.args).context("can't install the CNI plugin")?;
             self.has_installed = true;
         }
-        Ok(readiness::set_ready()?)
+
+        readiness::accept_pods()?;
+        match &own.lost_address {
+            Some(warning) => readiness::set_unready(warning)?,
+            None => readiness::set_ready()?,
+        }
+        self.failures = 0;
+        Ok(())
     }
 
     async fn found(&mut self, own: &Own, content: &Content) -> Result<Next> {
@@ -131,18 +155,16 @@ impl Supervisor<'_> {
         self.secret.write_if_unchanged(content, changes).await
     }
 
-    async fn change_cluster(&mut self, step: &Step, content: Content) -> Result<Next> {
+    async fn change_cluster(&mut self, content: Content) -> Result<Next> {
         // The next pass sees the pods that have started until now.
         if !readiness::refuses_pods() {
             readiness::refuse_pods("this node moves to the cluster of the Secret's invitation")?;
             return Ok(Next::Soon);
         }
 
-        if *step == Step::Leave {
-            daemon::reset().await?;
-        }
         self.stop_daemon().await?;
-        match content.invitation {
+        self.has_data = daemon::saved_node() != SavedNode::Member { is_movable: true };
+        match content.invitation.filter(|_| !self.has_data) {
             Some(invitation) => self.start_daemon(Start::Join(invitation.into())).await,
             None => Ok(Next::Soon),
         }
@@ -170,12 +192,14 @@ fn report_conflict(own: &Own, conflict: &Conflict) -> Result<Next> {
             "{cause}; it moves there when its pods are gone; delete them: {pods}"
         ))?,
         Conflict::Outnumbered => readiness::refuse_pods(&format!(
-            "{cause}; to move it there, delete its pods ({pods}), then run in this pod: weft reset"
+            "{cause}; to give up this cluster with its services and rules, delete this node's \
+             pods ({pods}), then run in this pod: weft reset"
         ))?,
         Conflict::WrongSecret => {
             readiness::accept_pods()?;
             readiness::set_unready(&format!(
-                "{cause}; remove the key invitation from the Secret, and the members store theirs"
+                "{cause}; remove the key invitation from the Secret, and the members store theirs. \
+                 To give up this cluster instead, run in this pod: weft reset"
             ))?;
         }
     }

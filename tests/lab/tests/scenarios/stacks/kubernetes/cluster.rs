@@ -139,6 +139,13 @@ impl Cluster {
         self.wait("weft's pods are ready", || self.kubectl(status).is_ok());
     }
 
+    /// Stores the content of `weft.toml`, before the manifest is applied.
+    pub(super) fn configure(&self, options: &str) {
+        self.nodes[0].write("/weft.toml", options);
+        self.kubectl("-n kube-system create configmap weft --from-file /weft.toml")
+            .ok();
+    }
+
     pub(super) fn apply(&self, manifest: &str) {
         self.nodes[0].write("/manifest", manifest);
         self.kubectl("apply -f /manifest").ok();

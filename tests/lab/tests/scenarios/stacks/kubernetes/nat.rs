@@ -8,10 +8,10 @@ use crate::stacks::{example, program};
 
 #[test]
 fn node_behind_nat_works_with_its_address_in_weft() {
-    let ports = "docker = \"off\"\n    allow-host = [\"10250@hosts\", \"7000\"]";
     let mut cluster = Cluster::with_services("kubernetes-nat", "10.96");
     cluster.add_node(&[]);
-    cluster.apply(&example("kubernetes/weft.yaml").replace("docker = \"off\"", ports));
+    cluster.configure(r#"allow-host = ["10250@hosts", "7000"]"#);
+    cluster.apply(&example("kubernetes/weft.yaml"));
     cluster.wait_for_rollout();
     let home = cluster.lab.nat("home", &cluster.subnet);
     cluster.add_node_in(&home, &[]);

@@ -12,11 +12,11 @@ const BAN: &str = "node-restriction.kubernetes.io/weft-banned";
 
 #[test]
 fn members_follow_the_nodes() {
-    let manifest = example("kubernetes/weft.yaml")
-        .replace("docker = \"off\"", "docker = \"off\"\n    port = 6790");
+    let manifest = example("kubernetes/weft.yaml");
     let mut cluster = Cluster::with_services("kubernetes-nodes", "10.43");
     cluster.add_node(&[]);
     cluster.add_node(&[]);
+    cluster.configure("port = 6790");
     cluster.apply(&manifest);
     cluster.wait_for_rollout();
 
@@ -27,6 +27,8 @@ fn members_follow_the_nodes() {
 
     check_reinstall(&mut cluster, &manifest);
     check_removed_node(&cluster);
+    check_theft(&cluster);
+    check_damaged_state(&cluster);
     check_split(&cluster);
     check_deleted_node(&mut cluster);
     check_uninstall(&cluster, &manifest);
@@ -136,6 +138,63 @@ fn check_removed_node(cluster: &Cluster) {
     start_pod(cluster, "new", "n2");
     gets(cluster, "new", &cluster.address("server"), "server ");
     cluster.kubectl("delete pod new").ok();
+}
+
+/// Runs `change` while weft's pod is kept off n2.
+fn while_banned(cluster: &Cluster, change: impl FnOnce()) {
+    cluster.kubectl(&format!("label node n2 {BAN}=true")).ok();
+    cluster.wait("its pod has ended", || {
+        let pods = "-n kube-system get pods -o name --field-selector spec.nodeName=n2";
+        cluster.kubectl(pods).ok().is_empty()
+    });
+    change();
+    cluster.kubectl(&format!("label node n2 {BAN}-")).ok();
+    cluster.wait("it has a pod again", || {
+        let pods = "-n kube-system get pods -o name --field-selector spec.nodeName=n2";
+        !cluster.kubectl(pods).ok().is_empty()
+    });
+}
+
+/// After a change of the cluster's secret, no member tells a node of its removal.
+fn check_theft(cluster: &Cluster) {
+    let key = cluster.nodes[2].status()["node"].clone();
+    let invitation = || {
+        let get = "-n kube-system get secret weft -o jsonpath={.data.invitation}";
+        cluster.kubectl(get).ok()
+    };
+
+    while_banned(cluster, || {
+        cluster.nodes[0].sh("weft node rm n2").ok();
+        cluster.nodes[0].sh("weft node rekey --cluster").ok();
+        let renew = "-n kube-system patch secret weft -p '{\"data\": {\"invitation\": null}}'";
+        cluster.kubectl(renew).ok();
+        let entry = format!(
+            "-n kube-system get secret weft -o go-template='{{{{index .data \"member.{}\" | \
+             base64decode}}}}'",
+            key.as_str().unwrap()
+        );
+        cluster.wait("the Secret has the removal and a new invitation", || {
+            cluster.kubectl(&entry).ok().contains("removed") && !invitation().is_empty()
+        });
+    });
+
+    wait_for_members(cluster, 3);
+    assert_ne!(cluster.nodes[2].status()["node"], key);
+}
+
+/// The pod stays, so that the daemon's advice can be followed in it.
+fn check_damaged_state(cluster: &Cluster) {
+    let key = cluster.nodes[2].status()["node"].clone();
+    while_banned(cluster, || {
+        cluster.nodes[2].write("/var/lib/weft/identity.key", "damaged");
+    });
+    wait_for_state(cluster, "n2", "the daemon has ended");
+
+    let remove = format!("weft node rm {}", key.as_str().unwrap());
+    cluster.nodes[0].sh(&remove).ok();
+    in_weft_pod(cluster, "n2", "weft reset --yes");
+    wait_for_members(cluster, 3);
+    cluster.wait_for_rollout();
 }
 
 /// A node creates a second cluster, because the administrator has declared the members dead.
@@ -268,6 +327,11 @@ fn manifest_of_0_4_0_works_and_is_upgraded() {
     let spec = json!({"clusterIP": "10.43.0.20", "ports": [{"port": 80}]});
     cluster.service("server", "server", spec);
     gets(&cluster, "client", "10.43.0.20", "server ");
+    let warns = |cluster: &Cluster| {
+        let warnings = cluster.nodes[0].status()["warnings"].to_string();
+        warnings.contains("NetworkPolicy")
+    };
+    assert!(warns(&cluster));
 
     for line in [
         "allow network=default 10.43.0.0/16",
@@ -285,6 +349,7 @@ fn manifest_of_0_4_0_works_and_is_upgraded() {
     cluster.apply(&example("kubernetes/weft.yaml"));
     cluster.wait_for_rollout();
     gets(&cluster, "client", "10.43.0.20", "server ");
+    assert!(!warns(&cluster));
 
     // The second node renews the invitation, because its issuer is down.
     cluster.nodes[0].write("/secret", &store("--ephemeral"));
