@@ -1,6 +1,8 @@
 //! Decides whether this host offers encryption in the kernel to its peers (`weft up --esp`).
 
+mod link_speed;
 mod race;
+mod speeds;
 
 use std::fs;
 use std::io;
@@ -14,11 +16,10 @@ use weft_core::crypto::Cipher;
 
 use crate::system::whole_file;
 
+pub use speeds::Speeds;
+
 /// File in the state directory with the measured speeds.
 pub const MEASURED: &str = "esp.json";
-/// Least speed of the kernel relative to weft's, in percent. Smaller differences are noise, and not
-/// worth a second carrier.
-const MIN_KERNEL_PERCENT: u64 = 110;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -46,21 +47,6 @@ impl FromStr for EspUse {
             "always" => Ok(EspUse::Always),
             other => Err(UnknownEspUse(other.to_owned())),
         }
-    }
-}
-
-/// Throughput of a TCP connection between two namespaces of this machine, in bytes per second.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Speeds {
-    /// Encrypted by the kernel.
-    kernel: u64,
-    /// Encrypted by weft.
-    own: u64,
-}
-
-impl Speeds {
-    fn kernel_is_faster(self) -> bool {
-        self.kernel.saturating_mul(100) > self.own.saturating_mul(MIN_KERNEL_PERCENT)
     }
 }
 
@@ -110,25 +96,16 @@ pub fn ability(
             .ok()
     });
 
-    match measured {
-        Some(speeds) if speeds.kernel_is_faster() => {
-            info!(
-                kernel = %shown(speeds.kernel), weft = %shown(speeds.own),
-                "the kernel encrypts faster and is offered to peers"
-            );
-            Esp::Ready
-        }
-        Some(speeds) => {
-            info!(
-                kernel = %shown(speeds.kernel), weft = %shown(speeds.own),
-                "the kernel does not encrypt faster; weft encrypts"
-            );
-            Esp::Unasked
-        }
-        None => {
-            debug!("the speed of the kernel's encryption is unknown; weft encrypts");
-            Esp::Unasked
-        }
+    let Some(speeds) = measured else {
+        debug!("the speed of the kernel's encryption is unknown; weft encrypts");
+        return Esp::Unasked;
+    };
+    if speeds.favour_kernel(link_speed::fastest()) {
+        info!(%speeds, "the kernel encrypts faster and is offered to peers");
+        Esp::Ready
+    } else {
+        info!(%speeds, "the kernel does not encrypt faster; weft encrypts");
+        Esp::Unasked
     }
 }
 
@@ -141,10 +118,6 @@ fn lacking(wanted: EspUse, error: &dyn std::error::Error) -> Esp {
     }
     debug!(%error, "this kernel does not support ESP; weft encrypts");
     Esp::Unasked
-}
-
-fn shown(bytes: u64) -> String {
-    format!("{:.2} Gbit/s", bytes as f64 * 8.0 / 1e9)
 }
 
 /// Returns the saved speeds, or measures and saves them.
@@ -196,15 +169,6 @@ mod tests {
     }
 
     #[test]
-    fn kernel_must_be_clearly_faster() {
-        let speeds = |kernel, own| Speeds { kernel, own };
-        assert!(!speeds(100, 100).kernel_is_faster());
-        assert!(!speeds(110, 100).kernel_is_faster());
-        assert!(speeds(111, 100).kernel_is_faster());
-        assert!(!speeds(0, 0).kernel_is_faster());
-    }
-
-    #[test]
     fn speeds_are_valid_for_one_kernel_and_weft_version() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(MEASURED);
@@ -212,7 +176,11 @@ mod tests {
         let measured = Measured {
             kernel: release(),
             weft: env!("CARGO_PKG_VERSION").to_owned(),
-            speeds: Some(Speeds { kernel: 2, own: 1 }),
+            speeds: Some(Speeds {
+                kernel: 2,
+                own: 1,
+                requests: None,
+            }),
         };
         save(&path, &measured).unwrap();
         let known = || speeds(dir.path(), || panic!("it was measured already"));

@@ -1,6 +1,6 @@
 //! Measures whether the kernel (ESP around VXLAN) or weft encrypts faster: both carry TCP streams
-//! in turn between two namespaces of this machine. As both ends run here, this compares the CPU
-//! time per byte.
+//! and requests in turn between two namespaces of this machine. As both ends run here, this
+//! compares the CPU time.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -19,13 +19,17 @@ use weft_model::layout::{UDP_CARRIER, peer_mac};
 use weft_model::wire::OVERHEAD;
 use weft_model::{AddressPlan, ClusterId, NodeId, PeerNumber, Secret};
 
-use super::Speeds;
+use super::speeds::{Requests, Speeds};
 
-/// Number of streams through each tunnel. The medians are compared.
+/// Number of measurements of each kind and tunnel. The medians are compared.
 const TURNS: usize = 3;
 /// Time after which a stream has reached its full speed.
 const WARM_UP: Duration = Duration::from_millis(60);
 const MEASURED: Duration = Duration::from_millis(140);
+/// Duration of one measurement of requests.
+const ASKING: Duration = Duration::from_millis(50);
+/// Bytes of a request, and of its answer.
+const REQUEST: usize = 100;
 /// Timeout for connecting, reading and writing.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes written or read at a time.
@@ -50,17 +54,26 @@ pub(super) fn run(cipher: Cipher) -> Result<Speeds> {
     testbed.add_encrypted_vxlan(CABLE_MTU - ESP_OVERHEAD, kernel)?;
     let _carriers = start_carriers(&testbed, cipher)?;
 
+    // Requests come first, because weft keeps several threads for a while after a stream.
+    let [kernel, own] = in_turn(|to| requests(&testbed, to))?;
+    let requests = Some(Requests { kernel, own });
+    let [kernel, own] = in_turn(|to| stream(&testbed, to))?;
+    Ok(Speeds {
+        kernel,
+        own,
+        requests,
+    })
+}
+
+/// Returns the median speeds of the kernel and of weft.
+fn in_turn(measure: impl Fn(Ipv4Addr) -> io::Result<u64>) -> Result<[u64; 2]> {
     let mut kernel = Vec::new();
     let mut own = Vec::new();
     for _ in 0..TURNS {
-        kernel.push(stream(&testbed, KERNEL[1]).context("the kernel's ESP tunnel does not work")?);
-        own.push(stream(&testbed, OWN[1]).context("weft's tunnel does not work")?);
+        kernel.push(measure(KERNEL[1]).context("the kernel's ESP tunnel does not work")?);
+        own.push(measure(OWN[1]).context("weft's tunnel does not work")?);
     }
-
-    Ok(Speeds {
-        kernel: median(kernel),
-        own: median(own),
-    })
+    Ok([kernel, own].map(median))
 }
 
 fn median(mut speeds: Vec<u64>) -> u64 {
@@ -142,6 +155,37 @@ fn stream(testbed: &Testbed, to: Ipv4Addr) -> io::Result<u64> {
     })
 }
 
+/// Measures requests from the near end to an address of the far end, per second.
+fn requests(testbed: &Testbed, to: Ipv4Addr) -> io::Result<u64> {
+    let listener = inside(testbed.far.namespace(), || TcpListener::bind((to, 0)))??;
+    let to = listener.local_addr()?;
+    let client = inside(testbed.near.namespace(), || {
+        TcpStream::connect_timeout(&to, TIMEOUT)
+    })??;
+    client.set_read_timeout(Some(TIMEOUT))?;
+    let mut server = accept(&listener)?;
+
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let mut bytes = [0; REQUEST];
+            while server.read_exact(&mut bytes).is_ok() && server.write_all(&bytes).is_ok() {}
+        });
+        ask(client)
+    })
+}
+
+fn ask(mut stream: TcpStream) -> io::Result<u64> {
+    let mut bytes = [0; REQUEST];
+    let mut count = 0u32;
+    let begun = Instant::now();
+    while begun.elapsed() < ASKING {
+        stream.write_all(&bytes)?;
+        stream.read_exact(&mut bytes)?;
+        count += 1;
+    }
+    Ok((f64::from(count) / begun.elapsed().as_secs_f64()) as u64)
+}
+
 fn accept(listener: &TcpListener) -> io::Result<TcpStream> {
     // Also applies to accept(2): socket(7).
     SockRef::from(listener).set_read_timeout(Some(TIMEOUT))?;
@@ -195,10 +239,11 @@ mod tests {
 
     #[test]
     #[ignore = "needs root"]
-    fn weft_carries_a_stream_between_two_namespaces() {
+    fn weft_carries_a_stream_and_requests_between_two_namespaces() {
         let testbed = Testbed::create().unwrap();
         let _carriers = start_carriers(&testbed, Cipher::Aes256Gcm).unwrap();
         assert!(stream(&testbed, OWN[1]).unwrap() > 0);
+        assert!(requests(&testbed, OWN[1]).unwrap() > 0);
         // An address that doesn't exist must cause an error, not an endless wait.
         assert!(stream(&testbed, KERNEL[1]).is_err());
     }

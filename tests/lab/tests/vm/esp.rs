@@ -409,17 +409,16 @@ fn esp_uses_udp_behind_an_ipv6_nat() {
     assert!(pair[0].fetches(&pair[1], 3_000_000));
 }
 
-/// Results of the measurement, with `kernel` bytes per second instead of the kernel's result, if
-/// given.
-fn measured(host: &Host, kernel: Option<u64>) -> [u64; 2] {
-    let path = host.state_dir().join("esp.json");
-    let bytes = std::fs::read(&path).unwrap();
-    let mut measured: serde_json::Value = serde_json::from_slice(&bytes).unwrap();
-    if let Some(kernel) = kernel {
-        measured["speeds"]["kernel"] = kernel.into();
-        std::fs::write(&path, measured.to_string()).unwrap();
-    }
-    ["kernel", "own"].map(|of| measured["speeds"][of].as_u64().unwrap())
+fn measured(host: &Host) -> serde_json::Value {
+    let bytes = std::fs::read(host.state_dir().join("esp.json")).unwrap();
+    serde_json::from_slice(&bytes).unwrap()
+}
+
+/// The kernel's speed relative to weft's.
+fn ratio(speeds: &serde_json::Value) -> f64 {
+    let [kernel, own] = ["kernel", "own"].map(|of| speeds[of].as_f64().unwrap());
+    assert!(kernel > 0.0 && own > 0.0);
+    kernel / own
 }
 
 #[test]
@@ -427,23 +426,26 @@ fn esp_auto_measures_once_and_uses_the_faster_one() {
     let lab = Lab::new("espauto");
     let auto = ["--esp", "auto"];
     let hosts = hosts(&lab, [&auto, &auto]);
-    let seals = |[kernel, own]: [u64; 2]| {
-        assert!(kernel > 0 && own > 0);
-        kernel * 10 > own * 11
-    };
     let both = hosts.iter().all(|host| {
-        let [kernel, own] = measured(host, None);
-        eprintln!("{kernel} bytes/s by the kernel, {own} by weft");
-        seals([kernel, own])
+        let speeds = &measured(host)["speeds"];
+        eprintln!("{speeds}");
+        ratio(speeds) > 1.1 || (ratio(speeds) > 0.9 && ratio(&speeds["requests"]) > 1.2)
     });
     wait_carrier(&lab, &hosts, if both { "esp" } else { "udp" });
+
     // On another machine the result would differ.
-    for (kernel, carrier) in [(u64::MAX / 1000, "esp"), (1, "udp")] {
+    for (stream, requests, carrier) in [(200, 100, "esp"), (50, 200, "udp"), (95, 200, "esp")] {
         for host in &hosts {
-            let before = measured(host, Some(kernel));
+            let mut saved = measured(host);
+            saved["speeds"] = serde_json::json!({
+                "kernel": stream,
+                "own": 100,
+                "requests": {"kernel": requests, "own": 100},
+            });
+            std::fs::write(host.state_dir().join("esp.json"), saved.to_string()).unwrap();
             host.kill9();
             host.up(&auto);
-            assert_eq!(measured(host, None)[1], before[1], "measured again");
+            assert_eq!(measured(host), saved, "measured again");
         }
         lab.wait_members(&hosts);
         wait_carrier(&lab, &hosts, carrier);
