@@ -9,6 +9,7 @@ use std::time::Duration;
 use crate::measure::Metric;
 use crate::pair::Pair;
 use crate::report::{self, Rank, Results};
+use crate::tunnels::kernel;
 
 /// A way to connect both ends, measured against others.
 #[derive(Clone, Copy)]
@@ -74,10 +75,13 @@ impl Contest {
     fn chosen(&self, options: &Options) -> Vec<Candidate> {
         let is_named = |one: &&Candidate| options.only.iter().any(|name| name == one.name);
         let named: Vec<Candidate> = self.candidates.iter().filter(is_named).copied().collect();
-        match named.is_empty() {
+        let mut chosen = match named.is_empty() {
             true => self.candidates.to_vec(),
             false => named,
-        }
+        };
+
+        chosen.retain(|one| !kernel::lacks(one.name));
+        chosen
     }
 
     fn metrics(&self, options: &Options) -> Vec<Metric> {
@@ -112,10 +116,17 @@ impl Contest {
         }
         let figures = results.to_markdown() + &results.compare(self.beside);
         drop(options.end_if_interrupted(pairs));
-        let about = match self.versions {
-            [] => self.about.to_owned(),
-            commands => format!("{}\n\nVersions: {}.", self.about, versions(commands)),
-        };
+
+        let mut about = self.about.to_owned();
+        let names = self.candidates.iter().map(|one| one.name);
+        let missing: Vec<&str> = names.filter(|name| kernel::lacks(name)).collect();
+        if !missing.is_empty() {
+            let names = missing.join("` and `");
+            about += &format!("\n\nThis machine's kernel lacks `{names}`.");
+        }
+        if !self.versions.is_empty() {
+            about += &format!("\n\nVersions: {}.", versions(self.versions));
+        }
         report::section(&about, options.rounds, options.seconds, &figures)
     }
 }

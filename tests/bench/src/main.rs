@@ -6,6 +6,7 @@
     reason = "tests may name the collection first"
 )]
 
+mod busy;
 mod clients;
 mod contest;
 mod deployments;

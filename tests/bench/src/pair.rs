@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::fs::File;
+use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -46,6 +47,11 @@ impl End {
         self.enter.iter().cloned().chain(args).collect()
     }
 
+    /// Starts a command, with its output in files at `log`.
+    pub(crate) fn spawn(&self, args: &[&str], log: &Path) -> Spawned {
+        Spawned::start(&self.argv(args), &[], log)
+    }
+
     /// Runs a command.
     pub(crate) fn run(&self, args: &[&str]) -> Out {
         run_command(&self.argv(args), &[], &[], LIMIT)
@@ -69,8 +75,10 @@ pub(crate) struct Pair {
     pub(crate) near: End,
     /// Address of the far container.
     pub(crate) address: String,
-    /// Servers in the far container.
-    _servers: [Spawned; 4],
+    /// Answers requests in the far container.
+    pub(crate) echo: Spawned,
+    /// Its other servers.
+    _servers: [Spawned; 3],
     /// Processes and devices, dropped before the lab.
     pub(crate) parts: Vec<Box<dyn Any + Send + Sync>>,
     pub(crate) hosts: [Host; 2],
@@ -88,11 +96,12 @@ impl Pair {
     ) -> Self {
         let [near, far] = ends;
         let serve = |name: &str, argv: &[&str], ready: &str| {
-            let mut server = Spawned::start(&far.argv(argv), &[], &lab.dir().join(name));
+            let mut server = far.spawn(argv, &lab.dir().join(name));
             server.wait_for(ready, Duration::from_secs(10));
             server
         };
         let tool = Host::binary("lab-tool");
+        let echo = serve("echo", &[&tool, "echo", ECHO], "ready");
         let servers = [
             serve(
                 "iperf3",
@@ -100,7 +109,6 @@ impl Pair {
                 "Server listening",
             ),
             serve("visited", &[&tool, "host", VISITED], "ready"),
-            serve("echo", &[&tool, "echo", ECHO], "ready"),
             serve("counted", &[&tool, "take-runs", COUNTED], "ready"),
         ];
         lab.wait("the containers reach each other", 30, || {
@@ -109,6 +117,7 @@ impl Pair {
         Self {
             near,
             address,
+            echo,
             _servers: servers,
             parts,
             hosts,

@@ -1,10 +1,12 @@
 //! Tunnels between two hosts.
 
+mod bare;
 pub(crate) mod kernel;
 mod nebula;
 pub(crate) mod weft;
 pub(crate) mod wireguard;
 
+use crate::busy::BUSY;
 use crate::contest::{Candidate, Contest};
 use crate::measure::{
     CONNECTIONS, REQUESTS, RTT, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_64, UDP_1400, UDP_RUNS,
@@ -19,11 +21,14 @@ Measured between containers on two hosts.
 | `weft` | encrypted by weft, the default between hosts |
 | `weft-vxlan` | between hosts that trust the network: not encrypted |
 | `wireguard-go`, `gotatun`, `boringtun`, `nebula` | other userspace tunnels, encrypted |
+| `weft-esp`, `wireguard` | encrypted by the kernel, if it supports them |
+| `bare` | one thread that forwards each packet, not encrypted: the limit for requests in userspace |
 | `vxlan` | a VXLAN device configured by hand, not encrypted |
 
-The kernel's own WireGuard and ESP are missing, because this machine's kernel is built without them. The tests run ESP in a
-virtual machine, but its processor is emulated, so its speed says nothing about real hosts. nebula's offloads
-(`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.";
+Beside busy containers, two loops run for each processor, and the client pauses for 2 ms between requests. Each loop, client,
+server and tunnel has a control group with the default weight.
+
+nebula's offloads (`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.";
 
 /// weft beside alternatives, and the kernel alone. The ratio compares it with the encrypting ones.
 pub(crate) const TUNNELS: Contest = Contest {
@@ -31,6 +36,7 @@ pub(crate) const TUNNELS: Contest = Contest {
     metrics: &[
         RTT,
         REQUESTS,
+        BUSY,
         CONNECTIONS,
         RTT_LOAD,
         TCP,
@@ -40,7 +46,11 @@ pub(crate) const TUNNELS: Contest = Contest {
         UDP_RUNS,
         UDP_64,
     ],
-    beside: &[["weft-vxlan", "vxlan"]],
+    beside: &[
+        ["weft", "bare"],
+        ["weft-vxlan", "vxlan"],
+        [kernel::ESP, kernel::WIREGUARD],
+    ],
     about: ABOUT_TUNNELS,
     versions: &[
         &["wireguard-go", "--version"],
@@ -100,7 +110,7 @@ Measured between containers on two hosts, with a limit of 50 Mbit/s for the send
     versions: &[],
 };
 
-const CANDIDATES: [Candidate; 7] = [
+const CANDIDATES: [Candidate; 10] = [
     Candidate {
         name: "weft",
         rank: Rank::Ours,
@@ -130,6 +140,21 @@ const CANDIDATES: [Candidate; 7] = [
         name: "nebula",
         rank: Rank::Peer,
         make: nebula::make,
+    },
+    Candidate {
+        name: kernel::ESP,
+        rank: Rank::Bound,
+        make: weft::make_esp,
+    },
+    Candidate {
+        name: kernel::WIREGUARD,
+        rank: Rank::Peer,
+        make: wireguard::make_kernel,
+    },
+    Candidate {
+        name: "bare",
+        rank: Rank::Bound,
+        make: bare::make,
     },
     Candidate {
         name: "vxlan",

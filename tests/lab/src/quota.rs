@@ -23,6 +23,19 @@ pub struct CpuQuota {
 impl CpuQuota {
     /// Limits these processes and their future children to this many processors together.
     pub fn new(pids: &[u32], processors: f64) -> Self {
+        let quota = Self::unlimited(pids);
+        let micros = (processors * PERIOD).max(MIN_QUOTA) as u64;
+        let file = match quota.root {
+            ROOT_V1 => "cpu.cfs_quota_us",
+            _ => "cpu.max",
+        };
+        quota.write(file, &micros.to_string());
+        quota
+    }
+
+    /// Gives these processes together the same share of busy processors as any container or
+    /// service.
+    pub fn unlimited(pids: &[u32]) -> Self {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let root = if Path::new(ROOT_V1).exists() {
@@ -34,12 +47,8 @@ impl CpuQuota {
         fs::create_dir(&group).expect("root can create a control group");
         let quota = Self { root, group };
 
-        let micros = (processors * PERIOD).max(MIN_QUOTA) as u64;
-        if root == ROOT_V1 {
-            quota.write("cpu.cfs_quota_us", &micros.to_string());
-        } else {
+        if root == ROOT_V2 {
             quota.write("../cgroup.subtree_control", "+cpu");
-            quota.write("cpu.max", &micros.to_string());
         }
         for pid in pids {
             quota.write("cgroup.procs", &pid.to_string());

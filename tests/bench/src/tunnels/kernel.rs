@@ -1,6 +1,24 @@
-//! The kernel without encryption, as an upper bound.
+//! The kernel without encryption, as an upper bound, and the tunnels that it can encrypt.
+
+use std::process::Command;
 
 use crate::pair::{Pair, Testbed};
+
+pub(super) const ESP: &str = "weft-esp";
+pub(super) const WIREGUARD: &str = "wireguard";
+
+/// Whether the kernel lacks what this candidate needs.
+pub(crate) fn lacks(candidate: &str) -> bool {
+    match candidate {
+        ESP => weft_kernel::esp_available().is_err(),
+        WIREGUARD => {
+            let add = ["--net", "ip", "link", "add", "wg0", "type", "wireguard"];
+            let output = Command::new("unshare").args(add).output();
+            !output.is_ok_and(|output| output.status.success())
+        }
+        _ => false,
+    }
+}
 
 /// No tunnel: the hosts route.
 pub(crate) fn make_routed() -> Pair {

@@ -29,16 +29,21 @@ pub(super) fn make_limited(name: &str, flags: [&[&str]; 2]) -> Pair {
 
 /// The kernel's VXLAN, as configured by weft.
 pub(super) fn make_vxlan() -> Pair {
-    let (lab, hosts) = testbed("weft-vxlan");
-    let trusted = ["--trusted-subnet", "192.0.2.0/24"];
-    hosts[0].up(&trusted);
-    let join = [&["--join", "-"], &trusted[..]].concat();
-    let token = hosts[0].token(&[]);
-    hosts[1].up_with(&join, token.as_bytes()).ok();
-    lab.wait("the hosts use VXLAN", 30, || {
+    with_carrier("vxlan", &["--trusted-subnet", "192.0.2.0/24"])
+}
+
+/// The same, encrypted by the kernel.
+pub(super) fn make_esp() -> Pair {
+    with_carrier("esp", &["--esp", "always"])
+}
+
+fn with_carrier(carrier: &str, flags: &[&str]) -> Pair {
+    let (lab, hosts) = testbed(&format!("weft-{carrier}"));
+    lab.cluster_with(&hosts, [flags; 2]);
+    lab.wait("the hosts use this carrier", 30, || {
         hosts.iter().all(|host| {
             let rows = host.weft(&["peers", "--json"]).json();
-            rows[0]["carrier"] == "vxlan"
+            rows[0]["carrier"] == carrier
         })
     });
     between(lab, hosts)

@@ -1,4 +1,4 @@
-//! WireGuard in userspace.
+//! WireGuard, in userspace and in the kernel.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,6 +31,21 @@ pub(super) fn make_gotatun() -> Pair {
 pub(super) fn make_boringtun() -> Pair {
     let flags = ["--foreground", "--disable-drop-privileges"];
     make("wbt", &[&["boringtun-cli"], &flags[..]].concat())
+}
+
+pub(super) fn make_kernel() -> Pair {
+    let testbed = Testbed::new("wgk");
+    let sides = testbed
+        .sides()
+        .map(|(host, _, prefix)| side("wgk", host, prefix));
+    for (own, other) in [(&sides[0], &sides[1]), (&sides[1], &sides[0])] {
+        let add = ["link", "add", &own.device, "type", "wireguard"];
+        own.host.netns().ip(&add).ok();
+        connect(own, other);
+    }
+
+    drop(sides);
+    testbed.finish(Vec::new())
 }
 
 /// The last argument of `command` is the device.

@@ -102,6 +102,29 @@ pub(super) fn request(to: SocketAddr, millis: u64) -> Result<()> {
     Ok(())
 }
 
+/// Prints the mean time of a request and its 99th percentile, with pauses between the requests.
+pub(super) fn pace(to: SocketAddr, millis: u64) -> Result<()> {
+    let mut stream = connect(to, None, Duration::from_secs(10))?;
+    let end = Instant::now() + Duration::from_millis(millis);
+    let mut bytes = [0; REQUEST];
+    let mut times = Vec::new();
+    while times.is_empty() || Instant::now() < end {
+        std::thread::sleep(Duration::from_millis(2));
+        let sent = Instant::now();
+        stream.write_all(&bytes)?;
+        stream.read_exact(&mut bytes)?;
+        times.push(sent.elapsed().as_micros());
+    }
+
+    times.sort_unstable();
+    let mean = times.iter().sum::<u128>() / times.len() as u128;
+    say(&format!(
+        "mean {mean} p99 {}",
+        times[times.len() * 99 / 100]
+    ));
+    Ok(())
+}
+
 /// Returns each request, on one connection at a time.
 pub(super) fn echo(port: u16) -> Result<()> {
     let listener = dual_stack(Type::STREAM, port)?;

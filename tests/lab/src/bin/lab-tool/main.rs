@@ -7,6 +7,7 @@
     reason = "tests may name the collection first"
 )]
 
+mod bare;
 mod busy;
 mod bytes;
 mod crowd;
@@ -63,6 +64,8 @@ const USAGE: &str = "usage:
   lab-tool visit ADDR:PORT MILLIS               TCP connections, one after the other; prints how many
   lab-tool host PORT                            takes those of `visit` and ends each at once
   lab-tool request ADDR:PORT MILLIS             small requests on one TCP connection, one after the other; prints their rate
+  lab-tool pace ADDR:PORT MILLIS                the same with pauses of 2 ms; prints `mean MICROS p99 MICROS`
+  lab-tool bare DEVICE ADDR:PORT                a tunnel from a new TUN device to the same program there, not encrypted
   lab-tool echo PORT                            answers those of `request`
   lab-tool link DEVICE DEVICE MILLIS LOSS MBIT  forwards frames in both directions, with a delay, a loss per mille and a rate
   lab-tool web NAME PORT FILE                   HTTP, ends gracefully on SIGTERM; /ready answers 503 while FILE is there
@@ -153,6 +156,8 @@ fn run(words: &[&str]) -> Result<()> {
         ["runs", to, length, millis] => runs::send(to.parse()?, length.parse()?, millis.parse()?),
         ["take-runs", port] => runs::take(port.parse()?),
         ["request", to, millis] => load::request(to.parse()?, millis.parse()?),
+        ["pace", to, millis] => load::pace(to.parse()?, millis.parse()?),
+        ["bare", device, peer] => bare::tunnel(device, peer.parse()?),
         ["echo", port] => load::echo(port.parse()?),
         ["link", from, to, millis, per_mille, mbit] => link::forward(
             [from, to],
