@@ -1,9 +1,10 @@
-//! System calls without a safe wrapper: `ioctl` on the TAP, `poll`, event counters, and numeric
-//! socket options. This is the only unsafe code of the crate.
+//! System calls without a safe wrapper: `ioctl` on the TAP, `poll`, event counters, numeric
+//! socket options, and scheduling. This is the only unsafe code of the crate.
 #![allow(unsafe_code)]
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::time::Duration;
 
 /// Builds a `struct ifreq`. The name must have at most 15 bytes and no NUL.
 fn request(name: &str) -> io::Result<libc::ifreq> {
@@ -387,6 +388,38 @@ pub(crate) fn packet_socket(ether_type: u16, device: u32) -> io::Result<OwnedFd>
         )
     };
     check(result).map(|_| socket)
+}
+
+/// Returns the calling thread's nice value.
+pub(crate) fn nice() -> i32 {
+    // SAFETY: no memory is accessed. The call can't fail for the calling thread.
+    unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
+}
+
+/// Sets the calling thread's nice value and time slice, and keeps its policy (sched_setattr(2)). A
+/// slice of zero is the default one. Linux before 6.12 ignores the slice.
+pub(crate) fn set_scheduling(nice: i32, slice: Duration) -> io::Result<()> {
+    let attributes = libc::sched_attr {
+        size: size_of::<libc::sched_attr>() as u32,
+        sched_policy: 0,
+        sched_flags: libc::SCHED_FLAG_KEEP_POLICY as u64,
+        sched_nice: nice,
+        sched_priority: 0,
+        sched_runtime: slice.as_nanos() as u64,
+        sched_deadline: 0,
+        sched_period: 0,
+    };
+
+    // SAFETY: the kernel reads one `sched_attr`, which outlives the call.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_sched_setattr,
+            0,
+            std::ptr::from_ref(&attributes),
+            0,
+        )
+    };
+    check(result as libc::c_int).map(drop)
 }
 
 /// Removes the remote address of a connected datagram socket.

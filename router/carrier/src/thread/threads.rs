@@ -20,6 +20,7 @@ use crate::socket::udp::{MAX_RUN, UdpPort};
 use crate::socket::underlay::Underlay;
 use crate::system::sys;
 use crate::system::waker::Waker;
+use crate::thread::priority::Priority;
 use crate::thread::reception::Reception;
 use crate::thread::sender::Sender;
 use crate::thread::tap::Tap;
@@ -82,6 +83,7 @@ pub(crate) fn send_loop(
     let mut sender = Sender::new(shared, tap, underlay);
     let mut trials = Trials::new(Instant::now());
     let mut policy = ThreadPolicy::new(Instant::now());
+    let priority = Priority::of_this_thread();
     wait_for_table(shared, tap, waker);
 
     while !shared.stop.load(Ordering::Relaxed) {
@@ -108,6 +110,7 @@ pub(crate) fn send_loop(
         if let Some(single) = policy.check(&shared.threads, now - woke, now) {
             sender.drain();
             set_single(shared, helpers, single);
+            priority.set_raised(single);
         }
     }
 

@@ -4,7 +4,7 @@
 const PREFERRED: i32 = -10;
 
 /// Raises the priority of the calling thread. Its work is short, and others wait for it, such as an
-/// engine that starts a hundred containers. Threads that carry packets keep the normal priority.
+/// engine that starts a hundred containers. Threads that carry packets set their own priority.
 /// Failure is ignored, for example without privileges.
 pub fn prefer_this_thread() {
     // On Linux, no process means the calling thread. Threads that it starts inherit the priority.
