@@ -205,18 +205,21 @@ impl Tracer {
             facts.local = self.kernel.outside(view);
         }
 
+        let mut to = request.to.clone();
         let kubernetes = self.kubernetes.as_deref();
         if let Sender::Endpoint(from) = sender
-            && let Some(route) =
-                cluster_ip::find(kubernetes, view, from, &request.to, traffic).await?
+            && let Some(route) = cluster_ip::find(kubernetes, view, from, &to, traffic).await?
         {
-            return Ok(cluster_ip::trace(view, &facts, from, &route));
+            match route.external_name {
+                Some(name) => to = name,
+                None => return Ok(cluster_ip::trace(view, &facts, from, &route)),
+            }
         }
 
-        let receiver = match parties::receiver(view, &facts, &sender, &request.to, Some(traffic)) {
+        let receiver = match parties::receiver(view, &facts, &sender, &to, Some(traffic)) {
             Ok(receiver) => receiver,
             Err(down @ Fault::HostDown { .. }) => return Err(down),
-            Err(unknown) => outside(view, &request.to).await.ok_or(unknown)?,
+            Err(unknown) => outside(view, &to).await.ok_or(unknown)?,
         };
 
         let lan = match sender {

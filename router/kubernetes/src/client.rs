@@ -21,6 +21,8 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use weft_host::system::host_addresses::resolve_async;
 use weft_host::system::http::{self, Lines, Response};
 
+use crate::objects::{Object, Unread};
+
 /// Where kubelet puts the files of a pod's service account.
 pub const POD_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
@@ -287,8 +289,8 @@ pub enum Event<T> {
     /// The object was created or changed.
     Stored(T),
     Deleted(T),
-    /// Nothing has changed until the resource version of this otherwise empty object.
-    Bookmark(T),
+    /// Nothing has changed until this resource version.
+    Bookmark(String),
 }
 
 #[derive(Deserialize)]
@@ -297,7 +299,7 @@ enum RawEvent<T> {
     Added(T),
     Modified(T),
     Deleted(T),
-    Bookmark(T),
+    Bookmark(Object<Unread>),
     Error(Status),
 }
 
@@ -321,7 +323,9 @@ impl Events {
         match serde_json::from_slice(&line)? {
             RawEvent::Added(object) | RawEvent::Modified(object) => Ok(Some(Event::Stored(object))),
             RawEvent::Deleted(object) => Ok(Some(Event::Deleted(object))),
-            RawEvent::Bookmark(object) => Ok(Some(Event::Bookmark(object))),
+            RawEvent::Bookmark(object) => {
+                Ok(Some(Event::Bookmark(object.metadata.resource_version)))
+            }
             RawEvent::Error(Status { code, message }) => Err(RequestError::Refused {
                 status: StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
                 message,

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::de::DeserializeOwned;
-use weft_model::isolation::{PodId, Port};
+use weft_model::PodId;
+use weft_model::isolation::Port;
 use weft_model::objects::Labels;
 
 pub(crate) use self::policy::{Namespaces, PeerRule, PodQuery, Policy, PortRule};
@@ -65,8 +66,7 @@ impl Resource for Pod {
     }
 
     fn key(metadata: &Metadata) -> PodId {
-        let static_uid = metadata.annotations.static_uid.as_ref();
-        PodId::new(&metadata.namespace, static_uid.unwrap_or(&metadata.uid))
+        PodId::new(&metadata.namespace, metadata.kubelet_uid())
     }
 
     fn read(object: PodObject) -> Option<Self> {

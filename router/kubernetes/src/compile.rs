@@ -6,9 +6,11 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::EndpointId;
+use weft_model::PodId;
 use weft_model::isolation::{
-    Direction, GroupId, Isolation, Permit, PodId, PodRules, Port, Transport, known_endpoints,
+    Direction, GroupId, Isolation, Permit, PodRules, Port, Transport, known_endpoints,
 };
+use weft_model::objects::POD_NAMESPACE_LABEL;
 use weft_model::view::View;
 
 use crate::cluster::{Cluster, Namespaces, PeerRule, Pod, PodQuery, Policy, PortRule};
@@ -66,14 +68,15 @@ impl<'a> Compiler<'a> {
             pods.push((*id, pod));
         }
 
+        let isolation = Isolation {
+            unlabelled: unlabelled(&by_namespace, view),
+            ..Isolation::default()
+        };
         Self {
             cluster,
             by_namespace,
             port_groups: BTreeMap::new(),
-            isolation: Isolation {
-                unlabelled: unlabelled(cluster, view),
-                ..Isolation::default()
-            },
+            isolation,
         }
     }
 
@@ -214,22 +217,32 @@ fn named_ports(pod: &Pod, transport: Transport, name: &str) -> impl Iterator<Ite
         .map(|(_, port)| *port)
 }
 
-/// Finds the pods of endpoints without a UID by their address. A pod on a lost node keeps its
-/// address in the API server, so the name decides between several pods.
-fn unlabelled(cluster: &Cluster, view: &View) -> BTreeMap<EndpointId, PodId> {
-    let endpoints = known_endpoints(view).filter(|e| e.is_pod() && e.pod_id().is_none());
-    let by_address: BTreeMap<_, _> = endpoints.map(|e| (e.ip, e)).collect();
-
+/// Finds the pods of endpoints without a UID. The name counts more than the address, which appears
+/// late in the API server, and stays there for a pod on a lost node.
+fn unlabelled(
+    by_namespace: &BTreeMap<&str, Vec<(PodId, &Pod)>>,
+    view: &View,
+) -> BTreeMap<EndpointId, PodId> {
     let mut found = BTreeMap::new();
-    for (id, pod) in &cluster.pods {
-        let Some(endpoint) = pod.address.and_then(|ip| by_address.get(&ip)) else {
-            continue;
+    for endpoint in known_endpoints(view).filter(|e| e.is_pod() && e.pod_id().is_none()) {
+        // A full record may lack the namespace.
+        let candidates: Vec<&(PodId, &Pod)> = match endpoint.labels.get(POD_NAMESPACE_LABEL) {
+            Some(namespace) => by_namespace
+                .get(namespace.as_str())
+                .into_iter()
+                .flatten()
+                .collect(),
+            None => by_namespace.values().flatten().collect(),
         };
 
-        if endpoint.is_pod_called(&pod.namespace, &pod.name) {
-            found.insert(endpoint.id, *id);
-        } else {
-            found.entry(endpoint.id).or_insert(*id);
+        let matches = candidates.into_iter().map(|(id, pod)| {
+            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name);
+            (has_name, pod.address == Some(endpoint.ip), *id)
+        });
+        if let Some((has_name, has_address, id)) = matches.max()
+            && (has_name || has_address)
+        {
+            found.insert(endpoint.id, id);
         }
     }
     found

@@ -13,7 +13,8 @@ use tokio::task::block_in_place;
 use weft_host::attach::Attacher;
 use weft_host::system::spool::Spool;
 use weft_host::warning::stack::StackWarning;
-use weft_model::isolation::{Direction, Isolation, PodId, Port};
+use weft_model::PodId;
+use weft_model::isolation::{Direction, Isolation, Port};
 use weft_model::objects::{Endpoint, Labels, POD_LABEL_PREFIX};
 use weft_model::view::View;
 
@@ -121,14 +122,20 @@ impl Controller {
         port: Option<Port>,
     ) -> Option<Decision> {
         let state = self.watcher.state().await;
-        Some(explain(state.cluster()?, view, pod, direction, peer, port))
+        let decision = explain(state.cluster()?, view, pod, direction, peer, port);
+        let may_be_new = decision == Decision::UnknownPod && self.watcher.failure().is_some();
+        (!may_be_new).then_some(decision)
     }
 
     pub async fn warnings(&self) -> Vec<StackWarning> {
         let mut warnings = Vec::new();
         if let Some(why) = self.watcher.failure() {
-            let has_rules = self.attacher.kernel.isolation().is_some();
-            warnings.push(StackWarning::KubernetesUnreachable { why, has_rules });
+            let effect = match self.attacher.kernel.isolation() {
+                None => "no NetworkPolicy is enforced yet",
+                Some(isolation) if isolation.pods.is_empty() => "no pod here has connections",
+                Some(_) => "the last known policies stay in force",
+            };
+            warnings.push(StackWarning::KubernetesUnreachable { why, effect });
         }
 
         let state = self.watcher.state().await;

@@ -33,11 +33,18 @@ pub(crate) struct Metadata {
     pub(crate) annotations: Annotations,
 }
 
+impl Metadata {
+    /// The UID under which the pod's node knows it.
+    pub(crate) fn kubelet_uid(&self) -> &str {
+        self.annotations.static_uid.as_ref().unwrap_or(&self.uid)
+    }
+}
+
 #[derive(Debug, Default, Deserialize)]
 pub(crate) struct Annotations {
     /// The UID that kubelet uses for a static pod. The object in the API server has another one.
     #[serde(rename = "kubernetes.io/config.mirror")]
-    pub(crate) static_uid: Option<String>,
+    static_uid: Option<String>,
 }
 
 pub(crate) type NamespaceObject = Object<Unread>;

@@ -1,6 +1,7 @@
 //! Finds the backends to which kube-proxy forwards a connection, for `weft why`. Services are read
 //! for each question, because the packet filter does not need them.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::Deserialize;
@@ -43,7 +44,11 @@ pub struct Route {
     pub ports: Vec<Port>,
     /// The port that the client uses. `None` if the service lacks the requested one.
     pub port: Option<Port>,
-    /// Backends that are ready, of the address's IP version.
+    /// The DNS name for which an `ExternalName` service stands.
+    pub external_name: Option<String>,
+    /// Clients reach only the backends on their own node (`internalTrafficPolicy: Local`).
+    pub is_local: bool,
+    /// Backends that get new connections, of the address's IP version.
     pub backends: Vec<SocketAddr>,
 }
 
@@ -57,6 +62,10 @@ struct ServiceSpec {
     #[serde(rename = "externalIPs")]
     external_ips: Vec<String>,
     ports: Vec<ServicePort>,
+    #[serde(rename = "externalName")]
+    external_name: Option<String>,
+    #[serde(rename = "internalTrafficPolicy")]
+    internal_traffic_policy: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -97,6 +106,8 @@ struct Backend {
 struct Conditions {
     /// Counts as true if it is missing.
     ready: Option<bool>,
+    /// Like `ready`, but also for a backend that is terminating.
+    serving: Option<bool>,
 }
 
 /// Returns `None` if no service has this frontend. Without a port, a named service's first one is
@@ -113,11 +124,11 @@ pub async fn find(
         Frontend::Address(_) | Frontend::Node(_) => "/api/v1/services".to_owned(),
     };
     let services = api.list::<Service>(&path).await?.items;
-    let Some((service, mut route, port_name)) = select(&services, frontend, port) else {
+    let Some((service, mut route, target)) = select(&services, frontend, port) else {
         return Ok(None);
     };
 
-    if let Some(port_name) = port_name {
+    if let Some(target) = target {
         let label = format!("kubernetes.io/service-name={}", service.metadata.name);
         let path = format!(
             "/apis/discovery.k8s.io/v1/namespaces/{}/endpointslices?labelSelector={}",
@@ -126,18 +137,27 @@ pub async fn find(
         );
         let slices = api.list::<EndpointSlice>(&path).await?.items;
         let is_ipv6 = route.address.is_some_and(|ip| ip.is_ipv6());
-        route.backends = backends(&slices, port_name);
+        route.backends = backends(&slices, target);
         route.backends.retain(|at| at.is_ipv6() == is_ipv6);
     }
     Ok(Some(route))
 }
 
-/// Returns the service of a frontend, its route without backends, and the name of the port.
+/// The port of a service's backends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target<'a> {
+    /// The port that the EndpointSlices list under this name.
+    Named(&'a str),
+    /// Without a ClusterIP nothing translates the port.
+    Unchanged(u16),
+}
+
+/// Returns the service of a frontend, and its route without backends.
 fn select<'a>(
     services: &'a [Service],
     frontend: Frontend<'_>,
     wanted: Option<Port>,
-) -> Option<(&'a Service, Route, Option<&'a str>)> {
+) -> Option<(&'a Service, Route, Option<Target<'a>>)> {
     services.iter().find_map(|service| {
         let is_node_port = matches!(frontend, Frontend::Node(_));
         let mut ports = service.spec.ports.iter();
@@ -157,15 +177,26 @@ fn select<'a>(
             _ => return None,
         };
 
+        let listed = found.and_then(|port| port.as_port(is_node_port));
+        let (port, target) = if address.is_some() {
+            (listed, found.map(|port| Target::Named(&port.name)))
+        } else {
+            let port = wanted.or(listed);
+            (port, port.map(|port| Target::Unchanged(port.number)))
+        };
+
         let ports = service.spec.ports.iter();
         let route = Route {
             service: format!("{}/{}", service.metadata.namespace, service.metadata.name),
             address,
             ports: ports.filter_map(|port| port.as_port(false)).collect(),
-            port: found.and_then(|port| port.as_port(is_node_port)),
+            port,
+            external_name: service.spec.external_name.clone(),
+            is_local: service.spec.internal_traffic_policy == "Local"
+                && address.is_some_and(|ip| own.contains(&ip)),
             backends: Vec::new(),
         };
-        Some((service, route, found.map(|port| port.name.as_str())))
+        Some((service, route, target))
     })
 }
 
@@ -191,27 +222,99 @@ fn parsed(addresses: &[String]) -> Vec<IpAddr> {
     addresses.iter().filter_map(|ip| ip.parse().ok()).collect()
 }
 
-fn backends(slices: &[EndpointSlice], port_name: &str) -> Vec<SocketAddr> {
-    let mut backends = Vec::new();
+/// Returns the ready backends. Without any, kube-proxy uses those that are terminating.
+fn backends(slices: &[EndpointSlice], target: Target<'_>) -> Vec<SocketAddr> {
+    let mut ready = BTreeSet::new();
+    let mut serving = BTreeSet::new();
     for slice in slices {
-        let mut ports = slice.ports.iter().flatten();
-        let Some(port) = ports
-            .find(|port| port.name == port_name)
-            .and_then(|port| port.port)
-        else {
-            continue;
+        let port = match target {
+            Target::Unchanged(port) => Some(port),
+            Target::Named(name) => {
+                let mut ports = slice.ports.iter().flatten();
+                ports
+                    .find(|port| port.name == name)
+                    .and_then(|port| port.port)
+            }
         };
 
         for backend in slice.endpoints.iter().flatten() {
             // kube-proxy uses only the first address.
-            if let Some(ip) = parsed(&backend.addresses).first()
-                && backend.conditions.ready != Some(false)
-            {
-                backends.push(SocketAddr::new(*ip, port));
+            let address = parsed(&backend.addresses).first().copied();
+            let address = address.zip(port).map(SocketAddr::from);
+            if backend.conditions.ready != Some(false) {
+                ready.extend(address);
+            } else if backend.conditions.serving == Some(true) {
+                serving.extend(address);
             }
         }
     }
-    backends.sort();
-    backends.dedup();
-    backends
+
+    let is_translated = matches!(target, Target::Named(_));
+    if ready.is_empty() && is_translated {
+        return serving.into_iter().collect();
+    }
+    ready.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use weft_model::isolation::Transport;
+
+    use super::*;
+
+    /// Returns the backends that a client reaches at a TCP port, if a service has the frontend.
+    fn reached(
+        spec: &Value,
+        frontend: Frontend<'_>,
+        number: u16,
+        conditions: &Value,
+    ) -> Option<String> {
+        let service = json!([{"metadata": {"namespace": "shop", "name": "db"}, "spec": spec}]);
+        let services: Vec<Service> = serde_json::from_value(service).unwrap();
+        let slice = json!([{
+            "endpoints": [{"addresses": ["10.32.0.7"], "conditions": conditions}],
+            "ports": [{"name": "sql", "port": 5432}],
+        }]);
+        let slices: Vec<EndpointSlice> = serde_json::from_value(slice).unwrap();
+
+        let transport = Transport::Tcp;
+        let (_, _, target) = select(&services, frontend, Some(Port { transport, number }))?;
+        let backends = target.map(|target| backends(&slices, target));
+        Some(format!("{:?}", backends.unwrap_or_default()))
+    }
+
+    #[test]
+    fn ports_are_translated_unless_the_service_is_headless() {
+        let ports = json!([{"name": "sql", "port": 80, "nodePort": 30080}]);
+        let usual =
+            json!({"clusterIPs": ["10.96.0.9"], "externalIPs": ["192.0.2.9"], "ports": ports});
+        let headless = json!({"clusterIPs": ["None"], "ports": ports});
+        let name = Frontend::named("db.shop.svc.cluster.local").unwrap();
+        let address = |text: &str| Frontend::Address(text.parse().unwrap());
+        let node = Frontend::Node([192, 0, 2, 1].into());
+
+        for (spec, frontend, port, expected) in [
+            (&usual, name, 80, Some("[10.32.0.7:5432]")),
+            (&usual, address("10.96.0.9"), 81, Some("[]")),
+            (&usual, address("192.0.2.9"), 80, Some("[10.32.0.7:5432]")),
+            (&usual, address("192.0.2.9"), 81, None),
+            (&usual, node, 30080, Some("[10.32.0.7:5432]")),
+            (&usual, node, 80, None),
+            (&headless, name, 81, Some("[10.32.0.7:81]")),
+        ] {
+            let found = reached(spec, frontend, port, &json!({}));
+            assert_eq!(found.as_deref(), expected, "{frontend:?} {port}");
+        }
+
+        let ending = json!({"ready": false, "serving": true});
+        assert_eq!(
+            reached(&usual, name, 80, &ending).unwrap(),
+            "[10.32.0.7:5432]"
+        );
+        assert_eq!(
+            reached(&usual, name, 80, &json!({"ready": false})).unwrap(),
+            "[]"
+        );
+    }
 }

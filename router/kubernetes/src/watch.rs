@@ -81,8 +81,13 @@ impl Watcher {
                     version = None;
                 }
                 Err(error) => {
-                    // A server that was restored from a backup may never reach this version.
-                    version = None;
+                    // After a broken connection, the watch continues where it was.
+                    if matches!(
+                        error,
+                        RequestError::Refused { .. } | RequestError::Undecodable(_)
+                    ) {
+                        version = None;
+                    }
                     self.note_failure(R::PATH, Some(error));
                 }
             }
@@ -108,16 +113,20 @@ impl Watcher {
         self.note_failure(R::PATH, None);
 
         while let Some(event) = events.next::<R::Object>().await? {
-            let (Event::Stored(object) | Event::Deleted(object) | Event::Bookmark(object)) = &event;
-            let metadata = R::metadata(object);
+            let (object, exists) = match event {
+                Event::Stored(object) => (object, true),
+                Event::Deleted(object) => (object, false),
+                Event::Bookmark(current) => {
+                    *version = current;
+                    continue;
+                }
+            };
+
+            let metadata = R::metadata(&object);
             let key = R::key(metadata);
             version.clone_from(&metadata.resource_version);
-
-            match event {
-                Event::Stored(object) => self.store(key, R::read(object)).await,
-                Event::Deleted(_) => self.store::<R>(key, None).await,
-                Event::Bookmark(_) => {}
-            }
+            let resource = if exists { R::read(object) } else { None };
+            self.store(key, resource).await;
         }
         Ok(())
     }

@@ -17,6 +17,12 @@ pub fn sha256_parts(parts: &[&[u8]]) -> [u8; 32] {
     hash
 }
 
+/// Returns the first 64 bits of the SHA-256 hash.
+pub(crate) fn short_hash(text: &str) -> u64 {
+    let hash = sha256(text.as_bytes());
+    u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -139,6 +139,16 @@ impl PeerNumber {
     pub const MAX: Self = Self(4094);
 }
 
+/// A hash of a pod's namespace and UID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct PodId(u64);
+
+impl PodId {
+    pub fn new(namespace: &str, uid: &str) -> Self {
+        Self(crate::digest::short_hash(&format!("{namespace}/{uid}")))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -11,22 +11,12 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::digest::sha256;
+use crate::digest::short_hash;
 use crate::nftables::Family;
 use crate::objects::Endpoint;
 use crate::traffic::Traffic;
 use crate::view::View;
-use crate::{EndpointId, Proto};
-
-/// A hash of a pod's namespace and UID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PodId(u64);
-
-impl PodId {
-    pub fn new(namespace: &str, uid: &str) -> Self {
-        Self(short_hash(&format!("{namespace}/{uid}")))
-    }
-}
+use crate::{EndpointId, PodId, Proto};
 
 /// A hash of the selectors that define a group of pods. It stays when the members change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,11 +32,6 @@ impl fmt::Display for GroupId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
-}
-
-fn short_hash(text: &str) -> u64 {
-    let hash = sha256(text.as_bytes());
-    u64::from_be_bytes(*hash.first_chunk().expect("a hash has 32 bytes"))
 }
 
 /// The connections of a pod: those that it accepts, or those that it opens.
@@ -138,6 +123,15 @@ impl Block {
         self.cidr.contains(&ip) && !self.except.iter().any(|net| net.contains(&ip))
     }
 
+    /// Whether it has a peer. A host's own addresses decide first, if the block names one of them.
+    pub fn has_peer(&self, peer: &Peer) -> bool {
+        let mut own = peer.host_addresses.iter();
+        if own.clone().any(|ip| self.cidr.contains(ip)) {
+            return own.any(|ip| self.contains(*ip));
+        }
+        self.contains(peer.address)
+    }
+
     /// Returns prefixes that cover exactly its addresses.
     pub fn prefixes(&self) -> Vec<IpNet> {
         let mut prefixes = Vec::new();
@@ -190,8 +184,23 @@ pub struct Isolation {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub pod: Option<PodId>,
-    /// Its address. A host's address in the cluster also stands for the host's own addresses.
-    pub addresses: Vec<IpAddr>,
+    pub address: IpAddr,
+    /// If `address` is that of a host in the cluster, the host's own addresses of this IP version.
+    /// Pods see the former, but administrators write the latter into an `ipBlock`.
+    pub host_addresses: Vec<IpAddr>,
+}
+
+impl Peer {
+    /// Returns a host as pods see it in this IP version.
+    pub fn host(view: &View, host: &Endpoint, family: Family) -> Self {
+        let member = view.member(&host.node).into_iter();
+        let own = member.flat_map(|member| &member.host_addrs).copied();
+        Self {
+            pod: None,
+            address: family.address(&view.plan, host.ip),
+            host_addresses: own.filter(|ip| Family::of(*ip) == family).collect(),
+        }
+    }
 }
 
 impl Isolation {
@@ -239,25 +248,27 @@ impl Isolation {
             let members = self.groups.get(&group).zip(peer.pod);
             members.is_some_and(|(members, pod)| members.contains(&pod))
         };
-        let has_address = |block: &Block| peer.addresses.iter().any(|ip| block.contains(*ip));
 
         permit.ports.is_none_or(has_port)
             && permit.group.is_none_or(has_pod)
-            && permit.block.as_ref().is_none_or(has_address)
+            && permit
+                .block
+                .as_ref()
+                .is_none_or(|block| block.has_peer(peer))
     }
 
     pub fn peer_at(&self, view: &View, address: IpAddr) -> Peer {
         let overlay_ip = view.overlay_ip(address);
         let endpoint = known_endpoints(view).find(|e| Some(e.ip) == overlay_ip);
 
-        let mut addresses = vec![address];
-        if endpoint.is_some_and(Endpoint::is_host) {
-            let aliases = host_aliases(view).into_iter();
-            addresses.extend(aliases.filter_map(|(own, alias)| (alias == address).then_some(own)));
+        if let Some(host) = endpoint.filter(|e| e.is_host()) {
+            return Peer::host(view, host, Family::of(address));
         }
+
         Peer {
             pod: endpoint.and_then(|endpoint| self.pod_of(endpoint)),
-            addresses,
+            address,
+            host_addresses: Vec::new(),
         }
     }
 
@@ -278,19 +289,6 @@ impl Isolation {
 pub fn known_endpoints(view: &View) -> impl Iterator<Item = &Endpoint> {
     let down = view.away.iter().filter(|away| !away.is_removed);
     view.endpoints.iter().chain(down.map(|away| &away.endpoint))
-}
-
-/// Returns each address of a host, with the host's address in the cluster of the same IP version.
-/// Pods see the latter, but administrators write the former into an `ipBlock`.
-pub fn host_aliases(view: &View) -> Vec<(IpAddr, IpAddr)> {
-    let mut aliases = Vec::new();
-    for host in known_endpoints(view).filter(|e| e.is_host()) {
-        let addresses = view.member(&host.node).into_iter();
-        for own in addresses.flat_map(|member| &member.host_addrs) {
-            aliases.push((*own, Family::of(*own).address(&view.plan, host.ip)));
-        }
-    }
-    aliases
 }
 
 #[cfg(test)]

@@ -49,7 +49,7 @@ pub mod wire;
 
 pub use backoff::Backoff;
 pub use error_kind::ErrorKind;
-pub use id::{ClusterId, EndpointId, Generation, NodeId, PeerNumber};
+pub use id::{ClusterId, EndpointId, Generation, NodeId, PeerNumber, PodId};
 pub use name::{
     EndpointName, Label, NameError, NetworkName, NodeName, ServiceName, refers_to_node,
 };

@@ -517,6 +517,7 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
         open_ports: config.allow_host.clone(),
         names: config.names.clone(),
         has_docker_api: config.options.docker_api,
+        has_network_policy: config.options.kubernetes.is_some(),
     });
     let result = daemon.core.command(Command::Describe {
         id: host.id,

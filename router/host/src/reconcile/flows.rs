@@ -6,13 +6,14 @@ mod notifier;
 mod probes;
 mod returns;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
 use weft_lb::{CurrentRules, Destinations};
+use weft_model::EndpointId;
 use weft_model::host::LocalVeth;
 use weft_model::objects::{Labels, POD_LABEL_PREFIX, PolicyMode, Rule};
 use weft_model::outside::Outside;
@@ -29,8 +30,7 @@ struct PolicyState {
     rules: Vec<Rule>,
     /// For each network, whether it is internal, and its mode.
     networks: Vec<(bool, PolicyMode)>,
-    /// Labels that users can change: those of external endpoints without reports, and those that
-    /// pods have in Kubernetes.
+    /// Labels of external endpoints, which users can change, without reports.
     labels: Vec<Labels>,
 }
 
@@ -44,14 +44,6 @@ impl PolicyState {
                 endpoint.keep_reports(None);
                 labels.push(endpoint.labels.to_map());
             }
-
-            for pod in view.endpoints.iter().filter(|e| e.is_pod()) {
-                let mut own = pod.labels.to_map();
-                own.retain(|key, _| key.starts_with(POD_LABEL_PREFIX));
-                if !own.is_empty() {
-                    labels.push(own);
-                }
-            }
         }
 
         Self {
@@ -63,6 +55,30 @@ impl PolicyState {
                 .collect(),
             labels,
         }
+    }
+}
+
+/// The labels that pods have in Kubernetes, as far as rules can see them.
+#[derive(Default)]
+struct PodLabels(BTreeMap<EndpointId, Labels>);
+
+impl PodLabels {
+    fn of(view: &View) -> Self {
+        let mut all = BTreeMap::new();
+        if view.has_policy() {
+            for pod in view.endpoints.iter().filter(|e| e.is_pod()) {
+                let mut labels = pod.labels.to_map();
+                labels.retain(|key, _| key.starts_with(POD_LABEL_PREFIX));
+                all.insert(pod.id, labels);
+            }
+        }
+        Self(all)
+    }
+
+    /// Pods that have started or ended don't count.
+    fn differ_from(&self, before: &Self) -> bool {
+        let mut pods = self.0.iter();
+        pods.any(|(id, labels)| before.0.get(id).is_some_and(|old| old != labels))
     }
 }
 
@@ -82,6 +98,7 @@ pub(super) struct Flows {
     is_settled: bool,
     /// The policy with which connections were last compared.
     policy: PolicyState,
+    pod_labels: PodLabels,
     /// Whether the last pass found balanced connections of the host itself.
     concerned_host: Option<bool>,
     external: ExternalRules,
@@ -98,6 +115,7 @@ impl Flows {
             has_container_left: false,
             is_settled: false,
             policy: PolicyState::default(),
+            pod_labels: PodLabels::default(),
             concerned_host: None,
             external: ExternalRules::default(),
         })
@@ -125,13 +143,16 @@ impl Flows {
         self.local_ips = local_ips;
 
         let policy = PolicyState::of(view);
-        let policed = (self.policy != policy).then(|| view.with_awaited());
+        let pod_labels = PodLabels::of(view);
+        let has_changed = self.policy != policy || pod_labels.differ_from(&self.pod_labels);
+        let policed = has_changed.then(|| view.with_awaited());
         let refusals = policed.as_ref().map(|view| Refusals::new(view, outside));
         let backends_moved = balance.take_moves();
         if backends_moved || may_end_flows || refusals.is_some() {
             self.is_settled = false;
         }
         if self.is_settled {
+            self.pod_labels = pod_labels;
             return;
         }
 
@@ -139,6 +160,7 @@ impl Flows {
             Ok(count) => {
                 self.is_settled = true;
                 self.policy = policy;
+                self.pod_labels = pod_labels;
                 debug!(count, "removed outdated connection tracking entries");
             }
             Err(error) => warn!(

@@ -56,8 +56,8 @@ pub enum StackWarning {
     /// Changes of pods, namespaces or policies don't arrive.
     KubernetesUnreachable {
         why: String,
-        /// An earlier state of the policies is in force.
-        has_rules: bool,
+        /// The consequence for the pods that run.
+        effect: &'static str,
     },
     /// systemd-resolved does not forward the cluster's domain to weft.
     ResolvedRefused { why: String },
@@ -127,17 +127,10 @@ impl Display for StackWarning {
                 f,
                 "a part of NetworkPolicy {policy} allows nothing, because {why}"
             ),
-            Self::KubernetesUnreachable { why, has_rules } => {
-                let effect = if *has_rules {
-                    "the last known policies stay in force"
-                } else {
-                    "no NetworkPolicy is enforced yet"
-                };
-                write!(
-                    f,
-                    "can't watch Kubernetes, so {effect}, and new pods wait: {why}"
-                )
-            }
+            Self::KubernetesUnreachable { why, effect } => write!(
+                f,
+                "can't watch Kubernetes, so {effect}, and new pods wait: {why}"
+            ),
             Self::ResolvedRefused { why } => write!(
                 f,
                 "programs on this host can't resolve NAME.weft.internal, because weft can't \

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use weft_host::address_owner::node_name;
+use weft_host::address_owner::{endpoint_at, node_name};
 use weft_kubernetes::Controller;
 use weft_kubernetes::services::{self, Frontend, Route};
 use weft_model::Proto;
@@ -76,7 +76,11 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
         let ports = ports.filter_map(port_text).collect();
         return Trace::failed(Fault::NoServicePort { service, ports }.at(Stage::Service, CLUSTER));
     };
-    if route.backends.is_empty() {
+    let mut backends = route.backends.clone();
+    if route.is_local {
+        backends.retain(|backend| is_beside(view, from, backend.ip()));
+    }
+    if backends.is_empty() {
         return Trace::failed(Fault::NoEndpoints { service }.at(Stage::Service, CLUSTER));
     }
 
@@ -94,12 +98,12 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
         whole.steps.extend(to_service.steps.into_iter().take(1));
     }
 
-    let named = route.backends.iter().take(MAX_NAMED);
+    let named = backends.iter().take(MAX_NAMED);
     let named: Vec<String> = named.map(SocketAddr::to_string).collect();
     let text = format!("service {service} forwards to {}", named.join(", "));
     whole.steps.push(Stage::Service.fine(CLUSTER, text));
 
-    for (index, backend) in route.backends.iter().enumerate() {
+    for (index, backend) in backends.iter().enumerate() {
         let part = to_backend(view, facts, &sender, *backend, traffic);
         whole.pod_ends.extend(part.pod_ends);
         if index == 0 {
@@ -116,6 +120,13 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
         test_address(view, from, address, traffic, &mut whole);
     }
     whole
+}
+
+/// Whether an address is on the host of an endpoint.
+fn is_beside(view: &View, endpoint: &Endpoint, ip: IpAddr) -> bool {
+    let host = view.member(&endpoint.node);
+    endpoint_at(view, ip).is_some_and(|other| other.node == endpoint.node)
+        || host.is_some_and(|host| host.host_addrs.contains(&ip))
 }
 
 fn to_backend(

@@ -317,6 +317,10 @@ impl Fault {
 }
 
 impl Remedy for Fault {
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a table with one remedy for each fault"
+    )]
     fn remedy(&self) -> Option<String> {
         match self {
             Fault::NameUnknown { name, nearest } => {
@@ -562,7 +566,10 @@ impl fmt::Display for Fault {
                 ports.join(", ")
             ),
             Fault::NoEndpoints { service } => {
-                write!(f, "service {service} has no backend that is ready")
+                write!(
+                    f,
+                    "service {service} has no backend that is ready for this client"
+                )
             }
             Fault::SourceNotListed {
                 service, listed, ..

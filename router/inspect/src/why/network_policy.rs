@@ -2,11 +2,12 @@
 
 use std::net::IpAddr;
 
+use weft_host::address_owner::{host_endpoint, node_name};
 use weft_kubernetes::{Controller, Decision};
 use weft_model::diagnostics::Step;
 use weft_model::isolation::{Direction, Port};
 use weft_model::nftables::Family;
-use weft_model::objects::Endpoint;
+use weft_model::objects::{Abilities, Endpoint};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 
@@ -85,6 +86,13 @@ pub(super) fn pod_ends(
 /// Adds a step for each end that a policy decides about. After a refusal no host is queried.
 pub(super) async fn apply(kubernetes: Option<&Controller>, view: &View, trace: &mut Trace) {
     for end in std::mem::take(&mut trace.pod_ends) {
+        if !is_enforced(view, &end.pod) {
+            let host = node_name(view, &end.pod.node);
+            let step = Stage::Reach.fine(host.as_str(), "it enforces no NetworkPolicy");
+            add_once(&mut trace.steps, step);
+            continue;
+        }
+
         let decision = match kubernetes {
             Some(kubernetes) => {
                 let port = Port::of(end.traffic);
@@ -100,9 +108,22 @@ pub(super) async fn apply(kubernetes: Option<&Controller>, view: &View, trace: &
         if !step.ok {
             trace.queries.clear();
         }
-        if !trace.steps.contains(&step) {
-            trace.steps.push(step);
-        }
+        add_once(&mut trace.steps, step);
+    }
+}
+
+/// Whether a pod's host enforces policies. A host that went back to 0.4.0 keeps its label.
+fn is_enforced(view: &View, pod: &Endpoint) -> bool {
+    let host = view
+        .member(&pod.node)
+        .and_then(|host| host_endpoint(view, host));
+    host.is_some_and(|host| host.host_settings().has_network_policy)
+        && view.understands(&pod.node, Abilities::SITES)
+}
+
+fn add_once(steps: &mut Vec<Step>, step: Step) {
+    if !steps.contains(&step) {
+        steps.push(step);
     }
 }
 
@@ -126,7 +147,7 @@ fn step(view: &View, end: &PodEnd, decision: Option<Decision>) -> Option<Step> {
         }
         Some(Decision::UnknownPod) => Fault::PodUnknown.at(Stage::Reach, place),
         None => {
-            let text = "unknown whether a NetworkPolicy applies: this host has not read them";
+            let text = "unknown whether a NetworkPolicy applies: this host can't read them";
             Stage::Reach.fine(CLUSTER, text)
         }
     })

@@ -9,7 +9,7 @@
 //! | to a pod from outside, through a NodePort | also the host, before it is masqueraded |
 //! | from a pod to the cluster, also after kube-proxy or a virtual IP | weft's namespace |
 //! | from a pod to its node or to the outside | the host, after kube-proxy |
-//! | from a pod to weft's name server | weft's namespace, before it is redirected |
+//! | from a pod to weft's name server | weft's namespace |
 //!
 //! The rules read addresses and ports from connection tracking, and apply to all packets in both
 //! directions. So a changed policy also stops open connections. Packets are dropped, not rejected:
@@ -17,20 +17,18 @@
 
 mod permits;
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use weft_model::Proto;
 use weft_model::host::LocalFacts;
 use weft_model::isolation::{Direction, Isolation, Port};
-use weft_model::layout::{HOST_VETH, VETH_PREFIX};
+use weft_model::layout::HOST_VETH;
 use weft_model::nftables::{Family, Policy, SetKind, Table};
-use weft_model::objects::Endpoint;
 use weft_model::rules;
 use weft_model::view::View;
 
-use self::permits::{CLIENT, Peers, PermitChains, SERVER};
+use self::permits::{End, Peers, PermitChains};
 use super::netns::claimed;
-use super::policy::jump_map;
 use super::{address_sets, both, lookups};
 
 /// Returns the chains and sets for weft's namespace. There are none unless a pod is isolated.
@@ -38,13 +36,13 @@ pub fn netns_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) -
     let mut table = Table::default();
     let mut chains = PermitChains::new(view, isolation, Peers::All);
 
-    if let Some(pods) = Isolated::add(&mut table, &mut chains, Direction::Ingress) {
+    if let Some(pods) = Isolated::add(&mut chains, Direction::Ingress) {
         // A pod always admits its node. But the node's address also stands for some clients of
         // published ports.
         let from_node = local.host_ip.map(|host| {
             both(|family| {
                 let host = family.address(&view.plan, host);
-                let client = CLIENT.address(family);
+                let client = End::Client.address(family);
                 format!("ct status and dnat == 0 {client} {host} accept")
             })
         });
@@ -53,15 +51,15 @@ pub fn netns_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) -
         table.base_chain("base_pods_in", hook, Policy::Accept, rules);
     }
 
-    if let Some(pods) = Isolated::add(&mut table, &mut chains, Direction::Egress) {
+    if let Some(pods) = Isolated::add(&mut chains, Direction::Egress) {
         let to_host = both(|family| {
-            let server = SERVER.address(family);
+            let server = End::Server.address(family);
             format!("{server} != {} accept", cluster_range(view, family))
         });
         let rules = pods.rules(&mut table, view, to_host.into());
         let hook = "filter hook forward priority filter + 1";
         table.base_chain("base_pods_out", hook, Policy::Accept, rules);
-        name_server_chain(&mut table, view, local, isolation);
+        name_server_chain(&mut table, view, isolation);
     }
 
     table.add(chains.into_table());
@@ -76,8 +74,12 @@ pub fn host_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) ->
     let to_overlay = format!("oifname \"{HOST_VETH}\"");
     let mut forward = Vec::new();
 
-    if let Some(pods) = Isolated::add(&mut table, &mut chains, Direction::Egress) {
-        let rules = pods.rules(&mut table, view, to_outside_targets(view, local));
+    if let Some(pods) = Isolated::add(&mut chains, Direction::Egress) {
+        let exemptions = rules![
+            to_outside_targets(view, local),
+            untracked(&mut table, view, isolation)
+        ];
+        let rules = pods.rules(&mut table, view, exemptions);
         table.chain("base_pods_out", rules);
         forward.extend(rules![
             "{from_overlay} ct direction original goto base_pods_out",
@@ -90,7 +92,7 @@ pub fn host_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) ->
         table.base_chain("base_pods_input", hook, Policy::Accept, rules);
     }
 
-    if let Some(pods) = Isolated::add(&mut table, &mut chains, Direction::Ingress) {
+    if let Some(pods) = Isolated::add(&mut chains, Direction::Ingress) {
         let rules = pods.rules(&mut table, view, Vec::new());
         table.chain("base_pods_in", rules);
         forward.extend(rules![
@@ -125,6 +127,18 @@ fn to_outside_targets(view: &View, local: &LocalFacts) -> Vec<String> {
     rules.into()
 }
 
+/// Returns the host's rules that decide about packets which other programs exempt from connection
+/// tracking, as NodeLocal DNSCache does.
+fn untracked(table: &mut Table, view: &View, isolation: &Isolation) -> [String; 2] {
+    let mut chains = PermitChains::new(view, isolation, Peers::Untracked);
+    chains.add_maps("base_pods_untracked", Direction::Egress);
+    table.add(chains.into_table());
+
+    both(|Family { ip, version, .. }| {
+        format!("ct state untracked {ip} saddr vmap @base_pods_untracked{version}")
+    })
+}
+
 fn cluster_range(view: &View, family: Family) -> String {
     if family == Family::V4 {
         claimed(view)
@@ -141,26 +155,11 @@ struct Isolated {
 
 impl Isolated {
     /// Adds the maps from each pod to the chain with its permits. Returns `None` without such pods.
-    fn add(table: &mut Table, chains: &mut PermitChains<'_>, direction: Direction) -> Option<Self> {
-        let view = chains.view;
-        let mut jumps = Vec::new();
-        for pod in view.own_endpoints() {
-            if let Some(chain) = chains.chain_of(pod, direction) {
-                jumps.push((pod.ip, chain));
-            }
-        }
-        if jumps.is_empty() {
-            return None;
-        }
-
-        for family in Family::BOTH {
-            let jumps = jumps.iter();
-            let jumps = jumps.map(|(ip, chain)| (family.address(&view.plan, *ip), chain));
-            jump_map(table, &format!("base_pods_{direction}"), family, jumps);
-        }
-        Some(Self {
+    fn add(chains: &mut PermitChains<'_>, direction: Direction) -> Option<Self> {
+        let addresses = chains.add_maps(&format!("base_pods_{direction}"), direction);
+        (!addresses.is_empty()).then_some(Self {
             direction,
-            addresses: jumps.into_iter().map(|(ip, _)| ip).collect(),
+            addresses,
         })
     }
 
@@ -168,8 +167,8 @@ impl Isolated {
     fn rules(&self, table: &mut Table, view: &View, exemptions: Vec<String>) -> Vec<String> {
         let direction = self.direction;
         let (pod, pod_in_packet) = match direction {
-            Direction::Ingress => (SERVER, "daddr"),
-            Direction::Egress => (CLIENT, "saddr"),
+            Direction::Ingress => (End::Server, "daddr"),
+            Direction::Egress => (End::Client, "saddr"),
         };
 
         let isolated = format!("base_isolated_{direction}");
@@ -188,8 +187,8 @@ impl Isolated {
             let pairs = addresses.map(|ip| format!("{0} . {0}", family.address(&view.plan, *ip)));
             table.set(&name, SetKind::Plain, format!("{addr} . {addr}"), pairs);
 
-            let client = CLIENT.address(family);
-            let server = SERVER.address(family);
+            let client = End::Client.address(family);
+            let server = End::Server.address(family);
             to_itself.push(format!("ct status dnat {client} . {server} @{name} accept"));
         }
 
@@ -207,54 +206,27 @@ impl Isolated {
     }
 }
 
-/// Adds the chain that drops queries to weft's name server, and to the resolvers for which it
-/// answers, unless the pod may reach that address.
-fn name_server_chain(table: &mut Table, view: &View, local: &LocalFacts, isolation: &Isolation) {
+/// Adds the chain that drops the queries of pods that may not reach weft's name server.
+fn name_server_chain(table: &mut Table, view: &View, isolation: &Isolation) {
     let mut rules = Vec::new();
     for family @ Family { ip, version, addr } in Family::BOTH {
-        let mut servers = lookups::resolvers(local, family);
-        servers.insert(lookups::server(view, family));
+        let server = lookups::server(view, family);
+        for proto in [Proto::Tcp, Proto::Udp] {
+            let port = Port {
+                transport: proto.into(),
+                number: 53,
+            };
+            let refused = view
+                .own_endpoints()
+                .filter(|pod| !isolation.allows(view, pod, Direction::Egress, server, Some(port)))
+                .map(|pod| family.address(&view.plan, pod.ip));
 
-        let mut refused = Vec::new();
-        for pod in view.own_endpoints() {
-            let client = family.address(&view.plan, pod.ip);
-            for server in &servers {
-                for proto in refused_queries(view, isolation, pod, *server) {
-                    refused.push(format!("{client} . {server} . {proto}"));
-                }
-            }
+            let name = format!("base_no_queries_{proto}{version}");
+            table.set(&name, SetKind::Plain, addr, refused);
+            rules.push(format!("{proto} dport 53 {ip} saddr @{name} counter drop"));
         }
-
-        let name = format!("base_no_queries{version}");
-        let types = format!("{addr} . {addr} . inet_proto");
-        table.set(&name, SetKind::Plain, types, refused);
-        rules.push(format!(
-            "th dport 53 iifname \"{VETH_PREFIX}*\" {ip} saddr . {ip} daddr . meta l4proto @{name} \
-             counter drop"
-        ));
     }
 
-    // Before `base_raw`.
-    let hook = "filter hook prerouting priority -320";
+    let hook = "filter hook input priority filter + 1";
     table.base_chain("base_pods_queries", hook, Policy::Accept, rules);
-}
-
-/// Returns the numbers of the protocols with which a pod may not query this name server.
-fn refused_queries(view: &View, isolation: &Isolation, pod: &Endpoint, server: IpAddr) -> Vec<i32> {
-    let protocols = [
-        (Proto::Tcp, libc::IPPROTO_TCP),
-        (Proto::Udp, libc::IPPROTO_UDP),
-    ];
-
-    let mut refused = Vec::new();
-    for (proto, number) in protocols {
-        let port = Port {
-            transport: proto.into(),
-            number: 53,
-        };
-        if !isolation.allows(view, pod, Direction::Egress, server, Some(port)) {
-            refused.push(number);
-        }
-    }
-    refused
 }

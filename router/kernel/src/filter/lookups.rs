@@ -15,6 +15,8 @@ use weft_model::nftables::{Family, Policy, SetKind, Table};
 use weft_model::rules;
 use weft_model::view::View;
 
+use super::{address_sets, both};
+
 /// How long a query is remembered: longer than any client waits for the reply.
 const QUERY_TIMEOUT: &str = "10s";
 /// Maximum number of remembered queries per set. A container has 65,535 ports, so a single one
@@ -23,17 +25,19 @@ const MAX_QUERIES: u32 = 131_072;
 
 /// Adds the chains and sets for weft's namespace.
 pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
+    let exemptions = of_pods(table, view);
+
     // Rules in a user namespace may not change packets, so UDP is tracked there, too. Answered
     // queries then count as open connections for half a minute.
     let tracked = if local.in_user_namespace {
         table.chain("base_lookups", Vec::new());
         "meta l4proto { tcp, udp } th"
     } else {
-        untracked(table, view, local);
+        untracked(table, view, local, exemptions.clone());
         "tcp"
     };
 
-    let mut rules = Vec::new();
+    let mut rules = exemptions;
     for family @ Family { ip, .. } in Family::BOTH {
         let server = server(view, family);
         rules.extend(resolvers(local, family).iter().map(|resolver| {
@@ -47,12 +51,25 @@ pub(super) fn lookups(table: &mut Table, view: &View, local: &LocalFacts) {
     table.base_chain("base_dns", hook, Policy::Accept, rules);
 }
 
+/// Returns the rules that leave the queries of pods alone. A resolver of their node may be a service
+/// of Kubernetes, and a NetworkPolicy applies to the server behind it.
+fn of_pods(table: &mut Table, view: &View) -> Vec<String> {
+    let pods: Vec<_> = view.own_pods().collect();
+    if pods.is_empty() {
+        return Vec::new();
+    }
+
+    address_sets(table, view, "base_unredirected", &pods);
+    both(|Family { ip, version, .. }| format!("{ip} saddr @base_unredirected{version} return"))
+        .into()
+}
+
 /// Returns the address of weft's name server.
 pub(super) fn server(view: &View, family: Family) -> IpAddr {
     family.address(&view.plan, view.plan.dns4())
 }
 
-pub(super) fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> {
+fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> {
     local
         .resolvers
         .iter()
@@ -63,7 +80,7 @@ pub(super) fn resolvers(local: &LocalFacts, family: Family) -> BTreeSet<IpAddr> 
 }
 
 /// Adds the chains and sets that redirect UDP without connection tracking.
-fn untracked(table: &mut Table, view: &View, local: &LocalFacts) {
+fn untracked(table: &mut Table, view: &View, local: &LocalFacts, exemptions: Vec<String>) {
     let mut queries = Vec::new();
     let mut direct = Vec::new();
     let mut redirected = Vec::new();
@@ -99,7 +116,7 @@ fn untracked(table: &mut Table, view: &View, local: &LocalFacts) {
     let others = format!("iifname != \"{VETH_PREFIX}*\" return");
     table.chain(
         "base_lookups",
-        rules![queries, direct, [others], redirected],
+        rules![queries, direct, [others], exemptions, redirected],
     );
     let hook = "filter hook output priority raw";
     table.base_chain("base_answers", hook, Policy::Accept, answers);

@@ -6,9 +6,8 @@ use weft_kernel::Rules;
 use weft_kernel::filter::{host_isolation, netns_isolation};
 use weft_kernel::nft::Where;
 use weft_model::EndpointId;
-use weft_model::isolation::{
-    Block, GroupId, Isolation, Permit, PodId, PodRules, PortRange, Transport,
-};
+use weft_model::PodId;
+use weft_model::isolation::{Block, GroupId, Isolation, Permit, PodRules, PortRange, Transport};
 use weft_model::objects::Endpoint;
 
 use crate::lab::{on_a_host, sh};

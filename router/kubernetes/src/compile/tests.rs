@@ -241,11 +241,12 @@ fn a_pod_without_a_uid_is_not_mistaken_for_an_earlier_owner_of_its_address() {
     let mut world = World::new();
     let endpoint = world.attach("x", "now", None);
     let address: Ipv4Addr = endpoint.ip;
-    for name in ["before", "now", "earlier"] {
-        let mut pod = pod("x", name);
+    for (namespace, name) in [("x", "before"), ("y", "now")] {
+        let mut pod = pod(namespace, name);
         pod["status"] = json!({"podIPs": [{"ip": address}]});
         world.store::<Pod>(pod);
     }
+    world.store::<Pod>(pod("x", "now"));
     assert_eq!(
         world.rules().pod_of(&endpoint),
         Some(PodId::new("x", "now"))

@@ -16,9 +16,8 @@ pub use self::labels::EndpointLabels;
 pub use self::role::{OutsideServer, Role};
 use super::network::default_network;
 use super::{Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, Rate};
-use crate::isolation::PodId;
 use crate::underlay::HostName;
-use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId};
+use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, PodId};
 
 /// Most names of one endpoint.
 pub const MAX_NAMES: usize = 16;
@@ -208,6 +207,8 @@ pub struct HostSettings {
     pub names: Vec<HostName>,
     /// The host lists the cluster's containers (`--docker-api`).
     pub has_docker_api: bool,
+    /// The host enforces Kubernetes' NetworkPolicy (`--kubernetes`).
+    pub has_network_policy: bool,
 }
 
 impl Endpoint {
@@ -247,6 +248,7 @@ impl Endpoint {
             open_ports: OpenPorts::new(),
             names: Vec::new(),
             has_docker_api: false,
+            has_network_policy: false,
         };
         match self.role() {
             Role::Host => &self.labels.fields().host,

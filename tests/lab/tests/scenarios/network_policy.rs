@@ -103,6 +103,27 @@ fn a_pod_waits_for_a_policy_that_was_created_before_it() {
 }
 
 #[test]
+fn a_pod_is_found_by_name_if_the_runtime_passes_no_uid() {
+    let nodes = Nodes::new("netpol-no-uid");
+    nodes.policy("x/p", only_from("a", "b"));
+    let [server, friend, stranger] = ["x/a", "x/b", "y/b"].map(|name| {
+        let mut sandbox = nodes.schedule(0, name);
+        sandbox.has_uid = false;
+        sandbox.start(&json!({}))
+    });
+    nodes.admits(&friend.site, &server.site, server.port(80));
+    nodes.refuses(&stranger.site, &server.site, server.port(80));
+
+    let requests = nodes.api.with(|api| api.requests.clone());
+    let of_all_pods = requests.iter().filter(|path| *path == "/api/v1/pods");
+    assert_eq!(
+        of_all_pods.count(),
+        4,
+        "each node lists once and watches once"
+    );
+}
+
+#[test]
 fn an_open_connection_lasts_as_long_as_a_policy_allows_it() {
     let nodes = Nodes::new("netpol-open");
     let server = nodes.pod(0, "x/a");

@@ -8,18 +8,19 @@
 //! hashes, so pods with equal permits share their chains, and a new peer only adds elements.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
+use weft_model::PodId;
 use weft_model::isolation::{
-    Block, Direction, GroupId, Isolation, Permit, PodId, Port, Transport, host_aliases,
+    Block, Direction, GroupId, Isolation, Peer, Permit, Port, Transport, known_endpoints,
 };
 use weft_model::nftables::{Family, Table, anonymous};
 use weft_model::objects::Endpoint;
 use weft_model::rules;
 use weft_model::view::View;
 
-use crate::filter::policy::hashed_chain;
+use crate::filter::policy::{hashed_chain, jump_map};
 use crate::filter::{address_sets, both};
 
 /// Most sets of pods in one chain. More groups than this share sets.
@@ -32,18 +33,24 @@ const TRANSPORTS: [(Transport, i32); 3] = [
     (Transport::Sctp, libc::IPPROTO_SCTP),
 ];
 
-/// One end of a tracked connection: the direction in which it is the source.
+/// An address that rules compare.
 #[derive(Clone, Copy)]
-pub(super) struct End(&'static str);
-
-/// The client, before its address is masqueraded.
-pub(super) const CLIENT: End = End("original");
-/// The server, after its address is translated.
-pub(super) const SERVER: End = End("reply");
+pub(super) enum End {
+    /// The client of a tracked connection, before it is masqueraded.
+    Client,
+    /// The server of a tracked connection, after its address is translated.
+    Server,
+    /// The destination of a packet.
+    Destination,
+}
 
 impl End {
-    pub(super) fn address(self, family: Family) -> String {
-        format!("ct {} {} saddr", self.0, family.ip)
+    pub(super) fn address(self, Family { ip, .. }: Family) -> String {
+        match self {
+            Self::Client => format!("ct original {ip} saddr"),
+            Self::Server => format!("ct reply {ip} saddr"),
+            Self::Destination => format!("{ip} daddr"),
+        }
     }
 }
 
@@ -53,14 +60,16 @@ pub(super) enum Peers {
     All,
     /// None of them is a pod.
     Outside,
+    /// Servers outside of the cluster, for which the host tracks no connections.
+    Untracked,
 }
 
 pub(super) struct PermitChains<'a> {
-    pub(super) view: &'a View,
+    view: &'a View,
     isolation: &'a Isolation,
     peers: Peers,
     addresses: BTreeMap<PodId, Vec<Ipv4Addr>>,
-    host_aliases: Vec<(IpAddr, IpAddr)>,
+    hosts: Vec<Peer>,
     /// Names of the chains that exist.
     known: BTreeMap<(Direction, &'a BTreeSet<Permit>), String>,
     table: Table,
@@ -68,15 +77,18 @@ pub(super) struct PermitChains<'a> {
 
 impl<'a> PermitChains<'a> {
     pub(super) fn new(view: &'a View, isolation: &'a Isolation, peers: Peers) -> Self {
+        let hosts = known_endpoints(view).filter(|e| e.is_host());
         Self {
             view,
             isolation,
             peers,
             addresses: match peers {
                 Peers::All => isolation.addresses(view),
-                Peers::Outside => BTreeMap::new(),
+                Peers::Outside | Peers::Untracked => BTreeMap::new(),
             },
-            host_aliases: host_aliases(view),
+            hosts: hosts
+                .flat_map(|host| Family::BOTH.map(|family| Peer::host(view, host, family)))
+                .collect(),
             known: BTreeMap::new(),
             table: Table::default(),
         }
@@ -86,8 +98,30 @@ impl<'a> PermitChains<'a> {
         self.table
     }
 
+    /// Adds maps from each pod that is isolated in this direction to its chain. Returns the pods'
+    /// addresses. `name` lacks the IP version.
+    pub(super) fn add_maps(&mut self, name: &str, direction: Direction) -> Vec<Ipv4Addr> {
+        let view = self.view;
+        let mut jumps = Vec::new();
+        for pod in view.own_endpoints() {
+            if let Some(chain) = self.chain_of(pod, direction) {
+                jumps.push((pod.ip, chain));
+            }
+        }
+        if jumps.is_empty() {
+            return Vec::new();
+        }
+
+        for family in Family::BOTH {
+            let jumps = jumps.iter();
+            let jumps = jumps.map(|(ip, chain)| (family.address(&view.plan, *ip), chain));
+            jump_map(&mut self.table, name, family, jumps);
+        }
+        jumps.into_iter().map(|(ip, _)| ip).collect()
+    }
+
     /// Returns the name of an endpoint's chain, or `None` if it is not isolated.
-    pub(super) fn chain_of(&mut self, endpoint: &Endpoint, direction: Direction) -> Option<String> {
+    fn chain_of(&mut self, endpoint: &Endpoint, direction: Direction) -> Option<String> {
         let permits = self.isolation.permits(endpoint, direction)?;
         if let Some(name) = self.known.get(&(direction, permits)) {
             return Some(name.clone());
@@ -99,9 +133,10 @@ impl<'a> PermitChains<'a> {
     }
 
     fn pod_chain(&mut self, permits: &BTreeSet<Permit>, direction: Direction) -> String {
-        let peer = match direction {
-            Direction::Ingress => CLIENT,
-            Direction::Egress => SERVER,
+        let (peer, port) = match (self.peers, direction) {
+            (Peers::Untracked, _) => (End::Destination, "th dport"),
+            (_, Direction::Ingress) => (End::Client, "ct reply proto-src"),
+            (_, Direction::Egress) => (End::Server, "ct reply proto-src"),
         };
         let (with_ports, without_ports): (Vec<&Permit>, Vec<&Permit>) = permits
             .iter()
@@ -119,9 +154,7 @@ impl<'a> PermitChains<'a> {
 
             if !jumps.is_empty() {
                 let jumps = anonymous(jumps);
-                rules.push(format!(
-                    "meta l4proto {number} ct reply proto-src vmap {jumps}"
-                ));
+                rules.push(format!("meta l4proto {number} {port} vmap {jumps}"));
             }
         }
 
@@ -178,11 +211,17 @@ impl<'a> PermitChains<'a> {
 
     /// Returns a condition for each IP version in which the blocks have addresses.
     fn block_conditions(&self, blocks: &[&Block], peer: End) -> Vec<(Family, String)> {
-        let mut prefixes: Vec<IpNet> = blocks.iter().flat_map(|block| block.prefixes()).collect();
-        for (own, alias) in &self.host_aliases {
-            if blocks.iter().any(|block| block.contains(*own)) {
-                prefixes.push((*alias).into());
+        let mut prefixes = Vec::new();
+        for &block in blocks {
+            let mut without_hosts = block.clone();
+            for host in &self.hosts {
+                if block.has_peer(host) {
+                    prefixes.push(host.address.into());
+                } else {
+                    without_hosts.except.push(host.address.into());
+                }
             }
+            prefixes.extend(without_hosts.prefixes());
         }
         // The kernel refuses overlapping elements.
         let prefixes = IpNet::aggregate(&prefixes);

@@ -19,8 +19,6 @@ use super::{
     Endpoint, FULL_NAMES_LABEL, HostSettings, OutsideServer, POD_LABEL, POD_NAMESPACE_LABEL,
     POD_UID_LABEL, PROJECT_LABEL,
 };
-use crate::Label;
-use crate::isolation::PodId;
 use crate::objects::groups::must_be_joined;
 use crate::objects::health::short_reason;
 use crate::objects::{
@@ -33,8 +31,10 @@ use crate::objects::{
     write_container_ports, write_host_ports,
 };
 use crate::underlay::{HostName, NAMES_LABEL};
+use crate::{Label, PodId};
 
 const DOCKER_API_LABEL: &str = "weft.docker-api";
+const NETWORK_POLICY_LABEL: &str = "weft.network-policy";
 const OUTSIDE_LABEL: &str = "weft.outside";
 const LAN_LABEL: &str = "weft.lan";
 /// Subnets of a LAN inside the cluster's range. Version 0.4.0 must not read them: it would give
@@ -178,6 +178,7 @@ fn decode_host(labels: &Labels) -> HostSettings {
             .collect(),
         names: text(labels, NAMES_LABEL).map_or_else(Vec::new, HostName::read_all),
         has_docker_api: labels.contains_key(DOCKER_API_LABEL),
+        has_network_policy: labels.contains_key(NETWORK_POLICY_LABEL),
     }
 }
 
@@ -266,10 +267,12 @@ impl Endpoint {
         let open_ports = non_empty(write_host_ports(&settings.open_ports));
         let names = non_empty(HostName::write_all(&settings.names));
         let docker_api = settings.has_docker_api.then(|| "on".to_owned());
+        let network_policy = settings.has_network_policy.then(|| "on".to_owned());
 
         self.labels.set(ALLOW_LABEL, open_ports);
         self.labels.set(NAMES_LABEL, names);
         self.labels.set(DOCKER_API_LABEL, docker_api);
+        self.labels.set(NETWORK_POLICY_LABEL, network_policy);
     }
 
     /// Stores the health. Without the reasons of failed checks it needs less room in the record.

@@ -193,8 +193,12 @@ impl Shared {
 
             let events = state.events[version..].iter();
             let own = events.filter(|(of, _)| of == collection);
-            let text: String = own.flat_map(|(_, event)| [event, "\n"]).collect();
+            let mut text: String = own.flat_map(|(_, event)| [event, "\n"]).collect();
             version = state.events.len();
+            let metadata =
+                json!({"resourceVersion": version.to_string(), "creationTimestamp": null});
+            let empty = json!({"metadata": metadata, "spec": {"containers": null}, "status": {}});
+            text += &format!("{}\n", json!({"type": "BOOKMARK", "object": empty}));
             drop(state);
             stream.write_all(text.as_bytes())?;
         }

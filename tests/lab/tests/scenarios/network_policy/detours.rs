@@ -64,6 +64,8 @@ fn ports_of_nodes_and_virtual_ips_apply_the_servers_policy() {
     let vip = SocketAddr::new(service["vip"].as_str().unwrap().parse().unwrap(), 80);
     let at = |host: &weft_lab::Host, port: u16| SocketAddr::from((host.v4(), port));
 
+    let others = [&machine, h1, h2].map(|host| format!("{}/32", host.v4()));
+
     // Each way, with the policy that opens it.
     let ways = [
         (0, vip, "any"),
@@ -90,6 +92,10 @@ fn ports_of_nodes_and_virtual_ips_apply_the_servers_policy() {
         ("none", block("192.0.2.200")),
         ("pods", json!({"podSelector": {}})),
         ("machine", block(machine.v4())),
+        (
+            "pods",
+            json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": others}}),
+        ),
         ("other node", block(h2.v4())),
         ("own node", block(h1.v4())),
     ] {
@@ -122,6 +128,14 @@ fn nodes_virtual_ips_and_the_name_server_apply_the_clients_policy() {
         .map(|account| ["--kubernetes", account]);
     nodes.lab.cluster_with(&nodes.hosts, [&flags[0], &flags[1]]);
 
+    // As NodeLocal DNSCache does for its port.
+    h1.netns().nft(
+        "table ip cache {
+            chain in { type filter hook prerouting priority raw; tcp dport 81 notrack; }
+            chain out { type filter hook output priority raw; tcp sport 81 notrack; }
+        }",
+    );
+
     let client = nodes.pod(0, "x/a");
     let server = nodes.pod(1, "x/b");
     let [own_node, other_node] = [h1, h2].map(|host| Site::open(&host.netns().path()));
@@ -138,6 +152,7 @@ fn nodes_virtual_ips_and_the_name_server_apply_the_clients_policy() {
         (at(h1, 30080), "pods"),
         (at(h1, 9090), "pods"),
         (at(h1, 80), "own node"),
+        (at(h1, 81), "own node"),
         (at(h2, 80), "other node"),
         (at(h2, 30080), "other node"),
         (at(h2, 9090), "other node"),

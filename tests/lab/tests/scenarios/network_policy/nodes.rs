@@ -24,6 +24,8 @@ pub(crate) struct Sandbox {
     namespace: String,
     name: String,
     pub(crate) netns: Netns,
+    /// The runtime passes the pod's UID to the plugin.
+    pub(crate) has_uid: bool,
 }
 
 pub(crate) struct Pod {
@@ -78,6 +80,7 @@ impl Nodes {
             host: self.hosts[node].clone(),
             namespace: namespace.to_owned(),
             name: name.to_owned(),
+            has_uid: true,
             netns: self.lab.netns(&format!("{namespace}-{name}")),
         }
     }
@@ -202,9 +205,10 @@ impl Sandbox {
             "cniVersion": "1.0.0", "name": "weft", "type": "weft-cni", "kubernetes": true,
             "runtimeConfig": runtime,
         });
+        let uid = if self.has_uid { name } else { "" };
         let args = format!(
             "IgnoreUnknown=1;K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};\
-             K8S_POD_INFRA_CONTAINER_ID={name};K8S_POD_UID={name}"
+             K8S_POD_INFRA_CONTAINER_ID={name};K8S_POD_UID={uid}"
         );
         let env = [
             ("CNI_COMMAND", verb),

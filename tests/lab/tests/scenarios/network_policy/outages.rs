@@ -102,6 +102,7 @@ fn damaged_rules_isolate_all_pods_until_the_api_server_answers() {
     std::fs::write(host.state_dir().join("network-policy.json"), "{\"po").unwrap();
     host.up(&["--kubernetes", &nodes.accounts[0]]);
     nodes.refuses(&client.site, &server.site, server.port(80));
+    crate::labels::warns(&nodes.lab, host, "no pod here has connections");
     nodes.api.with(|api| api.is_down = false);
     nodes.admits(&client.site, &server.site, server.port(80));
 }

@@ -166,12 +166,14 @@ proptest! {
         ports in btree_set(1..=u16::MAX, 0..4),
         names in vec(r"[a-z]{1,8}\.example:6783", 0..3),
         has_docker_api: bool,
+        has_network_policy: bool,
     ) {
         let open = |port| OpenPort { guest: Guest::Hosts, proto: Proto::Udp, port };
         let settings = HostSettings {
             open_ports: ports.into_iter().map(open).collect(),
             names: names.iter().map(|name| name.parse().unwrap()).collect(),
             has_docker_api,
+            has_network_policy,
         };
         let mut host = Endpoint { kind: EndpointKind::Host, ..endpoint(labels) };
         host.set_host_settings(&settings);
