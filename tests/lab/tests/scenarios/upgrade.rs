@@ -586,7 +586,7 @@ fn peers_that_only_send_are_called_by_the_successor() {
     arrive("all arrive after a handover");
 }
 
-/// Measures the figure in docs/upgrades.md. Run by hand with `--ignored --nocapture`.
+/// Measures the figure in docs/internals/figures.md. Run with `--ignored --nocapture`.
 #[test]
 #[ignore = "a measurement"]
 fn measure_packets_lost_by_restarts() {
