@@ -149,6 +149,25 @@ fn relative_links_and_anchors_resolve() {
     assert!(broken.is_empty(), "broken links:\n{}", broken.join("\n"));
 }
 
+#[test]
+fn index_links_every_page() {
+    let docs = in_repository("docs");
+    let index = read("docs/README.md");
+    for page in pages_below(&docs) {
+        let name = page.strip_prefix(&docs).unwrap().to_str().unwrap();
+        let is_linked = index.contains(&format!("]({name})"));
+        assert!(is_linked || name == "README.md", "the index lacks {name}");
+    }
+}
+
+/// Installed examples and the notes of earlier releases name these pages.
+#[test]
+fn pages_that_releases_name_exist() {
+    for name in ["CHANGELOG", "containers", "kubernetes", "podman"] {
+        assert!(in_repository(format!("docs/{name}.md")).exists(), "{name}");
+    }
+}
+
 /// A flag is in the second cell of its command's row, or in the first column below a heading that
 /// names the command.
 #[test]
