@@ -112,9 +112,6 @@ async fn restore_entries(
 }
 
 async fn remove_member(member: &NodeRow) -> Result<()> {
-    let name = &member.name;
-    eprintln!("weft: removing {name} from the cluster: it is down, and its Node was deleted");
-
     let ask = |cancel| {
         let request = RemoveRequest {
             node: member.node.clone(),
@@ -130,9 +127,11 @@ async fn remove_member(member: &NodeRow) -> Result<()> {
         // if none is pending.
         let _ = ask(true).await;
     }
-    outcome
-        .map(drop)
-        .with_context(|| format!("the removal of {name} is not complete"))
+
+    let name = &member.name;
+    outcome.with_context(|| format!("can't remove {name} yet, whose Node was deleted"))?;
+    eprintln!("weft: removed {name} from the cluster: it is down, and its Node was deleted");
+    Ok(())
 }
 
 /// One member is enough. If it does not act, it is down itself soon.

@@ -189,7 +189,7 @@ impl Cluster {
         let state = [
             "get pods,nodes -A -o wide",
             "get events -A --field-selector type=Warning",
-            "logs -n kube-system -l app=weft --prefix",
+            "logs -n kube-system -l app=weft --prefix --tail 40",
         ];
         assert!(
             self.lab.becomes_true(60, condition),

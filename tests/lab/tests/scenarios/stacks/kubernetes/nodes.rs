@@ -257,10 +257,12 @@ fn check_deleted_node(cluster: &mut Cluster) {
     let members = |cluster: &Cluster| cluster.nodes[0].sh("weft node ls --json").ok();
     let status = cluster.nodes[2].status();
     let member = status["node"].as_str().unwrap();
-    let plain = cluster.lab.host("plain", &cluster.subnet);
-    plain
-        .join_with(&in_weft_pod(cluster, "n0", "weft token"))
-        .ok();
+    // With the spare host, most hosts are up.
+    let [plain, spare] = ["plain", "spare"].map(|name| cluster.lab.host(name, &cluster.subnet));
+    for host in [&plain, &spare] {
+        host.join_with(&in_weft_pod(cluster, "n0", "weft token"))
+            .ok();
+    }
     plain.weft(&["down"]).ok();
     cluster.wait("the node is annotated", || {
         let node = cluster.kubectl("get node n2 -o json").json();
