@@ -16,18 +16,12 @@ use crate::measure::Value;
 use crate::pair::thread_in;
 use crate::report;
 
-const ROWS: [(&str, &str); 5] = [
-    (
-        "a host with traffic to it sends new connections elsewhere, ms",
-        "1000",
-    ),
-    (
-        "other hosts do the same, ms",
-        "the detection time: 2740, at most 3650",
-    ),
-    ("open TCP connections to it are reset, ms", "the same"),
-    ("its UDP clients get answers from another host, ms", "1000"),
-    ("failed requests while all backends are replaced", "0"),
+const ROWS: [&str; 5] = [
+    "a host with traffic to it sends new connections elsewhere, ms",
+    "other hosts do the same, ms",
+    "open TCP connections to it are reset, ms",
+    "its UDP clients get answers from another host, ms",
+    "failed requests while all backends are replaced",
 ];
 const ABOUT: &str = "\
 Three hosts run one backend each. A container on the first host opens a hundred connections per second to the service
@@ -62,19 +56,19 @@ pub(crate) fn measure(options: &Options) -> String {
         count += requests;
         let values = [near, others, tcp, udp, Value(Some(failed as f64))];
         for (place, value) in values.into_iter().enumerate() {
-            eprintln!("round {round}: {:65} {value}", ROWS[place].0);
+            eprintln!("round {round}: {:65} {value}", ROWS[place]);
             figures[place].push(value);
         }
     }
-    let mut table = "| | median | maximum | goal |\n|---|---:|---:|---:|\n".to_owned();
-    for ((title, wanted), values) in ROWS.iter().zip(&figures) {
+    let mut table = "| | median | maximum |\n|---|---:|---:|\n".to_owned();
+    for (title, values) in ROWS.iter().zip(&figures) {
         let whole = |value: Value| {
             value
                 .0
                 .map_or("-".to_owned(), |value| format!("{value:.0}"))
         };
         let [median, max] = [report::median(values), report::max(values)].map(whole);
-        let _ = writeln!(table, "| {title} | {median} | {max} | {wanted} |");
+        let _ = writeln!(table, "| {title} | {median} | {max} |");
     }
     let _ = writeln!(
         table,

@@ -81,15 +81,10 @@ pub(crate) fn measure(options: &Options) -> String {
         );
         newcomer.weft(&["reset", "--yes"]);
     }
-    let mut table = "| | median | maximum | goal |\n|---|---:|---:|---:|\n".to_owned();
-    let rows = [
-        ("a change takes effect on both hosts, ms", &changes, 50),
-        ("a new host serves all services, ms", &starts, 3000),
-    ];
-    for (title, values, requested) in rows {
-        let [median, max] = [report::median(values), report::max(values)];
-        let _ = writeln!(table, "| {title} | {median} | {max} | {requested} |");
-    }
+    let mut table = report::medians_and_maxima(&[
+        ("a change takes effect on both hosts, ms", changes),
+        ("a new host serves all services, ms", starts),
+    ]);
     let _ = writeln!(
         table,
         "\nTCP connections opened and closed through one of these virtual IPs, relative to a container's own address: \

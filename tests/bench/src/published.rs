@@ -28,7 +28,7 @@ pub(crate) const PUBLISHED: Contest = Contest {
         },
         Candidate {
             name: "dnat-rule",
-            rank: Rank::Bound,
+            rank: Rank::Peer,
             make: by_rule,
         },
         Candidate {
@@ -43,7 +43,7 @@ pub(crate) const PUBLISHED: Contest = Contest {
         },
     ],
     metrics: &[TCP, CONNECTIONS],
-    beside: &[["published", "dnat-rule"]],
+    beside: &[["published", "docker-proxy"], ["published", "haproxy"]],
     about: ABOUT,
     versions: &[],
 };
