@@ -1,11 +1,6 @@
 # weft as the pod network of a Kubernetes cluster: kubectl apply -f weft.yaml
 # See docs/kubernetes.md.
 
-# weft's options go under the key weft.toml. It is absent here, so that applying this file keeps them.
-apiVersion: v1
-kind: ConfigMap
-metadata: {name: weft, namespace: kube-system}
----
 # The nodes keep an invitation in this Secret. Everyone who can read it can join the cluster.
 apiVersion: v1
 kind: Secret
@@ -108,7 +103,8 @@ spec:
             - {name: cni-bin, mountPath: /host/cni-bin}
             - {name: cni-conf, mountPath: /host/cni-conf}
       volumes:
-        - {name: config, configMap: {name: weft}}
+        # Your weft.toml. It is not in this file, so that it outlasts `kubectl apply` and `kubectl delete`.
+        - {name: config, configMap: {name: weft, optional: true}}
         - {name: state, hostPath: {path: /var/lib/weft, type: DirectoryOrCreate}}
         - {name: run, hostPath: {path: /run/weft, type: DirectoryOrCreate}}
         - {name: netns, hostPath: {path: /run/netns, type: DirectoryOrCreate}}

@@ -139,7 +139,7 @@ impl Cluster {
         self.wait("weft's pods are ready", || self.kubectl(status).is_ok());
     }
 
-    /// Stores the content of `weft.toml`, before the manifest is applied.
+    /// Stores the content of `weft.toml` for the pods that start from now on.
     pub(super) fn configure(&self, options: &str) {
         self.nodes[0].write("/weft.toml", options);
         self.kubectl("-n kube-system create configmap weft --from-file /weft.toml")
