@@ -143,14 +143,16 @@ fn check_removed_node(cluster: &Cluster) {
 /// Runs `change` while weft's pod is kept off n2.
 fn while_banned(cluster: &Cluster, change: impl FnOnce()) {
     cluster.kubectl(&format!("label node n2 {BAN}=true")).ok();
-    cluster.wait("its pod has ended", || {
-        let pods = "-n kube-system get pods -o name --field-selector spec.nodeName=n2";
+    let pods = "-n kube-system get pods -o name --field-selector spec.nodeName=n2";
+    cluster.wait("it is down", || {
+        let mut others = cluster.nodes[..2].iter();
         cluster.kubectl(pods).ok().is_empty()
+            && others.all(|node| node.sh("weft node ls").ok().contains(" down "))
     });
+
     change();
     cluster.kubectl(&format!("label node n2 {BAN}-")).ok();
     cluster.wait("it has a pod again", || {
-        let pods = "-n kube-system get pods -o name --field-selector spec.nodeName=n2";
         !cluster.kubectl(pods).ok().is_empty()
     });
 }
