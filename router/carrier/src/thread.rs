@@ -1,5 +1,6 @@
 //! The packet threads and the TAP.
 
+pub(crate) mod load;
 pub(crate) mod priority;
 pub(crate) mod reception;
 pub(crate) mod sender;

@@ -23,12 +23,12 @@ fn ask(from: &UdpSocket, to: &UdpSocket, n: u32) {
     assert_eq!(buffer[..4], n.to_be_bytes());
 }
 
-/// Sends datagrams in both directions until the receivers are awake.
+/// Sends datagrams in both directions until receivers are awake, and no thread has priority.
 fn flood_until_they_help(from: &UdpSocket, to: &UdpSocket, before: &BTreeMap<String, u64>) {
     let end = Instant::now() + pair::TIMEOUT;
     let mut paused = 0;
     // The first pause wakes a receiver. Further pauses mean that it works.
-    while paused < 5 {
+    while paused < 5 || raised() > 0 {
         assert!(Instant::now() < end, "no other thread helps the sender");
         for _ in 0..1000 {
             // Loss is expected.
@@ -38,6 +38,20 @@ fn flood_until_they_help(from: &UdpSocket, to: &UdpSocket, before: &BTreeMap<Str
         let now = pauses("weft-receive");
         paused = now.iter().map(|(task, n)| n - before[task]).max().unwrap();
     }
+}
+
+/// Returns the nice values of the threads that read the TAPs.
+fn priorities() -> Vec<i32> {
+    let nice = |task: &String| {
+        let stat = std::fs::read_to_string(format!("{task}/stat")).unwrap();
+        let (_, fields) = stat.rsplit_once(") ").unwrap();
+        fields.split(' ').nth(16).unwrap().parse().unwrap()
+    };
+    pauses("weft-send").keys().map(nice).collect()
+}
+
+fn raised() -> usize {
+    priorities().iter().filter(|nice| **nice == -15).count()
 }
 
 /// Reads the remaining datagrams.
@@ -66,7 +80,7 @@ fn ask_until_they_sleep(from: &UdpSocket, to: &UdpSocket) -> BTreeMap<String, u6
 }
 
 #[test]
-fn receiver_threads_only_work_under_high_load() {
+fn one_thread_with_priority_works_under_low_load_and_several_under_high_load() {
     for under in [Under::V4, Under::V6] {
         let mut pair = Pair::new(under);
         pair.connect();
@@ -75,6 +89,7 @@ fn receiver_threads_only_work_under_high_load() {
         for _ in 0..2 {
             let resting = ask_until_they_sleep(&from, &to);
             assert_eq!(resting.len(), 4, "two hosts, two sockets each");
+            assert_eq!(raised(), 2, "{:?}", priorities());
             flood_until_they_help(&from, &to, &resting);
             swallow(&from);
             swallow(&to);

@@ -1,8 +1,8 @@
 //! Lets the first sender run before the host's programs while traffic is light. On a busy host, a
 //! request would otherwise wait for the end of another program's time slice, four times.
 //!
-//! INVARIANT: the priority is only raised in single-thread mode, which ends at half of a processor.
-//! So a flood can't starve the host's programs.
+//! INVARIANT: the priority is only raised in single-thread mode, which ends when packets queue
+//! up. So a flood can't starve the host's programs.
 
 use std::time::Duration;
 

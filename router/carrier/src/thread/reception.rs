@@ -16,6 +16,7 @@ use crate::path::shared::Shared;
 use crate::path::table::Table;
 use crate::socket::udp::UdpPort;
 use crate::socket::underlay::Underlay;
+use crate::thread::load::{Depth, Load};
 use crate::thread::tap::Tap;
 
 /// Buffer size for one run that the kernel has merged.
@@ -58,9 +59,14 @@ impl Reception {
         tap: &Tap,
         underlay: &Underlay,
         socket: &UdpPort,
-    ) {
-        let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta[..self.batch]) else {
-            return;
+        depth: Depth,
+    ) -> Load {
+        let batch = match depth {
+            Depth::Shallow => 1,
+            Depth::Full => self.batch,
+        };
+        let Ok(count) = receive(socket, &mut self.bytes, &mut self.meta[..batch]) else {
+            return Load::Light;
         };
 
         let has_large = self.meta[..count]
@@ -70,6 +76,7 @@ impl Reception {
 
         let merged = self.handle(shared, tap, underlay, socket, count);
         self.watch_gro(shared, underlay, merged);
+        Load::of(count, self.meta[0].len)
     }
 
     fn watch_gro(&mut self, shared: &Shared, underlay: &Underlay, merged: DatagramCounts) {
@@ -132,6 +139,10 @@ impl Reception {
 }
 
 fn receive(socket: &UdpPort, bytes: &mut [u8], meta: &mut [RecvMeta]) -> io::Result<usize> {
+    if meta.len() == 1 {
+        return socket.receive(&mut [IoSliceMut::new(&mut bytes[..RECEIVE_BUFFER])], meta);
+    }
+
     let mut chunks = bytes.chunks_exact_mut(RECEIVE_BUFFER);
     let mut buffers: [IoSliceMut<'_>; BATCH_SIZE] =
         std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));

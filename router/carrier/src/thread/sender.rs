@@ -7,6 +7,7 @@ use crate::path::outbound::Outbound;
 use crate::path::shared::Shared;
 use crate::path::table::Table;
 use crate::socket::underlay::Underlay;
+use crate::thread::load::{Depth, Load};
 use crate::thread::tap::Tap;
 
 /// Maximum number of frames read before batches are sent, so that a small packet does not wait
@@ -44,7 +45,11 @@ impl<'a> Sender<'a> {
     }
 
     /// Sends the frames in these queues of the TAP. Fails if the TAP is gone.
-    pub(crate) fn round(&mut self, queues: impl IntoIterator<Item = usize>) -> io::Result<()> {
+    pub(crate) fn round(
+        &mut self,
+        queues: impl IntoIterator<Item = usize>,
+        depth: Depth,
+    ) -> io::Result<Load> {
         let shared = self.shared;
         let underlay = self.underlay;
         let table = shared.table();
@@ -52,9 +57,14 @@ impl<'a> Sender<'a> {
             self.outbound.release_waiting(&table, shared, underlay);
         }
 
-        let result = queues
-            .into_iter()
-            .try_for_each(|queue| self.read(&table, queue));
+        let queued = if self.bulk.is_empty() {
+            Load::Light
+        } else {
+            Load::Heavy
+        };
+        let result = queues.into_iter().try_fold(queued, |load, queue| {
+            self.read(&table, queue, depth).map(|read| load.max(read))
+        });
         match self.bulk.pop() {
             Some(frame) => self.outbound.handle_frame(&table, shared, underlay, frame),
             None if shared.threads.is_single() => self.bulk.shrink(),
@@ -68,15 +78,22 @@ impl<'a> Sender<'a> {
     /// Sends all frames that were read, before another thread or daemon reads the next ones.
     pub(crate) fn drain(&mut self) {
         while !self.bulk.is_empty() {
-            let round = self.round(None);
+            let round = self.round(None, Depth::Full);
             if round.is_err() {
                 break;
             }
         }
     }
 
-    fn read(&mut self, table: &Table, queue: usize) -> io::Result<()> {
-        for _ in 0..FRAMES_PER_ROUND {
+    fn read(&mut self, table: &Table, queue: usize, depth: Depth) -> io::Result<Load> {
+        let limit = match depth {
+            Depth::Shallow => 1,
+            Depth::Full => FRAMES_PER_ROUND,
+        };
+
+        let mut frames = 0;
+        let mut bytes = 0;
+        for _ in 0..limit {
             let Some(buffer) = self.bulk.buffer() else {
                 break;
             };
@@ -86,12 +103,14 @@ impl<'a> Sender<'a> {
                 Err(err) if err.kind() == io::ErrorKind::Interrupted => continue,
                 Err(err) => return Err(err),
             };
+            frames += 1;
+            bytes += len;
 
             if let Some(frame) = self.bulk.push(len) {
                 self.outbound
                     .handle_frame(table, self.shared, self.underlay, frame);
             }
         }
-        Ok(())
+        Ok(Load::of(frames, bytes))
     }
 }

@@ -20,6 +20,7 @@ use crate::socket::udp::{MAX_RUN, UdpPort};
 use crate::socket::underlay::Underlay;
 use crate::system::sys;
 use crate::system::waker::Waker;
+use crate::thread::load::{Depth, DepthPolicy, Load};
 use crate::thread::priority::Priority;
 use crate::thread::reception::Reception;
 use crate::thread::sender::Sender;
@@ -83,6 +84,7 @@ pub(crate) fn send_loop(
     let mut sender = Sender::new(shared, tap, underlay);
     let mut trials = Trials::new(Instant::now());
     let mut policy = ThreadPolicy::new(Instant::now());
+    let mut depths = DepthPolicy::default();
     let priority = Priority::of_this_thread();
     wait_for_table(shared, tap, waker);
 
@@ -93,21 +95,29 @@ pub(crate) fn send_loop(
         };
 
         let woke = Instant::now();
-        receive_round(shared, tap, underlay, helpers, ready.sockets());
-        // The first queue is always read: in single-thread mode it may contain the reply to a
-        // packet that just arrived.
+        let depth = if shared.threads.is_single() {
+            depths.next()
+        } else {
+            Depth::Full
+        };
+        let received = receive_round(shared, tap, underlay, helpers, ready.sockets(), depth);
+        // A full round always reads the first queue: in single-thread mode it may contain the reply
+        // to a packet that just arrived.
+        let first = (depth == Depth::Full || ready.has(Source::Tap(0))).then_some(0);
         let further = ready.queues().filter(|queue| *queue != 0);
-        let round = sender.round(std::iter::once(0).chain(further));
+        let round = sender.round(first.into_iter().chain(further), depth);
 
         let now = Instant::now();
         if trials.is_due_at(now) {
             trials.advance(now, &shared.table(), shared, underlay);
         }
-        if round.is_err() {
+        let Ok(sent) = round else {
             break;
-        }
+        };
 
-        if let Some(single) = policy.check(&shared.threads, now - woke, now) {
+        let load = received.max(sent);
+        depths.record(load);
+        if let Some(single) = policy.check(&shared.threads, load.weigh(now - woke), now) {
             sender.drain();
             set_single(shared, helpers, single);
             priority.set_raised(single);
@@ -151,12 +161,11 @@ pub(crate) fn send_further(
         }
 
         let woke = Instant::now();
-        let round = sender.round(readable.then_some(queue_number));
-        shared.threads.add_work(woke.elapsed());
-        // The TAP is gone. The first sender reports it.
-        if round.is_err() {
+        // If the TAP is gone, the first sender reports it.
+        let Ok(load) = sender.round(readable.then_some(queue_number), Depth::Full) else {
             return;
-        }
+        };
+        shared.threads.add_work(load.weigh(woke.elapsed()));
     }
 
     sender.drain();
@@ -192,7 +201,9 @@ fn receive_round(
     underlay: &Underlay,
     helpers: &Helpers,
     sockets: impl Iterator<Item = SocketId>,
-) {
+    depth: Depth,
+) -> Load {
+    let mut load = Load::Light;
     for id in sockets {
         let mut receivers = helpers.receivers.iter();
         let receiver = receivers.find(|receiver| receiver.share.has(id));
@@ -200,9 +211,11 @@ fn receive_round(
         if let Some(receiver) = receiver
             && let Some(socket) = underlay.socket_by_id(id)
         {
-            take_batch(shared, tap, underlay, &socket, &receiver.reception);
+            let taken = take_batch(shared, tap, underlay, &socket, &receiver.reception, depth);
+            load = load.max(taken);
         }
     }
+    load
 }
 
 /// Reads one batch. The lock is only held that long, because another thread may wait for it.
@@ -212,9 +225,10 @@ fn take_batch(
     underlay: &Underlay,
     socket: &UdpPort,
     reception: &Mutex<Reception>,
-) {
+    depth: Depth,
+) -> Load {
     let mut reception = reception.lock().unwrap_or_else(PoisonError::into_inner);
-    reception.take_batch(shared, tap, underlay, socket);
+    reception.take_batch(shared, tap, underlay, socket, depth)
 }
 
 /// Returns the milliseconds until there is work even if nothing arrives, or -1 for never.
@@ -270,13 +284,15 @@ pub(crate) fn receive_loop(
         }
 
         let woke = Instant::now();
+        let mut load = Load::Light;
         for id in ready.sockets() {
             // The socket may have been closed since it became readable.
             if let Some(socket) = underlay.socket_by_id(id) {
-                take_batch(shared, tap, underlay, &socket, reception);
+                let taken = take_batch(shared, tap, underlay, &socket, reception, Depth::Full);
+                load = load.max(taken);
             }
         }
-        shared.threads.add_work(woke.elapsed());
+        shared.threads.add_work(load.weigh(woke.elapsed()));
     }
 }
 
@@ -298,7 +314,7 @@ pub(crate) fn receive_further(
             waker.reset();
         }
         if readable {
-            take_batch(shared, tap, underlay, socket, reception);
+            take_batch(shared, tap, underlay, socket, reception, Depth::Full);
         }
     }
 }
