@@ -16,9 +16,10 @@ use weft_daemon::SavedNode;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_kernel::WeftNetns;
 use weft_model::control::Status;
-use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
+use weft_model::objects::{EndpointKind, EndpointRow, NodeRow, POD_NAMESPACE_LABEL};
 
 use super::election::Own;
+use super::nodes::Pod;
 use crate::client::{Client, ClientError};
 
 /// Codes of the warnings that this node is no member any more.
@@ -148,15 +149,17 @@ pub(super) async fn own(status: Status, has_data: bool) -> Result<Own> {
         cluster: status.cluster,
         me: me.context("the daemon does not list this node")?,
         members,
-        pods: pods.map(pod_name).collect(),
+        pods: pods.map(pod_of).collect(),
+        range: status.range,
     })
 }
 
-fn pod_name(row: &EndpointRow) -> String {
-    match (row.labels.get("kubernetes.namespace"), row.names.first()) {
-        (Some(namespace), Some(name)) => format!("{namespace}/{name}"),
-        (None, Some(name)) => name.to_string(),
-        (_, None) => row.ip.to_string(),
+fn pod_of(row: &EndpointRow) -> Pod {
+    let name = row.names.first().map(ToString::to_string);
+    Pod {
+        namespace: row.labels.get(POD_NAMESPACE_LABEL).cloned(),
+        name: name.unwrap_or_else(|| row.ip.to_string()),
+        ip: row.ip.into(),
     }
 }
 

@@ -82,23 +82,17 @@ fn long_removed(entries: &Entries) -> impl Iterator<Item = &String> {
         .map(|(_, id)| id)
 }
 
-/// Writes the entries of members that were down when the Secret was lost.
+/// Writes the entries of nodes that were down when the Secret was lost. They may have been removed
+/// since.
 async fn restore_entries(
     api: &ApiClient,
     own: &Own,
     entries: &Entries,
     changes: &mut Changes,
 ) -> Result<()> {
-    let members = own.members.iter().map(|row| &row.node);
-    let missing: Vec<&String> = members
-        .filter(|id| !own.is_up(id) && !entries.contains_key(*id))
-        .collect();
-    if missing.is_empty() {
-        return Ok(());
-    }
-
+    let is_missing = |id: &String| !own.is_up(id) && !entries.contains_key(id);
     for node in nodes::list(api).await?.unwrap_or_default() {
-        if let Some(member) = node.member.filter(|id| missing.contains(&id)) {
+        if let Some(member) = node.member.filter(is_missing) {
             let entry = Entry {
                 cluster: own.cluster.clone(),
                 since: u64::MAX,

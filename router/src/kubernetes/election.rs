@@ -1,13 +1,15 @@
 //! Decides which cluster a node belongs to, and who writes the invitation.
 
 use std::cmp::Reverse;
+use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::Ipv4Net;
 use weft_core::token::TokenBody;
 use weft_model::control::TokenRequest;
 use weft_model::objects::{Liveness, NodeRow};
 
-use super::nodes::Node;
+use super::nodes::{Node, Pod};
 use super::secret::Entries;
 
 /// Age in seconds at which an invitation is renewed. A new address or cluster secret takes this
@@ -23,8 +25,9 @@ pub(super) struct Own {
     pub(super) me: NodeRow,
     /// All members, including this one.
     pub(super) members: Vec<NodeRow>,
-    /// This node's pods, as `NAMESPACE/NAME`.
-    pub(super) pods: Vec<String>,
+    /// The containers that this node has attached.
+    pub(super) pods: Vec<Pod>,
+    pub(super) range: Ipv4Net,
     /// The cluster is known to have services, rules or the like, which a move would lose.
     pub(super) has_data: bool,
     /// Says which running pod has an address that belongs to another node now.
@@ -40,6 +43,17 @@ impl Own {
     /// Whether only pods keep this node from moving to another cluster.
     fn is_movable(&self) -> bool {
         self.members.len() == 1 && !self.has_data
+    }
+
+    /// Returns those of Kubernetes' pods that have an address of the cluster, but no interface.
+    /// They are left from before a reset, so other pods may get their addresses.
+    pub(super) fn stranded(&self, mut running: Vec<Pod>) -> Vec<Pod> {
+        running.retain(|pod| {
+            let mut attached = self.pods.iter();
+            matches!(pod.ip, IpAddr::V4(ip) if self.range.contains(&ip))
+                && !attached.any(|own| own.ip == pod.ip && own.namespace == pod.namespace)
+        });
+        running
     }
 
     pub(super) fn is_up(&self, member: &str) -> bool {
@@ -61,7 +75,7 @@ pub(super) enum Standing {
 pub(super) fn standing(own: &Own, entries: &Entries) -> Standing {
     let is_removed = |row: &NodeRow| {
         let entry = entries.get(&row.node);
-        entry.is_some_and(|entry| entry.removed.is_some())
+        entry.is_some_and(|entry| entry.removed.is_some() && entry.cluster == own.cluster)
     };
     let others = || own.members.iter().filter(|row| !is_removed(row));
 

@@ -1,6 +1,7 @@
 //! Kubernetes' Node objects, and the pods on this node.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 
 use hyper::StatusCode;
@@ -95,18 +96,38 @@ pub(super) async fn annotate(
     Ok(())
 }
 
-/// Returns the pods of a node that have an address of the pod network, as `NAMESPACE/NAME`.
-pub(super) async fn pods(api: &ApiClient, node: &str) -> Result<Vec<String>, RequestError> {
+/// A pod with an address of the pod network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Pod {
+    /// `None` for a container that Kubernetes did not start.
+    pub(super) namespace: Option<String>,
+    pub(super) name: String,
+    pub(super) ip: IpAddr,
+}
+
+impl fmt::Display for Pod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.namespace {
+            Some(namespace) => write!(f, "{namespace}/{}", self.name),
+            None => f.write_str(&self.name),
+        }
+    }
+}
+
+pub(super) async fn pods(api: &ApiClient, node: &str) -> Result<Vec<Pod>, RequestError> {
     let selector = format!("spec.nodeName={node},status.phase!=Succeeded,status.phase!=Failed");
     let path = format!("/api/v1/pods?fieldSelector={}", escaped(&selector));
     let pods: Vec<Value> = api.list(&path).await?.items;
 
-    let names = pods
+    let pods = pods
         .iter()
-        .filter(|pod| pod["spec"]["hostNetwork"] != true && pod["status"]["podIP"].is_string())
+        .filter(|pod| pod["spec"]["hostNetwork"] != true)
         .filter_map(|pod| {
-            let namespace = pod["metadata"]["namespace"].as_str()?;
-            Some(format!("{namespace}/{}", pod["metadata"]["name"].as_str()?))
+            Some(Pod {
+                namespace: Some(pod["metadata"]["namespace"].as_str()?.to_owned()),
+                name: pod["metadata"]["name"].as_str()?.to_owned(),
+                ip: pod["status"]["podIP"].as_str()?.parse().ok()?,
+            })
         });
-    Ok(names.collect())
+    Ok(pods.collect())
 }

@@ -15,6 +15,10 @@ pub(super) fn is_installed(args: &NodeArgs) -> bool {
     args.cni_conf.join(CONFIGURATION).exists()
 }
 
+pub(super) fn is_complete(args: &NodeArgs) -> bool {
+    is_installed(args) && args.cni_bin.join(PROGRAM).exists()
+}
+
 /// Writes the configuration last, because the node becomes ready with it.
 pub(super) fn install(args: &NodeArgs) -> Result<()> {
     let program = fs::read(std::env::current_exe()?.with_file_name(PROGRAM))?;

@@ -15,7 +15,7 @@ use weft_model::Backoff;
 
 use super::daemon::{self, Daemon, Start};
 use super::election::{self, Founding};
-use super::nodes::{self, MEMBER_ANNOTATION, Node};
+use super::nodes::{self, MEMBER_ANNOTATION, Node, Pod};
 use super::secret::SecretClient;
 use super::settings::Settings;
 use super::succession::Succession;
@@ -62,6 +62,8 @@ struct Supervisor<'a> {
     is_removed: bool,
     /// This node's cluster has data that a move would lose.
     has_data: bool,
+    /// Pods that are left from an earlier installation. `None` until they are known.
+    stranded: Option<Vec<Pod>>,
     /// How often the daemon has failed since this node was last in order.
     failures: u32,
     last_warning: Option<String>,
@@ -82,6 +84,7 @@ pub(super) async fn run(args: &NodeArgs, settings: Settings) -> Result<()> {
         empty_since: None,
         is_removed: false,
         has_data: false,
+        stranded: None,
         failures: 0,
         last_warning: None,
     };
@@ -211,6 +214,7 @@ impl Supervisor<'_> {
     async fn enter(&mut self) -> Result<Next> {
         self.is_removed = false;
         self.has_data = false;
+        self.stranded = None;
         if !readiness::refuses_pods() {
             readiness::refuse_pods("this node is in no cluster yet")?;
         }
@@ -283,7 +287,8 @@ impl Supervisor<'_> {
     }
 }
 
-fn listed(names: &[String]) -> String {
+fn listed(items: &[impl ToString]) -> String {
+    let names: Vec<String> = items.iter().map(ToString::to_string).collect();
     match names.len() {
         0 => "none".to_owned(),
         1..=MAX_NAMED => names.join(", "),

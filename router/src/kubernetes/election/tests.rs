@@ -39,13 +39,22 @@ pub(crate) fn own(up: &[u8], down: &[u8]) -> Own {
         me: row(&up[0]),
         members: up.iter().chain(down).map(row).collect(),
         pods: Vec::new(),
+        range: "10.32.0.0/12".parse().unwrap(),
         has_data: false,
         lost_address: None,
     }
 }
 
+fn pod(namespace: &str, ip: &str) -> Pod {
+    Pod {
+        namespace: Some(namespace.to_owned()),
+        name: "web".to_owned(),
+        ip: ip.parse().unwrap(),
+    }
+}
+
 fn with_pod(own: Own) -> Own {
-    let pods = vec!["shop/web".to_owned()];
+    let pods = vec![pod("shop", "10.32.0.2")];
     Own { pods, ..own }
 }
 
@@ -165,6 +174,18 @@ fn only_an_administrator_gives_up_a_cluster_with_members_or_data() {
     assert_eq!(step(&alone), Step::Join);
     alone.has_data = true;
     assert_eq!(step(&alone), outnumbered);
+}
+
+#[test]
+fn pods_of_an_earlier_installation_are_stranded_but_not_those_of_another_network() {
+    let running = vec![
+        pod("shop", "10.32.0.2"),
+        pod("old", "10.32.0.2"),
+        pod("shop", "10.32.0.3"),
+        pod("flannel", "10.244.0.2"),
+    ];
+    let stranded = with_pod(own(&[1], &[])).stranded(running.clone());
+    assert_eq!(stranded, running[1..3]);
 }
 
 #[test]

@@ -99,7 +99,10 @@ impl Supervisor<'_> {
     /// Does the work of a node that is in the right cluster.
     async fn settle(&mut self, own: &Own, node: Option<&Node>, content: &Content) -> Result<()> {
         self.empty_since = None;
+        let found = self.find_stranded(own).await;
         self.set_ready(own)?;
+        found?;
+
         if let Some(node) = node {
             nodes::annotate(&self.api, node, Some(&own.me.node)).await?;
         }
@@ -107,17 +110,36 @@ impl Supervisor<'_> {
         departures::remove(&self.api, &self.secret, own, &content.entries, now).await
     }
 
+    /// No further pod is stranded while this node runs, so the list is not read again once it is
+    /// empty.
+    async fn find_stranded(&mut self, own: &Own) -> Result<()> {
+        if let Some(node) = &self.args.node
+            && self.stranded.as_ref().is_none_or(|pods| !pods.is_empty())
+        {
+            self.stranded = Some(own.stranded(nodes::pods(&self.api, node).await?));
+        }
+        Ok(())
+    }
+
     fn set_ready(&mut self, own: &Own) -> Result<()> {
-        if !self.has_installed {
-            readiness::accept_pods()?;
+        readiness::accept_pods()?;
+        let is_damaged = self.has_installed && !plugin::is_complete(self.args);
+        if is_damaged {
+            eprintln!("weft: a file of the CNI plugin was deleted; installing it again");
+        }
+        if is_damaged || !self.has_installed {
             plugin::install(self.args).context("can't install the CNI plugin")?;
             self.has_installed = true;
         }
 
-        readiness::accept_pods()?;
-        match &own.lost_address {
-            Some(warning) => readiness::set_unready(warning)?,
-            None => readiness::set_ready()?,
+        match (&own.lost_address, self.stranded.as_deref()) {
+            (Some(warning), _) => readiness::set_unready(warning)?,
+            (None, None | Some([])) => readiness::set_ready()?,
+            (None, Some(pods)) => readiness::set_unready(&format!(
+                "some pods have no network, and others may get their addresses; unless the node \
+                 has just started, delete them: {}",
+                listed(pods)
+            ))?,
         }
         self.failures = 0;
         Ok(())

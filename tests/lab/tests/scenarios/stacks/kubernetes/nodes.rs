@@ -25,6 +25,7 @@ fn members_follow_the_nodes() {
     assert_eq!(status["port"], 6790, "the ConfigMap has the options");
     start_pod(&cluster, "server", "n0");
 
+    check_deleted_plugin(&cluster);
     check_reinstall(&mut cluster, &manifest);
     check_removed_node(&cluster);
     check_theft(&cluster);
@@ -83,6 +84,14 @@ fn wait_until_no_weft_pod(cluster: &Cluster) {
             .kubectl("-n kube-system get pods -o name")
             .ok()
             .is_empty()
+    });
+}
+
+fn check_deleted_plugin(cluster: &Cluster) {
+    let files = "/opt/cni/bin/weft-cni /etc/cni/net.d/10-weft.conflist";
+    cluster.nodes[1].sh(&format!("rm {files}")).ok();
+    cluster.wait("the plugin is back", || {
+        cluster.nodes[1].sh(&format!("ls {files}")).is_ok()
     });
 }
 
@@ -160,23 +169,23 @@ fn while_banned(cluster: &Cluster, change: impl FnOnce()) {
 /// After a change of the cluster's secret, no member tells a node of its removal.
 fn check_theft(cluster: &Cluster) {
     let key = cluster.nodes[2].status()["node"].clone();
-    let invitation = || {
-        let get = "-n kube-system get secret weft -o jsonpath={.data.invitation}";
-        cluster.kubectl(get).ok()
-    };
+    cluster.wait("the Node has its member", || {
+        let node = cluster.kubectl("get node n2 -o json").json();
+        node["metadata"]["annotations"]["weft.internal/member"] == key
+    });
 
     while_banned(cluster, || {
         cluster.nodes[0].sh("weft node rm n2").ok();
         cluster.nodes[0].sh("weft node rekey --cluster").ok();
-        let renew = "-n kube-system patch secret weft -p '{\"data\": {\"invitation\": null}}'";
-        cluster.kubectl(renew).ok();
+        let empty = "-n kube-system patch secret weft --type merge -p '{\"data\": null}'";
+        cluster.kubectl(empty).ok();
         let entry = format!(
             "-n kube-system get secret weft -o go-template='{{{{index .data \"member.{}\" | \
              base64decode}}}}'",
             key.as_str().unwrap()
         );
-        cluster.wait("the Secret has the removal and a new invitation", || {
-            cluster.kubectl(&entry).ok().contains("removed") && !invitation().is_empty()
+        cluster.wait("the Secret has the removal", || {
+            cluster.kubectl(&entry).stdout.contains("removed")
         });
     });
 
@@ -187,6 +196,7 @@ fn check_theft(cluster: &Cluster) {
 /// The pod stays, so that the daemon's advice can be followed in it.
 fn check_damaged_state(cluster: &Cluster) {
     let key = cluster.nodes[2].status()["node"].clone();
+    start_pod(cluster, "left", "n2");
     while_banned(cluster, || {
         cluster.nodes[2].write("/var/lib/weft/identity.key", "damaged");
     });
@@ -196,6 +206,8 @@ fn check_damaged_state(cluster: &Cluster) {
     cluster.nodes[0].sh(&remove).ok();
     in_weft_pod(cluster, "n2", "weft reset --yes");
     wait_for_members(cluster, 3);
+    wait_for_state(cluster, "n2", "delete them: default/left");
+    cluster.kubectl("delete pod left").ok();
     cluster.wait_for_rollout();
 }
 
