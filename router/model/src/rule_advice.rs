@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use crate::NodeName;
 use crate::claims;
 use crate::objects::{
-    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, Role, Rule, Selector, Servers,
-    Service, Span, default_network,
+    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL, Role, Rule,
+    Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
@@ -149,6 +149,11 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
     let at = &rule.to.at;
 
     let mut notes = Vec::new();
+    notes.extend(
+        [from, at]
+            .into_iter()
+            .filter_map(|end| note_if_pod_name(view, end)),
+    );
     notes.extend(note_if_empty(view, from));
     notes.extend(match (at, at.domain()) {
         (Selector::Host(name), _) => closed_port(view, name, rule.to.ports),
@@ -176,6 +181,19 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
         ));
     }
     notes
+}
+
+fn note_if_pod_name(view: &View, selector: &Selector) -> Option<String> {
+    let Selector::Name(name) = selector else {
+        return None;
+    };
+
+    let selected = view.containers_of(selector);
+    let is_named = |e: &&Endpoint| e.is_pod() && e.called().as_str() == name.as_str();
+    let pod = pod_selector(selected.into_iter().find(is_named)?)?;
+    Some(format!(
+        "{name} selects the pods of this name in all namespaces; for one of them, write: {pod}"
+    ))
 }
 
 fn selects_only(view: &View, selector: &Selector, has_role: fn(&Endpoint) -> bool) -> bool {
@@ -273,8 +291,12 @@ fn closed_port(view: &View, name: &NodeName, ports: Option<Span>) -> Option<Stri
 
 /// Selects a container by the name that most containers share, which replicas have in common. Of
 /// several, the shortest one. A container without a name can only be selected with its whole
-/// network.
+/// network. A pod's name alone would also select its namesakes in other namespaces.
 pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
+    if let Some(pod) = pod_selector(container) {
+        return pod;
+    }
+
     let names = container.names.iter();
     let names = names.map(|name| Selector::Name(name.clone().into()));
     let shared = names.max_by_key(|name| {
@@ -282,6 +304,19 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
         (shared, std::cmp::Reverse(name.to_string().len()))
     });
     shared.unwrap_or_else(|| Selector::Network(container.network.clone()))
+}
+
+fn pod_selector(pod: &Endpoint) -> Option<Selector> {
+    let namespace = pod
+        .labels
+        .get(POD_NAMESPACE_LABEL)
+        .filter(|_| pod.is_pod())?;
+    // Pods that 0.4.0 has attached have no full name.
+    let text = match pod.full_names().next() {
+        Some(name) => name.to_owned(),
+        None => format!("{},{POD_NAMESPACE_LABEL}={namespace}", pod.called()),
+    };
+    text.parse().ok()
 }
 
 /// Returns the destination of a rule for traffic to this address. `None` for unused addresses of

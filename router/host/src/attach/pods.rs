@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::Label;
-use weft_model::objects::{Endpoint, FULL_NAMES_LABEL, Selector};
+use weft_model::objects::{Endpoint, FULL_NAMES_LABEL, POD_NAMESPACE_LABEL, Selector};
 use weft_model::view::View;
 
 use super::{Attacher, mismatches};
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
 
-const NAMESPACE_LABEL: &str = "kubernetes.namespace";
 /// Most ambiguous names that get a warning.
 const MAX_AMBIGUOUS: usize = 10;
 
@@ -25,7 +24,7 @@ pub(super) fn complete_record(pod: &mut Endpoint) {
 }
 
 fn namespace(pod: &Endpoint) -> Option<&str> {
-    pod.labels.get(NAMESPACE_LABEL).map(String::as_str)
+    pod.labels.get(POD_NAMESPACE_LABEL).map(String::as_str)
 }
 
 impl Attacher {
@@ -73,7 +72,7 @@ fn ambiguous_names(view: &View) -> Vec<StackWarning> {
 fn is_selected(view: &View, name: &Label) -> bool {
     let is_name = |s: &&Selector| matches!(s, Selector::Name(own) if own.as_str() == name.as_str());
     let is_namespace =
-        |s: &&Selector| matches!(s, Selector::Label(key, _) if key == NAMESPACE_LABEL);
+        |s: &&Selector| matches!(s, Selector::Label(key, _) if key == POD_NAMESPACE_LABEL);
 
     let service = view.service(name.as_str());
     let selectors = view.rules.iter().flat_map(|rule| [&rule.from, &rule.to.at]);

@@ -186,6 +186,13 @@ impl Policy {
             ));
         }
 
+        let ends = [&question.from, &question.to.at];
+        let mut containers = ends.into_iter().flat_map(|end| view.containers_of(end));
+        if explained.allowed && containers.any(|container| container.is_pod()) {
+            let note = "a NetworkPolicy may still refuse it; weft why applies those too";
+            explained.notes.push(note.to_owned());
+        }
+
         let is_outside =
             matches!(question.to.at, Selector::Outside(_)) || !facts.resolved.is_empty();
         let has_internet_rule = view

@@ -252,7 +252,7 @@ fn check_policy(cluster: &Cluster) {
         );
     }
     cluster.wait("the refusal is recorded", || {
-        policy("suggest default").contains("allow mate0 pod1:80")
+        policy("suggest default").contains("allow mate0.default.pod pod1.default.pod:80")
     });
     policy("off default");
 }
