@@ -251,10 +251,7 @@ impl Configured {
             kubernetes: OnceLock::new(),
             setup: setup(config, &facts, network.vxlan_warning.clone()),
         });
-        if let Some(account) = &config.options.kubernetes {
-            let controller = Controller::new(account, &config.state_dir, daemon.attacher())?;
-            let _ = daemon.kubernetes.set(Arc::new(controller));
-        }
+        connect_kubernetes(&daemon, config)?;
 
         restore_containers(&daemon, config.run_dir.as_path(), &facts, &view).await;
         log_warnings(&facts.lost_files);
@@ -299,6 +296,14 @@ impl Configured {
             group_frames: network.group_frames,
         })
     }
+}
+
+fn connect_kubernetes(daemon: &Daemon, config: &UpConfig) -> Result<()> {
+    if let Some(account) = &config.options.kubernetes {
+        let controller = Controller::new(account, &config.state_dir, daemon.attacher())?;
+        let _ = daemon.kubernetes.set(Arc::new(controller));
+    }
+    Ok(())
 }
 
 /// Returns the rules for pods that the last daemon had in force.
