@@ -16,6 +16,7 @@ mod fault;
 mod group;
 mod namespace;
 mod network_policy;
+mod node_port;
 mod parties;
 mod stage;
 mod trace;
@@ -221,6 +222,12 @@ impl Tracer {
             Err(down @ Fault::HostDown { .. }) => return Err(down),
             Err(unknown) => outside(view, &to).await.ok_or(unknown)?,
         };
+
+        if let Some(port) =
+            node_port::find(kubernetes, view, &sender, receiver.address, traffic).await
+        {
+            return Ok(port.trace(view, &facts, &sender, &receiver, traffic));
+        }
 
         let lan = match sender {
             Sender::Outside(ip) => view.overlay_ip(receiver.address).and(view.lan_at(ip)),

@@ -48,6 +48,8 @@ pub struct Route {
     pub external_name: Option<String>,
     /// Clients reach only the backends on their own node (`internalTrafficPolicy: Local`).
     pub is_local: bool,
+    /// Other machines reach only the backends on the node that they use (`externalTrafficPolicy`).
+    pub is_local_from_outside: bool,
     /// Backends that get new connections, of the address's IP version.
     pub backends: Vec<SocketAddr>,
 }
@@ -66,6 +68,8 @@ struct ServiceSpec {
     external_name: Option<String>,
     #[serde(rename = "internalTrafficPolicy")]
     internal_traffic_policy: String,
+    #[serde(rename = "externalTrafficPolicy")]
+    external_traffic_policy: String,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -194,6 +198,7 @@ fn select<'a>(
             external_name: service.spec.external_name.clone(),
             is_local: service.spec.internal_traffic_policy == "Local"
                 && address.is_some_and(|ip| own.contains(&ip)),
+            is_local_from_outside: service.spec.external_traffic_policy == "Local",
             backends: Vec::new(),
         };
         Some((service, route, target))

@@ -98,9 +98,7 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
         whole.steps.extend(to_service.steps.into_iter().take(1));
     }
 
-    let named = backends.iter().take(MAX_NAMED);
-    let named: Vec<String> = named.map(SocketAddr::to_string).collect();
-    let text = format!("service {service} forwards to {}", named.join(", "));
+    let text = forwards_to(&format!("service {service}"), &backends);
     whole.steps.push(Stage::Service.fine(CLUSTER, text));
 
     for (index, backend) in backends.iter().enumerate() {
@@ -122,6 +120,12 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
     whole
 }
 
+pub(super) fn forwards_to(frontend: &str, backends: &[SocketAddr]) -> String {
+    let named = backends.iter().take(MAX_NAMED);
+    let named: Vec<String> = named.map(SocketAddr::to_string).collect();
+    format!("{frontend} forwards to {}", named.join(", "))
+}
+
 /// Whether an address is on the host of an endpoint.
 fn is_beside(view: &View, endpoint: &Endpoint, ip: IpAddr) -> bool {
     let host = view.member(&endpoint.node);
@@ -129,7 +133,7 @@ fn is_beside(view: &View, endpoint: &Endpoint, ip: IpAddr) -> bool {
         || host.is_some_and(|host| host.host_addrs.contains(&ip))
 }
 
-fn to_backend(
+pub(super) fn to_backend(
     view: &View,
     facts: &Facts,
     sender: &Sender<'_>,
@@ -137,11 +141,14 @@ fn to_backend(
     traffic: Traffic,
 ) -> Trace {
     let receiver = Receiver::at(backend.ip(), parties::address_in_words(view, backend.ip()));
-    let traffic = match traffic {
+    trace::trace(view, facts, sender, &receiver, at_port_of(backend, traffic))
+}
+
+pub(super) fn at_port_of(backend: SocketAddr, traffic: Traffic) -> Traffic {
+    match traffic {
         Traffic::Port(proto, _) => Traffic::Port(proto, backend.port()),
         Traffic::Echo => traffic,
-    };
-    trace::trace(view, facts, sender, &receiver, traffic)
+    }
 }
 
 /// Sends the test packet through kube-proxy. Other hosts send none out of weft's addresses.

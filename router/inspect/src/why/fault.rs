@@ -112,6 +112,8 @@ pub(crate) enum Fault {
         /// `NAMESPACE/NAME`, as are the policies.
         pod: String,
         direction: String,
+        /// Such as `port 80`.
+        traffic: String,
         peer: String,
         policies: Vec<String>,
     },
@@ -453,6 +455,13 @@ impl fmt::Display for Fault {
                 f,
                 "this host's name servers have no address for {name}, or don't answer"
             ),
+            Fault::NameUnknown { name, .. } if name.contains('/') && !name.starts_with('@') => {
+                write!(
+                    f,
+                    "no pod with an address of its own is named {name}; for one with hostNetwork, name \
+                 its node"
+                )
+            }
             Fault::NameUnknown { name, nearest } => {
                 write!(f, "no container, service or host is named {name}")?;
                 match nearest {
@@ -544,11 +553,13 @@ impl fmt::Display for Fault {
             Fault::NetworkPolicy {
                 pod,
                 direction,
+                traffic,
                 peer,
                 policies,
             } => write!(
                 f,
-                "NetworkPolicy {} isolates {pod}, and no {direction} rule allows this port and {peer}",
+                "{pod} is isolated by NetworkPolicy {}, and no {direction} rule allows {traffic} \
+                 and {peer}",
                 policies.join(", ")
             ),
             Fault::PodUnknown => f.write_str(

@@ -14,7 +14,7 @@ use weft_model::view::View;
 use super::fault::Fault;
 use super::parties::{self, Sender};
 use super::stage::Stage;
-use super::trace::{CLUSTER, Destination, Trace};
+use super::trace::{CLUSTER, Destination, Trace, port_text};
 
 /// One end of a connection, at which the policies of a pod decide.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +24,17 @@ pub(super) struct PodEnd {
     /// The other end, as the pod's host sees it.
     peer: IpAddr,
     traffic: Traffic,
+}
+
+impl PodEnd {
+    pub(super) fn ingress(pod: &Endpoint, peer: IpAddr, traffic: Traffic) -> Self {
+        Self {
+            pod: pod.clone(),
+            direction: Direction::Ingress,
+            peer,
+            traffic,
+        }
+    }
 }
 
 /// Returns the ends that are pods, as `weft_kernel::filter::netns_isolation` checks them. `to` and
@@ -72,12 +83,7 @@ pub(super) fn pod_ends(
     for server in servers.into_iter().filter(|server| server.is_pod()) {
         let is_from_its_node = from.is_some_and(|from| from.is_host() && from.node == server.node);
         if !is_from_its_node || destination.service.is_some() {
-            ends.push(PodEnd {
-                pod: server.clone(),
-                direction: Direction::Ingress,
-                peer: client,
-                traffic: destination.traffic,
-            });
+            ends.push(PodEnd::ingress(server, client, destination.traffic));
         }
     }
     ends
@@ -121,6 +127,15 @@ fn is_enforced(view: &View, pod: &Endpoint) -> bool {
         && view.understands(&pod.node, Abilities::SITES)
 }
 
+/// An `ipBlock` has one IP version, and a rule names the port behind a service.
+fn traffic_in_words(end: &PodEnd) -> String {
+    let port = port_text(end.traffic).map_or("ping".to_owned(), |port| format!("port {port}"));
+    match end.peer {
+        IpAddr::V4(_) => port,
+        IpAddr::V6(_) => format!("{port} over IPv6"),
+    }
+}
+
 fn add_once(steps: &mut Vec<Step>, step: Step) {
     if !steps.contains(&step) {
         steps.push(step);
@@ -140,6 +155,7 @@ fn step(view: &View, end: &PodEnd, decision: Option<Decision>) -> Option<Step> {
             let fault = Fault::NetworkPolicy {
                 pod,
                 direction: direction.to_string(),
+                traffic: traffic_in_words(end),
                 peer: parties::address_in_words(view, end.peer),
                 policies,
             };
@@ -147,7 +163,7 @@ fn step(view: &View, end: &PodEnd, decision: Option<Decision>) -> Option<Step> {
         }
         Some(Decision::UnknownPod) => Fault::PodUnknown.at(Stage::Reach, place),
         None => {
-            let text = "unknown whether a NetworkPolicy applies: this host can't read them";
+            let text = "unknown whether a NetworkPolicy applies: only nodes can read them";
             Stage::Reach.fine(CLUSTER, text)
         }
     })

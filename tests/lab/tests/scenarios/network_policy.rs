@@ -9,6 +9,7 @@ pub(crate) mod nodes;
 mod outages;
 pub(crate) mod probes;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -164,7 +165,7 @@ fn why_follows_a_service_and_names_the_policy() {
         let refused = nodes.why(node, "y/b", "a.x.svc.cluster.local:80");
         let text = refused["text"].as_str().unwrap();
         assert!(
-            text.contains("NetworkPolicy x/front isolates x/a"),
+            text.contains("x/a is isolated by NetworkPolicy x/front"),
             "{refused}"
         );
         assert_eq!(
@@ -190,6 +191,87 @@ fn why_follows_a_service_and_names_the_policy() {
     assert_eq!(fault("a.x.svc:80"), "no-endpoints");
     nodes.api.with(|api| api.is_down = true);
     assert_eq!(fault("a.x.svc:80"), "services-unknown");
+}
+
+#[test]
+fn why_follows_the_ports_of_nodes() {
+    let nodes = Nodes::new("netpol-why-ports");
+    let host_port = json!({"portMappings": [{"hostPort": 8080, "containerPort": 80}]});
+    let server = nodes.schedule(0, "x/a").start(&host_port);
+    let near = nodes.pod(0, "x/b");
+    let far = nodes.pod(1, "x/c");
+    let machine = nodes.lab.client("outside", nodes.hosts[0].subnet());
+    let outside = Site::open(&machine.netns().path());
+    let outsider = machine.v4().to_string();
+    nodes.service(&server, "10.96.0.20");
+    nodes.api.change("services", "x", "a", |service| {
+        service["spec"]["ports"][0]["nodePort"] = json!(30080);
+    });
+    nodes.node_port(30080, &server);
+
+    let clients = [
+        ("x/b", &near.site),
+        ("x/c", &far.site),
+        (&outsider, &outside),
+    ];
+    let [first, second] = nodes.hosts.each_ref().map(|host| host.v4());
+    let ports = [(first, 8080), (first, 30080), (second, 30080)].map(SocketAddr::from);
+    let peers = [
+        json!({"podSelector": {}}),
+        json!({"ipBlock": {"cidr": format!("{outsider}/32")}}),
+        json!({"ipBlock": {"cidr": format!("{second}/32")}}),
+    ];
+    // For each peer and client, the ports that are refused.
+    let refused = [
+        [[false, false, true], [true, true, false], [true; 3]],
+        [[true; 3], [true; 3], [false, false, true]],
+        [
+            [true, true, false],
+            [false, false, true],
+            [true, true, false],
+        ],
+    ];
+
+    for (peer, refused) in peers.iter().zip(refused) {
+        let mut spec = only_from("a", "");
+        spec["ingress"][0]["from"] = json!([peer]);
+        nodes.policy("x/p", spec);
+        for ((name, site), refused) in clients.into_iter().zip(refused) {
+            for (to, is_refused) in ports.into_iter().zip(refused) {
+                let what = format!("{peer}: {name} to {to} is refused: {is_refused}");
+                nodes.lab.wait(&what, 20, || {
+                    let why = |node| nodes.why(node, name, &to.to_string());
+                    site.reaches(&server.site, to, Protocol::Tcp, !is_refused) != is_refused
+                        && (0..2).all(|n| (why(n)["fault"] == "network-policy") == is_refused)
+                });
+            }
+        }
+    }
+}
+
+#[test]
+fn advice_for_a_pod_does_not_admit_its_namesakes() {
+    let nodes = Nodes::new("netpol-advice");
+    let [h1, h2] = &nodes.hosts;
+    let nas = h2.serve("nas", &[]);
+    let to = (nas.ip(), 80).into();
+    let [meant, namesake] = ["x/a", "y/a"].map(|name| nodes.pod(0, name));
+    h1.weft(&["policy", "enforce", "default"]).ok();
+    nodes.refuses(&meant.site, &meant.site, to);
+
+    let why = nodes.why(0, "x/a", "nas:80");
+    assert_eq!(why["repair"], "weft policy allow a.x.pod nas:80");
+    h1.paste(why["repair"].as_str().unwrap()).ok();
+    nodes.admits(&meant.site, &meant.site, to);
+    nodes.refuses(&namesake.site, &namesake.site, to);
+
+    let explained = h1.weft(&["policy", "explain", "a.x.pod", "nas:80"]);
+    assert!(
+        explained.to_string().contains("NetworkPolicy"),
+        "{explained}"
+    );
+    let wide = h1.weft(&["policy", "allow", "a", "nas:81"]);
+    assert!(wide.to_string().contains("in all namespaces"), "{wide}");
 }
 
 #[test]
