@@ -175,6 +175,8 @@ pub struct Catalog {
     gaps: Gaps,
     /// See [`Self::set_cut_off`].
     is_cut_off: bool,
+    /// See [`Self::await_own_log`].
+    awaits_own_log: bool,
     tracker: Tracker,
     vips: Vips,
     services: Services,
@@ -207,6 +209,7 @@ impl Catalog {
             rival_floor: 0,
             gaps: Gaps::default(),
             is_cut_off: false,
+            awaits_own_log: false,
             tracker: Tracker::default(),
             vips: Vips::default(),
             services: Services::default(),

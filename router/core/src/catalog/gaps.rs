@@ -6,6 +6,9 @@
 //! return when checksums differ.
 //!
 //! A gap stays even if all members agree: the disk may be a copy whose original still writes.
+//!
+//! Two copies may continue close to each other, because each chooses the end of its gap alone. So a
+//! node never continues directly after an own record that it did not write, however near it is.
 
 use std::ops::Range;
 
@@ -19,6 +22,9 @@ use weft_model::WallMicros;
 const ROW: &[u8] = b"log-gaps";
 /// Smallest width of a new gap.
 const MIN_WIDTH: u64 = 1 << 32;
+/// Distance between two fetched own records from which a lost state may have left a gap there.
+/// Smaller distances come from replaced records, which a gap would keep from being swept.
+const MIN_LEAP: u64 = 1 << 20;
 /// Each gap takes up to twelve bytes of a sweep. Beyond this number, the oldest gap ends.
 const MAX_GAPS: usize = 128;
 
@@ -119,6 +125,12 @@ impl Catalog {
         batch
     }
 
+    /// Notes that the node fetches its own records until [`Self::close_own_log`], and leaves a gap
+    /// before it writes.
+    pub(crate) fn await_own_log(&mut self) {
+        self.awaits_own_log = true;
+    }
+
     /// Sets whether the node has other members, and has lately agreed with none of them.
     pub(crate) fn set_cut_off(&mut self, is_cut_off: bool) {
         self.is_cut_off = is_cut_off;
@@ -131,10 +143,18 @@ impl Catalog {
         }
     }
 
-    /// Takes over the gap that a lost state has left before this own record, which just returned.
+    /// Leaves gaps before and after an own record of a lost state or a copy, which just arrived.
+    /// `top` is the last sequence that was known before.
     pub(super) fn adopt_gap(&mut self, record: &Record, top: u64, wall: WallMicros) -> Batch {
         let mut batch = Batch::new();
-        if record.sequence().saturating_sub(top) < MIN_WIDTH {
+        let min_distance = if self.gaps.contains(record.sequence()) {
+            MIN_WIDTH
+        } else if self.awaits_own_log {
+            MIN_LEAP
+        } else {
+            1
+        };
+        if record.sequence().saturating_sub(top) < min_distance {
             return batch;
         }
 

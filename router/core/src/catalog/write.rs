@@ -344,6 +344,7 @@ impl Catalog {
     /// Marks the own log as complete, because the node is ready. Records that are still missing
     /// were written by a copy of this node, and no peer kept them.
     pub fn close_own_log(&mut self) -> Batch {
+        self.awaits_own_log = false;
         let me = self.me;
         self.update_extent(&me, |log| log.complete = log.top)
     }

@@ -194,6 +194,9 @@ impl Cluster {
     /// former cluster.
     pub(super) fn set_past(&mut self, past: Past, brought_along: Vec<Endpoint>) {
         self.sync.know_own_log(past);
+        if past == Past::Unsure {
+            self.replica.catalog.await_own_log();
+        }
         self.lifecycle.bring_along(brought_along);
     }
 

@@ -4,7 +4,7 @@ use weft_sim::clusters;
 use weft_sim::faults::Kind;
 
 /// Each of these seeds once found a bug, which is fixed.
-const MENDED: [(u64, usize); 117] = [
+const MENDED: [(u64, usize); 118] = [
     (40, 3),
     (275, 6),
     (365, 8),
@@ -122,6 +122,7 @@ const MENDED: [(u64, usize); 117] = [
     (185_882_065_248_909, 8),
     (32_286_735_940_275, 6),
     (32_286_735_939_976, 3),
+    (190_669_459_421_760, 3),
 ];
 
 /// The same for worlds in which roster chains were forked and the forking member was removed.

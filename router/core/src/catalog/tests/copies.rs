@@ -55,6 +55,8 @@ fn a_node_that_lost_its_disk_and_wrote_again_recovers() {
     let repaired = second.repair(&me, later(41)).unwrap().records;
     assert!(!second.needs_repair() && repaired.iter().all(|r| r.sequence() > 3));
     insert_all(&mut peer, &repaired, &roster, later(41));
+    // The repaired records follow a gap. Sync reports that no record is missing there.
+    peer.extend(&me.id(), 0, second.state_of(&me.id()).complete, &roster);
     assert_eq!(peer.endpoints(&BTreeSet::new()).len(), 4);
     assert!(same(&peer, &second) && peer.digest() == second.digest());
 }
@@ -155,4 +157,72 @@ fn a_start_earlier_than_its_own_log_is_detected_until_it_writes() {
     insert_all(&mut peer, &gone.records, &roster, NOON);
     assert!(peer.endpoints(&BTreeSet::new()).is_empty());
     assert_eq!(again.outdated_by(), None);
+}
+
+/// Creates and removes a service on node 1, and sweeps the tombstone.
+fn sweep_a_tombstone(catalog: &mut Catalog) -> Written {
+    let me = identity(1);
+    catalog.put(&service("old", 9), &me, NOON).unwrap();
+    catalog.remove(Kind::SERVICE, b"old", &me, NOON).unwrap();
+
+    let settled = Settled {
+        revision: u64::MAX,
+        sequence: u64::MAX,
+    };
+    let swept = catalog.sweep(settled, u64::MAX, &me, NOON).unwrap();
+    assert!(!swept.records.is_empty());
+    swept
+}
+
+#[test]
+fn a_copy_does_not_sweep_the_records_of_an_original_that_is_just_ahead() {
+    let roster = roster(2);
+    let me = identity(1);
+    for (lead, is_starting) in [(1, false), (30 * SECOND, false), (30 * SECOND, true)] {
+        let mut copy = catalog(1, &roster);
+        copy.leave_gap(NOON);
+        copy.put(&endpoint(1, 1), &me, NOON).unwrap();
+        copy.generation = Generation(2);
+
+        let mut original = catalog(1, &roster);
+        original.leave_gap(WallMicros(NOON.0 + lead));
+        let seen = original.put(&service("web", 1), &me, NOON).unwrap();
+        let unseen = original.put(&service("db", 2), &me, NOON).unwrap();
+
+        if is_starting {
+            copy.await_own_log();
+        }
+        insert_all(&mut copy, &seen.records, &roster, NOON);
+        let written = seen.and(unseen).and(sweep_a_tombstone(&mut copy));
+
+        let mut peer = catalog(2, &roster);
+        insert_all(&mut peer, &written.records, &roster, NOON);
+        assert_eq!(
+            peer.shared_object(Kind::SERVICE, b"db"),
+            Some(service("db", 2)),
+            "lead {lead}, starting: {is_starting}"
+        );
+    }
+}
+
+#[test]
+fn a_restored_node_sweeps_the_replaced_records_that_it_did_not_fetch() {
+    let roster = roster(2);
+    let me = identity(1);
+    let mut lost = catalog(1, &roster);
+    let created = lost.put(&service("web", 1), &me, NOON).unwrap();
+    let removed = lost.remove(Kind::SERVICE, b"web", &me, NOON).unwrap();
+
+    let mut restored = catalog(1, &roster);
+    restored.generation = Generation(2);
+    restored.await_own_log();
+    insert_all(&mut restored, &removed.records, &roster, NOON);
+    restored.extend(&me.id(), 0, u64::MAX, &roster);
+    restored.leave_gap(NOON);
+    restored.close_own_log();
+
+    let written = created.and(sweep_a_tombstone(&mut restored));
+    let mut peer = catalog(2, &roster);
+    insert_all(&mut peer, &written.records, &roster, NOON);
+    assert_eq!(peer.shared_object(Kind::SERVICE, b"web"), None);
 }
