@@ -5,13 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use weft_host::address_owner::{endpoint_at, node_name};
 use weft_kubernetes::Controller;
 use weft_kubernetes::services::{self, Frontend, Route};
-use weft_model::Proto;
 use weft_model::diagnostics::PathRole;
 use weft_model::explain::Facts;
 use weft_model::isolation::{Port, Transport};
 use weft_model::objects::Endpoint;
 use weft_model::reach::Traffic;
 use weft_model::view::View;
+use weft_model::{NodeId, Proto};
 
 use super::fault::Fault;
 use super::parties::{self, Receiver, Sender};
@@ -78,7 +78,7 @@ pub(super) fn trace(view: &View, facts: &Facts, from: &Endpoint, route: &Route) 
     };
     let mut backends = route.backends.clone();
     if route.is_local {
-        backends.retain(|backend| is_beside(view, from, backend.ip()));
+        backends.retain(|backend| is_on_node(view, &from.node, backend.ip()));
     }
     if backends.is_empty() {
         return Trace::failed(Fault::NoEndpoints { service }.at(Stage::Service, CLUSTER));
@@ -126,10 +126,10 @@ pub(super) fn forwards_to(frontend: &str, backends: &[SocketAddr]) -> String {
     format!("{frontend} forwards to {}", named.join(", "))
 }
 
-/// Whether an address is on the host of an endpoint.
-fn is_beside(view: &View, endpoint: &Endpoint, ip: IpAddr) -> bool {
-    let host = view.member(&endpoint.node);
-    endpoint_at(view, ip).is_some_and(|other| other.node == endpoint.node)
+/// Whether an address belongs to a node, or to one of its endpoints.
+pub(super) fn is_on_node(view: &View, node: &NodeId, ip: IpAddr) -> bool {
+    let host = view.member(node);
+    endpoint_at(view, ip).is_some_and(|other| other.node == *node)
         || host.is_some_and(|host| host.host_addrs.contains(&ip))
 }
 

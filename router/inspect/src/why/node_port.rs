@@ -12,7 +12,7 @@ use weft_model::objects::{Member, Span};
 use weft_model::reach::Traffic;
 use weft_model::view::View;
 
-use super::cluster_ip::{at_port_of, forwards_to, to_backend};
+use super::cluster_ip::{at_port_of, forwards_to, is_on_node, to_backend};
 use super::fault::Fault;
 use super::network_policy::PodEnd;
 use super::parties::{self, Receiver, Sender};
@@ -51,9 +51,8 @@ pub(super) async fn find<'a>(
     let found = services::find(api, Frontend::Node(to), Port::of(traffic)).await;
     let mut route = found.ok()??;
     if route.is_local_from_outside {
-        let is_there = |ip| endpoint_at(view, ip).is_some_and(|pod| pod.node == node.id);
         let backends = &mut route.backends;
-        backends.retain(|at| is_there(at.ip()) || node.host_addrs.contains(&at.ip()));
+        backends.retain(|at| is_on_node(view, &node.id, at.ip()));
     }
     Some(NodePort {
         node,
