@@ -62,7 +62,7 @@ impl Own {
     }
 }
 
-/// What the Secret's entries say about this node's membership.
+/// This node's membership, according to the Secret's entries.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Standing {
     Member,

@@ -1,4 +1,4 @@
-//! Tells requests from streams and floods, by what a thread finds when it wakes.
+//! Tells requests from streams and floods, by the packets that wait when a thread wakes.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ const SHALLOW_ROUNDS: u8 = 7;
 /// Longest packet of a light round, in bytes.
 const MAX_LIGHT: usize = 2048;
 
-/// What a thread found when it woke.
+/// The traffic that one round of a thread found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Load {
     /// At most one small packet.

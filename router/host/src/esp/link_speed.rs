@@ -5,8 +5,8 @@ use std::path::Path;
 
 const BYTES_PER_MEGABIT: u64 = 125_000;
 
-/// Returns the most bytes per second that a link carries, unless a card does not know its speed, as
-/// those of most virtual machines.
+/// Returns the most bytes per second that a link carries. `None` if a card does not know its speed,
+/// which is usual in virtual machines.
 pub(super) fn fastest() -> Option<u64> {
     fastest_in(Path::new("/sys/class/net"))
 }
