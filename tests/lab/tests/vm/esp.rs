@@ -126,15 +126,11 @@ fn esp_encrypts_vxlan_and_forged_packets_are_dropped() {
     let to = pair[1].ip().to_string();
     let big = ["ping", "-c3", "-w15", "-Mdo", "-s1388", &to];
     assert!(pair[0].run(&big).is_ok(), "{}", pair[0].run(&big));
-    lab.wait("the fast path is laid", 60, || {
-        hosts
-            .iter()
-            .all(|host| host.fast_path("tx_packets").is_some())
+    lab.wait("a download takes the fast path", 60, || {
+        assert!(pair[0].fetches(&pair[1], 3_000_000));
+        let mut counters = hosts.iter().zip(["rx_packets", "tx_packets"]);
+        counters.all(|(host, which)| host.fast_path(which) > Some(20))
     });
-    assert!(pair[0].fetches(&pair[1], 3_000_000));
-    for (host, chain) in hosts.iter().zip(["rx_packets", "tx_packets"]) {
-        assert!(host.fast_path(chain).unwrap_or(0) > 20, "nothing took it");
-    }
     // The perfect forgery: the peer's own address and MAC, from within the subnet.
     let perfect = Forged {
         from: hosts[0].v4().into(),

@@ -49,6 +49,13 @@ fn taken(host: &Host, which: &str, meanwhile: impl FnOnce()) -> u64 {
     count().saturating_sub(before)
 }
 
+/// Repeats `work` until the fast path takes more than `least` of its packets. While a peer's
+/// carrier or path MTU changes, all packets take the slow path.
+fn wait_taken(lab: &Lab, host: &Host, which: &str, least: u64, work: impl Fn()) {
+    let what = format!("the fast path takes more than {least} {which}");
+    lab.wait(&what, 20, || taken(host, which, &work) > least);
+}
+
 #[test]
 fn container_traffic_uses_the_fast_path_over_vxlan() {
     connections_take_it("fastvxlan", VXLAN);
@@ -121,9 +128,8 @@ fn connections_begin_and_end_on_it(name: &str, carrier: Carrier) {
     const VISITS: u64 = 10;
     let visit = |to: &str| (0..VISITS).for_each(|_| drop(a.ask("tcp", to).ok()));
     for at in [format!("{}:80", b.ip()), format!("[{}]:80", b.ip6())] {
-        let sent = taken(h1, "tx_packets", || visit(&at));
         // SYN, the ACK of the server's SYN, the request, and the end.
-        assert!(sent >= VISITS * 4, "{sent} of {VISITS} visits");
+        wait_taken(&lab, h1, "tx_packets", VISITS * 4 - 1, || visit(&at));
     }
     visit(&format!("{}:80", near.ip()));
     let tracked = |host: &Host| {
@@ -200,8 +206,9 @@ fn what_a_virtual_address_stands_for_goes_the_long_way(name: &str, carrier: Carr
             "{back} of the answers from {at} took the fast path"
         );
     }
-    let back = taken(h1, "rx_packets", || assert!(a.fetches(&other, 10_000_000)));
-    assert!(back > 50, "nothing took it");
+    wait_taken(&lab, h1, "rx_packets", 50, || {
+        assert!(a.fetches(&other, 10_000_000));
+    });
     h1.weft(&["service", "rm", "drain"]).ok();
     wait_installed(&lab, &hosts, carrier);
     let back = taken(h1, "rx_packets", || a.uploads(b.ip(), 16));
@@ -272,8 +279,7 @@ fn goes_on_where_its_path_shrinks(lab: &Lab, hosts: &[Host; 2], carrier: Carrier
         std::time::Duration::from_secs(180),
     );
     wait_installed(lab, hosts, UDP);
-    let sent = taken(h1, "tx_packets", || a.uploads(b.ip(), 16));
-    assert!(sent > 50, "{sent}: what fits takes it");
+    wait_taken(lab, h1, "tx_packets", 50, || a.uploads(b.ip(), 16));
 }
 
 #[test]

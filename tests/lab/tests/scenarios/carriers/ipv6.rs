@@ -46,16 +46,11 @@ fn hosts_that_both_trust_their_ipv6_network_use_vxlan() {
     }
     let count = |host: &Host, which: &str| host.only_peer()[which].as_u64().unwrap();
     let before = count(h2, "rx_bytes");
-    lab.wait("the fast path is laid", 20, || {
-        hosts
-            .iter()
-            .all(|host| host.fast_path("tx_packets").is_some())
+    lab.wait("an upload takes the fast path", 20, || {
+        a.uploads(drain.ip(), 32);
+        let counters = [h1.fast_path("tx_packets"), h2.fast_path("rx_packets")];
+        counters.iter().all(|packets| *packets > Some(50))
     });
-    a.uploads(drain.ip(), 32);
-    for (host, path) in [(h1, "tx_packets"), (h2, "rx_packets")] {
-        let took = host.fast_path(path).unwrap_or(0);
-        assert!(took > 50, "{took} took the fast path");
-    }
     let came = count(h2, "rx_bytes") - before;
     assert!(came > 32 << 20, "{came} bytes are counted");
 }
