@@ -25,6 +25,7 @@
 mod carrier;
 mod counters;
 mod error;
+mod load;
 #[cfg(any(test, feature = "measure"))]
 #[doc(hidden)]
 pub mod measure;

@@ -1,6 +1,5 @@
 //! The packet threads and the TAP.
 
-pub(crate) mod load;
 pub(crate) mod priority;
 pub(crate) mod reception;
 pub(crate) mod sender;

@@ -7,6 +7,8 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::load::Load;
+
 /// Interval between decisions in single-thread mode.
 const SINGLE_THREAD_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval between decisions in multi-thread mode.
@@ -14,6 +16,9 @@ const MULTI_THREAD_INTERVAL: Duration = Duration::from_millis(25);
 /// How long the load must be low before single-thread mode begins, so that short pauses of a sender
 /// change nothing.
 const CALM: Duration = Duration::from_millis(100);
+/// How long single small packets may occupy the single thread. On a busy host, a shorter time may
+/// only mean that another program has preempted it.
+const MAX_SATURATION: Duration = Duration::from_millis(100);
 
 /// The current mode, and the receivers' load.
 #[derive(Debug, Default)]
@@ -52,8 +57,12 @@ pub(crate) struct ThreadPolicy {
     since: Instant,
     /// Working time of the first sender since the last decision.
     worked: Duration,
+    /// The part of it that counts as load.
+    weighed: Duration,
     /// How long the load has been low.
     calm: Duration,
+    /// How long the single thread has worked for more than three quarters of the time.
+    saturation: Duration,
 }
 
 impl ThreadPolicy {
@@ -61,7 +70,9 @@ impl ThreadPolicy {
         Self {
             since: now,
             worked: Duration::ZERO,
+            weighed: Duration::ZERO,
             calm: Duration::ZERO,
+            saturation: Duration::ZERO,
         }
     }
 
@@ -70,10 +81,13 @@ impl ThreadPolicy {
     pub(crate) fn check(
         &mut self,
         threads: &ThreadMode,
+        load: Load,
         worked: Duration,
         now: Instant,
     ) -> Option<bool> {
         self.worked += worked;
+        self.weighed += load.weigh(worked);
+
         let single = threads.is_single();
         let elapsed = now.saturating_duration_since(self.since);
         let interval = if single {
@@ -85,14 +99,21 @@ impl ThreadPolicy {
             return None;
         }
 
-        let worked = std::mem::take(&mut self.worked) + threads.take_work();
+        let worked = std::mem::take(&mut self.worked);
+        let weighed = std::mem::take(&mut self.weighed) + threads.take_work();
         self.since = now;
+        self.saturation = if single && worked * 4 > elapsed * 3 {
+            self.saturation + elapsed
+        } else {
+            Duration::ZERO
+        };
         if single {
             // At half of a processor's capacity, the load may double at any moment.
-            return (worked * 2 > elapsed).then_some(false);
+            let is_busy = weighed * 2 > elapsed || self.saturation >= MAX_SATURATION;
+            return is_busy.then_some(false);
         }
 
-        let is_calm = worked * 5 < elapsed;
+        let is_calm = weighed * 5 < elapsed;
         self.calm = if is_calm {
             self.calm + elapsed
         } else {
@@ -121,7 +142,7 @@ mod tests {
     ) -> Vec<bool> {
         let one = |_| {
             *now += each;
-            let order = policy.check(threads, each * percent / 100, *now)?;
+            let order = policy.check(threads, Load::Heavy, each * percent / 100, *now)?;
             threads.set_single(order);
             Some(order)
         };
@@ -140,6 +161,28 @@ mod tests {
         assert_eq!(looks((1000, ROUND, 45)), []);
         assert_eq!(looks((10, ROUND, 90)), [false]);
         assert_eq!(looks((2000, ROUND, 30)), []);
+    }
+
+    #[test]
+    fn single_packets_end_single_thread_mode_if_they_keep_the_thread_occupied() {
+        let (mut now, threads) = (Instant::now(), ThreadMode::default());
+        let mut policy = ThreadPolicy::new(now);
+        let mut is_single_after = |rounds, percent| {
+            for _ in 0..rounds {
+                now += ROUND;
+                let worked = ROUND * percent / 100;
+                if let Some(single) = policy.check(&threads, Load::Light, worked, now) {
+                    threads.set_single(single);
+                }
+            }
+            threads.is_single()
+        };
+        assert!(is_single_after(100, 45));
+        assert!(is_single_after(1000, 70));
+        assert!(is_single_after(90, 100));
+        assert!(is_single_after(10, 10));
+        assert!(!is_single_after(100, 80));
+        assert!((0..100).all(|_| !is_single_after(10, 80)));
     }
 
     #[test]

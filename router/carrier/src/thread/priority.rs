@@ -2,7 +2,7 @@
 //! request would otherwise wait for the end of another program's time slice, four times.
 //!
 //! INVARIANT: the priority is only raised in single-thread mode, which ends when packets queue
-//! up. So a flood can't starve the host's programs.
+//! up or leave the thread hardly any pause. So a flood can't starve the host's programs.
 
 use std::time::Duration;
 

@@ -8,6 +8,7 @@ use quinn_udp::{BATCH_SIZE, RecvMeta};
 use weft_model::underlay::{Offload, OffloadState};
 
 use crate::counters::Dropped;
+use crate::load::{Depth, Load};
 use crate::packet::coalesce::{Frame, Span};
 use crate::packet::ecn::NOT_ECT;
 use crate::packet::offload::GroWatch;
@@ -16,7 +17,6 @@ use crate::path::shared::Shared;
 use crate::path::table::Table;
 use crate::socket::udp::UdpPort;
 use crate::socket::underlay::Underlay;
-use crate::thread::load::{Depth, Load};
 use crate::thread::tap::Tap;
 
 /// Buffer size for one run that the kernel has merged.

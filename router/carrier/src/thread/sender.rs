@@ -2,12 +2,12 @@
 
 use std::io;
 
+use crate::load::{Depth, Load};
 use crate::path::bulk::BulkQueue;
 use crate::path::outbound::Outbound;
 use crate::path::shared::Shared;
 use crate::path::table::Table;
 use crate::socket::underlay::Underlay;
-use crate::thread::load::{Depth, Load};
 use crate::thread::tap::Tap;
 
 /// Maximum number of frames read before batches are sent, so that a small packet does not wait

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use weft_model::underlay::UnderlayAddr;
 
+use crate::load::{Depth, DepthPolicy, Load};
 use crate::packet::run::{Fill, Run, Sent};
 use crate::path::batch::Wire;
 use crate::path::route::Destination;
@@ -20,7 +21,6 @@ use crate::socket::udp::{MAX_RUN, UdpPort};
 use crate::socket::underlay::Underlay;
 use crate::system::sys;
 use crate::system::waker::Waker;
-use crate::thread::load::{Depth, DepthPolicy, Load};
 use crate::thread::priority::Priority;
 use crate::thread::reception::Reception;
 use crate::thread::sender::Sender;
@@ -117,7 +117,7 @@ pub(crate) fn send_loop(
 
         let load = received.max(sent);
         depths.record(load);
-        if let Some(single) = policy.check(&shared.threads, load.weigh(now - woke), now) {
+        if let Some(single) = policy.check(&shared.threads, load, now - woke, now) {
             sender.drain();
             set_single(shared, helpers, single);
             priority.set_raised(single);
