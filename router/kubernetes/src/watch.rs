@@ -105,11 +105,14 @@ impl Watcher {
         &self,
         version: &mut Option<String>,
     ) -> Result<(), RequestError> {
-        let version = match version {
+        // If no watch can be started, the version is forgotten. The server may return from a
+        // backup, and would then wait silently until it reaches that version.
+        let from = match version.take() {
             Some(version) => version,
-            None => version.insert(self.list::<R>().await?),
+            None => self.list::<R>().await?,
         };
-        let mut events = self.api.watch(R::PATH, version).await?;
+        let mut events = self.api.watch(R::PATH, &from).await?;
+        let version = version.insert(from);
         self.note_failure(R::PATH, None);
 
         while let Some(event) = events.next::<R::Object>().await? {

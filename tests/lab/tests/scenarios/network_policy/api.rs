@@ -24,12 +24,19 @@ pub(crate) struct State {
     pub(crate) stalled: Option<&'static str>,
     /// Paths and queries of all requests.
     pub(crate) requests: Vec<String>,
+    /// Paths of the requests that came while it was down.
+    pub(crate) unanswered: Vec<String>,
 }
 
 impl State {
     /// Forgets all events, as etcd's compaction does.
     pub(crate) fn compact(&mut self) {
         self.oldest_version = self.events.len();
+    }
+
+    /// Sets the resource version back, as restoring etcd from a backup does.
+    pub(crate) fn rewind(&mut self) {
+        self.events.clear();
     }
 }
 
@@ -154,6 +161,7 @@ impl Shared {
 
         let mut state = self.state.lock().unwrap();
         if state.is_down {
+            state.unanswered.push(path.to_owned());
             return Ok(());
         }
         state.requests.push(path.to_owned());
@@ -180,7 +188,7 @@ impl Shared {
             let state = self.state.lock().unwrap();
             let is_idle = |state: &mut State| {
                 !state.is_down
-                    && (state.events.len() == version || state.stalled == Some(collection))
+                    && (state.events.len() <= version || state.stalled == Some(collection))
             };
             let state = self.changed.wait_while(state, is_idle).unwrap();
             if state.is_down {

@@ -91,6 +91,25 @@ fn a_watch_that_has_missed_events_lists_again() {
 }
 
 #[test]
+fn policies_of_a_restored_api_server_take_effect() {
+    let nodes = Nodes::new("netpol-restore");
+    let [server, client] = ["x/a", "x/b"].map(|name| nodes.pod(0, name));
+    nodes.policy("x/p", only_from("a", "b"));
+    nodes.admits(&client.site, &server.site, server.port(80));
+
+    nodes.api.with(|api| api.is_down = true);
+    nodes.lab.wait("both nodes try to watch again", 20, || {
+        let paths = nodes.api.with(|api| api.unanswered.clone());
+        let watches = paths.iter().filter(|path| path.ends_with("policies"));
+        watches.count() >= 4
+    });
+    nodes.api.with(|api| api.rewind());
+    nodes.policy("x/p", only_from("a", "nobody"));
+    nodes.api.with(|api| api.is_down = false);
+    nodes.refuses(&client.site, &server.site, server.port(80));
+}
+
+#[test]
 fn damaged_rules_isolate_all_pods_until_the_api_server_answers() {
     let nodes = Nodes::new("netpol-damage");
     let host = &nodes.hosts[0];
