@@ -123,13 +123,12 @@ impl Block {
         self.cidr.contains(&ip) && !self.except.iter().any(|net| net.contains(&ip))
     }
 
-    /// Whether it has a peer. A host's own addresses decide first, if the block names one of them.
+    /// Whether it has one of a peer's addresses, and excepts none of them.
     pub fn has_peer(&self, peer: &Peer) -> bool {
-        let mut own = peer.host_addresses.iter();
-        if own.clone().any(|ip| self.cidr.contains(ip)) {
-            return own.any(|ip| self.contains(*ip));
-        }
-        self.contains(peer.address)
+        let is_in = |net: &IpNet| {
+            net.contains(&peer.address) || peer.host_addresses.iter().any(|ip| net.contains(ip))
+        };
+        is_in(&self.cidr) && !self.except.iter().any(is_in)
     }
 
     /// Returns prefixes that cover exactly its addresses.
@@ -314,6 +313,27 @@ mod tests {
                 let count = prefixes.iter().filter(|net| net.contains(&ip)).count();
                 prop_assert_eq!(count, usize::from(block.contains(ip)));
             }
+        }
+    }
+
+    #[test]
+    fn each_address_of_a_host_includes_or_excepts_it() {
+        let host = Peer {
+            pod: None,
+            address: [10, 32, 0, 1].into(),
+            host_addresses: vec![[192, 0, 2, 1].into(), [198, 51, 100, 1].into()],
+        };
+        let has_host = |cidr: &str, except: &str| {
+            let block = Block {
+                cidr: cidr.parse().unwrap(),
+                except: vec![except.parse().unwrap()],
+            };
+            block.has_peer(&host)
+        };
+
+        for net in ["10.32.0.0/12", "192.0.2.0/24", "198.51.100.0/24"] {
+            assert!(has_host(net, "203.0.113.0/24"), "{net}");
+            assert!(!has_host("0.0.0.0/0", net), "{net}");
         }
     }
 
