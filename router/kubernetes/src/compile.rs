@@ -236,7 +236,9 @@ fn unlabelled(
         };
 
         let matches = candidates.into_iter().map(|(id, pod)| {
-            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name);
+            // A namesake with another address has replaced a pod that was deleted by force.
+            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name)
+                && pod.address.is_none_or(|ip| ip == endpoint.ip);
             (has_name, pod.address == Some(endpoint.ip), *id)
         });
         if let Some((has_name, has_address, id)) = matches.max()

@@ -254,6 +254,16 @@ fn a_pod_without_a_uid_is_not_mistaken_for_an_earlier_owner_of_its_address() {
 }
 
 #[test]
+fn a_pod_without_a_uid_is_not_mistaken_for_its_successor() {
+    let mut world = World::new();
+    let endpoint = world.attach("x", "db-0", None);
+    let mut successor = pod("x", "db-0");
+    successor["status"] = json!({"podIPs": [{"ip": "10.32.9.9"}]});
+    world.store::<Pod>(successor);
+    assert_eq!(world.rules().pod_of(&endpoint), None);
+}
+
+#[test]
 fn a_pod_on_its_nodes_network_is_no_peer() {
     let mut world = World::new();
     let mut on_node = pod("x", "b");
