@@ -24,7 +24,10 @@ enum NotReady {
     WatchBroken(String),
     #[error("the API server has not reported this pod or its policies within {} s", TIMEOUT.as_secs())]
     Timeout,
-    #[error("the runtime passes no K8S_POD_UID, and the name does not identify one pod")]
+    #[error(
+        "the runtime passes no K8S_POD_UID, and the name does not identify one pod; use a name of \
+         at most 63 characters that differs from others in more than dots and hyphens"
+    )]
     NoUid,
 }
 
