@@ -26,6 +26,8 @@ const TURNS: usize = 3;
 /// Time after which a stream has reached its full speed.
 const WARM_UP: Duration = Duration::from_millis(60);
 const MEASURED: Duration = Duration::from_millis(140);
+/// Time without traffic after which a new carrier works with a single thread.
+const SETTLING: Duration = Duration::from_millis(150);
 /// Duration of one measurement of requests.
 const ASKING: Duration = Duration::from_millis(50);
 /// Bytes of a request, and of its answer.
@@ -55,6 +57,7 @@ pub(super) fn run(cipher: Cipher) -> Result<Speeds> {
     let _carriers = start_carriers(&testbed, cipher)?;
 
     // Requests come first, because weft keeps several threads for a while after a stream.
+    std::thread::sleep(SETTLING);
     let [kernel, own] = in_turn(|to| requests(&testbed, to))?;
     let requests = Some(Requests { kernel, own });
     let [kernel, own] = in_turn(|to| stream(&testbed, to))?;
