@@ -100,8 +100,9 @@ pub fn ability(
         debug!("the speed of the kernel's encryption is unknown; weft encrypts");
         return Esp::Unasked;
     };
-    if speeds.favour_kernel(link_speed::fastest()) {
-        info!(%speeds, "the kernel encrypts faster and is offered to peers");
+    let link_bytes_per_second = link_speed::fastest();
+    if speeds.favour_kernel(link_bytes_per_second) {
+        info!(%speeds, link_bytes_per_second, "the kernel encrypts faster and is offered to peers");
         Esp::Ready
     } else {
         info!(%speeds, "the kernel does not encrypt faster; weft encrypts");
