@@ -2,7 +2,7 @@
 //! changes.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
@@ -336,7 +336,7 @@ fn amended(
 
     let changed = changed_services(&last.view.services, &view.services);
     let both = changed.iter().flat_map(|(old, new)| [*old, *new]);
-    let vips: HashSet<Ipv4Addr> = both.flatten().map(|service| service.vip).collect();
+    let vips: BTreeSet<Ipv4Addr> = both.flatten().map(|service| service.vip).collect();
     if vips.is_empty() {
         return Some(last.plan.services.clone());
     }
@@ -361,8 +361,8 @@ fn amended(
 }
 
 /// Whether two services have the same one of these VIPs.
-fn is_any_shared(view: &View, vips: &HashSet<Ipv4Addr>) -> bool {
-    let mut seen = HashSet::new();
+fn is_any_shared(view: &View, vips: &BTreeSet<Ipv4Addr>) -> bool {
+    let mut seen = BTreeSet::new();
     for service in view.balanced().filter(|s| vips.contains(&s.vip)) {
         let is_first = seen.insert(service.vip);
         if !is_first {
@@ -473,7 +473,7 @@ fn containers_here(view: &View) -> BTreeSet<Ipv4Addr> {
 fn targets(view: &View) -> BTreeMap<Target, Vec<&Service>> {
     let published = reach::published(view).into_values();
     let published: BTreeSet<Frontend> = published.map(|(s, p)| frontend(s, p)).collect();
-    let vips: HashSet<Ipv4Addr> = published.iter().map(|at| at.vip).collect();
+    let vips: BTreeSet<Ipv4Addr> = published.iter().map(|at| at.vip).collect();
     let mut found: BTreeMap<Target, Vec<&Service>> = BTreeMap::new();
     if vips.is_empty() {
         return found;

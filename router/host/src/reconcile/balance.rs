@@ -1,9 +1,10 @@
 //! Balancing rules of this host for both namespaces. They are rebuilt only after a change: with a
 //! thousand services, this takes longer than all the rest of a pass.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use weft_kernel::ServiceMap;
+use weft_kernel::{Backend, ServiceMap};
 use weft_lb::{
     ASKS_HOST, ASKS_VIP, HASH_SEED, LbPlan, PreviousPlan, host_fragment, netns_fragment,
 };
@@ -17,6 +18,8 @@ pub(crate) struct Balance {
     view: Arc<View>,
     facts: LocalFacts,
     pub(crate) plan: LbPlan,
+    /// Backends to which connections from this host may be translated.
+    pub(crate) backends: BTreeSet<Backend>,
     /// Rules for weft's network namespace.
     pub(crate) netns_rules: Table,
     /// Elements of the map from virtual addresses to backends.
@@ -56,6 +59,7 @@ impl Balance {
                 ..last
             },
             last => Self {
+                backends: backends(&plan),
                 netns_rules: netns_fragment(&plan),
                 takes_over: last.is_some_and(|last| last.hands_over(&plan)),
                 service_map: Arc::new(service_map(&plan)),
@@ -78,6 +82,18 @@ impl Balance {
     pub(crate) fn take_moves(&mut self) -> bool {
         std::mem::take(&mut self.moves)
     }
+}
+
+fn backends(plan: &LbPlan) -> BTreeSet<Backend> {
+    let mut backends = BTreeSet::new();
+    for (at, balance) in &plan.services {
+        backends.extend(balance.shares.iter().map(|(ip, _)| Backend {
+            ip: *ip,
+            proto: at.proto,
+            port: if at.is_range() { 0 } else { balance.target },
+        }));
+    }
+    backends
 }
 
 fn service_map(plan: &LbPlan) -> ServiceMap {

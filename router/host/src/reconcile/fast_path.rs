@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use weft_kernel::{
-    Backend, FastMemory, FastPath, FastTable, KernelError, WeftNetns, plan_fast_path,
-};
-use weft_lb::LbPlan;
+use weft_kernel::{FastMemory, FastPath, FastTable, KernelError, WeftNetns, plan_fast_path};
 use weft_model::host::LocalFacts;
 use weft_model::view::View;
+
+use super::balance::Balance;
 
 /// State of the kernel thread for the fast path.
 pub(super) struct FastPathState {
@@ -40,7 +39,7 @@ impl FastPathState {
     }
 
     /// First step of a pass: removes the fast path if anything changes.
-    pub(super) fn prepare(&mut self, view: &View, facts: &LocalFacts, balance: &LbPlan) {
+    pub(super) fn prepare(&mut self, view: &View, facts: &LocalFacts, balance: &Balance) {
         if let Err(error) = self.update_memory(view, balance) {
             self.log_problem(Some(error));
         }
@@ -105,13 +104,13 @@ impl FastPathState {
         result
     }
 
-    fn update_memory(&mut self, view: &View, balance: &LbPlan) -> Result<(), KernelError> {
+    fn update_memory(&mut self, view: &View, balance: &Balance) -> Result<(), KernelError> {
         if self.memory.is_none() {
             self.memory = Some(self.weft_netns.fast_memory()?);
         }
 
         let memory = self.memory.get_or_insert_default();
-        memory.note(view, backends(balance));
+        memory.note(view, balance.backends.iter().copied());
         Ok(())
     }
 
@@ -132,15 +131,4 @@ impl FastPathState {
         }
         self.problem = problem;
     }
-}
-
-/// Backends to which connections from this host may be translated.
-fn backends(balance: &LbPlan) -> impl Iterator<Item = Backend> + '_ {
-    balance.services.iter().flat_map(|(at, balance)| {
-        balance.shares.iter().map(|(ip, _)| Backend {
-            ip: *ip,
-            proto: at.proto,
-            port: if at.is_range() { 0 } else { balance.target },
-        })
-    })
 }

@@ -402,7 +402,7 @@ impl Worker {
         let mut facts = self.facts(&view, inputs);
         let reachable = self.routed.reachable(&view);
         let mut balance = Balance::of(&reachable, facts.clone(), self.balance.take());
-        self.fast.prepare(&view, &facts, &balance.plan);
+        self.fast.prepare(&view, &facts, &balance);
         self.isolation.update(&view, &facts, isolation);
 
         // Without its awaited endpoints, a policy would reset their connections.
