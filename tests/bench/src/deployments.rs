@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use weft_lab::{Engine, Host, Lab};
 
+use crate::busy::BUSY;
 use crate::contest::{Candidate, Contest};
 use crate::measure::{REQUESTS, TCP};
 use crate::pair::Pair;
@@ -24,7 +25,7 @@ pub(crate) const DEPLOYMENTS: Contest = Contest {
         deployment("crowded", crowded),
         deployment("no-multicast", without_multicast),
     ],
-    metrics: &[TCP, REQUESTS],
+    metrics: &[TCP, REQUESTS, BUSY],
     beside: &[],
     about: "\
 Measured between containers on two hosts, encrypted by weft.

@@ -14,7 +14,11 @@ pub(crate) fn lacks(candidate: &str) -> bool {
         WIREGUARD => {
             let add = ["--net", "ip", "link", "add", "wg0", "type", "wireguard"];
             let output = Command::new("unshare").args(add).output();
-            !output.is_ok_and(|output| output.status.success())
+            let output = output.expect("unshare is installed");
+            let error = String::from_utf8_lossy(&output.stderr);
+            let is_unknown = error.contains("Unknown device type");
+            assert!(output.status.success() || is_unknown, "{error}");
+            is_unknown
         }
         _ => false,
     }
