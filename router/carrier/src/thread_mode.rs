@@ -76,6 +76,12 @@ impl ThreadPolicy {
         }
     }
 
+    /// Returns when to decide even without a packet. So single-thread mode is back before the
+    /// first request after a stream, and an idle carrier then never wakes.
+    pub(crate) fn deadline(&self, threads: &ThreadMode) -> Option<Instant> {
+        (!threads.is_single()).then(|| self.since + MULTI_THREAD_INTERVAL)
+    }
+
     /// Adds the first sender's working time up to `now`. Returns the new mode if it changes: true
     /// for single-thread mode.
     pub(crate) fn check(

@@ -54,6 +54,15 @@ fn raised() -> usize {
     priorities().iter().filter(|nice| **nice == -15).count()
 }
 
+/// Waits, without traffic, until both hosts have their priority again.
+fn wait_for_priority() {
+    let end = Instant::now() + pair::TIMEOUT;
+    while raised() < 2 {
+        assert!(Instant::now() < end, "{:?}", priorities());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
 /// Reads the remaining datagrams.
 fn swallow(socket: &UdpSocket) {
     let timeout = Some(Duration::from_millis(200));
@@ -93,6 +102,7 @@ fn one_thread_with_priority_works_under_low_load_and_several_under_high_load() {
             flood_until_they_help(&from, &to, &resting);
             swallow(&from);
             swallow(&to);
+            wait_for_priority();
         }
     }
 }

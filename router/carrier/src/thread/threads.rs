@@ -89,7 +89,7 @@ pub(crate) fn send_loop(
     wait_for_table(shared, tap, waker);
 
     while !shared.stop.load(Ordering::Relaxed) {
-        let timeout = timeout(&sender, &trials);
+        let timeout = timeout(&sender, &trials, policy.deadline(&shared.threads));
         let Ok(ready) = wait(shared, tap, readiness, waker, timeout) else {
             break;
         };
@@ -232,8 +232,8 @@ fn take_batch(
 }
 
 /// Returns the milliseconds until there is work even if nothing arrives, or -1 for never.
-fn timeout(sender: &Sender<'_>, trials: &Trials) -> i32 {
-    let trial = trials.deadline().map(|at| {
+fn timeout(sender: &Sender<'_>, trials: &Trials, decision: Option<Instant>) -> i32 {
+    let deadlines = trials.deadline().into_iter().chain(decision).map(|at| {
         let left = at.saturating_duration_since(Instant::now());
         // Rounded up. Otherwise the thread would spin until the deadline.
         i32::try_from(left.as_millis() + 1).unwrap_or(i32::MAX)
@@ -241,7 +241,7 @@ fn timeout(sender: &Sender<'_>, trials: &Trials) -> i32 {
     sender
         .timeout()
         .into_iter()
-        .chain(trial)
+        .chain(deadlines)
         .min()
         .unwrap_or(-1)
 }
