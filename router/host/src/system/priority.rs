@@ -1,5 +1,7 @@
 //! Scheduling priority of the daemon's threads.
 
+use rustix::process::{getpriority_process, setpriority_process};
+
 /// Nice value, as for other system services. The minimum is -20 (setpriority(2)).
 const PREFERRED: i32 = -10;
 
@@ -8,5 +10,6 @@ const PREFERRED: i32 = -10;
 /// Failure is ignored, for example without privileges.
 pub fn prefer_this_thread() {
     // On Linux, no process means the calling thread. Threads that it starts inherit the priority.
-    let _ = rustix::process::setpriority_process(None, PREFERRED);
+    let nice = getpriority_process(None).map_or(PREFERRED, |nice| nice.min(PREFERRED));
+    let _ = setpriority_process(None, nice);
 }
