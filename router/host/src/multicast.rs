@@ -25,7 +25,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
-use tracing::{debug, warn};
+use tracing::debug;
 use weft_carrier::GroupFrame;
 use weft_kernel::{UnmatchedFlow, WeftNetns};
 use weft_model::layout::container_at;
@@ -179,7 +179,7 @@ impl Multicast {
         while let Some(GroupFrame { sender, mut frame }) = from_peers.recv().await {
             self.distribute(sender, &mut frame, false);
         }
-        warn!("no more multicast packets from other hosts: the carrier has stopped");
+        debug!("no more multicast packets from other hosts: the carrier has stopped");
     }
 
     /// The container with this link-local address, if the one at `from` may reach it there. With an
