@@ -24,6 +24,9 @@ pub(crate) enum Helper {
     ReplaceInChecksum = 11,
     /// `bpf_redirect(ifindex, flags)`: sends the packet out of that device.
     Redirect = 23,
+    /// `bpf_csum_update(context, difference)`: adds to the sum of the packet's bytes, if the network
+    /// card has supplied one.
+    UpdateChecksum = 40,
     /// `bpf_redirect_peer(ifindex, flags)`: the packet arrives at the other end of that veth pair,
     /// in its namespace. Since Linux 5.10.
     RedirectPeer = 155,

@@ -112,7 +112,7 @@ impl IpVersion {
         }
     }
 
-    /// Decrements the TTL or hop limit.
+    /// Decrements the TTL or hop limit. Changes R0 to R5.
     pub(super) fn hop(&self, program: &mut Assembler) {
         if self.version == 4 {
             // RFC 1624: decrementing the upper byte of a 16-bit word increments the checksum, with
@@ -124,6 +124,12 @@ impl IpVersion {
             program.add(R0, 1);
             program.bind(whole);
             program.store(Half, (R7, ETHERNET + 10), R0);
+        } else {
+            // No header checksum makes up for the change. With a wrong sum, the receiver would log
+            // "hw csum failure" and sum the packet itself.
+            program.copy(R1, R6);
+            program.set(R2, !half(1));
+            program.call(Helper::UpdateChecksum);
         }
 
         program.load(Byte, R0, (R7, ETHERNET + self.hops));

@@ -492,11 +492,20 @@ impl Classifier {
             data_out: out.as_mut_ptr() as u64,
             context_len: CONTEXT as u32,
             context: context.as_ptr() as u64,
+            flags: CHECKSUM_COMPLETE,
             ..TestRun::default()
         };
         // SAFETY: the kernel reads `len` bytes of the packet and `context_len` bytes at `context`,
         // and writes at most `len_out` bytes to `data_out`. All live until the call returns.
-        unsafe { bpf(PROG_TEST_RUN, &mut test) }.expect("these tests need root");
+        let run = |test: &mut TestRun| unsafe { bpf(PROG_TEST_RUN, test) }.map(drop);
+
+        let mut result = run(&mut test);
+        if matches!(&result, Err(error) if error.raw_os_error() == Some(libc::EINVAL)) {
+            eprintln!("not checked before Linux 6.11: the network card's checksum");
+            test.flags = 0;
+            result = run(&mut test);
+        }
+        result.expect("root runs the test, and the network card's checksum stays right");
         out.truncate(test.len_out as usize);
         (test.verdict as i32, out)
     }
@@ -524,7 +533,14 @@ struct TestRun {
     context_len_out: u32,
     context: u64,
     context_out: u64,
+    flags: u32,
+    processor: u32,
 }
+
+/// `BPF_F_TEST_SKB_CHECKSUM_COMPLETE`: the packet comes with the sum of its bytes, as from some
+/// network cards. The run fails with `EBADMSG` if that sum is wrong afterwards.
+#[cfg(test)]
+const CHECKSUM_COMPLETE: u32 = 1 << 2;
 
 /// Length in bytes of the part of `struct __sk_buff` that tests set.
 #[cfg(test)]
