@@ -28,7 +28,7 @@ Measured between containers on two hosts.
 Beside busy containers, two loops run for each processor, and the client pauses for 2 ms between requests. Each loop, client,
 server and tunnel has a control group with the default weight.
 
-nebula's offloads (`tun.use_offloads`) are not used: they came after 1.11.0, the version in Debian sid.";
+nebula runs without offloads (`tun.use_offloads`), which 1.11.0, the version in Debian sid, lacks.";
 
 /// weft beside alternatives, and the kernel alone. The ratio compares it with the encrypting ones.
 pub(crate) const TUNNELS: Contest = Contest {
