@@ -139,6 +139,11 @@ impl Container {
         self.run(&["ping", "-c1", "-w3", target]).is_ok()
     }
 
+    /// Clears the path MTUs that its kernel has learnt from errors, and keeps for ten minutes.
+    pub fn forget_path_mtus(&self) {
+        self.run(&["ip", "route", "flush", "cache"]).ok();
+    }
+
     /// Can it download this many bytes, unchanged, from the web server of `other` within a minute?
     pub fn fetches(&self, other: &Container, bytes: u64) -> bool {
         let url = format!("http://{}/bytes/{bytes}", other.ip());

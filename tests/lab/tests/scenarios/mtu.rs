@@ -39,7 +39,7 @@ fn inner(outer: u64) -> u64 {
 /// MTU.
 fn longest_passes(lab: &Lab, [a, b]: [&Container; 2], length: u64) {
     lab.wait("one packet as long", 10, || {
-        a.run(&["ip", "route", "flush", "cache"]).ok();
+        a.forget_path_mtus();
         passes(a, b, length)
     });
 }

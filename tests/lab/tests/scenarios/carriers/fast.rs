@@ -99,11 +99,12 @@ fn connections_take_it(name: &str, carrier: Carrier) {
     assert!(a.pings(&b.ip().to_string()) && a.pings(&b.ip6().to_string()));
     // Packets that exceed the path MTU are refused with an error to the sender, not lost.
     lab.wait("who sends too long a packet is told so", 20, || {
+        // The MTU changes with the path. A sender that remembers an error gets no second one.
+        a.forget_path_mtus();
         let mtu = h1.only_peer()["mtu"].as_u64().unwrap_or(0);
         let size = format!("-s{}", mtu.saturating_sub(27));
         let long = ["ping", "-c2", "-w5", "-Mdo", &size, &b.ip().to_string()];
-        let reported = a.run(&long).stdout;
-        reported.contains(&format!("mtu = {mtu}")) || reported.contains(&format!("mtu={mtu}"))
+        a.run(&long).stdout.contains(&format!("mtu = {mtu}"))
     });
 }
 
