@@ -37,7 +37,7 @@ pub fn netns_filter(view: &View, local: &LocalFacts, memory: Option<&FastMemory>
     let mut table = Table::default();
     sets(&mut table, view, local);
     lookups(&mut table, view, local);
-    tracking_exemptions(&mut table, view, memory);
+    tracking_exemptions(&mut table, view, local, memory);
     raw_chains(&mut table, view, local);
     mss_chain(&mut table, view, local);
     icmp_errors(&mut table, view, local);
@@ -125,9 +125,14 @@ const ND: &str =
 
 /// Exempts TCP between containers of one network from connection tracking. Such a connection may
 /// alternate between the fast path and this namespace, and neither sees all of its packets: an
-/// entry whose end is missed would stay for days. Only connections of virtual IPs need tracking, in
-/// both directions.
-fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemory>) {
+/// entry whose end is missed would stay for days. Only connections that may be translated need
+/// tracking, in both directions: those of virtual IPs, and those with this host's own address.
+fn tracking_exemptions(
+    table: &mut Table,
+    view: &View,
+    local: &LocalFacts,
+    memory: Option<&FastMemory>,
+) {
     let backends = memory.into_iter().flat_map(|memory| &memory.translated);
     let tcp = backends.filter(|backend| backend.proto == Proto::Tcp);
     let (all_ports, one_port): (Vec<&Backend>, Vec<&Backend>) = tcp.partition(|b| b.port == 0);
@@ -159,12 +164,30 @@ fn tracking_exemptions(table: &mut Table, view: &View, memory: Option<&FastMemor
             "ip6 saddr . tcp sport @base_translated6 return",
             "ip6 daddr . tcp dport @base_translated6 return",
             tracked,
+            with_own_host(view, local),
             "ip saddr . ip daddr @base_nets4 notrack",
             "ip6 saddr . ip6 daddr @base_nets6 notrack",
         ]);
     }
     table.chain("base_plain", rules);
     table.chain("base_datagrams", rules!["udp dport 53 goto base_lookups"]);
+}
+
+/// Returns the rules that keep tracking between this host and its own endpoints, which use its
+/// published ports at its address in the network `default`. These packets never take the fast path.
+fn with_own_host(view: &View, local: &LocalFacts) -> Vec<String> {
+    let Some(host) = local.host_ip else {
+        return Vec::new();
+    };
+
+    let mut rules = Vec::new();
+    for (host_end, other_end) in [("daddr", "saddr"), ("saddr", "daddr")] {
+        rules.extend(both(|family @ Family { ip, version, .. }| {
+            let host = family.address(&view.plan, host);
+            format!("{ip} {host_end} {host} {ip} {other_end} @base_local{version} return")
+        }));
+    }
+    rules
 }
 
 /// Drops spoofed packets of containers, and all neighbour discovery. All neighbours are permanent,

@@ -1,5 +1,6 @@
 //! Access of containers to programs on the hosts.
 
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_lab::{Host, Lab, Spawned};
@@ -72,4 +73,27 @@ fn containers_reach_only_allowed_programs_on_hosts() {
     });
     h1.run(&["sh", "-c", &remedy.unwrap()]).ok();
     lab.wait("it answers again", 20, || a.ask("tcp", &at(5433)).is_ok());
+}
+
+#[test]
+fn published_ports_answer_at_the_hosts_name() {
+    let lab = Lab::new("hostname");
+    let [h1, h2] = lab.pair();
+    h1.weft(&["network", "create", "blue"]).ok();
+    let _near = h1.serve_with("near", &["-p", "8001:80"]);
+    let _far = h2.serve_with("far", &["-p", "8002:80"]);
+
+    // The host's address belongs to the network `default`, whose connections are not tracked.
+    for client in [h1.serve("a", &[]), h1.serve_in("blue", "b")] {
+        for record in ["A", "AAAA"] {
+            let found = client.run(&["dig", "+short", "host.docker.internal", record]);
+            let host: IpAddr = found.ok().parse().unwrap();
+            for (port, server) in [(8001, "near "), (8002, "far ")] {
+                let at = SocketAddr::new(host, port).to_string();
+                lab.wait(&format!("{at} answers {}", client.name()), 20, || {
+                    client.ask("tcp", &at).stdout.starts_with(server)
+                });
+            }
+        }
+    }
 }
