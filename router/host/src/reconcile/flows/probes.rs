@@ -51,8 +51,7 @@ pub(super) struct Repeats(BTreeMap<Instant, Vec<Tracked>>);
 
 impl Repeats {
     pub(super) fn add(&mut self, ended: &[Tracked], now: Instant) {
-        let balanced = ended.iter().filter(|flow| flow.to != flow.translated_to);
-        for flow in balanced.filter(|flow| is_established(flow)) {
+        for flow in ended.iter().filter(|flow| is_established(flow)) {
             for delay in REPEAT_DELAYS.map(Duration::from_secs) {
                 self.0.entry(now + delay).or_default().push(*flow);
             }

@@ -62,9 +62,9 @@ impl Scene {
     }
 
     fn are_reset(&self, clients: &mut [Spawned]) {
-        for client in clients {
-            self.lab
-                .wait("the client learns it", 8, || client.ended().is_some());
+        for (number, client) in clients.iter_mut().enumerate() {
+            let what = format!("client {number} learns it");
+            self.lab.wait(&what, 8, || client.ended().is_some());
             assert!(client.stderr().contains("reset"), "{}", client.stderr());
         }
     }
@@ -129,10 +129,16 @@ fn detaching_resets_open_connections() {
         clients.push(client);
     }
 
+    // The LAN loses the first probe, which is a SYN-ACK.
+    pc.netns().nft(
+        "table ip seen { chain in { type filter hook input priority 0; \
+         tcp flags & syn == syn numgen inc mod 1000 == 0 counter drop; }; }",
+    );
     let detached = weft(gateway, "detach db");
     assert!(detached.stderr.contains("--name db"), "{detached}");
     scene.are_reset(&mut clients);
     assert!(scene.server.stdout().contains("who"));
+    assert_eq!(counters(&pc), [1]);
 }
 
 #[test]
