@@ -1,5 +1,7 @@
 //! A policy that is made of suggestions alone.
 
+use std::time::Duration;
+
 use weft_lab::{Container, Lab};
 
 /// Requests of each kind after the policy is enforced.
@@ -62,19 +64,21 @@ fn twenty_kinds_of_traffic_continue_under_the_twenty_suggested_rules() {
         .each_ref()
         .map(|(_, server)| format!("{}:80", server.ip()));
     let count = (2 * REQUESTS).to_string();
-    std::thread::scope(|scope| {
-        for (name, client) in &clients {
-            for proto in ["tcp", "udp"] {
-                let (to, count) = (&to, &count);
-                scope.spawn(move || {
-                    let from = client.ip().to_string();
-                    let output = client
-                        .tool(&["reuse", proto, &from, count, &to[0], &to[1]])
-                        .ok();
-                    let all = format!("answered {count} failed 0 ");
-                    assert!(output.contains(&all), "{name} by {proto}: {output}");
-                });
-            }
+    let mut senders = Vec::new();
+    for (name, client) in &clients {
+        for proto in ["tcp", "udp"] {
+            let kind = format!("{name}-{proto}");
+            let from = client.ip().to_string();
+            let reuse = ["reuse", proto, &from, &count, &to[0], &to[1]];
+            senders.push((client.spawn_tool(&hosts[0], &kind, &reuse), kind));
         }
-    });
+    }
+    // Beside other scenarios, this takes longer than a single command may.
+    for (sender, kind) in &mut senders {
+        let code = sender.wait(Duration::from_secs(150));
+        let output = sender.stdout();
+        assert_eq!(code, 0, "{kind}: {}", sender.stderr());
+        let all = format!("answered {count} failed 0 ");
+        assert!(output.contains(&all), "{kind}: {output}");
+    }
 }
