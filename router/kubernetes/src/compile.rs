@@ -236,13 +236,14 @@ fn unlabelled(
         };
 
         let matches = candidates.into_iter().map(|(id, pod)| {
-            // A namesake with another address has replaced a pod that was deleted by force.
-            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name)
-                && pod.address.is_none_or(|ip| ip == endpoint.ip);
-            (has_name, pod.address == Some(endpoint.ip), *id)
+            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name);
+            let has_address = pod.address == Some(endpoint.ip);
+            (has_name, has_address, pod.address.is_none(), *id)
         });
-        if let Some((has_name, has_address, id)) = matches.max()
-            && (has_name || has_address)
+        // A namesake with another address may have replaced a pod that was deleted by force. Or it
+        // is the pod itself after a reboot, and then other pods' addresses are outdated too.
+        if let Some((has_name, has_address, lacks_address, id)) = matches.max()
+            && (has_address || (has_name && lacks_address))
         {
             found.insert(endpoint.id, id);
         }

@@ -261,6 +261,11 @@ fn a_pod_without_a_uid_is_not_mistaken_for_its_successor() {
     successor["status"] = json!({"podIPs": [{"ip": "10.32.9.9"}]});
     world.store::<Pod>(successor);
     assert_eq!(world.rules().pod_of(&endpoint), None);
+
+    let mut earlier_owner = pod("x", "web-0");
+    earlier_owner["status"] = json!({"podIPs": [{"ip": endpoint.ip}]});
+    world.store::<Pod>(earlier_owner);
+    assert_eq!(world.rules().pod_of(&endpoint), None);
 }
 
 #[test]
