@@ -19,7 +19,7 @@
 //! * `base_raw` (prerouting, raw - 10) lets containers, and peers over VXLAN, send only from their
 //!   own addresses and MAC. It drops neighbour discovery from containers and carriers.
 //! * `base_plain` (from `base_raw`) exempts TCP between containers of one network from tracking,
-//!   except to or from backends of virtual IPs.
+//!   except to or from backends of virtual IPs, and between this host and its containers.
 //! * `base_crowd` (prerouting, dstnat - 20) limits the number of open connections of each container
 //!   (`filter/connection_limit.rs`).
 //! * `base_lookups` (from `base_plain`) and `base_answers` (output, raw) exempt DNS over UDP to
@@ -35,6 +35,8 @@
 //! * `base_input` (input, filter) accepts only DNS, echo requests and replies.
 //! * `base_forward` (forward, filter) drops transit between peers, which reach only this host's
 //!   containers. Containers reach each other only within a network.
+//! * `base_invalid` (from `base_forward`) drops packets that connection tracking can't place,
+//!   except the end of a connection that began untracked.
 //!
 //! An ICMP error may refer to packets that took the fast path (`filter/fastpath.rs`), which
 //! connection tracking does not know. It is accepted if its sender's other packets would be. ICMP

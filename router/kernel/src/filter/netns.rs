@@ -126,7 +126,8 @@ const ND: &str =
 /// Exempts TCP between containers of one network from connection tracking. Such a connection may
 /// alternate between the fast path and this namespace, and neither sees all of its packets: an
 /// entry whose end is missed would stay for days. Only connections that may be translated need
-/// tracking, in both directions: those of virtual IPs, and those with this host's own address.
+/// tracking, in both directions: those of virtual IPs, and those between this host and its own
+/// containers.
 fn tracking_exemptions(
     table: &mut Table,
     view: &View,
@@ -173,7 +174,7 @@ fn tracking_exemptions(
     table.chain("base_datagrams", rules!["udp dport 53 goto base_lookups"]);
 }
 
-/// Returns the rules that keep tracking between this host and its own endpoints, which use its
+/// Returns the rules that keep tracking between this host and its own containers. They use its
 /// published ports at its address in the network `default`. These packets never take the fast path.
 fn with_own_host(view: &View, local: &LocalFacts) -> Vec<String> {
     let Some(host) = local.host_ip else {
@@ -283,7 +284,7 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
         "ct state established,related meta l4proto {{ tcp, udp }} accept",
         "ct state established ct direction reply accept",
         "ct state related goto base_related",
-        "ct state invalid meta l4proto != {{ 1, 58 }} counter drop",
+        "ct state invalid meta l4proto != {{ 1, 58 }} jump base_invalid",
         outside::missing_versions(table, view),
         lan::netns_chains(table, view),
         devices(table, view),
@@ -295,6 +296,15 @@ fn forward_chains(table: &mut Table, view: &View, local: &LocalFacts) {
     ];
     let hook = "filter hook forward priority filter";
     table.base_chain("base_forward", hook, Policy::Drop, rules);
+
+    // An idle connection may be older than the need to track it. Tracking takes it up with any
+    // segment but one that ends it, which must arrive too.
+    let rules = rules![
+        "tcp flags & (fin | rst) != 0 ip saddr . ip daddr @base_nets4 return",
+        "tcp flags & (fin | rst) != 0 ip6 saddr . ip6 daddr @base_nets6 return",
+        "counter drop",
+    ];
+    table.chain("base_invalid", rules);
 
     let rules = rules![
         outside::through_service(view, "accept"),

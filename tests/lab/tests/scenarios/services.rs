@@ -1,6 +1,7 @@
 //! Virtual IPs and published ports.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -364,6 +365,42 @@ fn services_are_updated_and_removed_everywhere() {
     s.lab.wait("the new one is closed too", 20, || {
         !s.outside.tool(&["ask", "tcp", &new, "--wait", "1"]).is_ok()
     });
+}
+
+/// Such connections began without connection tracking, which the service needs for its backends.
+#[test]
+fn idle_connections_from_before_a_service_end_at_both_ends() {
+    let lab = Lab::new("idleend");
+    let [h1, h2] = lab.pair();
+    let client = h1.serve("client", &[]);
+    let servers = [h1.serve("near", &["web"]), h2.serve("far", &["web"])];
+
+    let mut idle = Vec::new();
+    for server in &servers {
+        for (version, ip) in [(4, IpAddr::from(server.ip())), (6, server.ip6().into())] {
+            let to = SocketAddr::new(ip, 80).to_string();
+            let log = format!("idle-{}-{version}", server.name());
+            let mut connection = client.spawn_tool(&h1, &log, &["linger", &to]);
+            connection.wait_for(server.name(), Duration::from_secs(20));
+            idle.push(connection);
+        }
+    }
+
+    h1.weft(&["service", "create", "web", "--port", "80"]).ok();
+    let rows = h1.weft(&["service", "ls", "--json"]).json();
+    let vip = format!("{}:80", rows[0]["vip"].as_str().unwrap());
+    for server in &servers {
+        lab.wait("the service leads to each server", 20, || {
+            client.ask("tcp", &vip).stdout.starts_with(server.name())
+        });
+    }
+
+    drop(idle);
+    for server in &servers {
+        lab.wait(&format!("{} sees the end", server.name()), 5, || {
+            server.connections() == 0
+        });
+    }
 }
 
 #[test]
