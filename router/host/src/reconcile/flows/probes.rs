@@ -1,5 +1,6 @@
 //! Makes the local ends of deleted connections notice. The client's answer to a probe is balanced
-//! again, and the new backend resets the connection, which it doesn't know.
+//! again, and the new backend resets the connection, which it doesn't know. Without a backend, the
+//! packet filter resets it.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -45,7 +46,7 @@ fn entered_through_host(view: &View, flow: &Tracked) -> bool {
 }
 
 /// Probes that may have had no effect: packets can be lost, and a new backend is in the rules a
-/// moment before its interface exists.
+/// moment before its interface exists. Connections that one end has begun to close get no repeats.
 #[derive(Default)]
 pub(super) struct Repeats(BTreeMap<Instant, Vec<Tracked>>);
 
