@@ -69,7 +69,10 @@ impl Driver {
             let old = network
                 .ok()
                 .and_then(|network| additional.get(&network).copied());
+            let mut _publishing = None;
             if old.is_some() {
+                _publishing = Some(self.state.publishing.lock().await);
+
                 // The names resolve to the container's previous address.
                 let cleared = self.describe(&endpoint, |endpoint| {
                     moved = endpoint.labels.get(PUBLISH_LABEL).cloned();

@@ -242,6 +242,12 @@ impl Driver {
             return Err(invalid(NOT_YET));
         };
 
+        if !ports::are_requested(&request.options) {
+            return Ok(json!({}));
+        }
+        let candidates = self.candidates(&request).await;
+
+        let publishing = self.state.publishing.lock().await;
         let view = self.core.current_view()?;
         let ports = {
             let placeholders = self.publisher.placeholders.lock().await;
@@ -251,13 +257,9 @@ impl Driver {
             };
             ports::requested(&view, &request.options, owner).map_err(ApiError::invalid)?
         };
-        if ports.is_empty() {
-            return Ok(json!({}));
-        }
 
         let label = weft_model::objects::write_container_ports(&ports);
         let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
-        let candidates = self.candidates(&request).await;
         self.check_ports(&candidates, &labels).await?;
 
         // Corrected once the container is known. Until then, no port may open on other hosts by
@@ -274,6 +276,8 @@ impl Driver {
             endpoint.set_local_ports(&ports::local(&ports, &local_targets));
         })
         .await?;
+        drop(publishing);
+
         self.publisher.serve().await?;
         Ok(json!({}))
     }

@@ -35,6 +35,15 @@ pub(super) enum BindingError {
     },
 }
 
+/// Whether the options ask for ports, valid or not.
+pub(super) fn are_requested(options: &Options) -> bool {
+    match options.get(PORTMAP) {
+        None | Some(Value::Null) => false,
+        Some(Value::Array(listed)) => !listed.is_empty(),
+        Some(_) => true,
+    }
+}
+
 /// Returns the ports in the options. If the user did not choose one, selects a port that neither
 /// the cluster nor a program on this host uses. `owner` returns the program that uses a port.
 pub(super) fn requested(

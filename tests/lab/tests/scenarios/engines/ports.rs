@@ -47,6 +47,29 @@ fn replicas_of_a_compose_service_share_its_port() {
 }
 
 #[test]
+fn containers_that_start_together_get_different_ports() {
+    let engines = Engines::new("docker-together", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    let names = ["web1", "web2", "web3", "web4", "web5", "web6"];
+    std::thread::scope(|scope| {
+        for name in names {
+            scope.spawn(move || on_h1.serve(name, &["--network", "weft", "-p", "80"]));
+        }
+    });
+
+    let mut servers = Vec::new();
+    let is_each_reached = scene.lab.becomes_true(5, || {
+        let ports = (61_000..).take(names.len());
+        servers = ports
+            .map(|port| own_answer(&scene.h1, &format!("127.0.0.1:{port}")))
+            .collect();
+        servers.sort();
+        servers == names
+    });
+    assert!(is_each_reached, "{servers:?}");
+}
+
+#[test]
 fn ports_from_a_range_avoid_used_ones() {
     let engines = Engines::new("docker-range", &[]);
     let scene = &engines.scene;
