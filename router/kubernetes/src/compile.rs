@@ -4,6 +4,7 @@
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use weft_model::EndpointId;
 use weft_model::PodId;
@@ -235,18 +236,24 @@ fn unlabelled(
             None => by_namespace.values().flatten().collect(),
         };
 
-        let matches = candidates.into_iter().map(|(id, pod)| {
-            let has_name = endpoint.is_pod_called(&pod.namespace, &pod.name);
-            let has_address = pod.address == Some(endpoint.ip);
-            (has_name, has_address, pod.address.is_none(), *id)
-        });
+        let (namesakes, others): (Vec<_>, Vec<_>) = candidates
+            .into_iter()
+            .partition(|(_, pod)| endpoint.is_pod_called(&pod.namespace, &pod.name));
+
         // A namesake with another address may have replaced a pod that was deleted by force. Or it
         // is the pod itself after a reboot, and then other pods' addresses are outdated too.
-        if let Some((has_name, has_address, lacks_address, id)) = matches.max()
-            && (has_address || (has_name && lacks_address))
-        {
-            found.insert(endpoint.id, id);
-        }
+        let id = if namesakes.is_empty() {
+            pod_at(&others, Some(endpoint.ip))
+        } else {
+            pod_at(&namesakes, Some(endpoint.ip)).or_else(|| pod_at(&namesakes, None))
+        };
+        found.extend(id.map(|id| (endpoint.id, id)));
     }
     found
+}
+
+/// Returns a pod with this address. Of several, every host selects the same one.
+fn pod_at(pods: &[&(PodId, &Pod)], address: Option<Ipv4Addr>) -> Option<PodId> {
+    let matching = pods.iter().filter(|(_, pod)| pod.address == address);
+    matching.map(|(id, _)| *id).max()
 }
