@@ -242,7 +242,8 @@ impl Driver {
             return Err(invalid(NOT_YET));
         };
 
-        if !ports::are_requested(&request.options) {
+        let bindings = ports::bindings(&request.options).map_err(ApiError::invalid)?;
+        if bindings.is_empty() {
             return Ok(json!({}));
         }
         let candidates = self.candidates(&request).await;
@@ -255,7 +256,7 @@ impl Driver {
                 let port = Published::one(proto, None, port);
                 Some(placeholders.owner_of([port])?.1)
             };
-            ports::requested(&view, &request.options, owner).map_err(ApiError::invalid)?
+            ports::requested(&view, &bindings, owner).map_err(ApiError::invalid)?
         };
 
         let label = weft_model::objects::write_container_ports(&ports);

@@ -35,26 +35,21 @@ pub(super) enum BindingError {
     },
 }
 
-/// Whether the options ask for ports, valid or not.
-pub(super) fn are_requested(options: &Options) -> bool {
-    match options.get(PORTMAP) {
-        None | Some(Value::Null) => false,
-        Some(Value::Array(listed)) => !listed.is_empty(),
-        Some(_) => true,
-    }
-}
-
-/// Returns the ports in the options. If the user did not choose one, selects a port that neither
-/// the cluster nor a program on this host uses. `owner` returns the program that uses a port.
-pub(super) fn requested(
-    view: &View,
-    options: &Options,
-    owner: impl Fn(Proto, u16) -> Option<String>,
-) -> Result<Vec<ContainerPorts>, BindingError> {
+/// Returns the ports that the options ask for.
+pub(super) fn bindings(options: &Options) -> Result<Vec<PortBinding>, BindingError> {
     let listed = options.get(PORTMAP).cloned().unwrap_or(Value::Null);
     let listed: Option<Vec<PortBinding>> =
         serde_json::from_value(listed).map_err(BindingError::Unreadable)?;
+    Ok(listed.unwrap_or_default())
+}
 
+/// Returns the ports to publish. If the user did not choose one, selects a port that neither the
+/// cluster nor a program on this host uses. `owner` returns the program that uses a port.
+pub(super) fn requested(
+    view: &View,
+    bindings: &[PortBinding],
+    owner: impl Fn(Proto, u16) -> Option<String>,
+) -> Result<Vec<ContainerPorts>, BindingError> {
     let published = view.publishing().flat_map(|service| {
         let ports = service.spec.published();
         ports.map(|(port, _)| (port.span(), service.spec.name.to_string()))
@@ -76,17 +71,19 @@ pub(super) fn requested(
         (!is_new).then(|| "the same container".to_owned())
     };
 
-    let bindings = listed.into_iter().flatten();
     bindings
-        .map(|binding| convert(&binding, &mut claim))
+        .iter()
+        .map(|binding| convert(binding, &mut claim))
         .collect()
 }
 
 /// Returns the ports in the options as the user wrote them, or `None` if the options lack them.
 pub(super) fn as_requested(options: &Options) -> Option<BTreeSet<RequestedPort>> {
-    let listed: Option<Vec<PortBinding>> =
-        serde_json::from_value(options.get(PORTMAP)?.clone()).ok()?;
-    let requested = listed.into_iter().flatten().filter_map(|binding| {
+    if !options.contains_key(PORTMAP) {
+        return None;
+    }
+
+    let requested = bindings(options).ok()?.into_iter().filter_map(|binding| {
         Some(RequestedPort {
             proto: protocol(&binding).ok()?,
             target: binding.port,
@@ -175,7 +172,7 @@ mod tests {
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
         let view = View::empty(NodeId([0; 32]), cluster, plan);
         let options = Options::from([(PORTMAP.to_owned(), serde_json::from_str(portmap).unwrap())]);
-        let ports = requested(&view, &options, |_, port| {
+        let ports = requested(&view, &bindings(&options)?, |_, port| {
             (port == 61_001).then(|| "sshd".into())
         })?;
         Ok(ports.iter().map(ToString::to_string).collect())
