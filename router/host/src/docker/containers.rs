@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use serde_json::json;
+use tokio::sync::MutexGuard;
 use tracing::{debug, info, warn};
 use weft_core::node::{Command, Reply};
 use weft_model::labels::{NETWORK_LABEL, Selected};
@@ -27,6 +28,14 @@ use crate::containers::private_names::Inspection;
 use crate::error::{ApiError, unexpected};
 use crate::members::plain;
 use crate::warning::stack::StackWarning;
+
+/// Published ports on their way from one endpoint of a container to another.
+struct MovingPorts<'a> {
+    /// Value of [`PUBLISH_LABEL`].
+    label: Option<String>,
+    /// The ports look free until they arrive. This keeps other containers from selecting them.
+    _publishing: MutexGuard<'a, ()>,
+}
 
 impl Driver {
     /// Inspects a container, and adds its names and labels to its endpoints.
@@ -63,30 +72,16 @@ impl Driver {
 
             let names = inspected.names(joined);
             let labels = inspected.labels(joined);
-            let mut moved = None;
             let network = self.state.endpoint(&self.core, &endpoint);
             let network = network.map(|endpoint| endpoint.network);
             let old = network
                 .ok()
                 .and_then(|network| additional.get(&network).copied());
-            let mut _publishing = None;
-            if old.is_some() {
-                _publishing = Some(self.state.publishing.lock().await);
-
-                // The names resolve to the container's previous address.
-                let cleared = self.describe(&endpoint, |endpoint| {
-                    moved = endpoint.labels.get(PUBLISH_LABEL).cloned();
-                    endpoint.names.clear();
-                    endpoint.labels = inspected.limits(joined).into_iter().collect();
-                });
-                if let Err(error) = cleared.await {
-                    warn!(
-                        %endpoint,
-                        error = %error.0,
-                        "the container's names resolve to both of its addresses"
-                    );
-                }
-            }
+            // Names and ports lead to the container's previous address.
+            let moving = match old {
+                Some(_) => Some(self.vacate(endpoint, inspected.limits(joined)).await),
+                None => None,
+            };
 
             let endpoint = old.unwrap_or(endpoint);
             let mut details = inspected.details(joined);
@@ -95,6 +90,7 @@ impl Driver {
             let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
+                let moved = moving.as_ref().and_then(|moving| moving.label.clone());
                 let ports = moved.or_else(|| endpoint.labels.get(PUBLISH_LABEL).cloned());
                 // After the first call, the ports of a declared service are in its own label.
                 let published = ports.as_ref().or(endpoint.labels.get(PORTS_LABEL));
@@ -135,6 +131,30 @@ impl Driver {
             self.attacher.apply_container_routes(netns).await;
         }
         Ok(())
+    }
+
+    /// Removes an endpoint's names and ports, and replaces its labels with `limits`.
+    async fn vacate(&self, endpoint: EndpointId, limits: Vec<(String, String)>) -> MovingPorts<'_> {
+        let publishing = self.state.publishing.lock().await;
+
+        let mut label = None;
+        let cleared = self.describe(&endpoint, |endpoint| {
+            label = endpoint.labels.get(PUBLISH_LABEL).cloned();
+            endpoint.names.clear();
+            endpoint.labels = limits.into_iter().collect();
+        });
+        if let Err(error) = cleared.await {
+            warn!(
+                %endpoint,
+                error = %error.0,
+                "the container's names resolve to both of its addresses"
+            );
+        }
+
+        MovingPorts {
+            label,
+            _publishing: publishing,
+        }
     }
 
     /// Lets a container reach its own published ports, although they lead to another of its
