@@ -2,17 +2,18 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 use weft_model::Proto;
-use weft_model::objects::{ContainerPorts, Span};
+use weft_model::objects::{ContainerPorts, ServiceSpec, Span, declared_services};
 use weft_model::view::View;
 
 use super::messages::{Options, PORTMAP, PortBinding};
 use crate::engine::summary::RequestedPort;
 
 /// Range for ports that the user leaves to the engine. Linux assigns lower ones to clients.
-const DYNAMIC: std::ops::RangeInclusive<u16> = 61_000..=65_535;
+const DYNAMIC: RangeInclusive<u16> = 61_000..=65_535;
 
 /// Reason why the ports that an engine requests can't be published.
 #[derive(Debug, thiserror::Error)]
@@ -50,15 +51,11 @@ pub(super) fn requested(
     bindings: &[PortBinding],
     owner: impl Fn(Proto, u16) -> Option<String>,
 ) -> Result<Vec<ContainerPorts>, BindingError> {
-    let published = view.publishing().flat_map(|service| {
-        let ports = service.spec.published();
-        ports.map(|(port, _)| (port.span(), service.spec.name.to_string()))
-    });
-    let reserved = view.reservations.iter();
-    let reserved = reserved.map(|(_, reserved)| (reserved.ports, reserved.holder.to_string()));
-    let taken: Vec<(Span, String)> = published.chain(reserved).collect();
-
-    let mut chosen = BTreeSet::new();
+    let taken = taken_in(view);
+    let mut chosen: BTreeSet<(Proto, u16)> = bindings
+        .iter()
+        .filter_map(|binding| Some((protocol(binding).ok()?, fixed_port(binding)?)))
+        .collect();
     let mut claim = |proto: Proto, port: u16| {
         let found = taken.iter().find(|(ports, _)| ports.has(proto, port));
         let name = found.map(|(_, name)| name.clone());
@@ -75,6 +72,24 @@ pub(super) fn requested(
         .iter()
         .map(|binding| convert(binding, &mut claim))
         .collect()
+}
+
+/// Returns the ports that the cluster uses, each with its owner.
+fn taken_in(view: &View) -> Vec<(Span, String)> {
+    // A service is created a moment after a container has declared it.
+    let declared: Vec<ServiceSpec> = declared_services(&view.endpoints)
+        .into_iter()
+        .map(|(name, ports)| ServiceSpec::new(name, ports))
+        .collect();
+    let services = view.publishing().map(|service| &service.spec);
+    let published = services.chain(&declared).flat_map(|spec| {
+        let ports = spec.published();
+        ports.map(|(port, _)| (port.span(), spec.name.to_string()))
+    });
+
+    let reserved = view.reservations.iter();
+    let reserved = reserved.map(|(_, reserved)| (reserved.ports, reserved.holder.to_string()));
+    published.chain(reserved).collect()
 }
 
 /// Returns the ports in the options as the user wrote them, or `None` if the options lack them.
@@ -122,6 +137,20 @@ fn protocol(binding: &PortBinding) -> Result<Proto, BindingError> {
     }
 }
 
+/// Returns the host's ports that a binding accepts.
+fn accepted_ports(binding: &PortBinding) -> RangeInclusive<u16> {
+    match binding.host_port {
+        0 => DYNAMIC,
+        first => first..=binding.host_port_end.max(first),
+    }
+}
+
+/// Returns the host's port, if the binding leaves no choice.
+fn fixed_port(binding: &PortBinding) -> Option<u16> {
+    let (first, last) = accepted_ports(binding).into_inner();
+    (first == last).then_some(first)
+}
+
 /// `claim` reserves a port if it is free, and otherwise returns its owner.
 fn convert(
     binding: &PortBinding,
@@ -138,15 +167,12 @@ fn convert(
     // The unspecified address means all addresses.
     let addr = addr.filter(|addr| !addr.is_unspecified());
 
-    let (first, last) = match binding.host_port {
-        0 => DYNAMIC.into_inner(),
-        first => (first, binding.host_port_end.max(first)),
-    };
-    if first == last {
+    if let Some(port) = fixed_port(binding) {
         // Whether the port is in use is checked later.
-        return Ok(ContainerPorts::one(proto, addr, first, binding.port));
+        return Ok(ContainerPorts::one(proto, addr, port, binding.port));
     }
 
+    let (first, last) = accepted_ports(binding).into_inner();
     let mut owner = String::new();
     for port in first..=last {
         match claim(proto, port) {
@@ -165,14 +191,28 @@ fn convert(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_model::{AddressPlan, ClusterId, NodeId};
+    use weft_model::objects::{Endpoint, PORTS_LABEL, SERVICE_LABEL};
+    use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
-    fn converted(portmap: &str) -> Result<Vec<String>, BindingError> {
+    fn empty_view() -> View {
         let cluster = ClusterId([1; 16]);
         let plan = AddressPlan::new("10.32.0.0/12".parse().unwrap(), &cluster).unwrap();
-        let view = View::empty(NodeId([0; 32]), cluster, plan);
+        View::empty(NodeId([0; 32]), cluster, plan)
+    }
+
+    fn port(proto: u8, host_ip: &str, (first, last): (u16, u16)) -> String {
+        format!(
+            r#"{{"Proto":{proto},"IP":"","Port":80,"HostIP":"{host_ip}","HostPort":{first},"HostPortEnd":{last}}}"#
+        )
+    }
+
+    fn converted(portmap: &str) -> Result<Vec<String>, BindingError> {
+        converted_in(&empty_view(), portmap)
+    }
+
+    fn converted_in(view: &View, portmap: &str) -> Result<Vec<String>, BindingError> {
         let options = Options::from([(PORTMAP.to_owned(), serde_json::from_str(portmap).unwrap())]);
-        let ports = requested(&view, &bindings(&options)?, |_, port| {
+        let ports = requested(view, &bindings(&options)?, |_, port| {
             (port == 61_001).then(|| "sshd".into())
         })?;
         Ok(ports.iter().map(ToString::to_string).collect())
@@ -180,11 +220,6 @@ mod tests {
 
     #[test]
     fn requested_ports_are_read_or_selected() {
-        let port = |proto: u8, host_ip: &str, (first, last): (u16, u16)| {
-            format!(
-                r#"{{"Proto":{proto},"IP":"","Port":80,"HostIP":"{host_ip}","HostPort":{first},"HostPortEnd":{last}}}"#
-            )
-        };
         let converted_one = |text: String| converted(&format!("[{text}]"));
         assert_eq!(
             converted_one(port(6, "", (8080, 8080))).unwrap(),
@@ -213,5 +248,26 @@ mod tests {
         assert!(converted_one(port(132, "", (80, 80))).is_err());
         assert_eq!(converted("[]").unwrap(), [""; 0]);
         assert_eq!(converted("null").unwrap(), [""; 0]);
+    }
+
+    #[test]
+    fn fixed_ports_of_the_same_container_are_not_selected() {
+        let ports = [port(6, "", (8000, 8010)), port(6, "", (8000, 8000))].join(",");
+        assert_eq!(
+            converted(&format!("[{ports}]")).unwrap(),
+            ["8001:80", "8000:80"]
+        );
+    }
+
+    #[test]
+    fn ports_of_a_declared_service_are_not_selected_before_it_is_created() {
+        let mut view = empty_view();
+        let mut endpoint = Endpoint::new(EndpointId([1; 8]), view.me, [10, 32, 0, 2].into());
+        let labels = [(SERVICE_LABEL, "web"), (PORTS_LABEL, "61000:80")];
+        endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+        view.endpoints = vec![endpoint];
+
+        let any = format!("[{}]", port(6, "", (0, 0)));
+        assert_eq!(converted_in(&view, &any).unwrap(), ["61002:80"]);
     }
 }
