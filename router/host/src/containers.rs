@@ -41,7 +41,8 @@ pub struct Containers {
     pub driver: Arc<dyn DriverEndpoints>,
     attachments: Mutex<Attachments>,
     locks: NamespaceLocks,
-    /// Locked from the check of a published port until the cluster knows its new owner.
+    /// Locked from the selection or check of a published port until the view has its new owner, and
+    /// while a port moves to another endpoint.
     pub(crate) ports: tokio::sync::Mutex<()>,
     /// Addresses whose connection tracking entries have to be removed.
     pub(crate) gone: Mutex<Vec<IpAddr>>,

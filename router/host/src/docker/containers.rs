@@ -32,7 +32,7 @@ use crate::warning::stack::StackWarning;
 /// Published ports on their way from one endpoint of a container to another.
 struct MovingPorts<'a> {
     /// Value of [`PUBLISH_LABEL`].
-    label: Option<String>,
+    label: String,
     /// The ports look free until they arrive. This keeps other containers from selecting them.
     _publishing: MutexGuard<'a, ()>,
 }
@@ -79,7 +79,7 @@ impl Driver {
                 .and_then(|network| additional.get(&network).copied());
             // Names and ports lead to the container's previous address.
             let moving = match old {
-                Some(_) => Some(self.vacate(endpoint, inspected.limits(joined)).await),
+                Some(_) => self.vacate(endpoint, inspected.limits(joined)).await,
                 None => None,
             };
 
@@ -90,7 +90,7 @@ impl Driver {
             let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
-                let moved = moving.as_ref().and_then(|moving| moving.label.clone());
+                let moved = moving.as_ref().map(|moving| moving.label.clone());
                 let ports = moved.or_else(|| endpoint.labels.get(PUBLISH_LABEL).cloned());
                 // After the first call, the ports of a declared service are in its own label.
                 let published = ports.as_ref().or(endpoint.labels.get(PORTS_LABEL));
@@ -108,7 +108,10 @@ impl Driver {
                 endpoint.keep_reports(view.endpoint_at(endpoint.ip));
                 details.apply_to(endpoint, &selected);
             });
-            if let Err(error) = described.await {
+            let described = described.await;
+            drop(moving);
+
+            if let Err(error) = described {
                 warn!(%endpoint, error = %error.0, "can't update the container's names and labels");
                 ignored = Some(("every name and label", error.0.text));
             }
@@ -134,8 +137,12 @@ impl Driver {
     }
 
     /// Removes an endpoint's names and ports, and replaces its labels with `limits`.
-    async fn vacate(&self, endpoint: EndpointId, limits: Vec<(String, String)>) -> MovingPorts<'_> {
-        let publishing = self.state.publishing.lock().await;
+    async fn vacate(
+        &self,
+        endpoint: EndpointId,
+        limits: Vec<(String, String)>,
+    ) -> Option<MovingPorts<'_>> {
+        let publishing = self.containers.ports.lock().await;
 
         let mut label = None;
         let cleared = self.describe(&endpoint, |endpoint| {
@@ -151,10 +158,10 @@ impl Driver {
             );
         }
 
-        MovingPorts {
-            label,
+        Some(MovingPorts {
+            label: label?,
             _publishing: publishing,
-        }
+        })
     }
 
     /// Lets a container reach its own published ports, although they lead to another of its

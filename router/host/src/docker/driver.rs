@@ -248,7 +248,7 @@ impl Driver {
         }
         let candidates = self.candidates(&request).await;
 
-        let publishing = self.state.publishing.lock().await;
+        let publishing = self.containers.ports.lock().await;
         let view = self.core.current_view()?;
         let ports = {
             let placeholders = self.publisher.placeholders.lock().await;

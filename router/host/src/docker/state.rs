@@ -49,9 +49,6 @@ pub struct DockerState {
     pub(super) moving: tokio::sync::Mutex<()>,
     /// Locked while this host's records of Compose projects are written.
     pub(super) announcing: tokio::sync::Mutex<()>,
-    /// Locked from the selection of a container's ports until the view has them, and while they
-    /// move to another endpoint. Otherwise, containers that start together could get the same port.
-    pub(super) publishing: tokio::sync::Mutex<()>,
     /// Number of addresses that are being requested from the core.
     requested: AtomicUsize,
 }
