@@ -2,6 +2,7 @@
 //! free.
 
 pub mod container_ports;
+pub mod lost_ports;
 pub mod placeholders;
 pub mod proxied;
 pub(crate) mod ranges;

@@ -4,7 +4,7 @@ use std::fmt::{self, Display};
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Serialize;
-use weft_model::{Label, NodeName, ServiceName};
+use weft_model::{Label, NodeName, Proto, ServiceName};
 
 /// The code of a warning is the variant's name in kebab case and never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -23,6 +23,13 @@ pub enum StackWarning {
     AddressUnheld {
         service: ServiceName,
         address: IpAddr,
+    },
+    /// A container publishes a port that leads to another container of this host.
+    PortLost {
+        container: Label,
+        port: u16,
+        proto: Proto,
+        owner: Label,
     },
     /// An outside target, LAN or WireGuard device of this host does not work, or only in part.
     ExternalImpaired {
@@ -82,6 +89,16 @@ impl Display for StackWarning {
                 f,
                 "{service} is published at {address}, but no host announces this address; the \
                  port opens on the host that gets it"
+            ),
+            Self::PortLost {
+                container,
+                port,
+                proto,
+                owner,
+            } => write!(
+                f,
+                "port {port}/{proto} of container {container} leads to container {owner}; give \
+                 one of them another port"
             ),
             Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
             Self::PodNameAmbiguous { name, namespaces } => write!(

@@ -39,6 +39,7 @@ fn replicas_of_a_compose_service_share_its_port() {
     on_h1.compose(&dir, &["up", "-d", "--scale", "web=3"]).ok();
     let all = on_h1.compose(&dir, &["ps", "-q", "web"]).ok();
     assert_eq!(all.lines().count(), 3);
+    assert!(!scene.h1.status().to_string().contains("port-lost"));
     // The remaining container answers.
     for one in all.lines() {
         is_published(scene, 8080, "shop-web");
@@ -67,6 +68,26 @@ fn containers_that_start_together_get_different_ports() {
         servers == names
     });
     assert!(is_each_reached, "{servers:?}");
+}
+
+#[test]
+fn one_port_for_two_containers_that_start_together_is_refused_or_reported() {
+    let engines = Engines::new("docker-same-port", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    let web = "weft], ports: [\"8080:80\"";
+    let dir = project(on_h1, "shop", &[("one", web), ("two", web)]);
+
+    let up = on_h1.compose(&dir, &["up", "-d"]);
+    if up.stderr.contains("already published by container") {
+        return;
+    }
+
+    up.ok();
+    let is_reported = || scene.h1.status().to_string().contains("\"port-lost\"");
+    scene.lab.wait("the host warns", 30, is_reported);
+    on_h1.compose(&dir, &["rm", "-sf", "two"]).ok();
+    scene.lab.wait("the warning ends", 30, || !is_reported());
+    is_published(scene, 8080, "shop-one");
 }
 
 #[test]
