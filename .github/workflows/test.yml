@@ -51,14 +51,15 @@ jobs:
           - units kernel seeds fuzz
           - lab profiles released large browser
           - engines packages apps static
-          - stacks
+          - stacks workflows
+          - overload
           - vm old_nft arm64 twice licences
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - if: matrix.steps == 'stacks'
+      - if: startsWith(matrix.steps, 'stacks')
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
