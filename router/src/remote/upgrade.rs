@@ -28,8 +28,8 @@ const PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Upgrades one host after the other: copies the program, replaces the running daemon without
-breaking connections, and continues once that host sees all nodes again and `weft doctor` reports
-nothing new. Otherwise, the old program is restored, and the remaining hosts are not changed.
+breaking connections, and continues once that host sees as many nodes as before and `weft doctor`
+reports nothing new. Otherwise, the old program is restored, and the other hosts are not changed.
 
 Examples:
   weft upgrade --on root@h1,root@h2            to the version of this program
