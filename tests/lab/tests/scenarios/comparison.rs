@@ -21,7 +21,7 @@ macro_rules! rows {
 }
 
 rows! {
-    /// Part of every run.
+    /// `tests/run` includes the rows that are not in `slow.txt`.
     outage_with_a_policy: Outage(5), Server, Policy;
     outage_with_vxlan: Outage(5), Client, Vxlan;
 }
