@@ -322,12 +322,18 @@ impl Attacher {
         orphans
     }
 
-    async fn allocate(&self, request: &AttachRequest) -> Result<Endpoint, ApiError> {
-        let _ports = if request.labels.contains_key(PUBLISH_LABEL) {
+    /// Locks the ports if the labels publish any. An address may have to come from another host,
+    /// and nobody else should wait for that without need.
+    async fn lock_ports(&self, labels: &Labels) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+        if labels.contains_key(PUBLISH_LABEL) {
             Some(self.containers.ports.lock().await)
         } else {
             None
-        };
+        }
+    }
+
+    async fn allocate(&self, request: &AttachRequest) -> Result<Endpoint, ApiError> {
+        let _ports = self.lock_ports(&request.labels).await;
 
         if request
             .container_id
@@ -361,7 +367,7 @@ impl Attacher {
         wanted: Endpoint,
         ip: Option<Ipv4Addr>,
     ) -> Result<Endpoint, ApiError> {
-        let _ports = self.containers.ports.lock().await;
+        let _ports = self.lock_ports(&wanted.labels).await;
         self.publisher
             .check_container_ports(Some(&wanted.names), &wanted.labels)
             .await?;

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use weft_model::objects::{
-    ContainerPorts, Endpoint, PROJECT_LABEL, Published, Service, Span, is_declared,
-    published_ports_text, read_container_ports,
+    ContainerPorts, Endpoint, PROJECT_LABEL, Published, Span, is_declared, published_ports_text,
+    read_container_ports,
 };
-use weft_model::reach::PublishedPorts;
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, reach};
 
@@ -59,16 +58,6 @@ pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
         }
     }
     found
-}
-
-/// Returns the service that has this port, or a part of this range.
-pub(super) fn holder_of<'a>(taken: &PublishedPorts<'a>, port: &Published) -> Option<&'a Service> {
-    let holder = taken.get_key_value(port).or_else(|| {
-        taken.iter().find(|(other, _)| {
-            other.addr == port.addr && other.span().meets(&port.span()).is_some()
-        })
-    });
-    holder.map(|(_, (service, _))| *service)
 }
 
 impl Publisher {
@@ -165,7 +154,12 @@ impl Publisher {
         let view = self.core.current_view()?;
         let taken = reach::published(&view);
         for port in wanted {
-            let Some(service) = holder_of(&taken, port) else {
+            let holder = taken.get_key_value(port).or_else(|| {
+                taken.iter().find(|(other, _)| {
+                    other.addr == port.addr && other.span().meets(&port.span()).is_some()
+                })
+            });
+            let Some((_, (service, _))) = holder else {
                 continue;
             };
             // This may become another container of a declared service, which the engine reports
