@@ -64,8 +64,15 @@ fn the_example_s_web_page_finds_its_database_on_the_other_host() {
     assert!(networks.contains("weft"), "{networks}");
 }
 
-/// A compose project whose services answer as `PROJECT-SERVICE`.
+/// Starts a compose project whose services answer as `PROJECT-SERVICE`.
 pub(super) fn project(engine: &Engine, name: &str, services: &[(&str, &str)]) -> PathBuf {
+    let dir = write_project(engine, name, services);
+    engine.compose(&dir, &["up", "-d"]).ok();
+    dir
+}
+
+/// Writes the file of a [`project`], and returns its directory.
+pub(super) fn write_project(engine: &Engine, name: &str, services: &[(&str, &str)]) -> PathBuf {
     let dir = engine.host().dir().join(name);
     std::fs::create_dir_all(&dir).unwrap();
     let services = services.iter().map(|(service, networks)| {
@@ -78,7 +85,6 @@ pub(super) fn project(engine: &Engine, name: &str, services: &[(&str, &str)]) ->
         "version: \"3.5\"\nservices:\n{services}networks: {{ default: {{}}, weft: {{ name: weft, external: true }} }}\n"
     );
     std::fs::write(dir.join("compose.yaml"), text).unwrap();
-    engine.compose(&dir, &["up", "-d"]).ok();
     dir
 }
 

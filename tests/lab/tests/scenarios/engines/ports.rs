@@ -2,7 +2,7 @@
 
 use weft_lab::Host;
 
-use super::compose::project;
+use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
 
 /// First word of the answer to the host's own processes on that port.
@@ -75,7 +75,7 @@ fn one_port_for_two_containers_that_start_together_is_refused_or_reported() {
     let engines = Engines::new("docker-same-port", &[]);
     let (scene, on_h1) = (&engines.scene, &engines.on_h1);
     let web = "weft], ports: [\"8080:80\"";
-    let dir = project(on_h1, "shop", &[("one", web), ("two", web)]);
+    let dir = write_project(on_h1, "shop", &[("one", web), ("two", web)]);
 
     let up = on_h1.compose(&dir, &["up", "-d"]);
     if up.stderr.contains("already published by container") {
