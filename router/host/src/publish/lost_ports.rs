@@ -3,11 +3,10 @@
 //! weft refuses to start such a container if it can. But Docker tells the name of a container only
 //! once it runs, so two that start together may be replicas, which share their port.
 
-use weft_model::objects::{Endpoint, Service};
-use weft_model::reach;
+use weft_model::objects::{Endpoint, Published, Service, is_declared};
+use weft_model::reach::{self, PublishedPorts};
 use weft_model::view::View;
 
-use super::container_ports::holder_of;
 use crate::warning::stack::StackWarning;
 
 /// Returns one warning for each group of replicas that has lost a port.
@@ -19,9 +18,11 @@ pub fn warnings(view: &View) -> Vec<StackWarning> {
     let taken = reach::published(view);
     let warnings = view.container_ports.iter().filter_map(|service| {
         let container = named_here(view, service)?;
-        service.spec.published().find_map(|(port, _)| {
-            let holder = holder_of(&taken, &port).filter(|holder| holder.is_of_containers())?;
-            if holder.selects(container) {
+        let wanted = service.spec.published().map(|(port, _)| port);
+        let mut lost = wanted.flat_map(|wanted| lost_to(&taken, service, wanted));
+        lost.find_map(|(port, holder)| {
+            let is_from_labels = holder.is_of_containers() || is_declared(&holder.spec);
+            if !is_from_labels || holder.selects(container) {
                 return None;
             }
 
@@ -34,6 +35,29 @@ pub fn warnings(view: &View) -> Vec<StackWarning> {
         })
     });
     warnings.collect()
+}
+
+/// Returns the other services that have some of the `wanted` ports, each with the first of these.
+fn lost_to<'a>(
+    taken: &PublishedPorts<'a>,
+    service: &Service,
+    wanted: Published,
+) -> Vec<(Published, &'a Service)> {
+    let is_other = |holder: &Service| !std::ptr::eq(holder, service);
+
+    // A single port comes before any range around it.
+    if let Some(&(holder, _)) = taken.get(&wanted).filter(|_| !wanted.is_range()) {
+        return Vec::from_iter(is_other(holder).then_some((wanted, holder)));
+    }
+
+    let others = taken
+        .iter()
+        .filter(|(ports, (holder, _))| ports.addr == wanted.addr && is_other(holder));
+    let overlapping = others.filter_map(|(ports, &(holder, _))| {
+        let first = ports.span().meets(&wanted.span())?;
+        Some((Published::one(wanted.proto, wanted.addr, first), holder))
+    });
+    overlapping.collect()
 }
 
 /// Returns a container of the service on this host. One without a name may still become a replica.
@@ -71,8 +95,14 @@ mod tests {
 
     #[test]
     fn second_container_with_a_port_is_reported() {
-        for ports in ["8080:80", "8080-8090:80-90"] {
-            let found = warnings_for(&[(HERE, "one", ports), (HERE, "two", ports)]);
+        for (one, two) in [
+            ("8080:80", "8080:80"),
+            ("8080-8090:80-90", "8080-8090:80-90"),
+            ("8080:80", "8075-8085:75-85"),
+            ("8075-8085:75-85", "8080:80"),
+            ("8080-8090:80-90", "8070-8085:70-85"),
+        ] {
+            let found = warnings_for(&[(HERE, "one", one), (HERE, "two", two)]);
             let start = "port 8080/tcp of container two leads to container one;";
             assert_eq!(found.len(), 1, "{found:?}");
             assert!(found[0].starts_with(start), "{found:?}");
