@@ -1,5 +1,6 @@
 //! Converts the ports that an engine requests for a container to ports of every host.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
@@ -51,7 +52,7 @@ pub(super) fn requested(
     bindings: &[PortBinding],
     owner: impl Fn(Proto, u16) -> Option<String>,
 ) -> Result<Vec<ContainerPorts>, BindingError> {
-    let taken = taken_in(view);
+    let taken = LazyCell::new(|| taken_in(view));
     let mut chosen: BTreeSet<(Proto, u16)> = bindings
         .iter()
         .filter_map(|binding| Some((protocol(binding).ok()?, fixed_port(binding)?)))
