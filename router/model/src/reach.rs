@@ -21,8 +21,8 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 pub use self::ports::{
-    PublishedPorts, Reserved, has_port_conflicts, published, published_at, published_on, reserved,
-    reserved_of,
+    PublishedPorts, Reserved, has_port_conflicts, holders_of, published, published_at,
+    published_on, reserved, reserved_of,
 };
 use crate::admissions::{Admission, admissions_of};
 use crate::objects::{

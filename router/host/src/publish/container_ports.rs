@@ -153,15 +153,10 @@ impl Publisher {
     ) -> Result<Option<(Published, String)>, ApiError> {
         let view = self.core.current_view()?;
         let taken = reach::published(&view);
-        for port in wanted {
-            let holder = taken.get_key_value(port).or_else(|| {
-                taken.iter().find(|(other, _)| {
-                    other.addr == port.addr && other.span().meets(&port.span()).is_some()
-                })
-            });
-            let Some((_, (service, _))) = holder else {
-                continue;
-            };
+        let holders = wanted
+            .iter()
+            .flat_map(|&ports| reach::holders_of(&taken, ports));
+        for (port, service) in holders {
             // This may become another container of a declared service, which the engine reports
             // later.
             if is_declared(&service.spec) {
@@ -170,13 +165,13 @@ impl Publisher {
 
             let name = &service.spec.name;
             if !service.is_of_containers() {
-                return Ok(Some((*port, format!("service \"{name}\""))));
+                return Ok(Some((port, format!("service \"{name}\""))));
             }
             if view
                 .own_endpoints()
                 .any(|e| service.selects(e) && !self.may_be_replica(e, names, project))
             {
-                return Ok(Some((*port, format!("container \"{name}\""))));
+                return Ok(Some((port, format!("container \"{name}\""))));
             }
         }
         Ok(None)

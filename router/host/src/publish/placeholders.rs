@@ -194,6 +194,11 @@ impl Placeholders {
             Ok(placeholder) => {
                 self.bound.insert(port, placeholder);
             }
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse && self.is_placeholder(port) => {
+                let why =
+                    "no program, but it is published both at one address and at all addresses";
+                self.conflicts.insert(port, why.to_owned());
+            }
             Err(error) => {
                 self.conflicts.insert(port, conflict_text(port, &error));
             }
@@ -273,9 +278,7 @@ impl Placeholders {
     /// Whether a placeholder occupies the port. This is no conflict, because weft can release it.
     fn is_placeholder(&self, port: Published) -> bool {
         self.bound.keys().any(|bound| {
-            let same_address =
-                port.addr.is_none() || bound.addr.is_none() || bound.addr == port.addr;
-            (bound.proto, bound.port) == (port.proto, port.port) && same_address
+            (bound.proto, bound.port) == (port.proto, port.port) && bound.shares_address(port.addr)
         })
     }
 }

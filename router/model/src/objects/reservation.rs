@@ -70,8 +70,7 @@ impl PortReservation {
 
     /// Whether a client could reach the reserved ports through `port`.
     pub fn overlaps(&self, port: &Published) -> bool {
-        let shares_address = self.addr.is_none() || port.addr.is_none() || self.addr == port.addr;
-        shares_address && self.ports.meets(&port.span()).is_some()
+        port.shares_address(self.addr) && self.ports.meets(&port.span()).is_some()
     }
 
     pub(super) fn key(&self) -> Vec<u8> {

@@ -132,6 +132,27 @@ fn overlap(one: &Published, other: &Published) -> bool {
     one.addr == other.addr && one.span().meets(&other.span()).is_some()
 }
 
+/// Returns the services that have some of the `wanted` ports, each with the first of these. A port at
+/// all addresses meets the same port at any one of them.
+pub fn holders_of<'a>(
+    taken: &PublishedPorts<'a>,
+    wanted: Published,
+) -> Vec<(Published, &'a Service)> {
+    // A single port comes before any range around it.
+    if let Some(&(holder, _)) = taken.get(&wanted).filter(|_| !wanted.is_range()) {
+        return vec![(wanted, holder)];
+    }
+
+    let at_address = taken
+        .iter()
+        .filter(|(ports, _)| ports.shares_address(wanted.addr));
+    let holders = at_address.filter_map(|(ports, &(holder, _))| {
+        let first = ports.span().meets(&wanted.span())?;
+        Some((Published::one(ports.proto, ports.addr, first), holder))
+    });
+    holders.collect()
+}
+
 /// Looks up a port among published ones. Those for a specific address come before those for any,
 /// and single ports before ranges.
 pub fn published_at<T>(

@@ -170,6 +170,11 @@ pub struct Published {
 }
 
 impl Published {
+    /// Whether a host can get traffic that is for both this and `addr`. `None` is all addresses.
+    pub fn shares_address(&self, addr: Option<IpAddr>) -> bool {
+        self.addr.is_none() || addr.is_none() || self.addr == addr
+    }
+
     pub fn one(proto: Proto, addr: Option<IpAddr>, port: u16) -> Self {
         Self {
             count: 1,
