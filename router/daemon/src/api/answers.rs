@@ -52,6 +52,7 @@ impl Daemon {
         others.extend(weft_host::docker::projects::second_copies(&view));
         others.extend(weft_host::publish::unheld_addresses(&view));
         others.extend(weft_host::publish::lost_ports::warnings(&view));
+        others.extend(weft_host::services::declared::warnings(&view));
         let of_pods = self.pod_warnings(&view).await;
         others.extend(of_pods.into_iter().map(DaemonWarning::Stack));
         others.extend(relays.warnings());

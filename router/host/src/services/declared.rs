@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_model::objects::{
-    Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
-    declared_services, is_declared,
+    Endpoint, HealthCheck, Liveness, SERVICE_LABEL, ServicePort, ServiceSpec, declared_check,
+    declared_selector, declared_services, is_declared,
 };
 use weft_model::view::View;
 use weft_model::{NodeId, ServiceName};
 
 use super::Services;
 use crate::error::ApiError;
+use crate::warning::DaemonWarning;
+use crate::warning::stack::StackWarning;
 
 /// Changes within this time are handled together, because containers of one deployment start on
 /// several hosts at once.
@@ -59,13 +61,15 @@ impl Services {
     async fn apply(&self, step: &Step) -> Result<(), ApiError> {
         match step {
             Step::Create(spec) => {
+                self.create_service(spec.clone()).await?;
                 info!(service = %spec.name, "created service declared by containers");
-                self.create_service(spec.clone()).await.map(drop)
+                Ok(())
             }
             Step::Update(spec) => self.update_service(spec.clone()).await.map(drop),
             Step::Remove(name) => {
+                self.remove_service(name.clone()).await?;
                 info!(service = %name, "removed service that no container declares any more");
-                self.remove_service(name.clone()).await
+                Ok(())
             }
         }
     }
@@ -144,11 +148,53 @@ fn deciding_host(view: &View, name: &ServiceName) -> Option<NodeId> {
         .iter()
         .filter(|e| declares(e, name))
         .map(|e| e.node)
-        .filter(|id| {
-            view.member(id)
-                .is_some_and(|m| m.liveness == Liveness::Alive)
-        })
+        .filter(|id| is_alive(view, id))
         .min()
+}
+
+fn is_alive(view: &View, host: &NodeId) -> bool {
+    view.member(host)
+        .is_some_and(|member| member.liveness == Liveness::Alive)
+}
+
+/// Warns of containers on this host whose service can't get their published ports.
+pub fn warnings(view: &View) -> Vec<DaemonWarning> {
+    let containers = view.own_endpoints();
+    let warnings = containers.filter_map(|container| port_conflict(view, container));
+    warnings.map(DaemonWarning::Stack).collect()
+}
+
+fn port_conflict(view: &View, container: &Endpoint) -> Option<StackWarning> {
+    let (name, ports) = declared_services(std::slice::from_ref(container)).pop_first()?;
+    let existing = view.service(name.as_str()).map(|service| &service.spec);
+    let wanted = ServiceSpec {
+        selector: declared_selector(&name),
+        ..ServiceSpec::new(name, ports)
+    };
+
+    let is_published = |port| {
+        let mut published = existing.into_iter().flat_map(ServiceSpec::published);
+        published.any(|(other, _)| other == port)
+    };
+    if wanted.published().all(|(port, _)| is_published(port)) {
+        return None;
+    }
+
+    // A container without a name may still declare this service.
+    let rivals = view
+        .endpoints
+        .iter()
+        .filter(|e| !e.names.is_empty() && is_alive(view, &e.node));
+    let conflict = wanted
+        .check_published(&view.services)
+        .and_then(|()| wanted.check_containers(existing, rivals))
+        .err()?;
+    let label = existing.map_or(SERVICE_LABEL, |_| "a published port");
+    Some(StackWarning::LabelIgnored {
+        container: container.called(),
+        label: label.to_owned(),
+        why: conflict.to_string(),
+    })
 }
 
 #[cfg(test)]
@@ -160,7 +206,6 @@ mod tests {
     use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, PeerNumber, Proto};
 
     use super::*;
-    use weft_model::objects::SERVICE_LABEL;
 
     const ONE: NodeId = NodeId([1; 32]);
     const TWO: NodeId = NodeId([2; 32]);
@@ -194,6 +239,42 @@ mod tests {
         let labels = [(SERVICE_LABEL, "web"), (PORTS_LABEL, "80")];
         endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
         endpoint
+    }
+
+    #[test]
+    fn service_that_cannot_get_its_port_is_reported() {
+        let declaring = |node, service: &str, ports: &str| {
+            let mut endpoint = web(node);
+            let labels = [(SERVICE_LABEL, service), (PORTS_LABEL, ports)];
+            endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+            endpoint.names = vec![Label::parse(service).unwrap()];
+            endpoint
+        };
+        let texts = |view: &View| Vec::from_iter(warnings(view).iter().map(ToString::to_string));
+        let taken = "has no effect: port 8080/tcp is already published by service \"web\"";
+
+        let mut view = view(ONE, vec![declaring(ONE, "web", "8080:80")]);
+        assert_eq!(texts(&view), [""; 0]);
+
+        let Some(Step::Create(spec)) = steps(&view).pop() else {
+            panic!("no service is created");
+        };
+        view.services.push(Arc::new(spec.at([10, 47, 0, 1].into())));
+        assert_eq!(texts(&view), [""; 0]);
+
+        view.endpoints = vec![declaring(ONE, "api", "8080:80")];
+        assert_eq!(
+            texts(&view),
+            [format!("weft.service of container api {taken}")]
+        );
+
+        let spec = ServiceSpec::new(Label::parse("api").unwrap(), Vec::new());
+        view.services
+            .insert(0, Arc::new(spec.at([10, 47, 0, 2].into())));
+        assert_eq!(
+            texts(&view),
+            [format!("a published port of container api {taken}")]
+        );
     }
 
     #[test]
