@@ -4,6 +4,7 @@ use weft_lab::Host;
 
 use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
+use crate::labels::{warns, words};
 
 /// First word of the answer to the host's own processes on that port.
 fn own_answer(host: &Host, to: &str) -> String {
@@ -88,6 +89,114 @@ fn one_port_for_two_containers_that_start_together_is_refused_or_reported() {
     on_h1.compose(&dir, &["rm", "-sf", "two"]).ok();
     scene.lab.wait("the warning ends", 30, || !is_reported());
     is_published(scene, 8080, "shop-one");
+}
+
+#[test]
+fn range_around_the_port_of_a_running_container_is_refused() {
+    let engines = Engines::new("docker-around", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    engines
+        .on_h2
+        .serve("far", &words("--network weft -p 8080:80"));
+    on_h1.serve("near", &words("--network weft -p 8085:80"));
+    is_published(scene, 8080, "far");
+    is_published(scene, 8085, "near");
+    scene.lab.wait("weft knows the name", 20, || {
+        scene.h1.weft(&["ps"]).ok().contains("near")
+    });
+
+    let range = "run -d --name wide --network weft -p 8080-8090:8080-8090 lab true";
+    let refused = on_h1.run(&words(range));
+    let reason = "8085/tcp: already published by container";
+    assert!(refused.stderr.contains(reason), "{refused}");
+}
+
+#[test]
+fn port_at_one_address_and_at_all_addresses_is_refused_as_on_the_bridge() {
+    let engines = Engines::new("docker-addresses", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    on_h1.run(&words("network create plain")).ok();
+
+    for (network, port) in [("plain", 8080), ("weft", 8090)] {
+        let all = format!("--network {network} -p {port}:80");
+        let one = format!("--network {network} -p 127.0.0.1:{port}:80");
+        for (name, first, second) in [("all", &all, &one), ("one", &one, &all)] {
+            on_h1.serve(name, &words(first));
+            scene.lab.wait("the first container is known", 20, || {
+                network == "plain" || scene.h1.weft(&["ps"]).ok().contains(name)
+            });
+
+            let refused = on_h1.run(&words(&format!("run --rm {second} lab true")));
+            assert!(refused.stderr.contains(&port.to_string()), "{refused}");
+            assert!(!refused.is_ok(), "{refused}");
+            on_h1.run(&["rm", "-f", name]).ok();
+        }
+    }
+}
+
+#[test]
+fn loopback_port_leads_to_the_host_s_own_container_although_another_host_publishes_it() {
+    let engines = Engines::new("docker-own-loopback", &[]);
+    let scene = &engines.scene;
+    engines
+        .on_h2
+        .serve("far", &words("--network weft -p 8080:80"));
+    is_published(scene, 8080, "far");
+
+    engines
+        .on_h1
+        .serve("near", &words("--network weft -p 127.0.0.1:8080:80"));
+    for (host, server) in [(&scene.h1, "near"), (&scene.h2, "far")] {
+        scene.lab.wait(&format!("{server} answers"), 20, || {
+            own_answer(host, "127.0.0.1:8080") == server
+        });
+    }
+}
+
+#[test]
+fn port_that_a_declared_service_has_at_all_addresses_is_reported() {
+    let engines = Engines::new("docker-service-address", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    on_h1.serve(
+        "all",
+        &words("--network weft -l weft.service=shop -p 8080:80"),
+    );
+    scene.lab.wait("the service exists", 20, || {
+        scene.h1.weft(&words("service inspect shop")).is_ok()
+    });
+    is_published(scene, 8080, "all");
+
+    on_h1.serve("one", &words("--network weft -p 127.0.0.1:8080:80"));
+    warns(
+        &scene.lab,
+        &scene.h1,
+        "both at one address and at all addresses",
+    );
+}
+
+#[test]
+fn second_declared_service_with_a_port_is_reported_until_the_port_is_free() {
+    let engines = Engines::new("docker-two-services", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    on_h1.serve(
+        "one",
+        &words("--network weft -l weft.service=shop -p 8080:80"),
+    );
+    scene.lab.wait("the service exists", 20, || {
+        scene.h1.weft(&words("service inspect shop")).is_ok()
+    });
+
+    on_h1.serve(
+        "two",
+        &words("--network weft -l weft.service=blog -p 8080:80"),
+    );
+    let warning = "weft.service of container two has no effect: port 8080/tcp is already published";
+    warns(&scene.lab, &scene.h1, warning);
+    is_published(scene, 8080, "one");
+
+    on_h1.run(&words("rm -f one")).ok();
+    is_published(scene, 8080, "two");
+    assert!(!scene.h1.status().to_string().contains("label-ignored"));
 }
 
 #[test]
