@@ -1,6 +1,7 @@
 //! Ports that containers publish.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 use weft_model::objects::{
@@ -10,8 +11,8 @@ use weft_model::objects::{
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, reach};
 
-use super::Publisher;
 use super::placeholders::{self, ListenPort, PODMAN_MONITOR, RuntimePorts};
+use super::{Publisher, is_here};
 use crate::containers::attachments::Attachments;
 use crate::error::ApiError;
 
@@ -58,6 +59,15 @@ pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
         }
     }
     found
+}
+
+/// Whether equal ports at these addresses compete on this host. A port at all addresses meets one at
+/// another host's address only there.
+fn competes_here(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
+    match (one, other) {
+        (Some(addr), None) | (None, Some(addr)) => is_here(addr),
+        _ => one == other,
+    }
 }
 
 impl Publisher {
@@ -153,9 +163,10 @@ impl Publisher {
     ) -> Result<Option<(Published, String)>, ApiError> {
         let view = self.core.current_view()?;
         let taken = reach::published(&view);
-        let holders = wanted
-            .iter()
-            .flat_map(|&ports| reach::holders_of(&taken, ports));
+        let holders = wanted.iter().flat_map(|&ports| {
+            let holders = reach::holders_of(&taken, ports).into_iter();
+            holders.filter(move |(held, _)| competes_here(held.addr, ports.addr))
+        });
         for (port, service) in holders {
             // This may become another container of a declared service, which the engine reports
             // later.

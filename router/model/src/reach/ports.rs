@@ -132,13 +132,13 @@ fn overlap(one: &Published, other: &Published) -> bool {
     one.addr == other.addr && one.span().meets(&other.span()).is_some()
 }
 
-/// Returns the services that have some of the `wanted` ports, each with the first of these. A port at
-/// all addresses meets the same port at any one of them.
+/// Returns the services that have some of the `wanted` ports, each with the first of these. A port
+/// at all addresses meets the same port at any one of them. If a service has exactly the wanted
+/// single port, it is the only result.
 pub fn holders_of<'a>(
     taken: &PublishedPorts<'a>,
     wanted: Published,
 ) -> Vec<(Published, &'a Service)> {
-    // A single port comes before any range around it.
     if let Some(&(holder, _)) = taken.get(&wanted).filter(|_| !wanted.is_range()) {
         return vec![(wanted, holder)];
     }

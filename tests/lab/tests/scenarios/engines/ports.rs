@@ -135,6 +135,25 @@ fn port_at_one_address_and_at_all_addresses_is_refused_as_on_the_bridge() {
 }
 
 #[test]
+fn service_at_one_host_s_address_keeps_containers_from_its_port_only_there() {
+    let engines = Engines::new("docker-host-address", &[]);
+    let scene = &engines.scene;
+    let create = format!(
+        "service create shop --port 80 --publish {}:8080:80",
+        scene.h1.v4()
+    );
+    scene.h1.weft(&words(&create)).ok();
+    scene.lab.wait("h2 knows the service", 20, || {
+        scene.h2.weft(&words("service inspect shop")).is_ok()
+    });
+
+    let run = words("run --rm --network weft -p 8080:80 lab true");
+    let refused = engines.on_h1.run(&run);
+    assert!(refused.stderr.contains("by service \"shop\""), "{refused}");
+    engines.on_h2.run(&run).ok();
+}
+
+#[test]
 fn loopback_port_leads_to_the_host_s_own_container_although_another_host_publishes_it() {
     let engines = Engines::new("docker-own-loopback", &[]);
     let scene = &engines.scene;
