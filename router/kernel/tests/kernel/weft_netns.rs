@@ -75,6 +75,12 @@ fn a_busy_interface_gets_a_gro_thread() {
 fn floods(container: &Container, busy: &AtomicBool) {
     let socket = inside(container.fd.as_fd(), || UdpSocket::bind("0.0.0.0:0")).unwrap();
     let socket = socket.unwrap();
+    // On a busy machine, a thread with the usual priority sends too few packets per second.
+    sh(&format!(
+        "renice --priority -20 -p {}",
+        nix::unistd::gettid()
+    ));
+
     // The limit ends the flood if the test fails before it clears the flag.
     let begun = std::time::Instant::now();
     while busy.load(Ordering::Relaxed) && begun.elapsed().as_secs() < 30 {
