@@ -8,6 +8,7 @@ mod pair;
 
 use std::collections::BTreeMap;
 use std::net::UdpSocket;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use pair::{Pair, Under, pauses};
@@ -38,6 +39,21 @@ fn flood_until_they_help(from: &UdpSocket, to: &UdpSocket, before: &BTreeMap<Str
         let now = pauses("weft-receive");
         paused = now.iter().map(|(task, n)| n - before[task]).max().unwrap();
     }
+}
+
+/// Runs `work` on a thread with a high priority. Otherwise, on a busy machine, it gets too little
+/// processor time to cause a high load.
+fn with_priority(work: impl FnOnce() + Send) {
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let thread = nix::unistd::gettid().to_string();
+            let renice = Command::new("renice")
+                .args(["--priority", "-15", "-p", &thread])
+                .output();
+            assert!(renice.unwrap().status.success());
+            work();
+        });
+    });
 }
 
 /// Returns the nice values of the threads that read the TAPs.
@@ -99,7 +115,7 @@ fn one_thread_with_priority_works_under_low_load_and_several_under_high_load() {
             let resting = ask_until_they_sleep(&from, &to);
             assert_eq!(resting.len(), 4, "two hosts, two sockets each");
             assert_eq!(raised(), 2, "{:?}", priorities());
-            flood_until_they_help(&from, &to, &resting);
+            with_priority(|| flood_until_they_help(&from, &to, &resting));
             swallow(&from);
             swallow(&to);
             wait_for_priority();
