@@ -148,13 +148,8 @@ fn deciding_host(view: &View, name: &ServiceName) -> Option<NodeId> {
         .iter()
         .filter(|e| declares(e, name))
         .map(|e| e.node)
-        .filter(|id| is_alive(view, id))
+        .filter(|id| view.answers(id))
         .min()
-}
-
-fn is_alive(view: &View, host: &NodeId) -> bool {
-    view.member(host)
-        .is_some_and(|member| member.liveness == Liveness::Alive)
 }
 
 /// Warns of containers on this host whose service can't get their published ports.
@@ -184,7 +179,7 @@ fn port_conflict(view: &View, container: &Endpoint) -> Option<StackWarning> {
     let rivals = view
         .endpoints
         .iter()
-        .filter(|e| !e.names.is_empty() && is_alive(view, &e.node));
+        .filter(|e| !e.names.is_empty() && view.answers(&e.node));
     let conflict = wanted
         .check_published(&view.services)
         .and_then(|()| wanted.check_containers(existing, rivals))

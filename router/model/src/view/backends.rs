@@ -159,7 +159,8 @@ impl View {
         self.checked(service, endpoint).result.condition == Condition::Ready
     }
 
-    pub(super) fn answers(&self, node: &NodeId) -> bool {
+    /// Whether the node is a member that is known to be alive.
+    pub fn answers(&self, node: &NodeId) -> bool {
         self.member(node)
             .is_some_and(|m| m.liveness == Liveness::Alive)
     }
