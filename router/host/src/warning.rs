@@ -304,10 +304,9 @@ pub(crate) fn ports_held<'a>(
     view: &'a View,
     service: &'a Service,
 ) -> impl Iterator<Item = DaemonWarning> + 'a {
-    let ports = service.spec.published_spans();
     let conflicts = view.conflicts.iter();
     conflicts
-        .filter(move |c| ports.iter().any(|span| span.has(c.proto, c.port)))
+        .filter(|c| c.affects(service))
         .map(|c| DaemonWarning::PortHeld {
             service: service.spec.name.clone(),
             node: named(view, &c.node),

@@ -434,7 +434,9 @@ fn check_entrance(
     }
 
     let conflict = view.conflicts.iter().find(|conflict| {
-        conflict.node == host.id && Traffic::Port(conflict.proto, conflict.port) == traffic
+        conflict.node == host.id
+            && Traffic::Port(conflict.proto, conflict.port) == traffic
+            && conflict.affects(service)
     });
     if let Some(conflict) = conflict {
         return Err(Closed::PortTaken {

@@ -61,12 +61,13 @@ pub fn runtime_ports(view: &View, attachments: &Attachments) -> RuntimePorts {
     found
 }
 
-/// Whether equal ports at these addresses compete on this host. A port at all addresses meets one at
-/// another host's address only there.
-fn competes_here(one: Option<IpAddr>, other: Option<IpAddr>) -> bool {
-    match (one, other) {
-        (Some(addr), None) | (None, Some(addr)) => is_here(addr),
-        _ => one == other,
+/// Whether a port that is `held` at an address prevents publishing it at `wanted`. `None` is all
+/// addresses of all hosts. A port at another host's address leaves this host's addresses free.
+fn blocks(held: Option<IpAddr>, wanted: Option<IpAddr>) -> bool {
+    match (held, wanted) {
+        (None, _) => true,
+        (Some(addr), None) => is_here(addr),
+        (Some(_), Some(_)) => held == wanted,
     }
 }
 
@@ -165,7 +166,7 @@ impl Publisher {
         let taken = reach::published(&view);
         let holders = wanted.iter().flat_map(|&ports| {
             let holders = reach::holders_of(&taken, ports).into_iter();
-            holders.filter(move |(held, _)| competes_here(held.addr, ports.addr))
+            holders.filter(move |(held, _)| blocks(held.addr, ports.addr))
         });
         for (port, service) in holders {
             // This may become another container of a declared service, which the engine reports
@@ -175,7 +176,7 @@ impl Publisher {
             }
 
             let name = &service.spec.name;
-            if !service.is_of_containers() {
+            if service.is_created() {
                 return Ok(Some((port, format!("service \"{name}\""))));
             }
             if view

@@ -46,7 +46,7 @@ fn first_loss(view: &View, taken: &PublishedPorts<'_>, service: &Service) -> Opt
     let container = named_here(view, service)?;
 
     for (wanted, _) in service.spec.published() {
-        // Between different addresses, the placeholder that binds first wins, and the other reports it.
+        // Placeholders report conflicts between one address and all addresses.
         let holders = reach::holders_of(taken, wanted).into_iter();
         for (port, holder) in holders.filter(|(port, _)| port.addr == wanted.addr) {
             let is_from_labels = holder.is_of_containers() || is_declared(&holder.spec);

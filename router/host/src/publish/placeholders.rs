@@ -19,7 +19,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_model::host::Publishing;
-use weft_model::objects::{Application, OccupiedPort, PortReservation, Published, Span};
+use weft_model::objects::{
+    Application, OccupiedPort, PUBLISHED_TWICE, PortReservation, Published, Span,
+};
 use weft_model::reach::{Reserved, reservations};
 use weft_model::view::View;
 use weft_model::{Proto, reach};
@@ -156,6 +158,11 @@ impl Placeholders {
         if self.respects_firewall {
             self.conflicts.extend(wanted.one_by_one());
         }
+
+        // With a list of addresses, each has its own listener, so no port has to give way.
+        if self.addresses.is_none() {
+            self.conflicts.extend(wanted.give_way(view));
+        }
         wanted
     }
 
@@ -195,9 +202,7 @@ impl Placeholders {
                 self.bound.insert(port, placeholder);
             }
             Err(error) if error.kind() == io::ErrorKind::AddrInUse && self.is_placeholder(port) => {
-                let why =
-                    "no program, but it is published both at one address and at all addresses";
-                self.conflicts.insert(port, why.to_owned());
+                self.conflicts.insert(port, PUBLISHED_TWICE.to_owned());
             }
             Err(error) => {
                 self.conflicts.insert(port, conflict_text(port, &error));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-use weft_model::objects::Published;
+use weft_model::objects::{PUBLISHED_TWICE, Published};
 use weft_model::reach;
 use weft_model::view::View;
 
@@ -64,6 +64,35 @@ impl Wanted {
 
         self.ranges.retain(|range, _| is_allowed(range));
         self.single.retain(|port, _| is_allowed(port));
+        left_out
+    }
+
+    /// Removes containers' single ports at all addresses that would take an address from a created
+    /// service, and returns them with the reason. The kernel does not let both have a listener.
+    ///
+    /// Hosts without that address accept such a container. Between other publishers, reservations
+    /// decide. The service's own backends keep their ports.
+    pub(super) fn give_way(&mut self, view: &View) -> Vec<(Published, String)> {
+        let published = reach::published(view);
+        let of_created: Vec<_> = published
+            .iter()
+            .filter(|(port, (service, _))| service.is_created() && port.addr.is_some_and(is_here))
+            .collect();
+
+        let mut left_out = Vec::new();
+        for (port, (group, _)) in &published {
+            if port.addr.is_some() || !group.is_of_containers() {
+                continue;
+            }
+
+            let is_in_the_way = of_created.iter().any(|(ports, (service, _))| {
+                ports.span().has(port.proto, port.port)
+                    && !view.selected(group).iter().all(|e| service.selects(e))
+            });
+            if is_in_the_way && self.single.remove(port).is_some() {
+                left_out.push((*port, PUBLISHED_TWICE.to_owned()));
+            }
+        }
         left_out
     }
 

@@ -165,6 +165,11 @@ impl Service {
         self.spec.selector.contains_key(PUBLISH_LABEL)
     }
 
+    /// Whether a user created it, rather than a container's labels or published ports.
+    pub fn is_created(&self) -> bool {
+        !self.is_of_containers() && !super::is_declared(&self.spec)
+    }
+
     /// Whether `endpoint` is one of its backends.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn selects(&self, endpoint: &Endpoint) -> bool {
@@ -251,6 +256,10 @@ pub struct PublishConflict {
     pub owner: String,
 }
 
+/// Owner of a port that can't be served at all addresses and at one of them alike.
+pub const PUBLISHED_TWICE: &str =
+    "no program, but it is published both at one address and at all addresses";
+
 /// Why a host can't serve a published port, if no other program uses it. Hosts write
 /// `no program, but` and the reason in place of the program.
 pub fn other_obstacle(owner: &str) -> Option<&str> {
@@ -270,6 +279,15 @@ pub struct OccupiedPort {
 type StoredConflict = (NodeId, Proto, u16, String);
 
 impl PublishConflict {
+    /// Whether the node can't serve the port for this service. A created service keeps its address
+    /// against containers that publish the port at all addresses.
+    pub fn affects(&self, service: &Service) -> bool {
+        let keeps_address = self.owner == PUBLISHED_TWICE && service.is_created();
+        service.spec.published().any(|(ports, _)| {
+            ports.span().has(self.proto, self.port) && !(keeps_address && ports.addr.is_some())
+        })
+    }
+
     pub(super) fn stored(&self) -> impl Serialize {
         (&self.node, &self.proto, &self.port, &self.owner)
     }

@@ -133,19 +133,19 @@ fn overlap(one: &Published, other: &Published) -> bool {
 }
 
 /// Returns the services that have some of the `wanted` ports, each with the first of these. A port
-/// at all addresses meets the same port at any one of them. If a service has exactly the wanted
-/// single port, it is the only result.
+/// at all addresses meets the same port at any one of them. A single port takes precedence over
+/// a range at the same address, so such a range is no holder of it.
 pub fn holders_of<'a>(
     taken: &PublishedPorts<'a>,
     wanted: Published,
 ) -> Vec<(Published, &'a Service)> {
-    if let Some(&(holder, _)) = taken.get(&wanted).filter(|_| !wanted.is_range()) {
-        return vec![(wanted, holder)];
-    }
+    let is_taken_singly = !wanted.is_range() && taken.contains_key(&wanted);
+    let is_overridden =
+        |ports: &Published| is_taken_singly && ports.is_range() && ports.addr == wanted.addr;
 
     let at_address = taken
         .iter()
-        .filter(|(ports, _)| ports.shares_address(wanted.addr));
+        .filter(|(ports, _)| ports.shares_address(wanted.addr) && !is_overridden(ports));
     let holders = at_address.filter_map(|(ports, &(holder, _))| {
         let first = ports.span().meets(&wanted.span())?;
         Some((Published::one(ports.proto, ports.addr, first), holder))

@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::NodeId;
-use crate::objects::{
-    Application, PROJECT_LABEL, PortReservation, Published, Service, is_declared,
-};
+use crate::objects::{Application, PROJECT_LABEL, PortReservation, Published, Service};
 use crate::reach;
 use crate::view::View;
 
@@ -30,7 +28,7 @@ impl Publisher {
     /// Returns `None` for a service that a user created.
     pub(crate) fn of(view: &View, service: &Service, host: NodeId) -> Option<Self> {
         let spec = &service.spec;
-        if !service.is_of_containers() && !is_declared(spec) {
+        if service.is_created() {
             return None;
         }
 

@@ -1,6 +1,6 @@
 //! Published ports of Docker's containers, beside other users of ports.
 
-use weft_lab::Host;
+use weft_lab::{Engine, Host};
 
 use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
@@ -10,6 +10,38 @@ use crate::labels::{warns, words};
 fn own_answer(host: &Host, to: &str) -> String {
     let answer = host.tool(&["ask", "tcp", to, "--wait", "1"]).stdout;
     answer.split(' ').next().unwrap_or_default().to_owned()
+}
+
+/// Waits until this server answers the host's own processes.
+fn answers(engines: &Engines, host: &Host, to: &str, server: &str) {
+    let what = format!("{server} answers at {to}");
+    let lab = &engines.scene.lab;
+    lab.wait(&what, 20, || own_answer(host, to) == server);
+}
+
+/// Waits until Docker has told `h1` the container's name. Until then, any other may be its replica.
+fn is_listed(engines: &Engines, name: &str) {
+    let scene = &engines.scene;
+    scene.lab.wait(&format!("weft knows {name}"), 20, || {
+        scene.h1.weft(&["ps"]).ok().contains(name)
+    });
+}
+
+/// Creates a service for containers with the label `tier=shop`, and waits until both hosts know it.
+fn create_shop(engines: &Engines, publish: &str) {
+    let scene = &engines.scene;
+    let create = format!("service create shop --select tier=shop --port 80 --publish {publish}");
+    scene.h1.weft(&words(&create)).ok();
+    scene.lab.wait("h2 knows the service", 20, || {
+        scene.h2.weft(&words("service inspect shop")).is_ok()
+    });
+}
+
+fn is_refused(docker: &Engine, publish: &str, holder: &str) {
+    let run = format!("run --rm --network weft -p {publish} lab true");
+    let refused = docker.run(&words(&run));
+    let reason = format!("already published by {holder}");
+    assert!(refused.stderr.contains(&reason), "{refused}");
 }
 
 #[test]
@@ -101,9 +133,7 @@ fn range_around_the_port_of_a_running_container_is_refused() {
     on_h1.serve("near", &words("--network weft -p 8085:80"));
     is_published(scene, 8080, "far");
     is_published(scene, 8085, "near");
-    scene.lab.wait("weft knows the name", 20, || {
-        scene.h1.weft(&["ps"]).ok().contains("near")
-    });
+    is_listed(&engines, "near");
 
     let range = "run -d --name wide --network weft -p 8080-8090:8080-8090 lab true";
     let refused = on_h1.run(&words(range));
@@ -138,19 +168,69 @@ fn port_at_one_address_and_at_all_addresses_is_refused_as_on_the_bridge() {
 fn service_at_one_host_s_address_keeps_containers_from_its_port_only_there() {
     let engines = Engines::new("docker-host-address", &[]);
     let scene = &engines.scene;
-    let create = format!(
-        "service create shop --port 80 --publish {}:8080:80",
-        scene.h1.v4()
-    );
-    scene.h1.weft(&words(&create)).ok();
-    scene.lab.wait("h2 knows the service", 20, || {
-        scene.h2.weft(&words("service inspect shop")).is_ok()
-    });
+    create_shop(&engines, &format!("{}:8080:80", scene.h1.v4()));
+    is_refused(&engines.on_h1, "8080:80", "service \"shop\"");
 
-    let run = words("run --rm --network weft -p 8080:80 lab true");
-    let refused = engines.on_h1.run(&run);
-    assert!(refused.stderr.contains("by service \"shop\""), "{refused}");
-    engines.on_h2.run(&run).ok();
+    engines
+        .on_h2
+        .serve("far", &words("--network weft -p 8080:80"));
+    answers(&engines, &scene.h2, "127.0.0.1:8080", "far");
+    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    is_refused(&engines.on_h1, "8080:80", "service \"shop\"");
+}
+
+#[test]
+fn service_gets_its_floating_address_although_a_container_publishes_the_port() {
+    let engines = Engines::new("docker-floating", &[]);
+    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    let [a, b, c, _] = scene.h1.v4().octets();
+    let floating = format!("{a}.{b}.{c}.200");
+    let change_address = |verb: &str| {
+        let command = format!("ip addr {verb} {floating}/24 dev eth0");
+        scene.h1.run(&words(&command)).ok();
+    };
+
+    create_shop(&engines, &format!("{floating}:8080:80"));
+    on_h1.serve("backend", &words("--network weft -l tier=shop"));
+    engines
+        .on_h2
+        .serve("far", &words("--network weft -p 8080:80"));
+    is_published(scene, 8080, "far");
+
+    change_address("add");
+    for host in [&scene.h1, &scene.h2] {
+        answers(&engines, host, &format!("{floating}:8080"), "backend");
+    }
+    answers(&engines, &scene.h2, "127.0.0.1:8080", "far");
+    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    let shop = scene.h1.weft(&words("service inspect shop")).ok();
+    assert!(!shop.contains("can't be served"), "{shop}");
+
+    change_address("del");
+    is_published(scene, 8080, "far");
+}
+
+#[test]
+fn backend_keeps_its_own_port_when_its_service_gets_it_at_one_address() {
+    let engines = Engines::new("docker-own-service", &[]);
+    let scene = &engines.scene;
+    let flags = words("--network weft -l tier=shop -p 8080:80");
+    engines.on_h1.serve("backend", &flags);
+    is_listed(&engines, "backend");
+    is_published(scene, 8080, "backend");
+
+    create_shop(&engines, "127.0.0.1:8080:80");
+    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    is_published(scene, 8080, "backend");
+}
+
+#[test]
+fn service_at_all_addresses_keeps_containers_from_another_host_s_address() {
+    let engines = Engines::new("docker-other-address", &[]);
+    create_shop(&engines, "8080:80");
+
+    let at_h1 = format!("{}:8080:80", engines.scene.h1.v4());
+    is_refused(&engines.on_h2, &at_h1, "service \"shop\"");
 }
 
 #[test]
@@ -166,10 +246,11 @@ fn loopback_port_leads_to_the_host_s_own_container_although_another_host_publish
         .on_h1
         .serve("near", &words("--network weft -p 127.0.0.1:8080:80"));
     for (host, server) in [(&scene.h1, "near"), (&scene.h2, "far")] {
-        scene.lab.wait(&format!("{server} answers"), 20, || {
-            own_answer(host, "127.0.0.1:8080") == server
-        });
+        answers(&engines, host, "127.0.0.1:8080", server);
     }
+
+    is_listed(&engines, "near");
+    is_refused(&engines.on_h1, "8080:80", "container \"near\"");
 }
 
 #[test]
