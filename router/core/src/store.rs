@@ -61,6 +61,8 @@ pub enum Table {
     ProjectNames = 12,
     /// One row with the containers that are stopped while their project moves.
     InterruptedContainers = 13,
+    /// Where the published ports of each of Docker's containers open.
+    PortScopes = 14,
 }
 
 impl Table {

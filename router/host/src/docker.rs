@@ -7,6 +7,7 @@
 //! | `watch.rs` | follows the engine's events, and keeps its networks up to date (`networks.rs`) |
 //! | `containers.rs`, `inspected.rs` | names and labels of containers, which requests lack |
 //! | `default_route.rs` | finds out through which of its networks a container reaches other hosts |
+//! | `scopes.rs`, `default_address.rs` | the addresses and hosts at which a container's ports open |
 //! | `stopped.rs` | addresses of stopped containers |
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
@@ -18,6 +19,7 @@
 pub mod attach;
 mod away;
 pub mod containers;
+mod default_address;
 mod default_route;
 mod driver;
 pub mod engine;
@@ -28,6 +30,7 @@ mod networks;
 mod plugin;
 mod ports;
 pub mod projects;
+mod scopes;
 mod sidecars;
 mod state;
 mod stopped;

@@ -1,7 +1,7 @@
 //! Requests and answers of the control API for `weft compose`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,8 @@ use crate::{AddressPlan, Label, NetworkName};
 
 /// Label of a Docker network with its key in the Compose file.
 pub const COMPOSE_NETWORK_LABEL: &str = "com.docker.compose.network";
+/// Option of a bridge with the address for published ports that name none.
+pub const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 
 /// A project whose networks a host keeps on weft. The host stores this as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,6 +58,7 @@ impl HeldNetwork {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HoldRequest {
+    /// Services that its `links` and `local_ports` don't list keep their stored ones.
     pub project: HeldProject,
     /// Containers of other projects may be restarted too.
     pub move_all: bool,
@@ -122,6 +125,9 @@ pub struct EngineState {
     pub networks: BTreeMap<String, DockerNetwork>,
     pub plan: AddressPlan,
     pub cluster_networks: Vec<NetworkView>,
+    /// The engine's address for published ports that name none. `None` for all addresses.
+    #[serde(default)]
+    pub default_address: Option<IpAddr>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

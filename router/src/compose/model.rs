@@ -110,7 +110,7 @@ pub(super) struct Port {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) published: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    host_ip: Option<String>,
+    pub(super) host_ip: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) protocol: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -7,7 +7,8 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::{IpNet, Ipv4Net};
 use serde_json::{Value, json};
 use weft_model::compose::{
-    BridgeAddresses, BridgeSpec, COMPOSE_NETWORK_LABEL, EngineState, HeldNetwork,
+    BridgeAddresses, BridgeSpec, COMPOSE_NETWORK_LABEL, EngineState, HOST_BINDING_OPTION,
+    HeldNetwork,
 };
 use weft_model::objects::{NetworkView, PROJECT_LABEL, compose_network};
 
@@ -19,7 +20,7 @@ use super::renumber::Renumbering;
 const RESTRICTIONS: [&str; 3] = [
     "com.docker.network.bridge.enable_icc",
     "com.docker.network.bridge.enable_ip_masquerade",
-    "com.docker.network.bridge.host_binding_ipv4",
+    HOST_BINDING_OPTION,
 ];
 
 /// One network of the file, as it would be on weft.
@@ -185,7 +186,8 @@ impl<'a> Planner<'a> {
         held.internal = in_docker.is_some_and(|bridge| bridge.internal)
             || existing.is_some_and(|network| network.internal);
         for (option, value) in in_docker.iter().flat_map(|bridge| &bridge.options) {
-            if is_restriction(option, value) {
+            // The daemon applies the address of a bridge that it replaces.
+            if is_restriction(option, value) && option != HOST_BINDING_OPTION {
                 self.findings.problems.insert(format!(
                     "weft can't apply the restriction {option}={value} of the external network {name}; \
                      create the network without it"

@@ -70,6 +70,7 @@ pub(super) fn examine(
         check_addresses(name, service, &on_weft, &mut own);
         check_ports(name, service, &mut own);
         check_host_access(name, service, &mut own);
+        note_default_address(name, service, engine, &mut own);
         if !services.contains(&name) {
             // The override file is for all hosts, so it keeps their changes.
             own.problems.clear();
@@ -77,14 +78,10 @@ pub(super) fn examine(
         }
         findings.append(own);
 
-        let links = links(service);
-        if !links.is_empty() {
-            project.links.insert(name.clone(), links);
-        }
-        let local: BTreeSet<Span> = service.ports.iter().filter_map(local_target).collect();
-        if !local.is_empty() {
-            project.local_ports.insert(name.clone(), local);
-        }
+        // Also if they are empty, because the daemon keeps the entries of unlisted services.
+        project.links.insert(name.clone(), links(service));
+        let local = service.ports.iter().filter_map(local_target);
+        project.local_ports.insert(name.clone(), local.collect());
     }
     (project, findings)
 }
@@ -219,6 +216,22 @@ fn check_ports(name: &str, service: &Service, findings: &mut Findings) {
         let text =
             format!("the external link {link} of service {name} works only within this host");
         findings.notes.insert(text);
+    }
+}
+
+fn note_default_address(
+    name: &str,
+    service: &Service,
+    engine: &EngineState,
+    findings: &mut Findings,
+) {
+    if let Some(address) = engine.default_address
+        && service.ports.iter().any(|port| port.host_ip.is_none())
+    {
+        findings.notes.insert(format!(
+            "new containers of service {name} publish their ports at Docker's default address \
+             {address}; to open a port on all hosts, write 0.0.0.0:PORT:PORT"
+        ));
     }
 }
 

@@ -20,6 +20,7 @@ use weft_model::{EndpointId, Label, NetworkName};
 use super::engine::{Engine, encoded};
 use super::inspected::{Inspected, Listed};
 use super::networks::engine_name;
+use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::summarize;
 use super::{DRIVER, Driver, ports};
@@ -45,7 +46,7 @@ impl Driver {
         id: &str,
         inspection: Inspection,
     ) -> Result<()> {
-        let inspected = self.inspect(engine, id, &inspection).await?;
+        let (inspected, scope) = self.inspect(engine, id, &inspection).await?;
         drop(inspection);
 
         let mut attached = None;
@@ -69,6 +70,7 @@ impl Driver {
             self.attacher.save_container(endpoint, &container);
             self.state.lock().containers.insert(endpoint, container);
             attached = self.containers.namespace_of(endpoint);
+            self.correct_ports(endpoint, &scope).await;
 
             let names = inspected.names(joined);
             let labels = inspected.labels(joined);
@@ -86,7 +88,6 @@ impl Driver {
             let endpoint = old.unwrap_or(endpoint);
             let mut details = inspected.details(joined);
             details.sidecars = sidecars_of(&details, &self.private.summaries());
-            let local_targets = self.state.lock().local_targets(&details.labels);
             let details = self.attacher.update_details(endpoint, details);
             let selected = Selected::of(&view).keys(&details.labels);
             let described = self.describe(&endpoint, |endpoint| {
@@ -103,7 +104,7 @@ impl Driver {
                 } else if let Some(ports) = ports {
                     endpoint.labels.insert(PUBLISH_LABEL.to_owned(), ports);
                 }
-                endpoint.set_local_ports(&ports::local(endpoint.published_ports(), &local_targets));
+                endpoint.set_local_ports(&ports::local(endpoint.published_ports(), &scope.local));
                 // The reports need their room in the record.
                 endpoint.keep_reports(view.endpoint_at(endpoint.ip));
                 details.apply_to(endpoint, &selected);
@@ -134,6 +135,26 @@ impl Driver {
             self.attacher.apply_container_routes(netns).await;
         }
         Ok(())
+    }
+
+    /// Moves the ports that were published before their container was known to its own address.
+    async fn correct_ports(&self, endpoint: EndpointId, scope: &Scope) {
+        let Some(ports) = self.state.lock().scopes.take_correction(&endpoint, scope) else {
+            return;
+        };
+
+        let described = self.describe(&endpoint, |endpoint| scope.publish(&ports, endpoint));
+        if let Err(error) = described.await {
+            warn!(%endpoint, error = %error.0, "can't correct the address of published ports");
+        }
+    }
+
+    /// Removes the scopes of the containers whose ids `is_selected` accepts.
+    pub(super) fn forget_scopes(&self, is_selected: impl Fn(&str) -> bool) {
+        let batch = self.state.lock().scopes.remove(is_selected);
+        if !batch.is_empty() {
+            self.disk.write(None, batch);
+        }
     }
 
     /// Removes an endpoint's names and ports, and replaces its labels with `limits`.
@@ -178,21 +199,27 @@ impl Driver {
         });
     }
 
-    /// Inspects a container, and stores its names in private networks.
+    /// Inspects a container, and stores its scope and its names in private networks.
     async fn inspect(
         &self,
         engine: &Engine,
         id: &str,
         inspection: &Inspection,
-    ) -> Result<Inspected> {
+    ) -> Result<(Inspected, Scope)> {
         let path = format!("/containers/{id}/json");
         let inspected: Inspected = engine.get(&path).await?;
 
         let is_ours = |name: &str, id: &str| self.state.lock().is_on_weft(name, id);
         let mut container = inspected.private(is_ours);
-        container.summary = Some(Arc::new(summarize(&inspected, is_ours)));
+        let summary = summarize(&inspected, is_ours);
+        let (scope, batch) = self.state.lock().settle_scope(&summary);
+        if !batch.is_empty() {
+            self.disk.write(None, batch);
+        }
+
+        container.summary = Some(Arc::new(summary));
         self.private.add(&inspected.id, container, inspection);
-        Ok(inspected)
+        Ok((inspected, scope))
     }
 
     /// Returns the endpoints with the container's previous addresses, by network.
@@ -280,6 +307,7 @@ impl Driver {
         self.private.complete_listing(&known, &inspection);
         drop(inspection);
 
+        self.forget_scopes(|container| !known.contains(container));
         self.free_kept(|container| !known.contains(container)).await;
         for container in &listed {
             let inspection = self.private.begin_inspection();

@@ -27,6 +27,7 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A container that may be starting.
 pub(super) struct Candidate {
+    pub(super) id: String,
     pub(super) names: Vec<Label>,
     pub(super) labels: Labels,
 }
@@ -198,6 +199,7 @@ impl Driver {
             let mut names = self.private.names_of(&listed.id);
             names.extend(own.chain(service).flat_map(Label::near));
             Candidate {
+                id: listed.id,
                 names: names.into_iter().collect(),
                 labels,
             }

@@ -11,7 +11,7 @@
 //! Must not ask the engine about the container or network of a request: the engine holds its lock
 //! while it waits for weft.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
@@ -31,6 +31,7 @@ use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
     PoolRequest, StaticRoute,
 };
+use super::scopes::RequestedPorts;
 use super::state::{EngineNetwork, Reservation};
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
 use crate::containers::DriverEndpoints;
@@ -259,24 +260,21 @@ impl Driver {
             ports::requested(&view, &bindings, owner).map_err(ApiError::invalid)?
         };
 
+        // Corrected once the container is known. Until then, no port may open by mistake.
+        let scope = self
+            .state
+            .lock()
+            .scope_of_starting(&request.network, &candidates);
+        let requested = RequestedPorts::new(&bindings, ports);
+        let ports = requested.within(&scope);
+
         let label = weft_model::objects::write_container_ports(&ports);
         let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
         self.check_ports(&candidates, &labels).await?;
 
-        // Corrected once the container is known. Until then, no port may open on other hosts by
-        // mistake.
-        let local_targets: BTreeSet<_> = if candidates.is_empty() {
-            self.state.lock().local_targets_in(&request.network)
-        } else {
-            let state = self.state.lock();
-            let targets = candidates.iter().map(|c| state.local_targets(&c.labels));
-            targets.flatten().collect()
-        };
-        self.describe(&id, |endpoint| {
-            endpoint.set_published_ports(&ports);
-            endpoint.set_local_ports(&ports::local(&ports, &local_targets));
-        })
-        .await?;
+        self.describe(&id, |endpoint| scope.publish(&ports, endpoint))
+            .await?;
+        self.state.lock().scopes.on_published(id, requested, &scope);
         drop(publishing);
 
         self.publisher.serve().await?;
@@ -320,6 +318,7 @@ impl Driver {
     }
 
     async fn withdraw_ports(&self, id: &EndpointId) {
+        self.state.lock().scopes.on_withdrawn(id);
         let endpoint = self.state.endpoint(&self.core, id);
         if !endpoint.is_ok_and(|endpoint| endpoint.requests_ports()) {
             return;

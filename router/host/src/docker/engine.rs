@@ -88,6 +88,13 @@ impl Engine {
         None
     }
 
+    /// Compares the engine's API version.
+    pub(super) fn is_older_than(&self, version: (u32, u32)) -> bool {
+        let own = self.version.trim_start_matches("/v").split_once('.');
+        let own = own.and_then(|(major, minor)| major.parse().ok().zip(minor.parse().ok()));
+        own.is_some_and(|own| own < version)
+    }
+
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T> {
         self.call(Method::GET, path, None).await
     }

@@ -8,7 +8,9 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tracing::{info, warn};
-use weft_model::compose::{BridgeAddresses, BridgeSpec, COMPOSE_NETWORK_LABEL, HeldNetwork};
+use weft_model::compose::{
+    BridgeAddresses, BridgeSpec, COMPOSE_NETWORK_LABEL, HOST_BINDING_OPTION, HeldNetwork,
+};
 use weft_model::objects::{Labels, NetworkView};
 use weft_model::view::View;
 use weft_model::{ErrorKind, Label, NetworkName};
@@ -88,6 +90,10 @@ impl Listed {
         Label::parse(name).ok().filter(|_| self.is_ours())
     }
 
+    pub(super) fn host_binding(&self) -> Option<IpAddr> {
+        host_binding(self.options.as_ref()?)
+    }
+
     pub(super) fn subnets(&self) -> impl Iterator<Item = IpNet> {
         let pools = self.addresses.config.iter().flatten();
         pools.filter_map(|pool| pool.subnet.parse().ok())
@@ -145,6 +151,11 @@ impl Listed {
 #[serde(rename_all = "PascalCase")]
 struct Container {
     id: String,
+}
+
+/// Returns the address for published ports that name none, from the options of a bridge.
+pub(super) fn host_binding(options: &BTreeMap<String, String>) -> Option<IpAddr> {
+    options.get(HOST_BINDING_OPTION)?.parse().ok()
 }
 
 /// Returns the name of one of the cluster's networks in Docker, or `None` if Docker reserves this

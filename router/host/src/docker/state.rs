@@ -3,7 +3,7 @@
 //! containers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -15,11 +15,14 @@ use weft_model::compose::{HeldNetwork, HeldProject, PlanRequest};
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Endpoint, Labels, PROJECT_LABEL, Span};
 use weft_model::{EndpointId, ErrorKind, NetworkName};
 
+use super::default_route::Candidate;
 use super::engine::{Engine, Info};
-use super::networks::{NetworkRole, Role};
+use super::networks::{NetworkRole, Role, host_binding};
+use super::scopes::{Scope, Scopes};
 use crate::containers::project_names::Remembered;
 use crate::containers::{Containers, DriverEndpoints};
 use crate::core_thread::Core;
+use crate::engine::summary::Summary;
 use crate::error::ApiError;
 use crate::warning::DaemonWarning;
 use crate::warning::stack::StackWarning;
@@ -95,6 +98,7 @@ pub struct Inner {
     pub(super) interrupted: Vec<String>,
     /// The stored names of the containers' projects, by the container's id.
     pub(super) remembered: BTreeMap<String, Remembered>,
+    pub(super) scopes: Scopes,
 }
 
 impl DockerState {
@@ -107,6 +111,7 @@ impl DockerState {
                 .remove("")
                 .unwrap_or_default(),
             remembered: read_rows(stored, Table::ProjectNames),
+            scopes: Scopes::restore(stored),
             ..Inner::default()
         };
         Self {
@@ -146,8 +151,11 @@ impl DockerState {
             .ignored
             .iter()
             .filter(|(id, _)| !attached.contains(*id));
-        let ignored = ignored.map(|(_, warning)| DaemonWarning::Stack(warning.clone()));
-        of_networks.chain(ignored).collect()
+        let ignored = ignored.map(|(_, warning)| warning);
+        let of_containers = ignored.chain(inner.scopes.warnings()).cloned();
+        of_networks
+            .chain(of_containers.map(DaemonWarning::Stack))
+            .collect()
     }
 }
 
@@ -186,6 +194,7 @@ impl DriverEndpoints for DockerState {
         inner.endpoints.retain(|_, known| known != id);
         inner.described.remove(id);
         inner.containers.remove(id);
+        inner.scopes.on_withdrawn(id);
     }
 
     fn forget_descriptions(&self, ids: &[EndpointId]) {
@@ -268,7 +277,7 @@ impl Inner {
     }
 
     /// Returns the ports that a container with these labels publishes on this host only.
-    pub(super) fn local_targets(&self, labels: &Labels) -> BTreeSet<Span> {
+    fn local_targets(&self, labels: &Labels) -> BTreeSet<Span> {
         let project = labels
             .get(PROJECT_LABEL)
             .and_then(|name| self.held.get(name));
@@ -278,20 +287,48 @@ impl Inner {
         targets.cloned().unwrap_or_default()
     }
 
-    /// Returns the same for any container of the held projects in the engine's network with this id.
-    pub(super) fn local_targets_in(&self, id: &str) -> BTreeSet<Span> {
-        let is_it = |held: &HeldNetwork| {
-            self.networks
-                .get(id)
-                .is_some_and(|own| own.network == held.cluster_name())
+    /// Returns the address for the ports of a new container in the selected networks. A bridge
+    /// that weft has replaced takes precedence over the engine's default, as it did in Docker.
+    fn default_address_in(&self, is_selected: impl Fn(&HeldNetwork) -> bool) -> Option<IpAddr> {
+        let held = self.held.values().flat_map(|project| &project.networks);
+        let of_bridge = held
+            .filter(|network| is_selected(network))
+            .filter_map(|network| host_binding(&network.bridge.as_ref()?.options))
+            .find(|address| !address.is_unspecified());
+        of_bridge.or(self.scopes.default_address())
+    }
+
+    /// Returns the scope of an inspected container. The batch stores it.
+    pub(super) fn settle_scope(&mut self, container: &Summary) -> (Scope, Batch) {
+        let new = Scope {
+            address: self.default_address_in(|held| container.networks.contains_key(&held.name)),
+            local: self.local_targets(&container.details.labels),
         };
-        let projects = self.held.values().filter(|project| {
-            !project.local_ports.is_empty() && project.networks.iter().any(is_it)
+        let batch = self.scopes.settle(container, new.clone());
+        (self.scopes.of(&container.details.id, new), batch)
+    }
+
+    /// Returns a scope that is safe for each container that may be starting in the engine's
+    /// network with this id.
+    pub(super) fn scope_of_starting(&self, network: &str, candidates: &[Candidate]) -> Scope {
+        let network = self.networks.get(network);
+        let is_it =
+            |held: &HeldNetwork| network.is_some_and(|own| own.network == held.cluster_name());
+        let address = self.default_address_in(is_it);
+
+        let scopes = candidates.iter().map(|candidate| {
+            let local = self.local_targets(&candidate.labels);
+            self.scopes.of(&candidate.id, Scope { address, local })
         });
-        projects
-            .flat_map(|project| project.local_ports.values().flatten())
-            .copied()
-            .collect()
+        scopes.reduce(Scope::intersection).unwrap_or_else(|| {
+            let projects = self.held.values();
+            let local = projects
+                .filter(|project| project.networks.iter().any(is_it))
+                .flat_map(|project| project.local_ports.values().flatten())
+                .copied()
+                .collect();
+            self.scopes.of_unknown(Scope { address, local })
+        })
     }
 
     /// Replaces the ids of the containers that a move has to start again. The batch stores that.
@@ -318,7 +355,7 @@ impl Inner {
 }
 
 /// Reads a table with texts as keys and JSON as values. Unreadable rows stay on disk.
-fn read_rows<T: DeserializeOwned>(stored: &Stored, table: Table) -> BTreeMap<String, T> {
+pub(super) fn read_rows<T: DeserializeOwned>(stored: &Stored, table: Table) -> BTreeMap<String, T> {
     let rows = stored.rows(table).filter_map(|(key, value)| {
         let key = String::from_utf8(key.to_vec()).ok()?;
         Some((key, serde_json::from_slice(value).ok()?))
@@ -326,7 +363,7 @@ fn read_rows<T: DeserializeOwned>(stored: &Stored, table: Table) -> BTreeMap<Str
     rows.collect()
 }
 
-fn json_row(value: &impl Serialize) -> Vec<u8> {
+pub(super) fn json_row(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain data always encodes")
 }
 

@@ -42,6 +42,9 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
         networks: networks.collect(),
         requested_ports: (!host_config.publish_all_ports)
             .then(|| requested(host_config.port_bindings.as_ref())),
+        has_port_without_address: host_config.publish_all_ports
+            || bindings(host_config.port_bindings.as_ref())
+                .any(|(.., port)| port.host_ip.is_empty()),
         published: published(settings.ports.as_ref()),
         has_volume: container.mounts.iter().flatten().any(stores_data),
         lasting_data: lasting.map(|mount| mount.source.clone()).collect(),

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 
-use super::Driver;
 use super::engine::{Engine, Event, Info};
 use super::plugin::{DriverSocket, router};
+use super::{Driver, default_address};
 use crate::config::DockerUse;
 use crate::engine::presence;
 
@@ -107,6 +107,11 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     // Subscribes first, so that no change is missed.
     let mut events = engine.events().await?;
     driver.core.may_write().await;
+    let view = driver.core.view().context("the daemon is stopping")?;
+    let batch = default_address::update(engine, &driver.state, &view).await?;
+    driver.disk.write(None, batch);
+    drop(view);
+
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
     driver.start_waiting(engine).await?;
@@ -174,6 +179,7 @@ fn handle_event(
         "destroy" => {
             driver.state.lock().ignored.remove(&container);
             driver.private.remove(&container);
+            driver.forget_scopes(|removed| removed == container);
             tokio::spawn(async move { driver.free_kept(|removed| removed == container).await });
             return;
         }

@@ -26,6 +26,8 @@ pub(crate) struct Summary {
     pub(crate) networks: BTreeMap<String, Membership>,
     /// Ports to publish. `None` if the engine derives them from the image.
     pub(crate) requested_ports: Option<BTreeSet<RequestedPort>>,
+    /// The engine's default address applies to one of the ports to publish.
+    pub(crate) has_port_without_address: bool,
     /// Ports that the engine itself publishes.
     pub(crate) published: BTreeSet<ContainerPorts>,
     /// It stores data on this host.
@@ -143,6 +145,7 @@ impl Summary {
             network_mode: "weft".to_owned(),
             networks: [("weft".to_owned(), member)].into(),
             requested_ports: None,
+            has_port_without_address: false,
             published: BTreeSet::new(),
             has_volume: false,
             lasting_data: BTreeSet::new(),

@@ -54,6 +54,8 @@ pub enum StackWarning {
         service: String,
         nodes: Vec<NodeName>,
     },
+    /// A container's ports were published before Docker's default address applied to them.
+    DefaultAddressIgnored { container: Label, address: IpAddr },
     /// This host has pods, but runs without `--kube-proxy`.
     KubeProxyOff,
     /// This host has pods, but runs without `--kubernetes`.
@@ -131,6 +133,12 @@ impl Display for StackWarning {
                     nodes.join(" and ")
                 )
             }
+            Self::DefaultAddressIgnored { container, address } => write!(
+                f,
+                "the ports of container {container} are not limited to Docker's default address \
+                 {address}; to limit them, recreate the container. To keep a port open, publish \
+                 it as 0.0.0.0:PORT:PORT"
+            ),
             Self::KubeProxyOff => f.write_str(
                 "pods on this host can't reach Kubernetes services; to forward them: weft up \
                  --kube-proxy",

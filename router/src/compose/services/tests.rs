@@ -10,6 +10,7 @@ fn engine() -> EngineState {
         id: String::new(),
         networks: BTreeMap::new(),
         plan,
+        default_address: None,
         cluster_networks: vec![NetworkView::new(default_network(), plan.default_network())],
     }
 }

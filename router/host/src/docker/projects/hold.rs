@@ -90,6 +90,7 @@ impl Driver {
             plan: view.plan,
             cluster_networks: view.networks.clone(),
             networks: networks.collect(),
+            default_address: self.state.lock().scopes.default_address(),
         })
     }
 
@@ -138,6 +139,12 @@ impl Driver {
             self.ensure_network(services, network, &leaving).await?;
         }
         self.add_what_is_stored(&mut project, &replaced);
+        // A container that comes from a bridge counts as new, even if it was on weft before.
+        let from_bridges = all.iter().filter(|c| {
+            c.on_weft().next().is_none()
+                && replaced.iter().any(|n| c.networks.contains_key(&n.name))
+        });
+        self.forget_scopes(|id| from_bridges.clone().any(|c| c.is(id)));
 
         let replacing = self.replace_by_weft(&engine, &replaced, project);
         let moved = self.while_stopped(&engine, &containers, replacing).await?;
@@ -145,7 +152,8 @@ impl Driver {
         Ok(moved)
     }
 
-    /// Adds the former bridges, the services' data, and the networks that commands with other files or profiles have used.
+    /// Adds the former bridges, the services' data, and the networks and services that commands
+    /// with other files or profiles have used.
     fn add_what_is_stored(&self, project: &mut HeldProject, replaced: &[Listed]) {
         let state = self.state.lock();
         for network in &mut project.networks {
@@ -156,10 +164,15 @@ impl Driver {
             network.bridge = present.filter_map(Listed::as_bridge).chain(stored).next();
         }
 
-        let Some(before) = state.held.get(&project.name) else {
-            return;
-        };
-        project.data.clone_from(&before.data);
+        let mut before = state.held.get(&project.name).cloned().unwrap_or_default();
+        before.links.append(&mut project.links);
+        before.links.retain(|_, links| !links.is_empty());
+        before.local_ports.append(&mut project.local_ports);
+        before.local_ports.retain(|_, ports| !ports.is_empty());
+
+        project.links = before.links;
+        project.local_ports = before.local_ports;
+        project.data = before.data;
         for network in &before.networks {
             if project
                 .networks

@@ -34,6 +34,15 @@ impl<'a> Release<'a> {
         };
 
         let project = held.get(&request.project);
+        if let Some(project) = project {
+            // These still apply in the networks that stay on weft.
+            release.remaining.links.clone_from(&project.links);
+            release
+                .remaining
+                .local_ports
+                .clone_from(&project.local_ports);
+        }
+
         for network in project.iter().flat_map(|project| &project.networks) {
             let name = &network.name;
             let mut others = held.values().filter(|other| other.name != request.project);

@@ -8,6 +8,7 @@ mod list;
 mod neighbours;
 mod networks;
 mod observe;
+mod scopes;
 
 use std::path::PathBuf;
 

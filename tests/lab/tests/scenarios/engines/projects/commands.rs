@@ -32,7 +32,7 @@ fn add_image(engine: &Engine, name: &str, command: &str) {
     engine.run(&["rm", &made]).ok();
 }
 
-fn has_warning(host: &Host, code: &str) -> bool {
+pub(super) fn has_warning(host: &Host, code: &str) -> bool {
     host.status().to_string().contains(&format!("\"{code}\""))
 }
 
