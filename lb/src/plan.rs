@@ -10,7 +10,7 @@ use weft_model::host::{LocalFacts, Publishing};
 use weft_model::objects::{
     ForwardedPorts, Liveness, Published, PublishedAt, Service, ServiceKey, Span,
 };
-use weft_model::reach;
+use weft_model::ports::PortTable;
 use weft_model::view::{View, changed_services};
 use weft_model::{AddressPlan, NodeId, PeerNumber, Proto};
 
@@ -79,8 +79,11 @@ pub struct LbPlan {
     pub vxlan: Option<BTreeMap<[u8; 6], PeerNumber>>,
     /// Ports of VIPs that have a live backend.
     pub services: BTreeMap<Frontend, Arc<Balance>>,
-    /// Ports published on this host, with the frontends that they stand for.
+    /// Ports published on this host, with the frontends that they stand for. A part of a range has
+    /// the frontend of the whole range.
     pub published: BTreeMap<Published, Frontend>,
+    /// Ports that are closed at one address, although they are published at all addresses.
+    pub exceptions: BTreeSet<Published>,
     /// Frontends for which the host translates clients from outside directly to its own containers,
     /// if the hash selects one of them.
     pub direct: BTreeSet<Frontend>,
@@ -110,7 +113,9 @@ pub(crate) fn published_at(plan: &LbPlan) -> BTreeMap<(IpAddr, Span), Frontend> 
         }
     }
 
-    found.retain(|_, at| plan.services.contains_key(at));
+    found.retain(|(addr, span), at| {
+        plan.services.contains_key(at) && !plan.exceptions.contains(&span.at(Some(*addr)))
+    });
     found
 }
 
@@ -150,9 +155,10 @@ fn member_states(view: &View) -> impl Iterator<Item = (NodeId, Liveness, &[IpAdd
 /// Like [`plan`], but reuses the unchanged parts of a previous plan.
 pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) -> LbPlan {
     let services = services(view, local, last);
-    let published = published(view, local);
+    let table = local.publishing.table(view);
+    let published = published(&table);
     let here = containers_here(view);
-    let targets = targets(view);
+    let targets = targets(view, &table);
 
     LbPlan {
         plan: view.plan,
@@ -166,11 +172,12 @@ pub fn next_plan(view: &View, local: &LocalFacts, last: Option<PreviousPlan>) ->
         },
         services,
         published,
+        exceptions: exceptions(&table),
         publishing: local.publishing.clone(),
         host_addrs: host_addrs(view, local),
         local: here,
         second_addresses: local.second_addresses.clone(),
-        sources: sources::of(view, local, &targets),
+        sources: sources::of(view, &table, &targets),
         targets: targets.into_keys().collect(),
     }
 }
@@ -432,12 +439,17 @@ fn identity(at: Frontend, affinity_secs: Option<u32>) -> u64 {
     u64::from(u32::from(at.vip)) << 32 | proto | u64::from(at.port)
 }
 
-fn published(view: &View, local: &LocalFacts) -> BTreeMap<Published, Frontend> {
-    let served = reach::published(view).into_iter();
-    let served = served.filter(|(place, _)| local.publishing.ports.contains(place));
-    served
-        .map(|(place, (service, forwarded))| (place, frontend(service, forwarded)))
+fn published(table: &PortTable<'_>) -> BTreeMap<Published, Frontend> {
+    table
+        .served()
+        .map(|(place, claim)| (place, frontend(claim.by.service, claim.forwarded)))
         .collect()
+}
+
+fn exceptions(table: &PortTable<'_>) -> BTreeSet<Published> {
+    let routes = table.routes.iter();
+    let closed = routes.filter(|(place, claim)| place.addr.is_some() && claim.is_none());
+    closed.map(|(place, _)| *place).collect()
 }
 
 /// Returns the TCP frontends that have a backend on this host, up to [`MAX_DIRECT`].
@@ -470,9 +482,11 @@ fn containers_here(view: &View) -> BTreeSet<Ipv4Addr> {
 
 /// Returns the container ports behind published ports, with their services. They belong to the
 /// service that has the port of the VIP, which may be another one after a network partition.
-fn targets(view: &View) -> BTreeMap<Target, Vec<&Service>> {
-    let published = reach::published(view).into_values();
-    let published: BTreeSet<Frontend> = published.map(|(s, p)| frontend(s, p)).collect();
+fn targets<'a>(view: &'a View, table: &PortTable<'_>) -> BTreeMap<Target, Vec<&'a Service>> {
+    let claims = table.served_anywhere();
+    let published: BTreeSet<Frontend> = claims
+        .map(|c| frontend(c.by.service, c.forwarded))
+        .collect();
     let vips: BTreeSet<Ipv4Addr> = published.iter().map(|at| at.vip).collect();
     let mut found: BTreeMap<Target, Vec<&Service>> = BTreeMap::new();
     if vips.is_empty() {

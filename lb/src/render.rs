@@ -6,11 +6,10 @@ pub(crate) mod host;
 pub(crate) mod netns;
 mod sources;
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use weft_model::Proto;
-use weft_model::nftables::{Family, anonymous};
+use weft_model::nftables::Family;
 use weft_model::objects::Span;
 
 use crate::plan::{Frontend, LbPlan};
@@ -51,19 +50,10 @@ pub(crate) fn to_ports(at: Option<IpAddr>, span: Span) -> String {
     format!("{at}{proto} dport {first}-{last}")
 }
 
-/// Returns a rule that skips the rest of a chain for ports used by the host's own programs.
-pub(crate) fn skip_occupied(occupied: &BTreeSet<(Proto, u16)>) -> Option<String> {
-    if occupied.is_empty() {
-        return None;
-    }
-
-    let ports = occupied
-        .iter()
-        .map(|(proto, port)| format!("{proto} . {port}"));
-    Some(format!(
-        "meta l4proto . th dport {} return",
-        anonymous(ports)
-    ))
+/// Returns the rules that skip the rest of a chain for [`LbPlan::exceptions`].
+fn skip_exceptions(plan: &LbPlan) -> impl Iterator<Item = String> {
+    let exceptions = plan.exceptions.iter();
+    exceptions.map(|place| format!("{} return", to_ports(place.addr, place.span())))
 }
 
 /// Returns a rule that translates to an address, and to `port` if given. The kernel ignores it for

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
-use weft_model::host::LocalFacts;
+use weft_model::PeerNumber;
 use weft_model::objects::{Published, Service, Span};
+use weft_model::ports::PortTable;
 use weft_model::view::View;
-use weft_model::{PeerNumber, reach};
 
 /// Ports of a container on this host that accept packets from outside clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +38,7 @@ pub struct Sources {
 
 pub(crate) fn of(
     view: &View,
-    local: &LocalFacts,
+    table: &PortTable<'_>,
     targets: &BTreeMap<Target, Vec<&Service>>,
 ) -> Sources {
     if view
@@ -48,12 +48,11 @@ pub(crate) fn of(
         return Sources::default();
     }
 
-    let published = reach::published(view).into_iter();
-    let served = published.filter(|(place, _)| local.publishing.ports.contains(place));
     Sources {
         lans: view.lans_of_peers(),
-        published: served
-            .filter_map(|(place, (service, _))| Some((place, union([service])?)))
+        published: table
+            .served()
+            .filter_map(|(place, claim)| Some((place, union([claim.by.service])?)))
             .collect(),
         targets: targets
             .keys()

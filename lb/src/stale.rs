@@ -18,7 +18,7 @@ use std::sync::Arc;
 use weft_model::Proto;
 use weft_model::host::Tracked;
 use weft_model::objects::Published;
-use weft_model::reach;
+use weft_model::ports;
 
 use crate::destinations::Destinations;
 use crate::plan::{Balance, Frontend, LbPlan};
@@ -55,7 +55,7 @@ fn is_published_differently(old: &LbPlan, new: &LbPlan) -> bool {
         return true;
     }
 
-    let has_host_changed = old.publishing.occupied != new.publishing.occupied
+    let has_host_changed = old.exceptions != new.exceptions
         || old.publishing.at != new.publishing.at
         || old.host_addrs != new.host_addrs;
     has_host_changed && published_udp(new).next().is_some()
@@ -150,17 +150,15 @@ impl<'a> CurrentRules<'a> {
 
     /// Returns the VIP and port behind a published port of this host.
     fn published(&self, proto: Proto, to: SocketAddr) -> Option<(Ipv4Addr, u16)> {
-        if !self.plan.serves_at(to.ip()) {
+        let mut exceptions = self.plan.exceptions.iter();
+        let is_closed =
+            exceptions.any(|at| at.addr == Some(to.ip()) && at.span().has(proto, to.port()));
+        if is_closed || !self.plan.serves_at(to.ip()) {
             return None;
         }
 
-        let at = reach::published_at(&self.plan.published, to.ip(), proto, to.port())?;
-        if !at.is_range() {
-            return Some((at.vip, at.port));
-        }
-
-        let is_occupied = self.plan.publishing.occupied.contains(&(proto, to.port()));
-        (!is_occupied).then_some((at.vip, to.port()))
+        let at = ports::published_at(&self.plan.published, to.ip(), proto, to.port())?;
+        Some((at.vip, if at.is_range() { to.port() } else { at.port }))
     }
 
     fn is_ours(&self, ip: IpAddr) -> bool {

@@ -1,7 +1,9 @@
 use std::net::Ipv4Addr;
 
 use weft_model::carrier::{Seal, VxlanPeer, VxlanView};
-use weft_model::objects::{Endpoint, EndpointKind, Member, ServicePort, ServiceSpec};
+use weft_model::objects::{
+    ClosedPorts, Endpoint, EndpointKind, Member, Obstacle, ServicePort, ServiceSpec,
+};
 use weft_model::{ClusterId, EndpointId, Generation, Label};
 
 use super::*;
@@ -193,13 +195,14 @@ fn an_incremental_plan_equals_a_complete_one() {
 }
 
 #[test]
-fn a_port_range_is_one_rule_and_spares_the_host_s_own_ports() {
+fn a_port_range_is_cut_around_the_host_s_own_ports() {
     let mut view = view();
     let rtp = ServicePort::new(Proto::Udp, 10_000).times(10_001);
     let web = Arc::make_mut(&mut view.services[1]);
     web.spec.ports.push(rtp.published(None, 10_000));
     let mut local = local(&view);
-    local.publishing.occupied = [(Proto::Udp, 10_053)].into();
+    let used = Span::new(Proto::Udp, 10_053, 1);
+    local.publishing.closed = vec![ClosedPorts::new(used, None, Obstacle::UnknownProgram)];
     let plan = plan(&view, &local);
     let range = plan.services.last_key_value().unwrap().0;
     assert_eq!((range.port, range.count), (10_000, 10_001));
@@ -212,12 +215,10 @@ fn a_port_range_is_one_rule_and_spares_the_host_s_own_ports() {
         [None, Some(10_000), Some(20_000), None]
     );
     let host = host_fragment(&plan).to_string();
-    assert_eq!(
-        host.matches("udp dport 10000-20000 goto").count(),
-        1,
-        "{host}"
-    );
-    assert!(host.contains("{ udp . 10053 } return"), "{host}");
+    for part in ["10000-10052", "10054-20000"] {
+        assert!(host.contains(&format!("udp dport {part} goto")), "{host}");
+    }
+    assert_eq!(host.matches("udp dport 1").count(), 2, "{host}");
     let netns = netns_fragment(&plan).to_string();
     assert!(netns.contains("ip daddr 10.32.0.10 udp dport 10000-20000 accept"));
 }

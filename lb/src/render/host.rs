@@ -10,7 +10,7 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Published;
 use weft_model::rules;
 
-use super::{HASH_SEED, chain_suffix, dnat, families, skip_occupied, sources, to_ports};
+use super::{HASH_SEED, chain_suffix, dnat, families, skip_exceptions, sources, to_ports};
 use crate::plan::{Frontend, LbPlan};
 
 /// Renders the balancer's part of the host's table. The base filter decides whether forwarding is
@@ -42,10 +42,12 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
         "ip6 daddr ::1 return",
         "fib daddr type != local return",
         elsewhere,
+        skip_exceptions(plan),
     ];
     if !plan.publishing.redirected.is_empty() {
         let ports = plan.publishing.redirected.iter();
-        let ports = anonymous(ports.map(|(published, to)| format!("{} . {to}", published.proto)));
+        let ports = ports.map(|(published, to)| format!("{} . {to}", published.proto));
+        let ports = anonymous(ports.collect::<BTreeSet<_>>());
         rules.push(format!("meta l4proto . th dport {ports} drop"));
     }
     published(plan, &mut table, &mut rules);
@@ -76,16 +78,16 @@ fn own_process_rules(plan: &LbPlan) -> Vec<String> {
         return Vec::new();
     }
 
-    let (ranges, single) = plan
-        .publishing
-        .redirected
-        .iter()
-        .partition(|(published, _)| published.is_range());
+    // A port at one address may have a listener of its own, beside a redirected one at all others.
+    let redirected = &plan.publishing.redirected;
+    let direct = plan.published.keys().filter(|place| {
+        !redirected.contains_key(place) && redirected.contains_key(&place.span().at(None))
+    });
     rules![
         "fib daddr type != local return",
-        redirects(single),
-        skip_occupied(&plan.publishing.occupied),
-        redirects(ranges)
+        skip_exceptions(plan),
+        direct.map(|place| format!("{} return", to_ports(place.addr, place.span()))),
+        redirects(redirected.iter().collect())
     ]
 }
 
@@ -123,7 +125,7 @@ impl<'a> PortGroups<'a> {
         let Published {
             proto, addr, port, ..
         } = *published;
-        if published.is_range() {
+        if front.is_range() {
             self.with_own_chain.insert(front);
             let ports = to_ports(addr, published.span());
             let rule = format!("{ports} goto {}", chain_to(front));
@@ -201,14 +203,9 @@ fn published(plan: &LbPlan, table: &mut Table, rules: &mut Vec<String>) {
     for (family, at) in families(plan).zip([groups.at_ipv4, groups.at_ipv6]) {
         rules.extend(look_up(table, Some(family), at));
     }
-    rules.extend(range_chain(
-        plan,
-        table,
-        "lb_ranges_at",
-        groups.ranges_at_one,
-    ));
+    rules.extend(range_chain(table, "lb_ranges_at", groups.ranges_at_one));
     rules.extend(look_up(table, None, groups.at_any));
-    rules.extend(range_chain(plan, table, "lb_ranges", groups.ranges_at_any));
+    rules.extend(range_chain(table, "lb_ranges", groups.ranges_at_any));
 }
 
 /// Adds the map for ports at single addresses of one IP version, or for ports at all addresses.
@@ -231,12 +228,12 @@ fn look_up(table: &mut Table, at: Option<Family>, elements: Vec<String>) -> Opti
 
 /// Adds a chain with the rules for port ranges, if there are any. Returns the rule that jumps to
 /// it.
-fn range_chain(plan: &LbPlan, table: &mut Table, name: &str, rows: Vec<String>) -> Option<String> {
+fn range_chain(table: &mut Table, name: &str, rows: Vec<String>) -> Option<String> {
     if rows.is_empty() {
         return None;
     }
 
-    table.chain(name, rules![skip_occupied(&plan.publishing.occupied), rows]);
+    table.chain(name, rows);
     Some(format!("jump {name}"))
 }
 

@@ -30,7 +30,7 @@ use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
 use weft_model::objects::Span;
 use weft_model::rules;
 
-use super::{HASH_SEED, affinity, families, name, skip_occupied, sources, to_ports};
+use super::{HASH_SEED, affinity, families, name, sources, to_ports};
 use crate::plan::{Balance, Frontend, LbPlan, has_chain, published_at};
 use crate::sources::Target;
 
@@ -230,8 +230,7 @@ fn nat(plan: &LbPlan, table: &mut Table) {
         let ranges = ranges
             .iter()
             .map(|((ip, span), at)| to_chain(*ip, *span, at));
-        let ranges = rules![skip_occupied(&plan.publishing.occupied), ranges];
-        table.chain("lb_leg_ranges", ranges);
+        table.chain("lb_leg_ranges", ranges.collect());
         rules.push("jump lb_leg_ranges".to_owned());
     }
     let rules = rules![rules, "{add_mark} {ASKS_HOST:#x}", "goto lb_vips"];

@@ -6,7 +6,7 @@ use weft_model::layout::{HOST_VETH, PEER_MARK_MASK, carriers_text};
 use weft_model::nftables::{Family, Policy, Table, anonymous};
 use weft_model::rules;
 
-use super::{skip_occupied, to_ports};
+use super::{skip_exceptions, to_ports};
 use crate::plan::LbPlan;
 
 /// Runs after connection tracking and before the translation.
@@ -24,7 +24,7 @@ pub(super) fn on_host(plan: &LbPlan, elsewhere: &[String], table: &mut Table) {
         "ct direction reply return",
         "fib daddr type != local return",
         elsewhere.to_vec(),
-        skip_occupied(&plan.publishing.occupied),
+        skip_exceptions(plan),
     ];
 
     // As in the translation, ports at one address come first.

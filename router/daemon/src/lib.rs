@@ -26,7 +26,7 @@ use weft_host::docker::DockerState;
 use weft_host::multicast::Multicast;
 use weft_host::name_server;
 use weft_host::packets::Packets;
-use weft_host::publish::placeholders::Placeholders;
+use weft_host::publish::PortServer;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::store::disk::Disk;
 use weft_host::warning::{DaemonWarning, Reported};
@@ -55,7 +55,7 @@ struct Daemon {
     docker_api: Arc<weft_host::docker_api::DockerApi>,
     names: name_server::NameServerState,
     names_inside: Arc<NamesInside>,
-    placeholders: Arc<tokio::sync::Mutex<Placeholders>>,
+    ports: Arc<tokio::sync::Mutex<PortServer>>,
     event_log: Arc<EventLog>,
     stop: Stop,
     ended: Arc<Ended>,

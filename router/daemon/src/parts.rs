@@ -43,8 +43,7 @@ impl Daemon {
             core: self.core.clone(),
             kernel: self.kernel.clone(),
             containers: self.containers.clone(),
-            placeholders: self.placeholders.clone(),
-            own_ports: (self.setup.port, self.setup.tcp_port),
+            server: self.ports.clone(),
         }
     }
 

@@ -42,6 +42,7 @@ use crate::containers::names_inside::NamesInside;
 use crate::core_thread::Core;
 use crate::error::{ApiError, unexpected};
 use crate::publish::Publisher;
+use crate::publish::admission::Starter;
 use crate::reconcile::thread::Kernel;
 use crate::store::disk::Disk;
 use crate::system::connections;
@@ -335,23 +336,14 @@ impl Attacher {
     async fn allocate(&self, request: &AttachRequest) -> Result<Endpoint, ApiError> {
         let _ports = self.lock_ports(&request.labels).await;
 
-        if request
-            .container_id
-            .as_ref()
-            .is_some_and(|id| id.starts_with(PODMAN_ID_PREFIX))
-        {
-            // Podman itself holds the ports of this container.
-            self.publisher
-                .wanted_ports(Some(&request.names), &request.labels)?;
-        } else if request.container_id.is_some() {
-            self.publisher
-                .check_runtime_ports(&request.names, &request.labels)
-                .await?;
-        } else {
-            self.publisher
-                .check_container_ports(Some(&request.names), &request.labels)
-                .await?;
-        }
+        let starter = match &request.container_id {
+            Some(id) if id.starts_with(PODMAN_ID_PREFIX) => Starter::Holder,
+            Some(_) => Starter::Cni,
+            None => Starter::Plain,
+        };
+        self.publisher
+            .admit(&request.names, &request.labels, starter)
+            .await?;
 
         let network = match &request.network {
             Some(network) => network.clone(),
@@ -369,7 +361,7 @@ impl Attacher {
     ) -> Result<Endpoint, ApiError> {
         let _ports = self.lock_ports(&wanted.labels).await;
         self.publisher
-            .check_container_ports(Some(&wanted.names), &wanted.labels)
+            .admit(&wanted.names, &wanted.labels, Starter::Plain)
             .await?;
         self.register(&wanted.names, wanted.network, ip, &wanted.labels)
             .await
@@ -390,7 +382,7 @@ impl Attacher {
         ports.retain(|port| !known.is_some_and(|known| known.contains(port)));
         added.set_published_ports(&ports);
         self.publisher
-            .check_container_ports(Some(&wanted.names), &added.labels)
+            .admit(&wanted.names, &added.labels, Starter::Plain)
             .await?;
 
         let command = Command::Describe {

@@ -74,6 +74,18 @@ impl Core {
         members: &[NodeId],
         question: impl Fn(NodeId, Option<&T>) -> Question + Clone + Send + Sync + 'static,
     ) -> Answers<T> {
+        self.ask_able(view, members, Abilities::DIAGNOSTICS, question)
+            .await
+    }
+
+    /// Like [`Self::ask_members`], for a query that needs these abilities.
+    pub async fn ask_able<T: DeserializeOwned + Send + 'static>(
+        &self,
+        view: &View,
+        members: &[NodeId],
+        needed: Abilities,
+        question: impl Fn(NodeId, Option<&T>) -> Question + Clone + Send + Sync + 'static,
+    ) -> Answers<T> {
         let mut answers = Answers {
             by: BTreeMap::new(),
             silent: BTreeMap::new(),
@@ -87,7 +99,7 @@ impl Core {
             let name = member.name.to_string();
             if member.liveness == Liveness::Down {
                 answers.silent.insert(name, "it is down".to_owned());
-            } else if !view.understands(&id, Abilities::DIAGNOSTICS) {
+            } else if !view.understands(&id, needed) {
                 let why = "an older weft runs there, which does not support this";
                 answers.silent.insert(name, why.to_owned());
             } else {
@@ -103,7 +115,13 @@ impl Core {
 
         while let Some(answer) = queries.join_next().await {
             match answer {
-                Ok((id, _, Ok(elements))) => drop(answers.by.insert(id, elements)),
+                Ok((id, name, Ok(pages))) => {
+                    if pages.len() == MAX_QUESTIONS {
+                        let why = "its list is too long; for the rest, run this command there";
+                        answers.silent.insert(name, why.to_owned());
+                    }
+                    answers.by.insert(id, pages.into_iter().flatten().collect());
+                }
                 Ok((_, name, Err(why))) => {
                     drop(answers.silent.insert(name, plain(why.to_string())))
                 }
@@ -113,22 +131,23 @@ impl Core {
         answers
     }
 
+    /// Returns the elements of each answer.
     async fn ask_all<T: DeserializeOwned>(
         &self,
         node: NodeId,
         question: impl Fn(NodeId, Option<&T>) -> Question,
-    ) -> Result<Vec<T>, QueryError> {
-        let mut elements: Vec<T> = Vec::new();
+    ) -> Result<Vec<Vec<T>>, QueryError> {
+        let mut pages: Vec<Vec<T>> = Vec::new();
         for _ in 0..MAX_QUESTIONS {
-            let page: Vec<T> = self
-                .ask_with_retry(node, &question(node, elements.last()))
-                .await?;
+            let last = pages.last().and_then(|page| page.last());
+            let next = question(node, last);
+            let page: Vec<T> = self.ask_with_retry(node, &next).await?;
             if page.is_empty() {
                 break;
             }
-            elements.extend(page);
+            pages.push(page);
         }
-        Ok(elements)
+        Ok(pages)
     }
 
     /// Queries another member, and repeats the query if a packet is lost. Only for queries that may

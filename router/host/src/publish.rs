@@ -1,33 +1,40 @@
 //! Publishes ports on this host: keeps listeners and rules up to date, and checks whether ports are
 //! free.
 
-pub mod container_ports;
-pub mod lost_ports;
-pub mod placeholders;
+pub(crate) mod admission;
+mod connections;
+mod list;
+mod placeholders;
+mod programs;
 pub mod proxied;
-pub(crate) mod ranges;
+mod ranges;
+mod records;
 pub mod relays;
-mod reservations;
+mod runtime_ports;
+mod server;
+mod sockets;
 pub(crate) mod transparent;
-pub(crate) mod wanted;
+mod warnings;
 
-use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::Mutex;
-use weft_model::view::View;
+use tracing::info;
+use weft_core::node::Command;
+use weft_model::ErrorKind;
+use weft_model::host::Publishing;
+use weft_model::objects::{Announcement, PortReservation, Span};
 
 use crate::containers::Containers;
-use crate::core_thread::{Core, Message};
+use crate::core_thread::Core;
 use crate::error::ApiError;
 use crate::reconcile::thread::Kernel;
-use crate::warning::DaemonWarning;
-use crate::warning::stack::StackWarning;
-use container_ports::runtime_ports;
-use placeholders::Placeholders;
+pub use placeholders::called;
 use relays::Relays;
-pub use wanted::is_here;
+pub use runtime_ports::RuntimePorts;
+pub use server::{PortOptions, PortServer};
+pub use sockets::{is_here, port_holder};
+pub use warnings::warnings;
 
 /// Handles that are needed to publish ports.
 #[derive(Clone)]
@@ -35,17 +42,19 @@ pub struct Publisher {
     pub core: Core,
     pub kernel: Kernel,
     pub containers: Arc<Containers>,
-    pub placeholders: Arc<Mutex<Placeholders>>,
-    /// UDP port of the daemon itself, and its TCP port, if it has one.
-    pub own_ports: (u16, Option<u16>),
+    pub server: Arc<Mutex<PortServer>>,
 }
 
 impl Publisher {
     pub async fn relays(&self) -> Relays {
-        self.placeholders.lock().await.relays()
+        self.server.lock().await.relays()
     }
 
-    /// Updates the listeners of published ports, reports conflicts to the cluster, and waits until
+    pub async fn publishing(&self) -> Publishing {
+        self.server.lock().await.publishing().clone()
+    }
+
+    /// Updates the listeners of published ports and this host's records of them, and waits until
     /// the rules are in force.
     pub async fn serve(&self) -> Result<(), ApiError> {
         self.update().await?;
@@ -54,46 +63,53 @@ impl Publisher {
 
     /// Like [`Self::serve`], without waiting for the rules.
     pub async fn update(&self) -> Result<(), ApiError> {
-        let view = self.core.current_view()?;
-        let mut placeholders = self.placeholders.lock().await;
-        let runtime_ports = runtime_ports(&view, &self.containers.lock());
-        placeholders.update(&view, &runtime_ports);
-        let publishing = placeholders.publishing();
-        let conflicts = placeholders.conflicts();
-        let programs = placeholders.programs();
-        drop(placeholders);
-
-        self.reserve_contested(&view, &programs);
-        self.core.tell(Message::Conflicts(conflicts));
-        self.kernel.change(|inputs| inputs.publishing = publishing);
-        Ok(())
-    }
-}
-
-/// Warns of ports that are published at an address which no host has. That is no error, because the
-/// address may be a floating one. Members don't announce the addresses of their bridges and VPNs,
-/// so hosts without a backend leave the warning to others.
-pub fn unheld_addresses(view: &View) -> Vec<DaemonWarning> {
-    let is_held =
-        |addr: &IpAddr| view.members.iter().any(|m| m.host_addrs.contains(addr)) || is_here(*addr);
-
-    let mut warnings = Vec::new();
-    for service in view.publishing() {
-        let addresses: BTreeSet<IpAddr> = service
-            .spec
-            .published()
-            .filter_map(|(port, _)| port.addr)
-            .collect();
-        for address in addresses.into_iter().filter(|addr| !is_held(addr)) {
-            let backends = view.selected(service);
-            if backends.is_empty() || backends.iter().any(|e| e.node == view.me) {
-                let service = service.spec.name.clone();
-                warnings.push(DaemonWarning::Stack(StackWarning::AddressUnheld {
-                    service,
-                    address,
-                }));
+        loop {
+            // Under the lock, an older view can't overwrite the results of a newer one.
+            let mut server = self.server.lock().await;
+            let view = self.core.current_view()?;
+            let runtime = RuntimePorts::of(&view, &self.containers.lock());
+            if let Some(records) = server.update(&view, &runtime).await {
+                records.write(&self.core, &view);
+                self.kernel
+                    .change(|inputs| inputs.publishing.clone_from(server.publishing()));
+                return Ok(());
             }
+            PortServer::find_programs(server).await;
         }
     }
-    warnings
+
+    /// Applies changes of the host's programs and addresses.
+    pub async fn check_host(&self) -> Result<(), ApiError> {
+        let before = self.publishing().await;
+        PortServer::find_programs(self.server.lock().await).await;
+        self.update().await?;
+
+        if *self.server.lock().await.publishing() != before {
+            self.kernel.trigger();
+        }
+        Ok(())
+    }
+
+    /// Ends this host's reservations of these ports, and returns them.
+    pub async fn release(&self, ports: Span) -> Result<Vec<PortReservation>, ApiError> {
+        let view = self.core.current_view()?;
+        let own = view.reservations_of(view.me);
+        let ended: Vec<_> = own
+            .filter(|r| r.ports.meets(&ports).is_some())
+            .cloned()
+            .collect();
+        if ended.is_empty() {
+            let text =
+                format!("this host has not reserved {ports}; to list its ports: weft status");
+            return Err(ApiError::new(ErrorKind::NotFound, text));
+        }
+
+        for reservation in &ended {
+            let command = Command::Retract(Announcement::Port(reservation.clone()));
+            self.core.command(command).await?;
+            info!(ports = %reservation.ports, "released a reserved port");
+        }
+        self.serve().await?;
+        Ok(ended)
+    }
 }

@@ -163,7 +163,7 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
             .map(|endpoint| backend_row(view, service, endpoint))
             .chain(lost)
             .collect(),
-        conflicts: ports_held(view, service)
+        conflicts: ports_held(view, service, |_| true)
             .map(|warning| warning.to_string())
             .collect(),
     }

@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::Value;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
-use weft_model::objects::{Abilities, Liveness, Member, Rate, Service, other_obstacle};
+use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Obstacle, Rate, Service};
 use weft_model::view::{Blocked, View};
 use weft_model::waits::{Usage, Wait};
 use weft_model::warning::{ClusterWarning, Node, Remedy};
@@ -32,15 +32,15 @@ const SAVE_NODE: &str =
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum DaemonWarning {
-    /// Another program listens on a published port.
+    /// A host can't serve a published port, usually because another program listens on it.
     PortHeld {
         service: ServiceName,
         /// Host on which the port is in use.
         node: Node,
         port: u16,
         proto: Proto,
-        /// Process, such as `nginx (pid 812)`.
-        owner: String,
+        #[serde(serialize_with = "ClosedPorts::serialize_owner")]
+        owner: ClosedPorts,
     },
     /// No backend of a service passes its health check.
     NoBackendReady {
@@ -223,7 +223,8 @@ pub fn causes(
     // The core keeps each warning that it has raised, but a network may have free addresses again.
     cluster_warnings.retain(|warning| !matches!(warning, ClusterWarning::NetworkNearlyFull { .. }));
     let low = view.networks.iter().filter(|network| network.low);
-    let conflict = view.balanced().flat_map(|s| ports_held(view, s));
+    let publishing = view.publishing().chain(&view.unrouted_ports);
+    let conflict = publishing.flat_map(|s| ports_held(view, s, |obstacle| !obstacle.is_intended()));
 
     let mut all = found_at_start.to_vec();
     all.extend(kernel_warnings.into_iter().map(DaemonWarning::Kernel));
@@ -299,21 +300,27 @@ pub fn name_shared(view: &View) -> Option<DaemonWarning> {
     })
 }
 
-/// Warnings for published ports of a service that are in use on some host.
+/// Warnings for published ports of a service that some host closes for a selected reason.
 pub(crate) fn ports_held<'a>(
     view: &'a View,
     service: &'a Service,
+    is_selected: fn(&Obstacle) -> bool,
 ) -> impl Iterator<Item = DaemonWarning> + 'a {
-    let conflicts = view.conflicts.iter();
-    conflicts
-        .filter(|c| c.affects(service))
-        .map(|c| DaemonWarning::PortHeld {
-            service: service.spec.name.clone(),
-            node: named(view, &c.node),
-            port: c.port,
-            proto: c.proto,
-            owner: plain_text(&c.owner),
-        })
+    let closed = view
+        .closed_ports
+        .iter()
+        .filter(move |(_, closed)| is_selected(&closed.obstacle));
+    closed.flat_map(|(node, closed)| {
+        closed
+            .of_service(service)
+            .map(|port| DaemonWarning::PortHeld {
+                service: service.spec.name.clone(),
+                node: named(view, node),
+                port,
+                proto: closed.ports.proto,
+                owner: closed.clone(),
+            })
+    })
 }
 
 /// Describes a member as commands accept it: by its id, if another one has the same name.
@@ -340,11 +347,6 @@ fn blocked(blocked: &Blocked) -> DaemonWarning {
         name: blocked.name.clone(),
         prefixes: blocked.prefixes.clone(),
     }
-}
-
-/// Another host's text without control characters, which could manipulate a terminal.
-fn plain_text(text: &str) -> String {
-    text.chars().filter(|c| !c.is_control()).take(120).collect()
 }
 
 impl Remedy for DaemonWarning {
@@ -381,16 +383,19 @@ impl Display for DaemonWarning {
                 proto,
                 owner,
                 ..
-            } => match other_obstacle(owner) {
-                Some(reason) => write!(
-                    f,
-                    "published port {port}/{proto} can't be served on {node}: {reason}"
-                ),
-                None => write!(
-                    f,
-                    "published port {port}/{proto} is in use on {node} by {owner}"
-                ),
-            },
+            } => {
+                let at = owner
+                    .at
+                    .addr()
+                    .map(|ip| format!(" at {ip}"))
+                    .unwrap_or_default();
+                write!(f, "published port {port}/{proto}{at} ")?;
+                if owner.obstacle.is_program() {
+                    write!(f, "is in use on {node} by {owner}")
+                } else {
+                    write!(f, "can't be served on {node}: {owner}")
+                }
+            }
             DaemonWarning::NoBackendReady { service, refuses } => write!(
                 f,
                 "no backend of service {service} passes its health check, so {}; for the reasons: \
@@ -748,7 +753,9 @@ mod tests {
             port,
             owner: "nginx\u{1b} (pid 8)".to_owned(),
         };
-        view.conflicts = vec![conflict(8443), conflict(9000)];
+        view.closed_ports = [8443, 9000]
+            .map(|port| (view.me, conflict(port).decode()))
+            .into();
         let all = causes(&view, &[], Vec::new(), Vec::new());
         let [warning] = all.as_slice() else {
             panic!("{all:?}")

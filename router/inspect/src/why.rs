@@ -37,7 +37,7 @@ use weft_host::members::clean;
 use weft_host::packets::Packets;
 use weft_host::policy::commands::resolve;
 use weft_host::policy::routes;
-use weft_host::publish::placeholders::called;
+use weft_host::publish::called;
 use weft_host::publish::relays::Relays;
 use weft_host::reconcile::thread::Kernel;
 use weft_host::rows;

@@ -11,6 +11,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::{Deserialize, Serialize};
 
 use crate::objects::Rule;
+use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
 use crate::wire;
 use crate::{EndpointId, Proto, ServiceName};
@@ -135,6 +136,11 @@ pub enum Question {
     Devices {
         /// Continue after this endpoint.
         after: Option<EndpointId>,
+    },
+    /// That host's table of ports. The answer is the next few [`HostRow`]s.
+    Ports {
+        /// Continue after this row.
+        after: Option<Box<HostRow>>,
     },
 }
 

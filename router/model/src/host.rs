@@ -6,9 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::claims;
-use crate::objects::{Limits, OpenPorts, Published};
+use crate::objects::{ClosedPorts, Limits, OpenPorts, Published};
 use crate::outside::Outside;
-use crate::reach;
+use crate::ports::{self, HostFacts, PortTable, Starts};
 use crate::view::View;
 use crate::{EndpointId, Proto};
 
@@ -47,7 +47,7 @@ pub enum TcpPhase {
 /// How a host serves the cluster's published ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Publishing {
-    /// Ports that this host serves.
+    /// Claimed ports that this host serves, at least in part.
     pub ports: BTreeSet<Published>,
     /// Addresses of the host at which they are served. `None` for all.
     pub at: Option<BTreeSet<IpAddr>>,
@@ -57,8 +57,30 @@ pub struct Publishing {
     /// Ports that a container runtime binds itself, such as podman, each with the port on which
     /// weft serves the host's own processes instead.
     pub redirected: BTreeMap<Published, u16>,
-    /// Ports within published ranges that programs of this host use.
-    pub occupied: BTreeSet<(Proto, u16)>,
+    /// See [`HostFacts::closed`].
+    pub closed: Vec<ClosedPorts>,
+    pub starts: Starts,
+}
+
+impl Publishing {
+    /// Returns this host's facts.
+    pub fn facts(&self, view: &View) -> HostFacts {
+        let mut facts = HostFacts::of(view, view.me);
+        facts.closed.extend(self.closed.iter().cloned());
+        facts.starts = self.starts.clone();
+        facts.is_relayed = self.relayed;
+        facts
+    }
+
+    /// Returns this host's table. The view may be newer than these facts. Its new claims stay
+    /// closed until the host has checked that no program uses their ports.
+    pub fn table<'a>(&self, view: &'a View) -> PortTable<'a> {
+        let mut table = ports::assign(&ports::claims(view), &self.facts(view));
+        for route in table.routes.values_mut() {
+            route.take_if(|claim| !self.ports.contains(&claim.place));
+        }
+        table
+    }
 }
 
 /// Facts about one host.
@@ -123,15 +145,9 @@ impl LocalFacts {
     }
 
     /// Derives the facts from the view alone: this node's endpoints and addresses, and the
-    /// published ports without a conflict.
+    /// published ports.
     pub fn from_view(view: &View) -> Self {
-        let conflicts = view.conflicts.iter().filter(|c| c.node == view.me);
-        let occupied: BTreeSet<_> = conflicts.map(|c| (c.proto, c.port)).collect();
-        let ports = reach::published(view)
-            .into_keys()
-            .filter(|at| at.is_range() || !occupied.contains(&(at.proto, at.port)))
-            .collect();
-
+        let claimed = view.publishing().flat_map(|s| s.spec.published());
         let host = view.own_endpoints().find(|e| e.is_host());
         let limits = view.own_endpoints().map(|e| (e.id, e.limits()));
         LocalFacts {
@@ -151,8 +167,8 @@ impl LocalFacts {
                 .map(|me| me.host_addrs.clone())
                 .unwrap_or_default(),
             publishing: Publishing {
-                ports,
-                occupied,
+                ports: claimed.map(|(place, _)| place).collect(),
+                closed: view.closed_ports_of(view.me).cloned().collect(),
                 ..Publishing::default()
             },
             ..LocalFacts::default()

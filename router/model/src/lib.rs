@@ -29,6 +29,7 @@ pub mod objects;
 pub mod outside;
 pub mod path;
 mod plan;
+pub mod ports;
 mod proto;
 pub mod public;
 pub mod reach;

@@ -8,6 +8,8 @@
 //! release never change, and new fields go into a companion record, as in [`ServiceExtras`].
 
 mod ability;
+mod closed_ports;
+mod conflict;
 mod details;
 mod device;
 mod drain;
@@ -36,6 +38,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use ability::Abilities;
+pub use closed_ports::*;
+pub use conflict::*;
 pub use details::*;
 pub use device::*;
 pub use drain::*;
@@ -90,6 +94,7 @@ pub enum Object {
     TokenUses(TokenUses),
     ProjectPart(ProjectPart),
     PortReservation(PortReservation),
+    ClosedPorts(ClosedPorts),
     /// The writer's public X25519 key.
     NoiseKey([u8; 32]),
     Inventory(Inventory),
@@ -102,6 +107,7 @@ pub enum Object {
 pub enum Announcement {
     Project(ProjectPart),
     Port(PortReservation),
+    Closed(ClosedPorts),
 }
 
 impl From<Announcement> for Object {
@@ -109,6 +115,7 @@ impl From<Announcement> for Object {
         match announcement {
             Announcement::Project(part) => Object::ProjectPart(part),
             Announcement::Port(reservation) => Object::PortReservation(reservation),
+            Announcement::Closed(closed) => Object::ClosedPorts(closed),
         }
     }
 }
@@ -148,6 +155,7 @@ impl Object {
             Object::TokenUses(_) => Kind::TOKEN_USES,
             Object::ProjectPart(_) => Kind::PROJECT_PART,
             Object::PortReservation(_) => Kind::PORT_RESERVATION,
+            Object::ClosedPorts(_) => Kind::CLOSED_PORTS,
             Object::NoiseKey(_) => Kind::NOISE_KEY,
             Object::Inventory(_) => Kind::INVENTORY,
             Object::PendingRekey(_) => Kind::PENDING_REKEY,
@@ -181,6 +189,7 @@ impl Object {
             Object::TokenUses(uses) => vec![uses.group],
             Object::ProjectPart(part) => part.key(),
             Object::PortReservation(reservation) => reservation.key(),
+            Object::ClosedPorts(closed) => closed.key(),
             Object::Inventory(inventory) => inventory.key(),
             Object::PendingRekey(subject) => subject.0.to_vec(),
         }
@@ -211,6 +220,7 @@ impl Object {
             Object::TokenUses(v) => versioned(kind, v),
             Object::ProjectPart(v) => versioned(kind, v),
             Object::PortReservation(v) => versioned(kind, v),
+            Object::ClosedPorts(v) => versioned(kind, v),
             Object::NoiseKey(v) => versioned(kind, v),
             Object::Inventory(v) => versioned(kind, v),
             Object::PendingRekey(v) => versioned(kind, v),
@@ -258,6 +268,7 @@ impl Object {
             Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
             Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
             Kind::PORT_RESERVATION => Object::PortReservation(read(kind, value)?),
+            Kind::CLOSED_PORTS => Object::ClosedPorts(read(kind, value)?),
             Kind::NOISE_KEY => Object::NoiseKey(read(kind, value)?),
             Kind::INVENTORY => Object::Inventory(read(kind, value)?),
             Kind::PENDING_REKEY => Object::PendingRekey(read(kind, value)?),

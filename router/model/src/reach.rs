@@ -11,24 +11,20 @@
 //!
 //! Replies that connection tracking knows, and errors about them, are always permitted.
 
-mod ports;
 mod reasons;
-pub mod reservations;
 
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-pub use self::ports::{
-    PublishedPorts, Reserved, has_port_conflicts, holders_of, published, published_at,
-    published_on, reserved, reserved_of,
-};
 use crate::admissions::{Admission, admissions_of};
 use crate::objects::{
-    Endpoint, Guest, Liveness, Member, NetworkView, OpenPort, Role, Selector, Service, ServicePort,
+    ClosedPorts, Endpoint, Guest, Liveness, Member, NetworkView, Obstacle, OpenPort, Role,
+    Selector, Service, ServicePort, Span,
 };
 use crate::outside::Outside;
+use crate::ports::{self, Claim};
 pub use crate::traffic::Traffic;
 use crate::traffic::has;
 use crate::view::View;
@@ -78,7 +74,7 @@ pub enum Open {
 }
 
 /// Why traffic is blocked. The codes in JSON never change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "code", rename_all = "kebab-case")]
 pub enum Closed {
     /// Containers in different networks reach each other only through services.
@@ -97,12 +93,12 @@ pub enum Closed {
     NoBackend { service: ServiceName },
     /// The service doesn't have this port. Services never answer echo requests.
     NoSuchPort { service: ServiceName },
-    /// Another program uses the published port on that host.
+    /// That host can't serve the published port.
     PortTaken {
         service: ServiceName,
         node: NodeId,
-        /// The program that uses it.
-        owner: String,
+        #[serde(serialize_with = "ClosedPorts::serialize_owner")]
+        owner: ClosedPorts,
     },
     /// Hosts accept connections from the cluster only to published ports and to those that they
     /// open to containers.
@@ -305,12 +301,12 @@ fn at_own_host<'a>(
     }
 
     let host = view.member(&from.node)?;
-    let (service, at_vip) = behind_host(view, host, to, traffic)?;
+    let (claim, at_vip) = behind_host(view, host, to, traffic)?;
     // A program of the host that has the port gets the connection.
-    check_entrance(view, host, service, traffic).ok()?;
+    check_entrance(view, host, &claim, to, traffic).ok()?;
 
     let entrance = Entrance { host, address: to };
-    let service = behind_vip(view, service.vip, at_vip);
+    let service = behind_vip(view, claim.by.service.vip, at_vip);
     Some(service.map(|service| Destination::Published(service, entrance, at_vip)))
 }
 
@@ -388,65 +384,90 @@ fn outside<'a>(
         return Ok(Destination::Outside);
     };
 
-    match behind_host(view, host, to, traffic) {
-        Some((service, at_vip)) => {
-            check_entrance(view, host, service, traffic)?;
-            let service = behind_vip(view, service.vip, at_vip)?;
-            let entrance = Entrance { host, address: to };
-            Ok(Destination::Published(service, entrance, at_vip))
-        }
-        None if owner.is_none() || here.is_some_and(|here| here != host.id) => {
-            Ok(Destination::Outside)
-        }
-        None => Ok(Destination::Host(host.id, traffic)),
+    if let Some((claim, at_vip)) = behind_host(view, host, to, traffic) {
+        check_entrance(view, host, &claim, to, traffic)?;
+        let service = match claim.by.service {
+            routed if routed.is_routed() => behind_vip(view, routed.vip, at_vip)?,
+            // That host has other ports on its virtual address than this one.
+            unrouted => unrouted,
+        };
+        let entrance = Entrance { host, address: to };
+        return Ok(Destination::Published(service, entrance, at_vip));
+    }
+
+    check_reservation(view, from, host, to, traffic)?;
+    if owner.is_none() || here.is_some_and(|here| here != host.id) {
+        Ok(Destination::Outside)
+    } else {
+        Ok(Destination::Host(host.id, traffic))
     }
 }
 
-/// Returns the service at this port of a host, and the traffic with the port of its virtual IP.
+/// Returns the claim that has this port of a host, and the traffic with the port of its virtual IP.
 pub(crate) fn behind_host<'a>(
     view: &'a View,
     host: &Member,
     to: IpAddr,
     traffic: Traffic,
-) -> Option<(&'a Service, Traffic)> {
+) -> Option<(Claim<'a>, Traffic)> {
     let Traffic::Port(proto, port) = traffic else {
         return None;
     };
 
-    let ports = published_on(view, &host.id);
-    let (service, forwarded) = published_at(&ports, to, proto, port).copied()?;
-    let inside = match forwarded.count {
-        1 => forwarded.port,
-        _ => port,
-    };
-    Some((service, Traffic::Port(proto, inside)))
+    let claim = ports::predicted(view, host.id).at(to, proto, port)?.clone();
+    let inside = claim.behind(Span::new(proto, port, 1)).port;
+    Some((claim, Traffic::Port(proto, inside)))
 }
 
 /// Checks that the host can serve this published port.
 fn check_entrance(
     view: &View,
     host: &Member,
-    service: &Service,
+    claim: &Claim<'_>,
+    to: IpAddr,
     traffic: Traffic,
 ) -> Result<(), Closed> {
     if host.liveness == Liveness::Down {
         return Err(Closed::NodeDown { node: host.id });
     }
 
-    let conflict = view.conflicts.iter().find(|conflict| {
-        conflict.node == host.id
-            && Traffic::Port(conflict.proto, conflict.port) == traffic
-            && conflict.affects(service)
+    let closed = view.closed_ports_of(host.id).find(|closed| {
+        has(Some(closed.ports), traffic) && closed.at.covers(claim.place.addr, Some(to))
     });
-    if let Some(conflict) = conflict {
-        return Err(Closed::PortTaken {
-            service: service.spec.name.clone(),
+    match closed {
+        Some(closed) => Err(Closed::PortTaken {
+            service: claim.by.service.spec.name.clone(),
             node: host.id,
-            owner: conflict.owner.clone(),
-        });
+            owner: closed.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the host does not withhold this port from an application that publishes it.
+fn check_reservation(
+    view: &View,
+    from: &Party<'_>,
+    host: &Member,
+    to: IpAddr,
+    traffic: Traffic,
+) -> Result<(), Closed> {
+    let Traffic::Port(proto, port) = traffic else {
+        return Ok(());
+    };
+    // The cluster's own clients may be meant to reach a program that has the port.
+    let is_relevant = |closed: &ClosedPorts| {
+        closed.ports.has(proto, port)
+            && (from.node().is_none() || matches!(closed.obstacle, Obstacle::Reserved(_)))
+    };
+    if !view.closed_ports_of(host.id).any(is_relevant) {
+        return Ok(());
     }
 
-    Ok(())
+    match ports::predicted(view, host.id).withheld_at(to, proto, port) {
+        Some(claim) => check_entrance(view, host, claim, to, traffic),
+        None => Ok(()),
+    }
 }
 
 /// Linux forwards link-local IPv4 packets, such as those to a cloud's metadata service.

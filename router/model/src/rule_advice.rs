@@ -362,7 +362,8 @@ fn service_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<(&Service, Tr
     }
 
     let host = view.member(view.member_addresses().get(&to)?)?;
-    behind_host(view, host, to, traffic)
+    let (claim, at_vip) = behind_host(view, host, to, traffic)?;
+    Some((claim.by.service, at_vip))
 }
 
 /// Returns a rule that allows the container this traffic. `name`: the name by which it found an

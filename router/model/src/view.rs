@@ -20,12 +20,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
 use crate::objects::{Abilities, Kind, PortReservation, ProjectPart, PublicKey};
-use crate::objects::{Endpoint, ManualName, Member, NetworkView, PublishConflict, Rule, Service};
+use crate::objects::{ClosedPorts, services_of_containers, unrecorded_services};
+use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
 use crate::path::{Path, PathInfo};
 use crate::sorted_diff::{Change, differing};
 use crate::waits::{Usage, Wait};
 use crate::warning::ClusterWarning;
-use crate::{AddressPlan, ClusterId, NodeId, NodeName, Now};
+use crate::{AddressPlan, ClusterId, EndpointId, NodeId, NodeName, Now};
 pub use backends::drained_nodes;
 pub use selection::Selection;
 
@@ -83,9 +84,11 @@ pub struct View {
     /// Services in the order of their names. An unchanged service is the same object in memory as
     /// in the previous view.
     pub services: Vec<Arc<Service>>,
-    /// Services that represent published ports of single containers, in the order of precedence on
-    /// this host.
+    /// Services that represent published ports of single containers.
     pub container_ports: Vec<Service>,
+    /// Published ports that this host can't forward, as services without a virtual address: ranges
+    /// without room on the containers' address, and ports that a declared service's record lacks.
+    pub unrouted_ports: Vec<Service>,
     /// DNS names that users have bound, in order.
     pub names: Vec<ManualName>,
     /// Networks in the order of their names, `default` first.
@@ -101,7 +104,7 @@ pub struct View {
     /// ones of a cloud's NAT.
     pub advertised: BTreeMap<IpAddr, NodeId>,
     /// Published ports that hosts can't serve.
-    pub conflicts: Vec<PublishConflict>,
+    pub closed_ports: Vec<(NodeId, ClosedPorts)>,
     /// Ports that members serve only for one application.
     pub reservations: Vec<(NodeId, PortReservation)>,
     /// Services and networks of Compose projects on each member, also on those that are down.
@@ -176,13 +179,14 @@ impl View {
             draining: BTreeSet::new(),
             services: Vec::new(),
             container_ports: Vec::new(),
+            unrouted_ports: Vec::new(),
             names: Vec::new(),
             networks: Vec::new(),
             rules: Vec::new(),
             revoked_keys: BTreeSet::new(),
             policy_writers: BTreeMap::new(),
             advertised: BTreeMap::new(),
-            conflicts: Vec::new(),
+            closed_ports: Vec::new(),
             reservations: Vec::new(),
             projects: Vec::new(),
             blocked: Vec::new(),
@@ -197,6 +201,19 @@ impl View {
         }
     }
 
+    /// Computes `container_ports` and `unrouted_ports` from the other fields.
+    pub fn derive_ports(&mut self) {
+        let vip = self.plan.container_ports4();
+        let reservations: Vec<_> = self.reservations_of(self.me).collect();
+        let mut all = services_of_containers(&self.me, vip, &self.endpoints, &reservations);
+        all.extend(unrecorded_services(self.own_endpoints(), |name| {
+            let service = self.service(name.as_str());
+            service.map_or_else(Vec::new, |service| service.spec.published_spans())
+        }));
+
+        (self.container_ports, self.unrouted_ports) = all.into_iter().partition(Service::is_routed);
+    }
+
     /// All services that packets are balanced for. Those that users created come before ports of
     /// single containers.
     pub fn balanced(&self) -> impl Iterator<Item = &Service> {
@@ -209,7 +226,19 @@ impl View {
     pub fn has_same_services(&self, before: &Self) -> bool {
         self.services == before.services
             && self.container_ports == before.container_ports
+            && self.unrouted_ports == before.unrouted_ports
             && self.reservations == before.reservations
+            && self.abilities == before.abilities
+            && self.declaring().eq(before.declaring())
+    }
+
+    /// Containers that declare a service. They decide on which hosts it runs.
+    fn declaring(&self) -> impl Iterator<Item = EndpointId> {
+        let declaring = self
+            .endpoints
+            .iter()
+            .filter(|e| e.declared_service().is_some());
+        declaring.map(|container| container.id)
     }
 
     /// Ports of the container with this address to which published UDP ports lead.
@@ -234,6 +263,11 @@ impl View {
     pub fn reservations_of(&self, node: NodeId) -> impl Iterator<Item = &PortReservation> {
         let own = self.reservations.iter().filter(move |(of, _)| *of == node);
         own.map(|(_, reservation)| reservation)
+    }
+
+    pub fn closed_ports_of(&self, node: NodeId) -> impl Iterator<Item = &ClosedPorts> {
+        let own = self.closed_ports.iter().filter(move |(of, _)| *of == node);
+        own.map(|(_, closed)| closed)
     }
 
     /// The parts that all members have of a Compose project.

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use weft_model::Proto;
 use weft_model::compose::{EngineState, HeldProject};
 use weft_model::objects::{SERVICE_LABEL, Span};
-use weft_model::reach;
+use weft_model::ports;
 
 use super::findings::Findings;
 use super::model::{Model, Port, Service};
@@ -187,7 +187,7 @@ fn check_ports(name: &str, service: &Service, findings: &mut Findings) {
             .published
             .as_ref()
             .and_then(|text| text.parse::<u16>().ok());
-        if let Some(number) = number.filter(|number| reach::reserved(*number).is_some()) {
+        if let Some(number) = number.filter(|number| ports::forbidden(*number)) {
             findings.problems.insert(format!(
                 "service {name} publishes port {number}, which the hosts need for SSH or for weft"
             ));

@@ -1,7 +1,7 @@
 //! Checks of a host on which weft does not run. They change nothing.
 
 use weft_host::config::UpConfig;
-use weft_host::publish::placeholders::port_holder;
+use weft_host::publish::port_holder;
 use weft_host::warning::to_warning;
 use weft_kernel::Host;
 use weft_model::control::Warning;
@@ -59,7 +59,7 @@ fn taken_ports(config: &UpConfig) -> Vec<DoctorWarning> {
         .ports()
         .into_iter()
         .filter_map(|(proto, port)| {
-            let owner = port_holder(Published::one(proto, None, port))?;
+            let owner = port_holder(Published::one(proto, None, port))?.owner();
             Some(DoctorWarning::PortTaken { port, proto, owner })
         })
         .collect()

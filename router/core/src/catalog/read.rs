@@ -8,10 +8,10 @@ use ipnet::Ipv4Net;
 use crate::record::Record;
 use crate::voters::Electorate;
 use weft_model::objects::{
-    Birth, BoundName, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName, Network,
-    NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation, ProjectPart,
-    PublicKey, PublishConflict, Rule, Scope, ServiceRecord, Vote, Voters, default_network,
-    label_key, older,
+    Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName,
+    Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation,
+    ProjectPart, PublicKey, PublishConflict, Rule, Scope, ServiceRecord, Vote, Voters,
+    default_network, label_key, older,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -179,6 +179,15 @@ impl Catalog {
                 _ => None,
             })
             .collect()
+    }
+
+    /// The ports that hosts close, as of the last version on each that announced them.
+    pub fn closed_ports(&self) -> impl Iterator<Item = (NodeId, ClosedPorts)> {
+        self.own_objects(Kind::CLOSED_PORTS)
+            .filter_map(|(writer, object)| match object {
+                Object::ClosedPorts(closed) => Some((writer, closed.clone())),
+                _ => None,
+            })
     }
 
     /// The ports that these nodes reserve.

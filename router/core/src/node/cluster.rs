@@ -51,7 +51,7 @@ use crate::session::{MAX_HALF_OPEN, MAX_SESSIONS, SessionConfig, Sessions, Trust
 use crate::store::Stored;
 use crate::sync::{MAX_JOBS, Past, Sync, SyncEvent};
 use crate::vm::VmGeneration;
-use weft_model::objects::{Endpoint, services_of_containers};
+use weft_model::objects::Endpoint;
 use weft_model::path::Path;
 use weft_model::view::{Selection, View, drained_nodes};
 use weft_model::wire::{DataHeader, DatagramType, Message};
@@ -248,19 +248,19 @@ impl Cluster {
         let endpoints = replica.catalog.endpoints(&hidden);
         let endpoints = view::validated(endpoints, replica, ring, lifecycle);
         let awaited = view::awaited(&hidden, replica, peers);
-        let vip = replica.plan.container_ports4();
         let abilities = peers.abilities(replica);
         let announcing = view::announcing(&abilities);
         let reservations = replica.catalog.reservations(&announcing);
 
-        View {
+        let mut view = View {
             revision: self.changes.revision(),
             me: replica.id(),
             cluster: replica.meta.cluster,
             starting: (!lifecycle.is_ready()).then(|| self.sync.ready_by()),
             plan: replica.plan,
             members: view::members(lifecycle.generation(), replica, peers, ring),
-            container_ports: services_of_containers(&replica.id(), vip, &endpoints, &reservations),
+            container_ports: Vec::new(),
+            unrouted_ports: Vec::new(),
             away: view::away(&hidden, replica, ring, lifecycle),
             awaited: view::validated(awaited, replica, ring, lifecycle),
             may_be_cut_off: peers.outages().may_be_cut_off(),
@@ -268,7 +268,7 @@ impl Cluster {
             endpoints,
             services,
             names: replica.catalog.names(),
-            conflicts: replica.catalog.conflicts(&hidden),
+            closed_ports: view::closed_ports(replica, &hidden, &abilities),
             reservations,
             projects: replica.catalog.projects(&announcing),
             networks: self.occupancy.networks(replica, space),
@@ -285,7 +285,9 @@ impl Cluster {
             waits: all_waits(replica, peers, space),
             usage: usage_of_limits(replica, space),
             selection: Selection::stored(),
-        }
+        };
+        view.derive_ports();
+        view
     }
 
     pub(super) fn sizes(&self) -> Vec<TableSize> {

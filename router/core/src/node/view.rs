@@ -14,7 +14,7 @@ use crate::ipam::Ring;
 use crate::roster::Rights;
 use crate::session::SessionInfo;
 use weft_model::layout::IPV6_MIN_MTU;
-use weft_model::objects::{Abilities, Endpoint, Liveness, Member};
+use weft_model::objects::{Abilities, ClosedPorts, Endpoint, Liveness, Member};
 use weft_model::path::Path;
 use weft_model::view::{Admitted, Away, Blocked, PeerView};
 use weft_model::{EndpointId, Generation, NodeId, Now, PeerNumber, wire};
@@ -51,6 +51,27 @@ pub(super) fn announcing(abilities: &BTreeMap<NodeId, Abilities>) -> BTreeSet<No
         .iter()
         .filter(|(_, of)| of.has(Abilities::PROJECTS));
     able.map(|(id, _)| *id).collect()
+}
+
+/// The ports that running members close, from the records that each one's version maintains.
+pub(super) fn closed_ports(
+    replica: &Replica,
+    hidden: &BTreeSet<NodeId>,
+    abilities: &BTreeMap<NodeId, Abilities>,
+) -> Vec<(NodeId, ClosedPorts)> {
+    let has_table = |id: &NodeId| {
+        abilities
+            .get(id)
+            .is_some_and(|of| of.has(Abilities::PORT_TABLE))
+    };
+    let current = replica.catalog.closed_ports();
+    let current = current.filter(|(id, _)| has_table(id) && !hidden.contains(id));
+
+    let released = replica.catalog.conflicts(hidden).into_iter();
+    let released = released.filter(|conflict| !has_table(&conflict.node));
+    current
+        .chain(released.map(|conflict| (conflict.node, conflict.decode())))
+        .collect()
 }
 
 /// Addresses that still belong to removed nodes.

@@ -51,8 +51,8 @@ impl Daemon {
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
         others.extend(weft_host::docker::projects::second_copies(&view));
-        others.extend(weft_host::publish::unheld_addresses(&view));
-        others.extend(weft_host::publish::lost_ports::warnings(&view));
+        let ports = self.publisher().publishing().await.table(&view);
+        others.extend(weft_host::publish::warnings(&view, &ports));
         others.extend(weft_host::services::declared::warnings(&view));
         let of_pods = self.pod_warnings(&view).await;
         others.extend(of_pods.into_iter().map(DaemonWarning::Stack));

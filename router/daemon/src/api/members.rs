@@ -59,6 +59,10 @@ impl Daemon {
                 Ok(serde_json::to_vec(&part)?)
             }
             Question::Devices { after } => Ok(self.externals.devices_for_member(after)),
+            Question::Ports { after } => {
+                let rows = self.publisher().rows_for_member(after.as_deref()).await;
+                Ok(rows.map_err(|error| error.0)?)
+            }
             Question::Readers => {
                 let readers = self.docker_api.readers().await?;
                 Ok(serde_json::to_vec(&readers)?)

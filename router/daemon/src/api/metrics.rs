@@ -26,12 +26,12 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tracing::{debug, info, warn};
 use weft_host::error::ApiError;
+use weft_host::publish::is_here;
 use weft_host::reconcile::unmatched::UnmatchedRows;
 use weft_host::warning::DaemonWarning;
 use weft_model::control::{DnsCounters, PeerRow, Status};
-use weft_model::objects::{Liveness, NetworkRow, Published, ServiceRow};
-use weft_model::reach;
-use weft_model::view::View;
+use weft_model::objects::{Liveness, NetworkRow, ServiceRow};
+use weft_model::ports::PortTable;
 use weft_model::waits::Usage;
 
 use crate::Daemon;
@@ -136,9 +136,9 @@ async fn render(daemon: &Daemon) -> Result<String, ApiError> {
     of_peers(weft, &daemon.peers().rows().await?);
     of_services(weft, &daemon.service_rows()?);
 
-    let served = daemon.placeholders.lock().await.published();
+    let publishing = daemon.publisher().publishing().await;
     let view = daemon.core.current_view()?;
-    of_published_ports(weft, &view, &served);
+    of_published_ports(weft, &publishing.table(&view));
     of_networks(weft, &daemon.networks()?);
 
     let mut containers: Vec<Usage> = daemon
@@ -398,20 +398,25 @@ fn backend_labels(service: &ServiceRow, state: &str) -> Labels {
     ]
 }
 
-fn of_published_ports(registry: &mut Registry, view: &View, served: &BTreeSet<Published>) {
+fn of_published_ports(registry: &mut Registry, table: &PortTable<'_>) {
     let up = gauges(
         registry,
         "published_port_up",
         "1 if this host serves the published port, otherwise 0",
     );
 
-    for (port, (service, _)) in reach::published(view) {
+    // A range is up if any part of it is, so served claims come last.
+    let closed = table.closed().map(|(refused, _)| (&refused.claim, false));
+    let served = table
+        .served()
+        .map(|(place, claim)| (claim, place.addr.is_none_or(is_here)));
+    for (claim, is_served) in closed.chain(served) {
+        let port = claim.place;
         let mut labels = vec![
-            ("service", service.spec.name.to_string()),
+            ("service", claim.by.service.spec.name.to_string()),
             ("port", port.span().to_string()),
         ];
         labels.extend(port.addr.map(|addr| ("address", addr.to_string())));
-        let is_served = served.contains(&port);
         up.get_or_create(&labels).set(f64::from(is_served));
     }
 }

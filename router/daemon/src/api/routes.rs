@@ -145,6 +145,8 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/leave", post(leave))
         .route("/v1/networks", get(networks).post(create_network))
         .route("/v1/networks/{name}", axum::routing::delete(remove_network))
+        .route("/v1/ports", get(ports))
+        .route("/v1/ports/local", get(local_ports))
         .route("/v1/ports/release", post(release_port))
         .route("/v1/compose/engine", get(compose_engine))
         .route("/v1/compose/projects/{name}", get(compose_project))
@@ -379,6 +381,14 @@ async fn create_network(daemon: Shared, Body(spec): Body<NetworkSpec>) -> Answer
 async fn remove_network(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answer {
     daemon.services().remove_network(label(&name)?).await?;
     json(Empty {})
+}
+
+async fn ports(daemon: Shared) -> Answer {
+    json(daemon.publisher().list().await?)
+}
+
+async fn local_ports(daemon: Shared) -> Answer {
+    json(daemon.publisher().list_of(&[]).await?)
 }
 
 async fn release_port(daemon: Shared, Body(request): Body<ReleaseRequest>) -> Answer {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use tracing::{error, info};
 use weft_carrier::Carrier;
 use weft_host::containers::names_inside::NamesInside;
-use weft_host::publish::placeholders::Placeholders;
+use weft_host::publish::PortServer;
 use weft_host::publish::relays::Relays;
 
 use super::{Inheritance, Successor};
@@ -28,7 +28,7 @@ pub(crate) struct Handing {
     pub(crate) carrier: Option<Arc<Carrier>>,
     pub(crate) name_server: weft_dns::Handle,
     pub(crate) names_inside: Arc<NamesInside>,
-    pub(crate) placeholders: Placeholders,
+    pub(crate) ports: PortServer,
 }
 
 /// Result of a handover.
@@ -48,13 +48,13 @@ impl Handing {
             carrier,
             name_server,
             names_inside,
-            placeholders,
+            ports,
             netns: _,
         } = self;
         let prepared = successor.send_descriptors(&inheritance).await;
 
         // Ends the tasks. The inheritance keeps the listeners open.
-        drop(placeholders);
+        drop(ports);
         let mut unanswered = name_server.stop().await;
         // The inheritance owns the sockets on which the rules depend, so the rules remain.
         unanswered.extend(names_inside.leave_sockets().await);

@@ -20,7 +20,7 @@ use weft_host::config::{UpConfig, kernel_hostname, machine_name};
 use weft_host::core_thread::{Message, Notice};
 use weft_host::host_names::OwnNames;
 use weft_host::policy::confinement;
-use weft_host::publish::placeholders::Placeholders;
+use weft_host::publish::PortServer;
 use weft_host::publish::proxied;
 use weft_host::reconcile::host_facts::{addresses, docker_bridge, underlay};
 use weft_host::reconcile::pace::ViewPasses;
@@ -33,7 +33,7 @@ use weft_host::{docker, lost, multicast, name_server};
 use weft_inspect::events::{self, EventKind};
 use weft_inspect::flows::ipfix;
 use weft_kernel::{KernelEvent, Watch};
-use weft_model::objects::{Engine, HostSettings, Published};
+use weft_model::objects::{Engine, HostSettings};
 use weft_model::view::View;
 
 use super::state::HOST_STATE;
@@ -164,7 +164,7 @@ pub(super) async fn serve(
 
     if let Exit::HandOver(successor, inheritance) = exit {
         info!("handing over to another daemon");
-        let (carrier, placeholders) = stop_for_successor(&daemon, tasks, underway).await;
+        let (carrier, ports) = stop_for_successor(&daemon, tasks, underway).await;
         return Ok(End::HandedOver(Box::new(Handing {
             netns: daemon.setup.netns.clone(),
             successor,
@@ -175,7 +175,7 @@ pub(super) async fn serve(
             carrier,
             name_server: name_server.handle,
             names_inside: daemon.names_inside.clone(),
-            placeholders,
+            ports,
         })));
     }
 
@@ -348,12 +348,11 @@ async fn main_loop(
 async fn handle_notice(daemon: &Arc<Daemon>, notice: Notice) -> Result<()> {
     match notice {
         Notice::CheckPublish(ask, ports) => {
-            let ports = ports
-                .into_iter()
-                .map(|at| Published::one(at.proto, at.addr, at.port));
-            let owner = daemon.placeholders.lock().await.owner_of(ports);
-            let owner = owner.map(|(_, owner)| owner);
-            daemon.core.tell(Message::PublishChecked(ask, owner));
+            let publisher = daemon.publisher();
+            tokio::spawn(async move {
+                let owner = publisher.owner_for_member(&ports).await;
+                publisher.core.tell(Message::PublishChecked(ask, owner));
+            });
         }
         Notice::CheckInForce(ask) => {
             let daemon = daemon.clone();
@@ -396,7 +395,7 @@ async fn duplicate_descriptors(
         .carrier()
         .context("a daemon that is up has a carrier")?;
     let weft_dns::Sockets { udp, tcp } = name_server::duplicate(name_sockets)?;
-    let placeholders = daemon.placeholders.lock().await;
+    let ports = daemon.ports.lock().await;
 
     Ok(Inheritance {
         // It is added when the daemon stops using it.
@@ -405,10 +404,10 @@ async fn duplicate_descriptors(
         control: Some(control.duplicate()?),
         dns_udp: udp.into_iter().map(Into::into).collect(),
         dns_tcp: tcp.into_iter().map(Into::into).collect(),
-        placeholders: placeholders.descriptors()?,
+        placeholders: ports.descriptors()?,
         shield: daemon.host.vxlan_filter_socket()?,
         inside: daemon.names_inside.duplicate_sockets().await?,
-        relays: placeholders.relays(),
+        relays: ports.relays(),
     })
 }
 
@@ -418,12 +417,12 @@ async fn stop_for_successor(
     daemon: &Daemon,
     mut tasks: JoinSet<()>,
     mut underway: Underway,
-) -> (Option<Arc<Carrier>>, Placeholders) {
+) -> (Option<Arc<Carrier>>, PortServer) {
     tasks.shutdown().await;
 
     // Callers that wait for this lock will get an error that the daemon is stopping.
     let quiet = tokio::time::timeout(QUIET_TIMEOUT, daemon.containers.pause()).await;
-    let placeholders = std::mem::take(&mut *daemon.placeholders.lock().await);
+    let ports = std::mem::take(&mut *daemon.ports.lock().await);
 
     // The successor takes over the socket's file.
     underway.socket = None;
@@ -431,7 +430,7 @@ async fn stop_for_successor(
     daemon.event_log.flush();
     daemon.disk.close();
     drop(quiet);
-    (daemon.packets.take(), placeholders)
+    (daemon.packets.take(), ports)
 }
 
 async fn finish(
@@ -451,7 +450,7 @@ async fn finish(
     let state = underway.end().await;
     daemon.event_log.flush();
     daemon.disk.close();
-    *daemon.placeholders.lock().await = Placeholders::default();
+    *daemon.ports.lock().await = PortServer::default();
     // Drops the last reference to the carrier, which ends its threads and closes the TAP device.
     drop(daemon.packets.take());
 
@@ -529,7 +528,7 @@ async fn label_host(daemon: Arc<Daemon>, config: UpConfig) {
     }
 }
 
-/// Applies each change of the view to placeholders and kernel.
+/// Applies each change of the view to ports and kernel.
 async fn watch_view(daemon: Arc<Daemon>) {
     let attacher = daemon.attacher();
     let publisher = daemon.publisher();
@@ -622,7 +621,7 @@ async fn watch_host(
             }
         }
 
-        if let Err(error) = daemon.publisher().update().await {
+        if let Err(error) = daemon.publisher().check_host().await {
             warn!(error = %error.0, "can't update published ports");
         }
     }

@@ -58,11 +58,14 @@ pub(crate) fn address(text: &str) -> Result<At, ValueError> {
 impl Allowed {
     /// Whether all of these ports may be published here.
     pub(crate) fn has(&self, span: Span) -> bool {
-        let is_in = |allowed: &Span| {
-            allowed.has(span.proto, span.first) && allowed.has(span.proto, span.last)
-        };
-        let ports = self.ports.as_ref();
-        ports.is_none_or(|ports| ports.iter().any(is_in))
+        self.excluded(span).is_empty()
+    }
+
+    /// Returns the parts of these ports that may not be published here.
+    pub(crate) fn excluded(&self, span: Span) -> Vec<Span> {
+        self.ports
+            .clone()
+            .map_or_else(Vec::new, |allowed| span.without(allowed))
     }
 
     /// This host's addresses at which ports may be published. `None` for all. The host's own

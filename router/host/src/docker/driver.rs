@@ -13,15 +13,17 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
+use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 use weft_core::node::{Command, Reply};
 use weft_model::layout::{container_mac, gateway4, gateway6, halves, mac_text};
 use weft_model::objects::{
-    Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PROJECT_LABEL, PUBLISH_LABEL,
-    Published,
+    ContainerPorts, Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PUBLISH_LABEL,
+    Published, write_container_ports,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
@@ -29,13 +31,18 @@ use weft_model::{EndpointId, ErrorKind, NetworkName};
 use super::default_route::{Candidate, DefaultRoute};
 use super::messages::{
     AddressRequest, EndpointRequest, GENERIC, Interface, InterfaceName, Joined, NetworkRequest,
-    PoolRequest, StaticRoute,
+    PoolRequest, PortBinding, StaticRoute,
 };
 use super::scopes::RequestedPorts;
 use super::state::{EngineNetwork, Reservation};
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
 use crate::containers::DriverEndpoints;
 use crate::error::{ApiError, unexpected};
+use crate::publish::admission::{AdmissionError, Starter};
+
+/// How long a container waits for the name of another one that starts with the same port. Docker
+/// gives up on a driver after 30 s.
+const NAMING_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn invalid(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, text)
@@ -247,17 +254,43 @@ impl Driver {
         if bindings.is_empty() {
             return Ok(json!({}));
         }
-        let candidates = self.candidates(&request).await;
 
-        let publishing = self.containers.ports.lock().await;
+        // Docker names a container only once it runs. If another one is starting with the same
+        // port, only its name tells whether this one is its replica.
+        let deadline = Instant::now() + NAMING_TIMEOUT;
+        let mut views = self.core.watch();
+        loop {
+            views.mark_unchanged();
+            let may_wait = Instant::now() < deadline;
+            if self.claim_ports(id, &request, &bindings, may_wait).await? {
+                break;
+            }
+            // The next round reports a core that has ended, and does not wait after the timeout.
+            let _ = timeout_at(deadline, views.changed()).await;
+        }
+
+        self.publisher.serve().await?;
+        Ok(json!({}))
+    }
+
+    /// Writes the ports to the endpoint's record. Returns false if that has to wait for the name
+    /// of another container.
+    async fn claim_ports(
+        &self,
+        id: EndpointId,
+        request: &EndpointRequest,
+        bindings: &[PortBinding],
+        may_wait: bool,
+    ) -> Result<bool, ApiError> {
+        let mut candidates = self.candidates(request).await;
+
+        let _publishing = self.containers.ports.lock().await;
         let view = self.core.current_view()?;
         let ports = {
-            let placeholders = self.publisher.placeholders.lock().await;
-            let owner = |proto, port| {
-                let port = Published::one(proto, None, port);
-                Some(placeholders.owner_of([port])?.1)
-            };
-            ports::requested(&view, &bindings, owner).map_err(ApiError::invalid)?
+            let server = self.publisher.server.lock().await;
+            let is_free =
+                |proto, port| server.obstacle(Published::one(proto, None, port)).is_none();
+            ports::requested(&view, bindings, is_free).map_err(ApiError::invalid)?
         };
 
         // Corrected once the container is known. Until then, no port may open by mistake.
@@ -265,20 +298,27 @@ impl Driver {
             .state
             .lock()
             .scope_of_starting(&request.network, &candidates);
-        let requested = RequestedPorts::new(&bindings, ports);
+        let requested = RequestedPorts::new(bindings, ports);
         let ports = requested.within(&scope);
 
-        let label = weft_model::objects::write_container_ports(&ports);
-        let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), label)]);
-        self.check_ports(&candidates, &labels).await?;
+        // Docker's list may be older than the start of a container that has its ports by now.
+        let running = view
+            .own_endpoints()
+            .filter(|e| e.id != id && e.requests_ports());
+        for endpoint in running {
+            let container = self.state.lock().containers.get(&endpoint.id).cloned();
+            candidates.retain(|candidate| Some(&candidate.id) != container.as_ref());
+        }
+        match self.check_ports(&view, &candidates, &ports).await {
+            Err(error) if !error.is_undecided() => return Err(error.into_api()),
+            Err(_) if may_wait && !candidates.is_empty() => return Ok(false),
+            _ => {}
+        }
 
         self.describe(&id, |endpoint| scope.publish(&ports, endpoint))
             .await?;
         self.state.lock().scopes.on_published(id, requested, &scope);
-        drop(publishing);
-
-        self.publisher.serve().await?;
-        Ok(json!({}))
+        Ok(true)
     }
 
     /// Returns an error if the ports are in use. Containers with the same name may share ports, but
@@ -286,23 +326,30 @@ impl Driver {
     /// may be starting can have the ports.
     async fn check_ports(
         &self,
+        view: &View,
         candidates: &[Candidate],
-        labels: &BTreeMap<String, String>,
-    ) -> Result<(), ApiError> {
+        ports: &[ContainerPorts],
+    ) -> Result<(), AdmissionError> {
+        let labels = BTreeMap::from([(PUBLISH_LABEL.to_owned(), write_container_ports(ports))]);
         if candidates.is_empty() {
-            return self.publisher.check_container_ports(None, labels).await;
+            return self
+                .publisher
+                .try_ports(view, None, &labels, Starter::Plain)
+                .await;
         }
 
         let mut checked = Ok(());
         for candidate in candidates {
-            let project = candidate.labels.get(PROJECT_LABEL);
-            let project = project.map(|project| (PROJECT_LABEL.to_owned(), project.clone()));
-            let labels = labels.clone().into_iter().chain(project).collect();
+            let labels = ports::with_identity(labels.clone(), &candidate.labels);
             checked = self
                 .publisher
-                .check_container_ports(Some(&candidate.names), &labels)
+                .try_ports(view, Some(&candidate.names), &labels, Starter::Plain)
                 .await;
-            if checked.is_ok() {
+            if checked
+                .as_ref()
+                .err()
+                .is_none_or(AdmissionError::is_undecided)
+            {
                 break;
             }
         }

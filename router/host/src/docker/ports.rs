@@ -6,9 +6,11 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
-use weft_model::Proto;
-use weft_model::objects::{ContainerPorts, ServiceSpec, Span, declared_services};
+use weft_model::objects::{
+    ContainerPorts, Labels, PROJECT_LABEL, SERVICE_LABEL, ServiceSpec, Span, declared_services,
+};
 use weft_model::view::View;
+use weft_model::{Label, Proto};
 
 use super::messages::{Options, PORTMAP, PortBinding};
 use crate::engine::summary::RequestedPort;
@@ -46,11 +48,11 @@ pub(super) fn bindings(options: &Options) -> Result<Vec<PortBinding>, BindingErr
 }
 
 /// Returns the ports to publish. If the user did not choose one, selects a port that neither the
-/// cluster nor a program on this host uses. `owner` returns the program that uses a port.
+/// cluster nor a program on this host uses. `is_free` says whether no program uses a port.
 pub(super) fn requested(
     view: &View,
     bindings: &[PortBinding],
-    owner: impl Fn(Proto, u16) -> Option<String>,
+    is_free: impl Fn(Proto, u16) -> bool,
 ) -> Result<Vec<ContainerPorts>, BindingError> {
     let taken = LazyCell::new(|| taken_in(view));
     let mut chosen: BTreeSet<(Proto, u16)> = bindings
@@ -60,7 +62,8 @@ pub(super) fn requested(
     let mut claim = |proto: Proto, port: u16| {
         let found = taken.iter().find(|(ports, _)| ports.has(proto, port));
         let name = found.map(|(_, name)| name.clone());
-        let name = name.or_else(|| owner(proto, port));
+        let name =
+            name.or_else(|| (!is_free(proto, port)).then(|| "a program of this host".to_owned()));
         if name.is_some() {
             return name;
         }
@@ -71,8 +74,28 @@ pub(super) fn requested(
 
     bindings
         .iter()
-        .map(|binding| convert(binding, &mut claim))
+        .map(|binding| convert(binding, first_dynamic(view), &mut claim))
         .collect()
+}
+
+/// Returns where this host begins to search [`DYNAMIC`]. Each member has its own start, so that two
+/// of them don't select the same port at the same moment.
+fn first_dynamic(view: &View) -> u16 {
+    let nth = view.members.iter().position(|member| member.id == view.me);
+    let offset = DYNAMIC.len() * nth.unwrap_or(0) / view.members.len().max(1);
+    DYNAMIC.start() + offset as u16
+}
+
+/// Adds those of a container's labels that tell with which others it shares its ports.
+pub(super) fn with_identity(mut labels: Labels, of_container: &Labels) -> Labels {
+    let project = of_container.get(PROJECT_LABEL).cloned();
+    labels.extend(project.map(|name| (PROJECT_LABEL.to_owned(), name)));
+
+    let service = of_container
+        .get(SERVICE_LABEL)
+        .and_then(|name| Label::near(name).ok());
+    labels.extend(service.map(|name| (SERVICE_LABEL.to_owned(), name.to_string())));
+    labels
 }
 
 /// Returns the ports that the cluster uses, each with its owner.
@@ -159,6 +182,7 @@ fn fixed_port(binding: &PortBinding) -> Option<u16> {
 /// `claim` reserves a port if it is free, and otherwise returns its owner.
 fn convert(
     binding: &PortBinding,
+    first_dynamic: u16,
     mut claim: impl FnMut(Proto, u16) -> Option<String>,
 ) -> Result<ContainerPorts, BindingError> {
     let proto = protocol(binding)?;
@@ -179,10 +203,16 @@ fn convert(
 
     let (first, last) = accepted_ports(binding).into_inner();
     let mut owner = String::new();
-    for port in first..=last {
+    let start = if binding.host_port == 0 {
+        first_dynamic
+    } else {
+        first
+    };
+    for port in (start..=last).chain(first..start) {
         match claim(proto, port) {
             None => return Ok(ContainerPorts::one(proto, addr, port, binding.port)),
-            Some(name) => owner = name,
+            Some(name) if port == last => owner = name,
+            Some(_) => {}
         }
     }
     Err(BindingError::AllInUse {
@@ -196,7 +226,7 @@ fn convert(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use weft_model::objects::{Application, Endpoint, PORTS_LABEL, PortReservation, SERVICE_LABEL};
+    use weft_model::objects::{Application, Endpoint, PORTS_LABEL, PortReservation};
     use weft_model::view::Admitted;
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
@@ -218,9 +248,7 @@ mod tests {
 
     fn converted_in(view: &View, portmap: &str) -> Result<Vec<String>, BindingError> {
         let options = Options::from([(PORTMAP.to_owned(), serde_json::from_str(portmap).unwrap())]);
-        let ports = requested(view, &bindings(&options)?, |_, port| {
-            (port == 61_001).then(|| "sshd".into())
-        })?;
+        let ports = requested(view, &bindings(&options)?, |_, port| port != 61_001)?;
         Ok(ports.iter().map(ToString::to_string).collect())
     }
 

@@ -10,7 +10,7 @@ use weft_carrier::wireguard::{Device, DeviceState, Gateway};
 use weft_kernel::{KernelError, WeftNetns, veth_name};
 use weft_model::underlay::UdpEnds;
 use weft_model::view::View;
-use weft_model::{EndpointId, Proto, Secret, reach};
+use weft_model::{EndpointId, Proto, Secret, ports};
 
 use crate::config::UpConfig;
 use crate::system::spool::Spool;
@@ -195,9 +195,12 @@ impl Devices {
 
 /// Returns the error for a port that weft itself occupies, because it is published.
 fn published(view: &View, port: u16) -> Option<GatewayError> {
-    let mut all = reach::published(view).into_iter();
-    let (_, (service, _)) = all.find(|(at, _)| at.span().has(Proto::Udp, port))?;
+    let table = ports::predicted(view, view.me);
+    let (_, claim) = table
+        .served()
+        .find(|(at, _)| at.span().has(Proto::Udp, port))?;
 
+    let service = claim.by.service;
     let holder = match view.selected(service).first() {
         Some(backend) if service.is_of_containers() => {
             format!("{} {}", backend.noun(), backend.called())

@@ -1,533 +1,317 @@
 //! Placeholder listeners for published ports. Each does two things that rules can't: binding the
 //! port detects other programs that use it, and the listener serves the host's own processes
 //! (127.0.0.1, ::1 and the host's own addresses) by relaying to the service's virtual IP. Traffic
-//! from outside never reaches it, because the host's rules translate that earlier.
+//! from outside reaches it only with `--respect-firewall`, because the host's rules translate that
+//! earlier.
 //!
-//! Podman binds the ports of its containers itself, but never reads from these sockets. In that
-//! case, the placeholder listens on another port, to which the host's rules redirect the host's own
-//! processes only.
+//! A port that is published at all addresses has one socket, which also serves the claims to single
+//! addresses. So weft's own sockets never compete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr};
+use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Duration;
 
-use nix::sys::socket::{getsockopt, sockopt};
-use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
-use tracing::debug;
-use weft_model::host::Publishing;
-use weft_model::objects::{
-    Application, OccupiedPort, PUBLISHED_TWICE, PortReservation, Published, Span,
-};
-use weft_model::reach::{Reserved, reservations};
-use weft_model::view::View;
-use weft_model::{Proto, reach};
+use socket2::{SockRef, Socket};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use weft_model::objects::{Published, Span};
+use weft_model::ports::{Claim, PortTable};
+use weft_model::{AddressPlan, Proto};
 
-use super::ranges::Ranges;
-use super::relays::{PortLimit, Relays, carry, reset};
-use super::transparent::{self, Clients, Target, relay_datagrams};
-use super::wanted::{Wanted, is_here, listeners};
-use crate::config::allowed::Allowed;
-use crate::system::port_owner::owner;
+use super::connections::{Destination, relay_all};
+use super::programs::Programs;
+use super::relays::Relays;
+use super::runtime_ports::RuntimePorts;
+use super::sockets::port_of;
+use super::transparent::{Clients, Target, Targets, relay_datagrams};
 
-/// Timeout for connecting to the virtual IP.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Shown when the owner of a port is unknown.
-pub(super) const UNKNOWN_OWNER: &str = "a process that can't be seen from here";
-
-/// The program that monitors a container of podman and holds its ports.
-pub(super) const PODMAN_MONITOR: &str = "conmon";
-
-/// Listener for one published port.
-struct Placeholder {
-    target: SocketAddr,
-    task: JoinHandle<()>,
-    /// Duplicate of the task's socket, for a successor.
-    socket: Socket,
+/// The host on which placeholders listen.
+pub(super) struct Site<'a> {
+    pub(super) plan: AddressPlan,
+    /// Addresses in the table that the host has.
+    pub(super) here: &'a BTreeSet<IpAddr>,
+    /// The only addresses at which ports are published. `None` for all.
+    pub(super) allowed: Option<&'a BTreeSet<IpAddr>>,
+    pub(super) runtime: &'a RuntimePorts,
+    pub(super) clients: Clients,
+    pub(super) programs: &'a Programs,
+    pub(super) relays: &'a Relays,
 }
+
+impl Site<'_> {
+    /// Whether each port of a claim needs a socket.
+    pub(super) fn has_placeholder(&self, claim: &Claim<'_>) -> bool {
+        self.clients == Clients::All || !claim.place.is_range()
+    }
+
+    /// Returns the targets of each single port that needs a socket.
+    fn targets(&self, table: &PortTable<'_>) -> BTreeMap<Span, Targets> {
+        let served = table
+            .served()
+            .filter(|(_, claim)| self.has_placeholder(claim));
+        let spans: BTreeSet<Span> = served.map(|(place, _)| place.span()).collect();
+
+        let mut all: BTreeMap<Span, Targets> = BTreeMap::new();
+        for (place, claim) in table
+            .routes
+            .iter()
+            .filter(|(at, _)| spans.contains(&at.span()))
+        {
+            for number in place.port..=place.span().last {
+                let port = Span::new(place.proto, number, 1);
+                let target = claim.as_ref().map(|claim| {
+                    let vip = (claim.by.service.vip, claim.behind(port).port);
+                    Target::new(self.plan, vip.into())
+                });
+                all.entry(port).or_default().0.insert(place.addr, target);
+            }
+        }
+        all
+    }
+
+    /// Returns a socket for each address. An address that the host lacks gets none, because that
+    /// would keep the host's programs from the port.
+    fn separate_sockets(&self, targets: &Targets) -> Sockets<Targets> {
+        let named = targets.0.keys().copied().filter(|addr| match addr {
+            Some(ip) => self.here.contains(ip),
+            None => self.allowed.is_none(),
+        });
+        let allowed = self.allowed.into_iter().flatten().map(|ip| Some(*ip));
+        named
+            .chain(allowed)
+            .filter_map(|addr| Some((addr, Targets::only(targets.at(addr)?))))
+            .collect()
+    }
+}
+
+/// The sockets of one port by their address; `None` for all.
+type Sockets<T> = BTreeMap<Option<IpAddr>, T>;
 
 /// All placeholders of this host.
 #[derive(Default)]
-pub struct Placeholders {
-    /// Placeholders by port. None of the ports is a range.
-    bound: BTreeMap<Published, Placeholder>,
-    /// Owners of occupied ports.
-    conflicts: BTreeMap<Published, String>,
+pub(super) struct Placeholders {
+    /// None of the spans is a range.
+    bound: BTreeMap<Span, Sockets<Placeholder>>,
     /// Listeners of the previous daemon, until the first call of [`Self::update`].
     inherited: BTreeMap<Published, OwnedFd>,
-    relays: Relays,
-    ranges: Ranges,
-    allowed: Allowed,
-    /// Addresses at which ports are published. `None` for all.
-    addresses: Option<BTreeSet<IpAddr>>,
-    /// Ports published at all addresses that have one placeholder for each allowed address.
-    split: BTreeSet<Published>,
-    /// The host's firewall applies to published ports, so all traffic from outside passes the
-    /// placeholders.
-    respects_firewall: bool,
 }
 
 impl Placeholders {
-    /// Takes over the previous daemon's listeners, so that clients queue in them during a restart.
-    /// `relays` counts relayed connections.
-    pub fn with(inherited: BTreeMap<Published, OwnedFd>, relays: Relays) -> Self {
+    pub(super) fn with(inherited: BTreeMap<Published, OwnedFd>) -> Self {
         Self {
             inherited,
-            relays,
-            ..Self::default()
+            bound: BTreeMap::new(),
         }
     }
 
-    /// Relays traffic from outside as well, so that the host's firewall applies.
-    pub fn respecting_firewall(self, respects_firewall: bool) -> Self {
-        Self {
-            respects_firewall,
-            ..self
+    /// Binds the ports that the table serves, and releases all others. Returns the ports that
+    /// can't be bound. They are tried again with each call.
+    pub(super) async fn update(
+        &mut self,
+        table: &PortTable<'_>,
+        site: &Site<'_>,
+    ) -> Vec<(Published, io::Error)> {
+        self.inherited.retain(|port, socket| {
+            !site.runtime.needs(port.span()) || is_moved(&SockRef::from(&*socket), port.port)
+        });
+
+        let mut wanted = site.targets(table);
+        for port in self.bound.keys() {
+            wanted.entry(*port).or_default();
         }
+
+        let mut failures = Vec::new();
+        for (port, targets) in wanted {
+            let failed = self.serve(port, targets, site).await.into_iter();
+            failures.extend(failed.map(|(addr, error)| (port.at(addr), error)));
+        }
+
+        self.bound.retain(|_, sockets| !sockets.is_empty());
+        self.inherited.clear();
+        failures
     }
 
-    /// Restricts the ports and addresses.
-    pub fn allowing(self, allowed: Allowed) -> Self {
-        Self { allowed, ..self }
+    /// Serves one port. Returns the errors by the address at which the port is published.
+    async fn serve(
+        &mut self,
+        port: Span,
+        mut targets: Targets,
+        site: &Site<'_>,
+    ) -> Sockets<io::Error> {
+        let bound = self.bound.entry(port).or_default();
+        let wildcard = bound.get(&None);
+        // A redirection hides the address that the client used.
+        let is_redirected =
+            site.runtime.needs(port) || wildcard.is_some_and(|w| w.moved_to.is_some());
+        let has_one_socket = targets.at(None).is_some() && site.allowed.is_none() && !is_redirected;
+
+        let mut errors = if !has_one_socket {
+            self.replace(port, site.separate_sockets(&targets), site)
+                .await
+        } else if wildcard.is_none() && !bound.is_empty() && site.programs.has(port) {
+            // Another attempt would only interrupt the sockets at single addresses.
+            [(None, io::ErrorKind::AddrInUse.into())].into()
+        } else {
+            self.replace(port, [(None, targets.clone())].into(), site)
+                .await
+        };
+
+        // A port at all addresses needs all its sockets. Ports at one address go on without it.
+        let mut addresses = errors.keys().copied();
+        let of_wildcard = addresses.find(|addr| addr.is_none() || !targets.0.contains_key(addr));
+        if let Some(error) = of_wildcard.and_then(|addr| errors.remove(&addr)) {
+            targets.0.remove(&None);
+            errors = self
+                .replace(port, site.separate_sockets(&targets), site)
+                .await;
+            errors.insert(None, error);
+        }
+        errors
     }
 
-    /// Returns the counter of relayed connections.
-    pub fn relays(&self) -> Relays {
-        self.relays.clone()
+    /// Gives a port these sockets. A placeholder that has moved to another port stays there,
+    /// because a runtime releases its own port only some time after the container has ended.
+    async fn replace(
+        &mut self,
+        port: Span,
+        wanted: Sockets<Targets>,
+        site: &Site<'_>,
+    ) -> Sockets<io::Error> {
+        let bound = self.bound.entry(port).or_default();
+        for (addr, placeholder) in std::mem::take(bound) {
+            let is_in_the_way = placeholder.moved_to.is_none() && site.runtime.needs(port);
+            if wanted.contains_key(&addr) && !is_in_the_way {
+                bound.insert(addr, placeholder);
+            } else {
+                placeholder.close(port.proto).await;
+            }
+        }
+
+        let mut errors = Sockets::new();
+        for (addr, targets) in wanted {
+            if let Some(placeholder) = bound.get(&addr) {
+                placeholder.retarget(targets);
+                continue;
+            }
+
+            let place = port.at(addr);
+            let socket = match self.inherited.remove(&place) {
+                Some(socket) => Ok(Socket::from(socket)),
+                None => site.runtime.bind(place),
+            };
+            match socket.and_then(|socket| Placeholder::start(place, socket, targets, site)) {
+                Ok(placeholder) => drop(bound.insert(addr, placeholder)),
+                Err(error) => drop(errors.insert(addr, error)),
+            }
+        }
+        errors
     }
 
-    /// Duplicates all listeners for a successor.
-    pub fn descriptors(&self) -> io::Result<BTreeMap<Published, OwnedFd>> {
-        let bound = self.bound.iter();
-        bound
-            .map(|(port, bound)| Ok((*port, bound.socket.as_fd().try_clone_to_owned()?)))
+    fn all(&self) -> impl Iterator<Item = (Published, &Placeholder)> {
+        let ports = self.bound.iter();
+        ports.flat_map(|(port, sockets)| sockets.iter().map(|(addr, one)| (port.at(*addr), one)))
+    }
+
+    pub(super) fn descriptors(&self) -> io::Result<BTreeMap<Published, OwnedFd>> {
+        self.all()
+            .map(|(port, bound)| Ok((port, bound.socket.as_fd().try_clone_to_owned()?)))
             .collect()
     }
 
-    /// Binds the ports that `view` publishes, and releases all others. Occupied ports are tried
-    /// again with each call. A placeholder that has moved to another port stays there, because the
-    /// container runtime releases its own port only some time after the container has ended.
-    pub fn update(&mut self, view: &View, runtime_ports: &RuntimePorts) {
-        // The firewall filters by the published port, so a placeholder must listen there.
-        let nothing = RuntimePorts::default();
-        let runtime_ports = if self.respects_firewall {
-            &nothing
-        } else {
-            runtime_ports
-        };
-        self.bound
-            .retain(|port, open| !runtime_ports.needs(port, open.port()));
-        self.inherited
-            .retain(|port, socket| !runtime_ports.needs(port, port_of(&SockRef::from(&*socket))));
-
-        let mut wanted = self.select_allowed(view);
-        self.ranges
-            .update(&wanted.ranges, &runtime_ports.ranges, &self.relays);
-        self.split = wanted.split(self.addresses.as_ref());
-
-        let targets = self.bound.iter().map(|(port, open)| (*port, open.target));
-        let (closed, opened) = changes(&targets.collect(), wanted.single);
-        for port in closed {
-            self.release(port, opened.contains_key(&port));
-        }
-        for (port, target) in opened {
-            self.open(port, Target::new(view.plan, target), runtime_ports);
-        }
-        self.inherited.clear();
-    }
-
-    /// Returns the ports that this host may serve, and records the other ports as conflicts.
-    fn select_allowed(&mut self, view: &View) -> Wanted {
-        let mut wanted = Wanted::of(view);
-        self.conflicts.clear();
-        self.addresses = self.allowed.here();
-
-        self.conflicts.extend(reserved_ports(view));
-        self.conflicts
-            .extend(wanted.leave_out(&self.allowed, self.addresses.as_ref()));
-        if self.allowed.has_no_allowed_address() {
-            let why = "no program, but this host has none of the allow-addresses in its weft.toml";
-            let ports = wanted.single.keys();
-            self.conflicts
-                .extend(ports.map(|port| (*port, why.to_owned())));
-        }
-        if self.respects_firewall {
-            self.conflicts.extend(wanted.one_by_one());
-        }
-
-        // With a list of addresses, each has its own listener, so no port has to give way.
-        if self.addresses.is_none() {
-            self.conflicts.extend(wanted.give_way(view));
-        }
-        wanted
-    }
-
-    /// Removes a placeholder. `is_reopened`: the port stays published, with another target.
-    fn release(&mut self, port: Published, is_reopened: bool) {
-        let Some(placeholder) = self.bound.remove(&port) else {
-            return;
-        };
-
-        if port.proto == Proto::Tcp {
-            placeholder.close();
-        } else if is_reopened && let Ok(socket) = placeholder.socket.as_fd().try_clone_to_owned() {
-            // Reuse the socket: the clients' sockets may keep the port occupied after it is closed.
-            self.inherited.insert(port, socket);
-        }
-    }
-
-    /// Starts a placeholder, or records a conflict.
-    fn open(&mut self, port: Published, target: Target, runtime_ports: &RuntimePorts) {
-        let clients = if self.respects_firewall {
-            Clients::All
-        } else {
-            Clients::Own
-        };
-        let socket = match self.inherited.remove(&port) {
-            Some(socket) => Ok(Socket::from(socket)),
-            None => runtime_ports
-                .listen_port(&port)
-                .unwrap_or(ListenPort::Published)
-                .bind(port),
-        };
-
-        match socket
-            .and_then(|socket| Placeholder::start(port, socket, target, clients, &self.relays))
-        {
-            Ok(placeholder) => {
-                self.bound.insert(port, placeholder);
-            }
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && self.is_placeholder(port) => {
-                self.conflicts.insert(port, PUBLISHED_TWICE.to_owned());
-            }
-            Err(error) => {
-                self.conflicts.insert(port, conflict_text(port, &error));
-            }
-        }
-    }
-
-    /// Ports that this host serves.
-    pub fn published(&self) -> BTreeSet<Published> {
-        let split = self.split.iter().filter(|port| {
-            let mut listeners = listeners(**port, self.addresses.as_ref()).into_iter();
-            listeners.all(|listener| self.bound.contains_key(&listener))
-        });
-        let served = self.bound.keys().chain(split).chain(self.ranges.served());
-        served.copied().collect()
+    /// Returns the inodes of all sockets, as `/proc/net` shows them.
+    pub(super) fn inodes(&self) -> BTreeSet<String> {
+        self.all()
+            .map(|(_, bound)| bound.inode.to_string())
+            .collect()
     }
 
     /// Port of the placeholder for each published port that a container runtime binds.
-    fn redirected(&self) -> BTreeMap<Published, u16> {
-        let redirected = self.bound.iter().filter_map(|(port, bound)| {
-            let other = bound.port().filter(|other| *other != port.port)?;
-            Some((*port, other))
-        });
-        redirected.chain(self.ranges.redirected()).collect()
-    }
-
-    /// How this host serves published ports, for the rules.
-    pub fn publishing(&self) -> Publishing {
-        Publishing {
-            ports: self.published(),
-            at: self.addresses.clone(),
-            relayed: self.respects_firewall,
-            redirected: self.redirected(),
-            occupied: self.ranges.occupied(),
-        }
-    }
-
-    /// Published ports that other programs use, and their owners.
-    pub fn conflicts(&self) -> Vec<OccupiedPort> {
-        self.conflicts
-            .iter()
-            .map(|(port, owner)| OccupiedPort {
-                proto: port.proto,
-                port: port.port,
-                owner: owner.clone(),
-            })
-            .chain(self.ranges.conflicts())
+    pub(super) fn redirected(&self) -> BTreeMap<Published, u16> {
+        self.all()
+            .filter_map(|(port, bound)| Some((port, bound.moved_to?)))
             .collect()
     }
 
-    /// Published ports that other programs use, with the names of these programs. weft's own
-    /// daemons and podman hold a port only for a container of the cluster.
-    pub(super) fn programs(&self) -> BTreeMap<Published, String> {
-        let own_name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default();
-        let programs = self.conflicts.iter().filter_map(|(port, owner)| {
-            let (name, _) = owner.split_once(" (pid ")?;
-            let is_other = ![PODMAN_MONITOR, own_name.trim_end()].contains(&name);
-            is_other.then(|| (*port, name.to_owned()))
-        });
-        programs.collect()
-    }
-
-    /// Returns the first of these ports that another program uses, with its owner. `None` if all
-    /// are free or weft's own.
-    pub fn owner_of(
-        &self,
-        ports: impl IntoIterator<Item = Published>,
-    ) -> Option<(Published, String)> {
-        // A port that may not be published here can't conflict.
-        ports
-            .into_iter()
-            .filter(|port| self.allowed.has(port.span()))
-            .flat_map(|port| listeners(port, self.addresses.as_ref()))
-            .filter(|port| !self.is_placeholder(*port))
-            .find_map(|port| Some((port, port_holder(port)?)))
-    }
-
     /// Whether a placeholder occupies the port. This is no conflict, because weft can release it.
-    fn is_placeholder(&self, port: Published) -> bool {
-        self.bound.keys().any(|bound| {
-            (bound.proto, bound.port) == (port.proto, port.port) && bound.shares_address(port.addr)
-        })
+    pub(super) fn occupy(&self, port: Published) -> bool {
+        let mut sockets = self.bound.get(&port.span()).into_iter().flatten();
+        sockets.any(|(addr, _)| port.shares_address(*addr))
     }
 }
 
-/// Returns the reserved ports that this host serves for nobody, as conflicts.
-fn reserved_ports(view: &View) -> impl Iterator<Item = (Published, String)> {
-    let withheld = reservations::withheld(view).into_iter();
-    withheld.filter(|port| !port.is_in_use).map(|withheld| {
-        let PortReservation { ports, addr, holder } = withheld.reservation;
-        let program = match holder {
-            Application::Program(_) => owner(ports.proto, ports.first),
-            _ => None,
-        };
-        let text = program.unwrap_or_else(|| {
-            let holder = holder.to_string();
-            format!("no program, but it is reserved for {holder:.36}; to end that there: weft port release {ports}")
-        });
-        (Published::one(ports.proto, *addr, ports.first), text)
-    })
+fn is_moved(socket: &Socket, published: u16) -> bool {
+    port_of(socket) != Some(published)
 }
 
-/// Published ports that container runtimes bind.
-#[derive(Default)]
-pub struct RuntimePorts {
-    pub(crate) single: BTreeMap<Published, ListenPort>,
-    pub(crate) ranges: BTreeSet<Published>,
-}
-
-impl RuntimePorts {
-    fn listen_port(&self, port: &Published) -> Option<ListenPort> {
-        let at_all_addresses = Published {
-            addr: None,
-            ..*port
-        };
-        self.single
-            .get(port)
-            .or(self.single.get(&at_all_addresses))
-            .copied()
-    }
-
-    /// Whether a runtime wants to bind the port to which a placeholder is `bound`.
-    fn needs(&self, port: &Published, bound: Option<u16>) -> bool {
-        self.listen_port(port).is_some() && bound == Some(port.port)
-    }
-}
-
-/// Port on which a placeholder listens.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ListenPort {
-    /// The published port.
-    Published,
-    /// Any port, because the published one is used for a container of this host.
-    Any,
-    /// Any port while the published one is free, because a container of this host may take it.
-    AnyIfFree,
-}
-
-pub(super) fn port_of(socket: &Socket) -> Option<u16> {
-    socket.local_addr().ok()?.as_socket().map(|at| at.port())
+/// Listener for one published port. Its task ends when it is dropped.
+struct Placeholder {
+    targets: watch::Sender<Targets>,
+    task: JoinSet<()>,
+    /// Duplicate of the task's socket, for a successor.
+    socket: Socket,
+    inode: u64,
+    /// The socket's port, if a runtime has the published one.
+    moved_to: Option<u16>,
 }
 
 impl Placeholder {
-    /// Serves `clients` on a bound socket.
     fn start(
         port: Published,
         socket: Socket,
-        to: Target,
-        clients: Clients,
-        relays: &Relays,
+        targets: Targets,
+        site: &Site<'_>,
     ) -> io::Result<Self> {
         let served = socket.try_clone()?;
-        let target = to.vip();
-        let task = match port.proto {
+        let targets = watch::Sender::new(targets);
+        let mut task = JoinSet::new();
+        match port.proto {
             Proto::Udp => {
-                let limit = relays.limit_for_udp(called(port));
-                tokio::spawn(relay_datagrams(served, to, clients, limit))
+                let limit = site.relays.limit_for_udp(called(port));
+                task.spawn(relay_datagrams(
+                    served,
+                    targets.subscribe(),
+                    site.clients,
+                    limit,
+                ));
             }
             Proto::Tcp => {
                 served.listen(128)?;
                 let served = TcpListener::from_std(served.into())?;
-                let outside = (clients == Clients::All).then_some(to);
-                let destination = Destination::At(target);
-                let limit = relays.limit_for(called(port));
-                tokio::spawn(relay_all(
-                    served,
-                    destination,
-                    outside,
-                    relays.clone(),
-                    limit,
-                ))
+                let destination = Destination::ByAddress(targets.subscribe(), site.clients);
+                let limit = site.relays.limit_for(called(port));
+                task.spawn(relay_all(served, destination, site.relays.clone(), limit));
             }
-        };
+        }
 
         Ok(Self {
-            target,
+            targets,
             task,
+            inode: nix::sys::stat::fstat(&socket)?.st_ino,
+            moved_to: port_of(&socket).filter(|bound| *bound != port.port),
             socket,
         })
     }
 
-    /// Stops listening, so that the port is free before the task ends.
-    fn close(&self) {
-        // Fails if the socket does not listen any more.
-        let _ = self.socket.shutdown(Shutdown::Both);
-    }
-
-    fn port(&self) -> Option<u16> {
-        port_of(&self.socket)
-    }
-}
-
-/// Compares present and wanted listeners: returns the listeners to close and to open.
-fn changes(
-    bound: &BTreeMap<Published, SocketAddr>,
-    wanted: BTreeMap<Published, SocketAddr>,
-) -> (BTreeSet<Published>, BTreeMap<Published, SocketAddr>) {
-    let (unchanged, opened): (BTreeMap<_, _>, BTreeMap<_, _>) = wanted
-        .into_iter()
-        .partition(|(port, target)| bound.get(port) == Some(target));
-    let closed = bound.keys().filter(|port| !unchanged.contains_key(port));
-    (closed.copied().collect(), opened)
-}
-
-impl Drop for Placeholder {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ReservedPort {
-    #[error("can't publish port {0}: it would lock you out of SSH on every host")]
-    Ssh(u16),
-    #[error("can't publish port {0}: weft itself uses it")]
-    Weft(u16),
-}
-
-/// Returns an error for ports that must not be published.
-pub(crate) fn refuse_reserved(
-    spans: &[Span],
-    own_port: u16,
-    own_tcp: Option<u16>,
-) -> Result<(), ReservedPort> {
-    for span in spans {
-        match reach::reserved_of(*span) {
-            Some((port, Reserved::Ssh)) => return Err(ReservedPort::Ssh(port)),
-            Some((port, Reserved::Weft)) => return Err(ReservedPort::Weft(port)),
-            None => {}
-        }
-
-        if span.has(span.proto, own_port) {
-            return Err(ReservedPort::Weft(own_port));
-        }
-        if let Some(port) = own_tcp
-            && span.has(Proto::Tcp, port)
-        {
-            return Err(ReservedPort::Weft(port));
+    fn retarget(&self, targets: Targets) {
+        if *self.targets.borrow() != targets {
+            self.targets.send_replace(targets);
         }
     }
-    Ok(())
-}
 
-impl ListenPort {
-    fn bind(self, port: Published) -> io::Result<Socket> {
-        match self {
-            Self::Published => bind(port),
-            // The host's rules keep other traffic away from it.
-            Self::Any => bind(Published::one(port.proto, None, 0)),
-            Self::AnyIfFree => bind(port).and_then(|_free| Self::Any.bind(port)),
-        }
-    }
-}
-
-/// Binds a single port.
-pub fn bind(published: Published) -> io::Result<Socket> {
-    let Published {
-        proto, addr, port, ..
-    } = published;
-    let any6 = IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-    match addr {
-        Some(addr) => bind_one(proto, addr, port),
-        // One socket for both IP versions, or IPv4 only if the kernel has no IPv6.
-        None => match bind_one(proto, any6, port) {
-            Err(error) if error.raw_os_error() == Some(libc::EAFNOSUPPORT) => {
-                bind_one(proto, IpAddr::V4(Ipv4Addr::UNSPECIFIED), port)
+    /// Returns when the port is free.
+    async fn close(mut self, proto: Proto) {
+        match proto {
+            // Fails if the socket does not listen any more.
+            Proto::Tcp => drop(self.socket.shutdown(Shutdown::Both)),
+            // The task then closes its clients' sockets, which have the same port.
+            Proto::Udp => {
+                drop(self.targets);
+                self.task.join_next().await;
             }
-            other => other,
-        },
-    }
-}
-
-fn bind_one(proto: Proto, addr: IpAddr, port: u16) -> io::Result<Socket> {
-    let (kind, protocol) = match proto {
-        Proto::Tcp => (Type::STREAM, Protocol::TCP),
-        Proto::Udp => (Type::DGRAM, Protocol::UDP),
-    };
-    let socket = Socket::new(
-        Domain::for_address(SocketAddr::new(addr, port)),
-        kind,
-        Some(protocol),
-    )?;
-
-    if addr == IpAddr::V6(Ipv6Addr::UNSPECIFIED) {
-        socket.set_only_v6(false)?;
-    } else if addr.is_ipv6() {
-        socket.set_only_v6(true)?;
-    }
-    match proto {
-        // Allows binding while earlier connections are in TIME_WAIT. An active listener still
-        // causes an error.
-        Proto::Tcp => socket.set_reuse_address(true)?,
-        Proto::Udp => {}
-    }
-
-    socket.set_nonblocking(true)?;
-    socket.bind(&SockAddr::from(SocketAddr::new(addr, port)))?;
-    Ok(socket)
-}
-
-/// Destination of relayed connections.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Destination {
-    At(SocketAddr),
-    /// The port to which the client connected before the redirection.
-    SamePort(IpAddr),
-}
-
-impl Destination {
-    fn of(self, client: &TcpStream) -> io::Result<SocketAddr> {
-        match self {
-            Self::At(target) => Ok(target),
-            Self::SamePort(ip) => Ok(SocketAddr::new(ip, original_port(client)?)),
         }
     }
-}
-
-/// Returns the port that the client connected to, before the redirection to the daemon. Connection
-/// tracking has it under the client's IP version.
-fn original_port(client: &TcpStream) -> io::Result<u16> {
-    let port = match client.peer_addr()?.ip().to_canonical() {
-        IpAddr::V4(_) => getsockopt(client, sockopt::OriginalDst)?.sin_port,
-        IpAddr::V6(_) => getsockopt(client, sockopt::Ip6tOriginalDst)?.sin6_port,
-    };
-    Ok(u16::from_be(port))
 }
 
 /// Name of a published port in messages. `weft why` searches warnings for it.
@@ -537,122 +321,4 @@ pub fn called(published: Published) -> String {
     } = published;
     let at = addr.map(|addr| format!(" at {addr}"));
     format!("published port {port}/{proto}{}", at.unwrap_or_default())
-}
-
-/// Relays the connections of a listener. With `outside`, connects there from the client's own
-/// address.
-pub(super) async fn relay_all(
-    listener: TcpListener,
-    target: Destination,
-    outside: Option<Target>,
-    relays: Relays,
-    limit: PortLimit,
-) {
-    let relay = move |client| async move {
-        if let Err(error) = relay(client, target, outside).await {
-            debug!(%error, ?target, "can't relay a connection");
-        }
-    };
-    relays.accept_all(listener, limit, relay).await;
-}
-
-async fn relay(
-    client: TcpStream,
-    destination: Destination,
-    outside: Option<Target>,
-) -> io::Result<()> {
-    let client_addr = client.peer_addr()?;
-    let target = destination.of(&client)?;
-    let connected = async {
-        match outside {
-            Some(target) => transparent::connect(client_addr, target).await,
-            None => TcpStream::connect(target).await,
-        }
-    };
-
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, connected).await;
-    match connected.unwrap_or_else(|late| Err(late.into())) {
-        Ok(server) => carry(client, server).await,
-        Err(error) => {
-            reset(&client);
-            Err(error)
-        }
-    }
-}
-
-/// Returns the program that prevents weft from binding this port.
-pub fn port_holder(port: Published) -> Option<String> {
-    let error = bind(port).err()?;
-    if !port.addr.is_none_or(is_here) {
-        return None;
-    }
-    Some(conflict_text(port, &error))
-}
-
-fn conflict_text(port: Published, error: &io::Error) -> String {
-    if error.kind() == io::ErrorKind::AddrInUse {
-        return owner(port.proto, port.port).unwrap_or_else(|| UNKNOWN_OWNER.to_owned());
-    }
-    format!("no program, but the kernel refuses it ({error})")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_port_that_somebody_else_holds_is_reported_with_its_owner() {
-        let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = taken.local_addr().unwrap().port();
-        let (_, owner) = Placeholders::default()
-            .owner_of([Published::one(Proto::Tcp, None, port)])
-            .unwrap();
-        assert!(
-            owner.contains(&format!("(pid {})", std::process::id())),
-            "{owner}"
-        );
-        drop(taken);
-        // A child process of another test may hold the socket a moment longer.
-        let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
-        let owner = || Placeholders::default().owner_of([Published::one(Proto::Tcp, None, port)]);
-        while owner().is_some() {
-            assert!(std::time::Instant::now() < end, "{:?}", owner());
-            tokio::task::yield_now().await;
-        }
-    }
-
-    #[test]
-    fn port_is_released_when_its_target_or_demand_changes() {
-        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
-        let [web, dns, old] = [(Proto::Tcp, 80), (Proto::Udp, 53), (Proto::Tcp, 90)]
-            .map(|(proto, port)| Published::one(proto, None, port));
-        let bound = BTreeMap::from([
-            (web, at("10.47.0.2:80")),
-            (dns, at("10.47.0.3:53")),
-            (old, at("10.47.0.2:90")),
-        ]);
-        let same = BTreeMap::from([(web, at("10.47.0.2:80")), (dns, at("10.47.0.3:53"))]);
-        let (closed, opened) = changes(&bound, same);
-        assert_eq!((closed, opened), (BTreeSet::from([old]), BTreeMap::new()));
-
-        let moved = BTreeMap::from([(web, at("10.47.0.9:80")), (dns, at("10.47.0.3:53"))]);
-        let (closed, opened) = changes(&bound, moved);
-        assert_eq!(closed, BTreeSet::from([web, old]));
-        assert_eq!(opened, BTreeMap::from([(web, at("10.47.0.9:80"))]));
-    }
-
-    #[test]
-    fn essential_ports_are_never_published() {
-        let refuse = |proto, first, count, own, own_tcp| {
-            refuse_reserved(&[Span::new(proto, first, count)], own, own_tcp).is_err()
-        };
-        assert!(refuse(Proto::Tcp, 22, 1, 6783, None));
-        assert!(refuse(Proto::Udp, 7000, 1, 7000, None));
-        assert!(!refuse(Proto::Tcp, 8080, 1, 6783, None));
-        assert!(refuse(Proto::Tcp, 443, 1, 6783, Some(443)));
-        assert!(!refuse(Proto::Udp, 443, 1, 6783, Some(443)));
-        assert!(refuse(Proto::Udp, 6000, 1000, 7000, None));
-        assert!(refuse(Proto::Tcp, 400, 100, 7000, Some(443)));
-        assert!(!refuse(Proto::Udp, 10_000, 10_001, 6783, Some(443)));
-    }
 }

@@ -1,41 +1,30 @@
 //! Published port ranges. They have no listener for each port, because ten thousand ports would
-//! need ten thousand sockets. Ports on which programs of the host listen are detected and left to
-//! them. One listener serves the host's own processes on all TCP ports of a range: the host's rules
-//! redirect only these to it.
+//! need ten thousand sockets. One listener serves the host's own processes on all TCP ports of a
+//! virtual IP: the host's rules redirect only these to it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
-use std::net::IpAddr;
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
-use socket2::Socket;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tracing::warn;
 use weft_model::Proto;
-use weft_model::objects::{OccupiedPort, Published};
+use weft_model::objects::Published;
+use weft_model::ports::PortTable;
 
-use super::placeholders::{self, Destination, relay_all};
+use super::connections::{Destination, relay_all};
 use super::relays::Relays;
-use crate::system::port_owner::{Listening, listening, owner};
+use super::sockets::{bind, port_of};
 
-/// Number of occupied ports that are reported.
-const MAX_REPORTED: usize = 16;
 /// Attempts to find a port outside of all ranges.
 const ATTEMPTS: usize = 32;
 
-/// Ranges that this host serves.
+/// The listeners by virtual IP. `None` if no port was free.
 #[derive(Default)]
-pub(super) struct Ranges {
-    served: BTreeMap<Published, Option<LocalListener>>,
-    /// Ports that programs of this host use, with their owners.
-    occupied: BTreeMap<(Proto, u16), String>,
-    /// Sockets of the last pass on ephemeral ports.
-    seen: BTreeSet<Listening>,
-}
+pub(super) struct Ranges(BTreeMap<Ipv4Addr, Option<LocalListener>>);
 
 /// Listener for the host's own processes.
 struct LocalListener {
-    target: IpAddr,
     port: u16,
     task: JoinHandle<()>,
 }
@@ -47,144 +36,56 @@ impl Drop for LocalListener {
 }
 
 impl Ranges {
-    /// Serves these ranges, each with its virtual address. A container runtime binds the ports of
-    /// `runtime_ranges`.
+    /// Serves the table's TCP ranges, and returns each with the port of its listener.
     pub(super) fn update(
         &mut self,
-        wanted: &BTreeMap<Published, IpAddr>,
-        runtime_ranges: &BTreeSet<Published>,
+        table: &PortTable<'_>,
         relays: &Relays,
-    ) {
-        self.served.retain(|range, redirected| {
-            let target = wanted.get(range);
-            target.is_some_and(|target| redirected.as_ref().is_none_or(|a| a.target == *target))
-        });
+    ) -> Vec<(Published, u16)> {
+        let wanted: BTreeMap<Published, Ipv4Addr> = table
+            .served()
+            .filter(|(place, claim)| place.proto == Proto::Tcp && claim.place.is_range())
+            .map(|(place, claim)| (place, claim.by.service.vip))
+            .collect();
+        self.0
+            .retain(|vip, _| wanted.values().any(|wanted| wanted == vip));
 
-        for (range, target) in wanted {
-            if !self.served.contains_key(range) {
-                let listener = match range.proto {
-                    Proto::Tcp => LocalListener::new(*target, wanted, relays),
-                    Proto::Udp => None,
-                };
-                self.served.insert(*range, listener);
-            }
+        let mut redirected = Vec::new();
+        for (&range, &vip) in &wanted {
+            let listener = self
+                .0
+                .entry(vip)
+                .or_insert_with(|| LocalListener::new(vip, &wanted, relays));
+            redirected.extend(listener.as_ref().map(|listener| (range, listener.port)));
         }
-
-        self.find_occupied(runtime_ranges);
-    }
-
-    /// Finds the programs that listen within the ranges.
-    fn find_occupied(&mut self, runtime_ranges: &BTreeSet<Published>) {
-        let mut occupied = BTreeMap::new();
-        let mut seen = BTreeSet::new();
-        let clients = client_ports();
-        for proto in [Proto::Tcp, Proto::Udp] {
-            let ranges: Vec<&Published> = self
-                .served
-                .keys()
-                .filter(|range| range.proto == proto && !runtime_ranges.contains(range))
-                .collect();
-            if ranges.is_empty() {
-                continue;
-            }
-
-            for socket in listening(proto) {
-                let port = socket.port;
-                if !ranges.iter().any(|range| range.span().has(proto, port)) {
-                    continue;
-                }
-
-                // An unconnected UDP socket of a client looks like a server's. If it is still there
-                // in the next pass, it is a server.
-                let may_be_client = proto == Proto::Udp && clients.contains(&port);
-                if !may_be_client || self.seen.contains(&socket) {
-                    let known = self.occupied.get(&(proto, port)).cloned();
-                    let program = known
-                        .or_else(|| owner(proto, port))
-                        .unwrap_or_else(|| placeholders::UNKNOWN_OWNER.to_owned());
-                    occupied.insert((proto, port), program);
-                }
-                if may_be_client {
-                    seen.insert(socket);
-                }
-            }
-        }
-
-        self.occupied = occupied;
-        self.seen = seen;
-    }
-
-    pub(super) fn served(&self) -> impl Iterator<Item = &Published> {
-        self.served.keys()
-    }
-
-    /// Ports of the listeners for the host's own processes.
-    pub(super) fn redirected(&self) -> impl Iterator<Item = (Published, u16)> + '_ {
-        let served = self.served.iter();
-        served.filter_map(|(range, redirected)| Some((*range, redirected.as_ref()?.port)))
-    }
-
-    /// Ports that programs of this host use.
-    pub(super) fn occupied(&self) -> BTreeSet<(Proto, u16)> {
-        self.occupied.keys().copied().collect()
-    }
-
-    /// Like [`Self::occupied`], with the programs' names.
-    pub(super) fn conflicts(&self) -> impl Iterator<Item = OccupiedPort> + '_ {
-        let occupied = self.occupied.iter().take(MAX_REPORTED);
-        occupied.map(|((proto, port), owner)| OccupiedPort {
-            proto: *proto,
-            port: *port,
-            owner: owner.clone(),
-        })
+        redirected
     }
 }
 
 impl LocalListener {
-    fn new(target: IpAddr, ranges: &BTreeMap<Published, IpAddr>, relays: &Relays) -> Option<Self> {
+    fn new(vip: Ipv4Addr, ranges: &BTreeMap<Published, Ipv4Addr>, relays: &Relays) -> Option<Self> {
         // Rejected ports are held until one fits, or the kernel would assign them again.
         let mut rejected = Vec::new();
         for _ in 0..ATTEMPTS {
-            let socket = placeholders::bind(Published::one(Proto::Tcp, None, 0)).ok()?;
-            let Some(port) = port_outside_ranges(&socket, ranges) else {
+            let socket = bind(Published::one(Proto::Tcp, None, 0)).ok()?;
+            let port = port_of(&socket)?;
+            if ranges
+                .keys()
+                .any(|range| range.span().has(Proto::Tcp, port))
+            {
                 rejected.push(socket);
                 continue;
-            };
+            }
 
             socket.listen(128).ok()?;
             let listener = TcpListener::from_std(socket.into()).ok()?;
-            let destination = Destination::SamePort(target);
-            let limit = relays.limit_for(format!("published ports of {target}"));
-            return Some(Self {
-                target,
-                port,
-                task: tokio::spawn(relay_all(
-                    listener,
-                    destination,
-                    None,
-                    relays.clone(),
-                    limit,
-                )),
-            });
+            let destination = Destination::SamePort(vip.into());
+            let limit = relays.limit_for(format!("published ports of {vip}"));
+            let task = tokio::spawn(relay_all(listener, destination, relays.clone(), limit));
+            return Some(Self { port, task });
         }
 
         warn!("no free port is left for this host's own connections to a published range");
         None
     }
-}
-
-/// Returns the socket's TCP port, unless a range contains it.
-fn port_outside_ranges(socket: &Socket, ranges: &BTreeMap<Published, IpAddr>) -> Option<u16> {
-    let port = placeholders::port_of(socket)?;
-    let is_in_range = ranges
-        .keys()
-        .any(|range| range.span().has(Proto::Tcp, port));
-    (!is_in_range).then_some(port)
-}
-
-/// Ephemeral ports, which the kernel assigns to clients.
-fn client_ports() -> std::ops::RangeInclusive<u16> {
-    let text = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").unwrap_or_default();
-    let mut numbers = text.split_whitespace().map_while(|n| n.parse().ok());
-    numbers.next().unwrap_or(32_768)..=numbers.next().unwrap_or(60_999)
 }

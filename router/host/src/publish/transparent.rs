@@ -18,7 +18,8 @@ use nix::sys::socket::{
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 use tracing::debug;
 use weft_model::AddressPlan;
 
@@ -33,7 +34,7 @@ const MAX_QUEUED: usize = 64;
 const MAX_DATAGRAM: usize = 65_535;
 
 /// Target of a published port, in the client's IP version.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Target {
     plan: AddressPlan,
     vip: SocketAddr,
@@ -53,6 +54,21 @@ impl Target {
             (IpAddr::V6(_), IpAddr::V4(vip)) => (self.plan.v6(vip), self.vip.port()).into(),
             _ => self.vip,
         }
+    }
+}
+
+/// Targets of one port by the host's address; the key `None` stands for all others. The value
+/// `None` closes the port at an address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Targets(pub(super) BTreeMap<Option<IpAddr>, Option<Target>>);
+
+impl Targets {
+    pub(super) fn only(target: Target) -> Self {
+        Self([(None, Some(target))].into())
+    }
+
+    pub(super) fn at(&self, addr: Option<IpAddr>) -> Option<Target> {
+        *self.0.get(&addr).or_else(|| self.0.get(&None))?
     }
 }
 
@@ -116,23 +132,27 @@ struct Flow {
 }
 
 /// Relays UDP packets of a published port. Each client gets its own sockets from its second packet
-/// on. Packets of clients beyond the limit are dropped.
+/// on. Packets of clients beyond the limit are dropped. Once the sender of `targets` is dropped,
+/// it closes all sockets and returns.
 pub(super) async fn relay_datagrams(
     socket: Socket,
-    target: Target,
+    targets: watch::Receiver<Targets>,
     clients: Clients,
     limit: PortLimit,
 ) {
-    if let Err(error) = carry(socket, target, clients, limit).await {
-        debug!(%error, ?target, "stopped relaying a published UDP port");
+    let mut tasks = JoinSet::new();
+    if let Err(error) = carry(socket, targets, clients, limit, &mut tasks).await {
+        debug!(%error, "stopped relaying a published UDP port");
     }
+    tasks.shutdown().await;
 }
 
 async fn carry(
     socket: Socket,
-    target: Target,
+    mut changes: watch::Receiver<Targets>,
     clients: Clients,
     limit: PortLimit,
+    tasks: &mut JoinSet<()>,
 ) -> io::Result<()> {
     // The clients' sockets are bound to the same port.
     socket.set_reuse_address(true)?;
@@ -147,9 +167,28 @@ async fn carry(
     let port = socket.local_addr()?.port();
     let mut known: BTreeMap<Flow, mpsc::Sender<Vec<u8>>> = BTreeMap::new();
     let mut buffer = vec![0; MAX_DATAGRAM];
+    let mut targets = changes.borrow_and_update().clone();
     loop {
         let received = socket.async_io(Interest::READABLE, || receive(&socket, &mut buffer));
-        let Some((flow, length)) = received.await? else {
+        let received = tokio::select! {
+            biased;
+            changed = changes.changed() => {
+                if changed.is_err() {
+                    return Ok(());
+                }
+                let next = changes.borrow_and_update().clone();
+                let is_kept = |ip| next.at(Some(ip)) == targets.at(Some(ip));
+                known.retain(|flow, _| is_kept(flow.local_ip));
+                targets = next;
+                continue;
+            }
+            Some(_) = tasks.join_next() => continue,
+            received = received => received?,
+        };
+        let Some((flow, length)) = received else {
+            continue;
+        };
+        let Some(target) = targets.at(Some(flow.local_ip)) else {
             continue;
         };
 
@@ -168,7 +207,7 @@ async fn carry(
         let _ = sender.try_send(datagram);
         known.insert(flow, sender);
 
-        tokio::spawn(async move {
+        tasks.spawn(async move {
             if let Err(error) = relay_client(flow, port, target, clients, queued).await {
                 debug!(%error, client = %flow.client, "can't relay a client's packets");
             }

@@ -4,27 +4,24 @@
 use std::net::IpAddr;
 
 use weft_core::node::{Command, Reply};
+use weft_model::Label;
 use weft_model::objects::{
-    BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Published, Service,
-    ServiceSpec,
+    BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service, ServiceSpec,
 };
-use weft_model::{ErrorKind, Label};
 
 use super::Services;
-use crate::address_owner::node_name;
 use crate::error::{ApiError, unexpected};
-use crate::publish::placeholders;
 use crate::rows;
 
 impl Services {
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
-        self.check_ports(&spec).await?;
+        self.publisher.admit_service(&spec).await?;
         let reply = self.core.command(Command::CreateService(spec)).await?;
         self.finish_service(reply).await
     }
 
     pub async fn update_service(&self, spec: ServiceSpec) -> Result<Service, ApiError> {
-        self.check_ports(&spec).await?;
+        self.publisher.admit_service(&spec).await?;
         let reply = self.core.command(Command::UpdateService(spec)).await?;
         self.finish_service(reply).await
     }
@@ -81,33 +78,6 @@ impl Services {
     pub async fn remove_name(&self, name: BoundName, ip: Option<IpAddr>) -> Result<(), ApiError> {
         self.core.command(Command::RemoveName(name, ip)).await?;
         Ok(())
-    }
-
-    async fn check_ports(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
-        let (port, tcp_port) = self.publisher.own_ports;
-        placeholders::refuse_reserved(&spec.published_spans(), port, tcp_port)
-            .map_err(|error| ApiError::new(ErrorKind::Invalid, error.to_string()))?;
-
-        // Within a range, ports that other programs use are left to them.
-        let single = spec
-            .published()
-            .map(|(port, _)| port)
-            .filter(|port| !port.is_range());
-        if let Some((taken, owner)) = self.publisher.placeholders.lock().await.owner_of(single) {
-            let Published { proto, port, .. } = taken;
-            let text = format!(
-                "can't publish {port}/{proto}: in use on this host, {}, by {owner}; choose \
-                 another port, or stop that program",
-                self.name()?
-            );
-            return Err(ApiError::new(ErrorKind::Conflict, text));
-        }
-        Ok(())
-    }
-
-    fn name(&self) -> Result<Label, ApiError> {
-        let view = self.core.current_view()?;
-        Ok(node_name(&view, &view.me))
     }
 
     async fn finish_service(&self, reply: Reply) -> Result<Service, ApiError> {

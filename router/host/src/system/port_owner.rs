@@ -1,21 +1,39 @@
 //! Finds the process that uses a port of this host.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use weft_model::Proto;
+use weft_model::objects::Program;
 
-/// Returns the process that listens on a port, as `name (pid N)`.
-pub fn owner(proto: Proto, port: u16) -> Option<String> {
-    let inodes: Vec<String> = listening(proto)
+/// Returns the process that listens on a port.
+pub fn owner(proto: Proto, port: u16) -> Option<Program> {
+    let sockets = listening(proto)
         .into_iter()
-        .filter(|socket| socket.port == port)
-        .map(|socket| socket.inode)
-        .collect();
+        .filter(|socket| socket.port == port);
+    let programs = owners(sockets.map(|socket| socket.inode).collect());
+    programs.into_values().min_by_key(|program| program.pid)
+}
 
-    processes().find_map(|pid| {
-        let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-        has_socket(pid, &inodes).then(|| format!("{} (pid {pid})", name.trim_end()))
-    })
+/// Returns the first process that has each of these sockets, by inode.
+pub(crate) fn owners(mut inodes: BTreeSet<String>) -> BTreeMap<String, Program> {
+    let mut found = BTreeMap::new();
+    for pid in processes() {
+        if inodes.is_empty() {
+            break;
+        }
+        let Ok(name) = fs::read_to_string(format!("/proc/{pid}/comm")) else {
+            continue;
+        };
+
+        for inode in sockets_of(pid) {
+            if inodes.remove(&inode) {
+                let name = name.trim_end().to_owned();
+                found.insert(inode, Program { name, pid });
+            }
+        }
+    }
+    found
 }
 
 /// Returns the ids of all visible processes.
@@ -26,14 +44,21 @@ pub(crate) fn processes() -> impl Iterator<Item = u32> {
 
 /// Whether the process has a descriptor of a socket with one of these inodes.
 pub(crate) fn has_socket(pid: u32, inodes: &[String]) -> bool {
+    sockets_of(pid).any(|inode| inodes.contains(&inode))
+}
+
+/// Returns the inodes of a process's sockets.
+fn sockets_of(pid: u32) -> impl Iterator<Item = String> {
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd"));
-    let descriptors = descriptors.into_iter().flatten().flatten();
-    let mut links = descriptors.flat_map(|fd| fs::read_link(fd.path()));
-    links.any(|link| {
-        let inode = link.to_str().and_then(|to| to.strip_prefix("socket:["));
-        let inode = inode.and_then(|rest| rest.strip_suffix(']'));
-        inode.is_some_and(|inode| inodes.iter().any(|wanted| wanted == inode))
-    })
+    descriptors
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|fd| {
+            let link = fs::read_link(fd.path()).ok()?;
+            let inode = link.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?;
+            Some(inode.to_owned())
+        })
 }
 
 /// Socket that receives traffic for a port: listening (TCP), or bound and not connected (UDP).

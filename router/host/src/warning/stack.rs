@@ -24,12 +24,17 @@ pub enum StackWarning {
         service: ServiceName,
         address: IpAddr,
     },
-    /// A container publishes a port that leads to another container of this host.
+    /// A container publishes a port that leads to another application on this host.
     PortLost {
         container: Label,
         port: u16,
         proto: Proto,
         owner: Label,
+        /// The port is lost only at this address.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        address: Option<IpAddr>,
+        #[serde(skip)]
+        cause: PortLoss,
     },
     /// An outside target, LAN or WireGuard device of this host does not work, or only in part.
     ExternalImpaired {
@@ -72,6 +77,35 @@ pub enum StackWarning {
     ResolvedRefused { why: String },
 }
 
+/// Why a container has lost its port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PortLoss {
+    ToService,
+    ToContainer,
+    Reserved,
+    /// An older host expects the other application there.
+    UntilUpgrade,
+}
+
+impl PortLoss {
+    fn explain(self, f: &mut fmt::Formatter<'_>, owner: &Label, port: &str) -> fmt::Result {
+        match self {
+            Self::ToService => write!(f, "service {owner}; give one of them another port"),
+            Self::ToContainer => write!(f, "container {owner}; give one of them another port"),
+            Self::Reserved => write!(
+                f,
+                "container {owner}, for which this host has reserved it; to end that: weft port \
+                 release {port}"
+            ),
+            Self::UntilUpgrade => write!(
+                f,
+                "container {owner}, because a host runs a weft older than 0.6.0; upgrade all hosts \
+                 and restart the container, or choose another port"
+            ),
+        }
+    }
+}
+
 impl Display for StackWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -97,11 +131,16 @@ impl Display for StackWarning {
                 port,
                 proto,
                 owner,
-            } => write!(
-                f,
-                "port {port}/{proto} of container {container} leads to container {owner}; give \
-                 one of them another port"
-            ),
+                address,
+                cause,
+            } => {
+                let at = address.map(|ip| format!(" at {ip}")).unwrap_or_default();
+                write!(
+                    f,
+                    "port {port}/{proto} of container {container} leads{at} to "
+                )?;
+                cause.explain(f, owner, &format!("{port}/{proto}"))
+            }
             Self::ExternalImpaired { kind, name, why } => write!(f, "{kind} {name}: {why}"),
             Self::PodNameAmbiguous { name, namespaces } => write!(
                 f,

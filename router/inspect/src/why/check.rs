@@ -451,7 +451,7 @@ impl End {
             (acceptance, program)
         });
         let (acceptance, program) = found.ok()?;
-        let program = program.unwrap_or_else(|| "a program".to_owned());
+        let program = program.map_or_else(|| "a program".to_owned(), |found| found.to_string());
 
         let fault = match acceptance {
             Acceptance::Yes => match self.dropped_inside(proto, port) {

@@ -8,7 +8,7 @@ use weft_core::path::{NARROWEST, NARROWEST_INNER};
 use weft_host::warning::to_warning;
 use weft_kernel::Defect;
 use weft_model::diagnostics::Step;
-use weft_model::objects::other_obstacle;
+use weft_model::objects::{ClosedPorts, Obstacle};
 use weft_model::warning::Remedy;
 use weft_model::{NetworkName, Proto, ServiceName};
 
@@ -78,11 +78,12 @@ pub(crate) enum Fault {
         #[serde(skip)]
         repair: String,
     },
-    /// Another program uses the published port.
+    /// The host can't serve the published port.
     PortHeld {
         service: ServiceName,
         host: String,
-        owner: String,
+        #[serde(serialize_with = "ClosedPorts::serialize_owner")]
+        owner: ClosedPorts,
     },
     /// The host does not accept connections to this port. Ports are written as `--allow-host` takes
     /// them.
@@ -350,12 +351,7 @@ impl Remedy for Fault {
             Fault::NoBackendReady { service, .. } => {
                 Some(format!("weft service inspect {service}"))
             }
-            Fault::PortHeld { owner, host, .. } if owner.contains("weft.toml") => Some(format!(
-                "change [publish] in weft.toml on {host}, and run there: weft restart"
-            )),
-            Fault::PortHeld { owner, host, .. } => other_obstacle(owner)
-                .is_none()
-                .then(|| format!("stop {owner} on {host}")),
+            Fault::PortHeld { owner, host, .. } => opening(owner, host),
             Fault::HostClosed { host, allow, .. } => allow
                 .as_ref()
                 .map(|ports| format!("weft up --allow-host {ports}, on {host}")),
@@ -441,6 +437,19 @@ fn describe(kind: &str, name: &str) -> Option<String> {
     Some(format!("kubectl -n {namespace} describe {kind} {name}"))
 }
 
+/// Returns how to open a published port on a host that closes it.
+fn opening(closed: &ClosedPorts, host: &str) -> Option<String> {
+    match closed.obstacle {
+        Obstacle::PortNotAllowed | Obstacle::AddressNotAllowed | Obstacle::NoAllowedAddress => {
+            Some(format!(
+                "change [publish] in weft.toml on {host}, and run there: weft restart"
+            ))
+        }
+        Obstacle::Program(_) | Obstacle::UnknownProgram => Some(format!("stop {closed} on {host}")),
+        _ => None,
+    }
+}
+
 impl fmt::Display for Fault {
     #[expect(
         clippy::too_many_lines,
@@ -519,16 +528,18 @@ impl fmt::Display for Fault {
                 service,
                 host,
                 owner,
-            } => match other_obstacle(owner) {
-                Some(reason) => write!(
-                    f,
-                    "{host} can't serve the published port of service {service}: {reason}"
-                ),
-                None => write!(
-                    f,
-                    "the published port of service {service} is in use on {host} by {owner}"
-                ),
-            },
+            } if owner.obstacle.is_program() => write!(
+                f,
+                "the published port of service {service} is in use on {host} by {owner}"
+            ),
+            Fault::PortHeld {
+                service,
+                host,
+                owner,
+            } => write!(
+                f,
+                "{host} can't serve the published port of service {service}: {owner}"
+            ),
             Fault::HostClosed { host, port, .. } => match port {
                 Some(_) => write!(
                     f,

@@ -6,9 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
 use weft_model::explain::{Attempt, Facts};
 use weft_model::objects::{BoundName, Domain, Endpoint, Liveness, Member, Role, Service};
+use weft_model::ports::predicted;
 use weft_model::reach::Traffic;
 use weft_model::view::{Away, View};
-use weft_model::{Label, reach, refers_to_node};
+use weft_model::{Label, refers_to_node};
 
 use super::fault::Fault;
 
@@ -213,14 +214,17 @@ fn to_host(
     traffic: Option<Traffic>,
     is_ipv6: bool,
 ) -> Option<Receiver> {
-    let published = reach::published(view);
+    let table = predicted(view, host.id);
     let own = host
         .host_addrs
         .iter()
         .min_by_key(|ip| ip.is_ipv6() != is_ipv6);
     let address = if let Some(Traffic::Port(proto, port)) = traffic
         && let Some(&first) = own
-        && reach::published_at(&published, first, proto, port).is_some()
+        && table
+            .at(first, proto, port)
+            .or(table.withheld_at(first, proto, port))
+            .is_some()
     {
         first
     } else {

@@ -393,7 +393,6 @@ impl Asked<'_> {
                 owner,
             } => {
                 let place = self.host(&node);
-                let owner = owner.chars().filter(|c| !c.is_control()).collect();
                 Fault::PortHeld {
                     service,
                     host: self.host(&node),

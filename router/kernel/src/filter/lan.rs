@@ -9,6 +9,7 @@ use weft_model::admissions::{Admissions, admissions, admissions_of};
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, PEER_MARK_MASK};
 use weft_model::nftables::{Family, Policy, Table, anonymous};
 use weft_model::objects::{Endpoint, ForwardedPorts, NetworkView, PolicyMode, Service, Span};
+use weft_model::ports::predicted;
 use weft_model::reach::{self, networks_apart};
 use weft_model::rules;
 use weft_model::view::View;
@@ -28,10 +29,12 @@ fn from(subnet: IpNet) -> String {
 }
 
 /// Returns the ports of virtual IPs that this host's published ports are translated to.
-fn published(view: &View) -> impl Iterator<Item = (Ipv4Addr, Span)> {
-    reach::published(view)
-        .into_values()
+fn published(view: &View) -> Vec<(Ipv4Addr, Span)> {
+    let table = predicted(view, view.me);
+    table
+        .frontends()
         .map(|(service, ports)| (service.vip, Span::new(ports.proto, ports.port, ports.count)))
+        .collect()
 }
 
 /// Returns the rules that accept machines of other gateways. The connection's mark is the peer that
@@ -150,15 +153,17 @@ fn policy(table: &mut Table, view: &View, lan: &Endpoint, admissions: &Admission
         network.name == own.name && !own.enforces()
     });
     // Only the host knows whether the machine has used a published port or its virtual IP.
-    let published = published(view).flat_map(|(vip, Span { proto, first, last })| {
-        both(|family @ Family { ip, .. }| {
-            let vip = family.address(&view.plan, vip);
-            format!(
-                "meta l4proto {proto} ct original {ip} daddr {vip} \
+    let published = published(view)
+        .into_iter()
+        .flat_map(|(vip, Span { proto, first, last })| {
+            both(|family @ Family { ip, .. }| {
+                let vip = family.address(&view.plan, vip);
+                format!(
+                    "meta l4proto {proto} ct original {ip} daddr {vip} \
                  ct original proto-dst {first}-{last} accept"
-            )
-        })
-    });
+                )
+            })
+        });
 
     rules![
         "ip daddr @base_hosts4 {refuse}",
@@ -210,8 +215,9 @@ fn record(view: &View) -> Vec<String> {
 pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
     let mut jumps = Vec::new();
     for lan in own_lans(view) {
-        let published = reach::published(view).into_values();
+        let published = predicted(view, view.me);
         let refused = published
+            .frontends()
             .filter(|(service, ports)| !reaches_all(view, lan, service, ports))
             .flat_map(|(service, at)| {
                 both(|family| {

@@ -86,8 +86,8 @@ fn rename(view: &mut View, texts: &[String]) {
     view.members
         .iter_mut()
         .for_each(|member| renamed(&mut member.name));
-    for (conflict, text) in view.conflicts.iter_mut().zip(texts) {
-        conflict.owner.clone_from(text);
+    for ((_, closed), text) in view.closed_ports.iter_mut().zip(texts) {
+        closed.obstacle = weft_model::objects::Obstacle::Other(text.clone());
     }
 }
 

@@ -43,6 +43,9 @@ impl Abilities {
     pub const SITES: Abilities = Abilities(2048);
     /// Applies seals of removals, inventories of stolen hosts and confirmations of workers' grants.
     pub const CONTAINMENT: Abilities = Abilities(4096);
+    /// Expects the [current order](crate::ports::Precedence) of claims to ports, keeps its records
+    /// of closed ports up to date, and lists its ports.
+    pub const PORT_TABLE: Abilities = Abilities(8192);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -57,7 +60,8 @@ impl Abilities {
             | Self::EXTERNAL.0
             | Self::PROJECTS.0
             | Self::SITES.0
-            | Self::CONTAINMENT.0,
+            | Self::CONTAINMENT.0
+            | Self::PORT_TABLE.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

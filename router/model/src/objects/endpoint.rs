@@ -233,6 +233,16 @@ impl Endpoint {
         }
     }
 
+    /// Whether its names and project are known. Docker reports them only once a container runs.
+    pub fn is_described(&self) -> bool {
+        !self.names.is_empty() || self.details_revision().is_some()
+    }
+
+    /// Whether both have a name in common, and belong to the same Compose project or to none.
+    pub(crate) fn is_replica_of(&self, other: &Self) -> bool {
+        self.project() == other.project() && self.names.iter().any(|n| other.names.contains(n))
+    }
+
     /// Withdraws everything for which its host needs the right to publish: an external role,
     /// published ports and a declared service.
     pub fn deny_publishing(&mut self) {

@@ -75,6 +75,7 @@ impl Kind {
     pub const NOISE_KEY: Kind = Kind(134);
     pub const INVENTORY: Kind = Kind(135);
     pub const PENDING_REKEY: Kind = Kind(136);
+    pub const CLOSED_PORTS: Kind = Kind(137);
 
     /// Which record of this kind counts. It follows from the number, so that it is known for
     /// unknown kinds as well.

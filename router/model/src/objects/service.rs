@@ -10,6 +10,8 @@ mod container_ports;
 mod declared;
 mod ports;
 mod rules;
+mod shared_vip;
+mod span;
 mod stored;
 
 use std::collections::BTreeMap;
@@ -20,12 +22,12 @@ use serde::{Deserialize, Serialize};
 
 pub use check::{Check, CheckError, HealthCheck, WhenUnready};
 pub use choice::{Choice, MAX_WEIGHT, Prefer, WEIGHT_LABEL};
-pub(crate) use container_ports::seniority;
-pub use container_ports::services_of_containers;
 pub use container_ports::{
     ContainerPorts, LOCAL_PORTS_LABEL, PUBLISH_LABEL, published_ports_text, read_container_ports,
     write_container_ports,
 };
+pub(crate) use container_ports::{seniority, service_of_container, services_of_containers};
+pub(crate) use declared::unrecorded_services;
 pub use declared::{
     CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
     is_declared, read_declared_ports,
@@ -33,15 +35,16 @@ pub use declared::{
 pub(super) use ports::parse_port;
 pub use ports::{
     ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,
-    ServiceKey, ServicePort, Span, parse_ports, publish_at,
+    ServiceKey, ServicePort, parse_ports, publish_at,
 };
 pub use rules::{MAX_DESCRIPTION, ServiceError};
+pub use span::Span;
 pub use stored::Birth;
 pub use stored::{ServiceExtras, ServiceRecord};
 
 use super::endpoint::{Endpoint, PROJECT_LABEL, Role};
 use super::health::Condition;
-use crate::{EndpointId, Label, NodeId, Proto, ServiceName};
+use crate::{EndpointId, Label, Proto, ServiceName};
 
 /// A service as configured by users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -167,7 +170,17 @@ impl Service {
 
     /// Whether a user created it, rather than a container's labels or published ports.
     pub fn is_created(&self) -> bool {
-        !self.is_of_containers() && !super::is_declared(&self.spec)
+        !self.is_of_containers() && !self.is_declared()
+    }
+
+    /// Whether containers declare it by their labels.
+    pub fn is_declared(&self) -> bool {
+        is_declared(&self.spec)
+    }
+
+    /// Whether it has a virtual address. See [`View::unrouted_ports`](crate::view::View).
+    pub fn is_routed(&self) -> bool {
+        !self.vip.is_unspecified()
     }
 
     /// Whether `endpoint` is one of its backends.
@@ -243,67 +256,4 @@ pub struct BackendRow {
 
 fn default_weight() -> u16 {
     1
-}
-
-/// A published port that a node can't serve, usually because another program listens on it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PublishConflict {
-    pub node: NodeId,
-    pub proto: Proto,
-    pub port: u16,
-    /// Program that listens on the port, such as `nginx (pid 812)`. For other reasons see
-    /// [`other_obstacle`].
-    pub owner: String,
-}
-
-/// Owner of a port that can't be served at all addresses and at one of them alike.
-pub const PUBLISHED_TWICE: &str =
-    "no program, but it is published both at one address and at all addresses";
-
-/// Why a host can't serve a published port, if no other program uses it. Hosts write
-/// `no program, but` and the reason in place of the program.
-pub fn other_obstacle(owner: &str) -> Option<&str> {
-    owner.strip_prefix("no program, but ")
-}
-
-/// A published port of this host that another program uses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OccupiedPort {
-    pub proto: Proto,
-    pub port: u16,
-    /// See [`PublishConflict::owner`].
-    pub owner: String,
-}
-
-/// Fields of the record as in [the first release](super::super).
-type StoredConflict = (NodeId, Proto, u16, String);
-
-impl PublishConflict {
-    /// Whether the node can't serve the port for this service. A created service keeps its address
-    /// against containers that publish the port at all addresses.
-    pub fn affects(&self, service: &Service) -> bool {
-        let keeps_address = self.owner == PUBLISHED_TWICE && service.is_created();
-        service.spec.published().any(|(ports, _)| {
-            ports.span().has(self.proto, self.port) && !(keeps_address && ports.addr.is_some())
-        })
-    }
-
-    pub(super) fn stored(&self) -> impl Serialize {
-        (&self.node, &self.proto, &self.port, &self.owner)
-    }
-
-    pub(super) fn read(stored: StoredConflict) -> Self {
-        let (node, proto, port, owner) = stored;
-        Self {
-            node,
-            proto,
-            port,
-            owner,
-        }
-    }
-}
-
-pub fn conflict_key(proto: Proto, port: u16) -> Vec<u8> {
-    let [high, low] = port.to_be_bytes();
-    vec![proto.number(), high, low]
 }

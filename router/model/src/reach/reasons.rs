@@ -3,7 +3,6 @@
 use std::fmt;
 
 use super::{Closed, Open};
-use crate::objects::other_obstacle;
 use crate::view::View;
 use crate::{NetworkName, NodeId};
 
@@ -86,16 +85,18 @@ impl fmt::Display for Closed {
                 service,
                 node,
                 owner,
-            } => match other_obstacle(owner) {
-                Some(reason) => write!(
-                    f,
-                    "host {node} can't serve the published port of service \"{service}\": {reason}"
-                ),
-                None => write!(
-                    f,
-                    "the published port of service \"{service}\" is in use on {node} by {owner}"
-                ),
-            },
+            } if owner.obstacle.is_program() => write!(
+                f,
+                "the published port of service \"{service}\" is in use on {node} by {owner}"
+            ),
+            Closed::PortTaken {
+                service,
+                node,
+                owner,
+            } => write!(
+                f,
+                "host {node} can't serve the published port of service \"{service}\": {owner}"
+            ),
             Closed::Host { node } => write!(
                 f,
                 "host {node} accepts connections from the cluster only to published ports and to \

@@ -20,8 +20,7 @@ use weft_host::docker::DockerState;
 use weft_host::multicast::Multicast;
 use weft_host::name_server;
 use weft_host::packets::Packets;
-use weft_host::publish::container_ports::runtime_ports;
-use weft_host::publish::placeholders::Placeholders;
+use weft_host::publish::{PortOptions, PortServer, RuntimePorts};
 use weft_host::reconcile::host_facts::addresses;
 use weft_host::reconcile::host_record::{self, HostRecord};
 use weft_host::reconcile::thread::Kernel;
@@ -64,7 +63,7 @@ pub(super) struct Configured {
     attachments: Attachments,
     docker: Arc<DockerState>,
     kernel: Kernel,
-    placeholders: Placeholders,
+    ports: tokio::sync::Mutex<PortServer>,
     names: name_server::NameServerState,
     names_inside: Arc<NamesInside>,
     name_server: weft_dns::Handle,
@@ -141,12 +140,13 @@ impl Joined {
 
         // Published ports must be known before the first rules replace the old ones, or clients'
         // addresses would be lost.
-        let mut placeholders = Placeholders::with(inheritance.placeholders, inheritance.relays)
-            .respecting_firewall(config.options.respect_firewall)
-            .allowing(config.allow_publish.clone());
-        placeholders.update(&view, &runtime_ports(&view, &attachments));
+        let options = PortOptions::of(config);
+        let ports = PortServer::new(&view, options, inheritance.placeholders, inheritance.relays);
+        let ports = tokio::sync::Mutex::new(ports);
+        let runtime_ports = RuntimePorts::of(&view, &attachments);
+        let publishing = PortServer::launch(&ports, &view, &runtime_ports).await;
         kernel.change(|inputs| {
-            inputs.publishing = placeholders.publishing();
+            inputs.publishing = publishing;
             inputs.container_connections = config
                 .container_connections
                 .unwrap_or_else(machine_size::container_connections);
@@ -176,7 +176,7 @@ impl Joined {
             attachments,
             docker,
             kernel,
-            placeholders,
+            ports,
             names,
             names_inside,
             name_server,
@@ -239,7 +239,7 @@ impl Configured {
             docker: self.docker,
             names: self.names,
             names_inside: self.names_inside,
-            placeholders: Arc::new(tokio::sync::Mutex::new(self.placeholders)),
+            ports: Arc::new(self.ports),
             event_log: Arc::new(EventLog::open(self.core.clone(), &config.state_dir)?),
             stop: Stop::default(),
             ended: Arc::default(),

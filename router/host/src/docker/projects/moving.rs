@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tracing::warn;
 use weft_model::compose::Moved;
-use weft_model::reach;
+use weft_model::ports;
 
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
@@ -67,7 +67,7 @@ impl Move {
     pub(super) fn check_ports_beside(&self, project: &str) -> Result<(), ApiError> {
         for container in self.0.iter().filter(|c| c.project() != Some(project)) {
             let mut ports = container.requested_ports.iter().flatten();
-            if let Some(refused) = ports.find(|wanted| reach::reserved(wanted.port).is_some()) {
+            if let Some(refused) = ports.find(|wanted| ports::forbidden(wanted.port)) {
                 return Err(ApiError::conflict(format!(
                     "can't move container {}, because it publishes port {}, which the hosts need for \
                      SSH or for weft",

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use weft_model::objects::{Endpoint, Span};
 use weft_model::view::View;
-use weft_model::{EndpointId, Proto, reach};
+use weft_model::{EndpointId, Proto, ports};
 
 use super::{Frontend, ProxyListeners};
 use crate::containers::Containers;
@@ -68,14 +68,14 @@ pub(super) fn add(view: &View, ports: &Ports, frontends: &mut BTreeMap<EndpointI
 /// Returns the containers of this host with their published TCP ports.
 fn published(view: &View) -> BTreeMap<EndpointId, (&Endpoint, Vec<Span>)> {
     let mut found = BTreeMap::new();
-    for (service, forwarded) in reach::published(view).into_values() {
+    for claim in ports::predicted(view, view.me).served_anywhere() {
+        let forwarded = claim.forwarded;
         if forwarded.proto != Proto::Tcp {
             continue;
         }
 
         let span = Span::new(forwarded.proto, forwarded.target, forwarded.count);
-        let selected = view.selected(service).into_iter();
-        for endpoint in selected.filter(|e| e.node == view.me) {
+        for endpoint in claim.by.containers_on(view.me) {
             let (_, spans) = found.entry(endpoint.id).or_insert((endpoint, Vec::new()));
             spans.push(span);
         }

@@ -12,9 +12,8 @@ use weft_model::admissions::Admissions;
 use weft_model::layout::{HOST_VETH_FAR, VETH_PREFIX};
 use weft_model::nftables::{Family, Table};
 use weft_model::objects::{Endpoint, ForwardedPorts, Span};
-use weft_model::reach::{
-    PublishedPorts, has_port_conflicts, published, published_backends, published_on,
-};
+use weft_model::ports::{HostFacts, PortTable, assign, claims};
+use weft_model::reach::published_backends;
 use weft_model::rules;
 use weft_model::view::View;
 
@@ -24,20 +23,24 @@ use crate::filter::both;
 /// Adds the chains and maps. Returns the rules for `base_forward`. There are none if no rule
 /// concerns a published port.
 pub(super) fn add(table: &mut Table, view: &View, admissions: &Admissions) -> Vec<String> {
+    if !view.has_policy() && admissions.is_empty() {
+        return Vec::new();
+    }
+
     let mut chains = Table::default();
+    let claims = claims(view);
+    let table_of = |node| assign(&claims, &HostFacts::of(view, node));
     // Unless services compete for a port, all hosts publish the same ports.
-    let common = if has_port_conflicts(view) {
-        None
-    } else {
-        Some(ports_chain(&mut chains, view, admissions, &published(view)))
-    };
+    let own = table_of(view.me);
+    let is_common = own.refused.is_empty() && view.reservations.is_empty();
+    let common = is_common.then(|| ports_chain(&mut chains, view, admissions, &own));
 
     let mut by_node = BTreeMap::new();
     let mut jumps = Vec::new();
     for (ip, node) in view.member_addresses() {
         let chain = by_node.entry(node).or_insert_with(|| match &common {
             Some(chain) => chain.clone(),
-            None => ports_chain(&mut chains, view, admissions, &published_on(view, &node)),
+            None => ports_chain(&mut chains, view, admissions, &table_of(node)),
         });
         if let Some(chain) = chain {
             jumps.push((ip, chain.clone()));
@@ -63,17 +66,19 @@ fn ports_chain(
     chains: &mut Table,
     view: &View,
     admissions: &Admissions,
-    places: &PublishedPorts<'_>,
+    table: &PortTable<'_>,
 ) -> Option<String> {
-    let mut places: Vec<_> = places.iter().collect();
-    // Ports at one address come first, and among them single ports.
+    let mut places: Vec<_> = table.routes.iter().collect();
+    // Ports at one address come first.
     places.sort_by_key(|(place, _)| place.addr.is_none());
 
     let mut rules = Vec::new();
     let mut is_concerned = false;
-    for (place, (service, forwarded)) in places {
-        let backends = published_backends(view, service).into_iter();
-        let checks = backends.map(|backend| check(view, admissions, backend, forwarded));
+    for (place, claim) in places {
+        let checks = claim.iter().flat_map(|claim| {
+            let backends = published_backends(view, claim.by.service).into_iter();
+            backends.map(|backend| check(view, admissions, backend, &claim.forwarded))
+        });
         let checks: BTreeSet<Option<Vec<String>>> = checks.collect();
         let verdict = if checks.iter().all(Option::is_none) {
             "return".to_owned()

@@ -11,8 +11,8 @@ use proptest::prelude::*;
 use weft_model::carrier::{Seal, VxlanPeer, VxlanView};
 use weft_model::layout::vxlan_mac;
 use weft_model::objects::{
-    ALLOW_LABEL, Endpoint, EndpointKind, Liveness, Member, NetworkView, PolicyMode,
-    PublishConflict, Rule, ServicePort, ServiceSpec,
+    ALLOW_LABEL, ClosedAt, ClosedPorts, Endpoint, EndpointKind, Liveness, Member, NetworkView,
+    Obstacle, PolicyMode, Rule, ServicePort, ServiceSpec, Span,
 };
 use weft_model::view::View;
 use weft_model::{
@@ -85,17 +85,11 @@ pub(crate) fn views(hosts: RangeInclusive<u8>) -> impl Strategy<Value = View> {
                     let service = ServiceSpec::new(label(name), ports).at([10, 47, 0, last].into());
                     Arc::new(service)
                 }));
-                view.conflicts
-                    .extend(
-                        conflicts
-                            .into_iter()
-                            .map(|(host, is_tcp, port)| PublishConflict {
-                                node: node(host),
-                                proto: proto(is_tcp),
-                                port: HOST_PORTS[port],
-                                owner: "nginx".to_owned(),
-                            }),
-                    );
+                for (host, is_tcp, port) in conflicts {
+                    let port = Span::new(proto(is_tcp), HOST_PORTS[port], 1);
+                    let closed = ClosedPorts::new(port, ClosedAt::All, Obstacle::UnknownProgram);
+                    view.closed_ports.push((node(host), closed));
+                }
                 if (2..=HOSTS).contains(&down) {
                     view.members[usize::from(down) - 1].liveness = Liveness::Down;
                     view.endpoints.retain(|e| e.node != node(down));

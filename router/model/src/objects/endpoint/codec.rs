@@ -308,7 +308,7 @@ impl Endpoint {
         self.labels.set(SERVICE_LABEL, None);
     }
 
-    pub(in crate::objects) fn set_details_revision(&mut self, revision: u64) {
+    pub(crate) fn set_details_revision(&mut self, revision: u64) {
         self.labels
             .set(DETAILS_LABEL, Some(format!("{revision:x}")));
     }

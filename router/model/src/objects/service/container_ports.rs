@@ -10,7 +10,10 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 use std::str::FromStr;
 
-use super::ports::{MAX_PER_CONTAINER, PortError, PortFault, parse_addr, parse_span, split_proto};
+use super::ports::{
+    MAX_MOVED, MAX_PER_CONTAINER, PortError, PortFault, parse_addr, parse_span, split_proto,
+};
+use super::shared_vip::SharedVip;
 use super::{Choice, Prefer, Published, Service, ServicePort, ServiceSpec, Span, ports};
 use crate::objects::{Application, Endpoint, PROJECT_LABEL, PortReservation};
 use crate::{Label, NodeId, Proto};
@@ -51,6 +54,21 @@ impl ContainerPorts {
             .to(self.target)
             .times(self.count)
             .published(self.addr, self.port)
+    }
+
+    /// Its ports on the hosts.
+    pub fn span(&self) -> Span {
+        Span::new(self.proto, self.port, self.count)
+    }
+
+    /// Returns the part with these ports of the hosts.
+    pub(super) fn part(self, span: Span) -> Self {
+        Self {
+            port: span.first,
+            target: self.target + (span.first - self.port),
+            count: span.count(),
+            ..self
+        }
     }
 
     /// Host ports to listen on.
@@ -208,12 +226,7 @@ impl ContainerPorts {
         let mut next = self.port;
         ends.into_iter().map(move |last| {
             let port = std::mem::replace(&mut next, last.wrapping_add(1));
-            Self {
-                port,
-                target: self.target + (port - self.port),
-                count: last - port + 1,
-                ..self
-            }
+            self.part(Span::new(self.proto, port, last - port + 1))
         })
     }
 }
@@ -261,7 +274,8 @@ pub(crate) fn seniority(container: &Endpoint) -> u64 {
     container.details_revision().unwrap_or(u64::MAX)
 }
 
-/// Ports that the same containers share. The order of the fields is that of precedence.
+/// Ports that the same containers share. In the order of the fields, groups get their ports
+/// of the virtual address.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Group<'a> {
     is_elsewhere: bool,
@@ -329,64 +343,82 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     groups.collect()
 }
 
-/// Services for these ports. If two groups want the same host port, the first one gets it.
-/// Containers of this host come first, because users expect a port on the host where they started
-/// the container. `reservations` are those of all hosts.
-pub fn services_of_containers(
+/// Returns the services for the containers' ports. Ports that find no room on the virtual address
+/// have a service without an address. `reservations` are those of this host.
+pub(crate) fn services_of_containers(
     me: &NodeId,
     vip: Ipv4Addr,
     endpoints: &[Endpoint],
-    reservations: &[(NodeId, PortReservation)],
+    reservations: &[&PortReservation],
 ) -> Vec<Service> {
-    let own = reservations.iter().filter(|(host, _)| host == me);
-    let own: Vec<&PortReservation> = own.map(|(_, reservation)| reservation).collect();
+    let mut groups = groups(me, endpoints);
+    groups.retain(|group| !(group.is_elsewhere && group.stays_on_host));
 
-    let mut taken = Taken::default();
+    let mut shared = SharedVip::default();
+    let mut parts = Vec::new();
+    for group in &groups {
+        let mut placed = Vec::new();
+        let mut moving = Vec::new();
+        for &ports in &group.ports {
+            let avoided = group.avoided(ports, reservations);
+            moving.extend(shared.keep_numbers(ports, avoided, &mut placed));
+        }
+        parts.push((group, placed, moving));
+    }
+
     let mut services = Vec::new();
-    for group in groups(me, endpoints) {
-        if group.is_elsewhere && group.stays_on_host {
-            continue;
+    for (group, mut placed, moving) in parts {
+        let mut left = Vec::new();
+        for ports in moving {
+            let owner = format!("{}/{}", group.project.unwrap_or_default(), group.name);
+            match shared.relocate(ports, &owner) {
+                Some(port) => placed.push(port),
+                None => left.push(ports.behind(ports.port)),
+            }
         }
 
-        let ports = group.reserve_ports(&mut taken, &own);
-        if !ports.is_empty() {
-            services.push(group.into_spec(ports).at(vip));
+        for (ports, vip) in [(placed, vip), (left, Ipv4Addr::UNSPECIFIED)] {
+            if !ports.is_empty() {
+                services.push(group.spec(ports).at(vip));
+            }
         }
     }
     services
 }
 
-impl Group<'_> {
-    /// Reserves ports on the shared virtual address. Skips ranges that find no room, or would need
-    /// too many rules.
-    fn reserve_ports(
-        &self,
-        taken: &mut Taken,
-        reservations: &[&PortReservation],
-    ) -> Vec<ServicePort> {
-        let mut reserved = Vec::new();
-        for ports in &self.ports {
-            // The host's rules and the balancer change one after the other. In between, the port of
-            // a holder that stops or starts must not lead to its rival.
-            let span = Span::new(ports.proto, ports.port, ports.count);
-            let mut overlapping = reservations
-                .iter()
-                .filter(|r| r.ports.meets(&span).is_some());
-            let preferred = if self.is_elsewhere && overlapping.any(|r| !self.is(&r.holder)) {
-                u16::MAX - ports.count.saturating_sub(1)
-            } else {
-                ports.port
-            };
-            let Some(first) = taken.take(ports.proto, preferred, ports.count) else {
-                continue;
-            };
+/// Returns the service that a container would have without any other containers.
+pub(crate) fn service_of_container(container: &Endpoint, vip: Ipv4Addr) -> Service {
+    let ports = container.published_ports();
+    let group = Group {
+        is_elsewhere: false,
+        since: seniority(container),
+        name: container.called(),
+        label: write_container_ports(ports),
+        project: container.project(),
+        ports: ports.to_vec(),
+        stays_on_host: false,
+    };
+    let ports = ports.iter().map(|ports| ports.behind(ports.port));
+    group.spec(ports.collect()).at(vip)
+}
 
-            let port = ports.behind(first);
-            if !port.needs_too_many_rules() {
-                reserved.push(port);
-            }
+impl Group<'_> {
+    /// Returns the numbers on the virtual address that this group leaves to others. The host's
+    /// rules and the balancer change one after the other. In between, the port of an application
+    /// that stops must not lead to its rival.
+    fn avoided(&self, ports: ContainerPorts, reservations: &[&PortReservation]) -> Vec<Span> {
+        if !self.is_elsewhere {
+            return Vec::new();
         }
-        reserved
+
+        // A holder at one address may be served beside a rival at all others.
+        let is_beside_rival = ports.addr.is_some() && ports.count == 1;
+        // A long range can't move, so it gives way only where it is not served.
+        let can_give_way = |r: &PortReservation| ports.count <= MAX_MOVED || r.addr == ports.addr;
+        let others = reservations
+            .iter()
+            .filter(|r| is_beside_rival || (!self.is(&r.holder) && can_give_way(r)));
+        others.map(|reservation| reservation.ports).collect()
     }
 
     fn is(&self, application: &Application) -> bool {
@@ -397,9 +429,10 @@ impl Group<'_> {
         }
     }
 
-    fn into_spec(self, ports: Vec<ServicePort>) -> ServiceSpec {
-        let mut spec = ServiceSpec::new(self.name, ports);
-        spec.selector.insert(PUBLISH_LABEL.to_owned(), self.label);
+    fn spec(&self, ports: Vec<ServicePort>) -> ServiceSpec {
+        let mut spec = ServiceSpec::new(self.name.clone(), ports);
+        spec.selector
+            .insert(PUBLISH_LABEL.to_owned(), self.label.clone());
         if let Some(project) = self.project {
             spec.selector
                 .insert(PROJECT_LABEL.to_owned(), project.to_owned());
@@ -412,39 +445,6 @@ impl Group<'_> {
             });
         }
         spec
-    }
-}
-
-/// Ports in use on the shared virtual address: the last port of each range by its first one.
-#[derive(Default)]
-struct Taken(BTreeMap<(Proto, u16), u16>);
-
-impl Taken {
-    /// Reserves `count` consecutive ports: those from `preferred` on if they are free, else the
-    /// highest free ones.
-    fn take(&mut self, proto: Proto, preferred: u16, count: u16) -> Option<u16> {
-        let more = count.saturating_sub(1);
-        let is_preferred_free = self
-            .overlapping(proto, preferred, preferred.saturating_add(more))
-            .is_none();
-        let mut first = if is_preferred_free {
-            preferred
-        } else {
-            u16::MAX - more
-        };
-
-        while let Some(occupied) = self.overlapping(proto, first, first.saturating_add(more)) {
-            first = occupied.checked_sub(count).filter(|first| *first > 0)?;
-        }
-        self.0.insert((proto, first), first.saturating_add(more));
-        Some(first)
-    }
-
-    /// First port of a range in use that overlaps these ports.
-    fn overlapping(&self, proto: Proto, first: u16, last: u16) -> Option<u16> {
-        let mut below = self.0.range((proto, 0)..=(proto, last));
-        let ((_, begins), ends) = below.next_back()?;
-        (*ends >= first).then_some(*begins)
     }
 }
 

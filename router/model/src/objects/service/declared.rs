@@ -3,9 +3,12 @@
 //! label, on any host, are its backends. The service exists as long as one of them does.
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 
 use super::ports::parse_ports;
-use super::{Check, ContainerPorts, HealthCheck, PortError, Service, ServicePort, ServiceSpec};
+use super::{
+    Check, ContainerPorts, HealthCheck, PortError, Service, ServicePort, ServiceSpec, Span,
+};
 use crate::objects::Endpoint;
 use crate::{Label, ServiceName};
 
@@ -32,7 +35,9 @@ pub fn is_declared(service: &ServiceSpec) -> bool {
 }
 
 /// Services that these endpoints declare, each with the ports of all its containers.
-pub fn declared_services(endpoints: &[Endpoint]) -> BTreeMap<ServiceName, Vec<ServicePort>> {
+pub fn declared_services<'a>(
+    endpoints: impl IntoIterator<Item = &'a Endpoint>,
+) -> BTreeMap<ServiceName, Vec<ServicePort>> {
     let mut services: BTreeMap<ServiceName, Vec<ServicePort>> = BTreeMap::new();
     for endpoint in endpoints {
         let name = endpoint.declared_service();
@@ -49,6 +54,32 @@ pub fn declared_services(endpoints: &[Endpoint]) -> BTreeMap<ServiceName, Vec<Se
     services.retain(|_, ports| !ports.is_empty());
     for ports in services.values_mut() {
         ports.sort();
+    }
+    services
+}
+
+/// Returns stand-ins for the published ports that these endpoints declare, but that the `recorded`
+/// service with that name lacks.
+pub(crate) fn unrecorded_services<'a>(
+    endpoints: impl Iterator<Item = &'a Endpoint>,
+    recorded: impl Fn(&ServiceName) -> Vec<Span>,
+) -> Vec<Service> {
+    let mut services = Vec::new();
+    for (name, mut ports) in declared_services(endpoints) {
+        let recorded = recorded(&name);
+        for port in &mut ports {
+            let is_recorded = |first| recorded.iter().any(|span| span.has(port.proto, first));
+            port.publish.retain(|at| !is_recorded(at.port));
+        }
+
+        ports.retain(|port| !port.publish.is_empty());
+        if !ports.is_empty() {
+            let spec = ServiceSpec {
+                selector: declared_selector(&name),
+                ..ServiceSpec::new(name, ports)
+            };
+            services.push(spec.at(Ipv4Addr::UNSPECIFIED));
+        }
     }
     services
 }

@@ -1,11 +1,10 @@
 //! Ports of services, on their virtual addresses and on the hosts.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use super::ContainerPorts;
+use super::{ContainerPorts, Span};
 use crate::Proto;
 
 /// Most ports of a range that is forwarded to other port numbers: each port needs rules of its own.
@@ -226,47 +225,6 @@ pub struct ServiceKey {
     pub vip: Ipv4Addr,
     pub proto: Proto,
     pub port: u16,
-}
-
-/// Consecutive ports of one protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Span {
-    pub proto: Proto,
-    pub first: u16,
-    pub last: u16,
-}
-
-impl Span {
-    pub fn new(proto: Proto, first: u16, count: u16) -> Self {
-        let last = first.saturating_add(count.saturating_sub(1));
-        Self { proto, first, last }
-    }
-
-    pub fn has(&self, proto: Proto, port: u16) -> bool {
-        self.proto == proto && (self.first..=self.last).contains(&port)
-    }
-
-    /// Text such as `80` or `8000-8010`.
-    pub fn numbers(&self) -> String {
-        if self.first == self.last {
-            self.first.to_string()
-        } else {
-            format!("{}-{}", self.first, self.last)
-        }
-    }
-
-    /// First port in common.
-    pub fn meets(&self, other: &Self) -> Option<u16> {
-        let first = self.first.max(other.first);
-        (self.proto == other.proto && first <= self.last.min(other.last)).then_some(first)
-    }
-}
-
-/// Text such as `80/tcp` or `10000-20000/udp`.
-impl fmt::Display for Span {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.numbers(), self.proto)
-    }
 }
 
 /// Host ports where these are published, each with the ports that it is forwarded to.

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use ipnet::IpNet;
 
 use super::choice::{MAX_AFFINITY_SECS, MAX_WEIGHTS};
-use super::ports::{MAX_MOVED, Span};
+use super::ports::MAX_MOVED;
 use super::{
-    Check, CheckError, Choice, MAX_WEIGHT, Service, ServicePort, ServiceSpec, WhenUnready,
+    Check, CheckError, Choice, MAX_WEIGHT, Service, ServicePort, ServiceSpec, Span, WhenUnready,
 };
 use crate::ErrorKind;
 use crate::objects::Endpoint;

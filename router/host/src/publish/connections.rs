@@ -1,0 +1,80 @@
+//! Relays the TCP connections that reach the listener of a published port.
+
+use std::io;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use nix::sys::socket::{getsockopt, sockopt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tracing::debug;
+
+use super::relays::{PortLimit, Relays, carry, reset};
+use super::transparent::{self, Clients, Targets};
+
+/// Timeout for connecting to the virtual IP.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Clone)]
+pub(super) enum Destination {
+    /// The target of the address to which the client connected.
+    ByAddress(watch::Receiver<Targets>, Clients),
+    /// The port to which the client connected before the redirection, at this virtual IP.
+    SamePort(IpAddr),
+}
+
+impl Destination {
+    async fn connect(&self, client: &TcpStream) -> io::Result<TcpStream> {
+        match self {
+            Self::SamePort(ip) => TcpStream::connect((*ip, original_port(client)?)).await,
+            Self::ByAddress(targets, clients) => {
+                let to = client.local_addr()?.ip().to_canonical();
+                let target = targets.borrow().at(Some(to));
+                let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;
+                match clients {
+                    Clients::All => transparent::connect(client.peer_addr()?, target).await,
+                    Clients::Own => TcpStream::connect(target.vip()).await,
+                }
+            }
+        }
+    }
+}
+
+/// Returns the port that the client connected to, before the redirection to the daemon. Connection
+/// tracking has it under the client's IP version.
+fn original_port(client: &TcpStream) -> io::Result<u16> {
+    let port = match client.peer_addr()?.ip().to_canonical() {
+        IpAddr::V4(_) => getsockopt(client, sockopt::OriginalDst)?.sin_port,
+        IpAddr::V6(_) => getsockopt(client, sockopt::Ip6tOriginalDst)?.sin6_port,
+    };
+    Ok(u16::from_be(port))
+}
+
+pub(super) async fn relay_all(
+    listener: TcpListener,
+    destination: Destination,
+    relays: Relays,
+    limit: PortLimit,
+) {
+    let at = listener.local_addr().ok();
+    let relay = move |client| {
+        let relaying = relay(client, destination.clone());
+        async move {
+            if let Err(error) = relaying.await {
+                debug!(%error, ?at, "can't relay a connection");
+            }
+        }
+    };
+    relays.accept_all(listener, limit, relay).await;
+}
+
+async fn relay(client: TcpStream, destination: Destination) -> io::Result<()> {
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, destination.connect(&client)).await;
+    match connected.unwrap_or_else(|late| Err(late.into())) {
+        Ok(server) => carry(client, server).await,
+        Err(error) => {
+            reset(&client);
+            Err(error)
+        }
+    }
+}

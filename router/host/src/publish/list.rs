@@ -1,0 +1,61 @@
+//! Collects the tables of all hosts for `weft port ls`.
+
+use weft_model::NodeId;
+use weft_model::diagnostics::Question;
+use weft_model::objects::Abilities;
+use weft_model::ports::rows::{self, HostRow, PortList, PortState};
+use weft_model::view::View;
+
+use super::{Publisher, is_here};
+use crate::error::ApiError;
+use crate::members::{clean, portion};
+
+impl Publisher {
+    pub async fn list(&self) -> Result<PortList, ApiError> {
+        let view = self.core.current_view()?;
+        let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
+        self.list_of(&members).await
+    }
+
+    /// Lists the ports of this host and of these members.
+    pub async fn list_of(&self, members: &[NodeId]) -> Result<PortList, ApiError> {
+        let view = self.core.current_view()?;
+        let question = |_, last: Option<&HostRow>| Question::Ports {
+            after: last.cloned().map(Box::new),
+        };
+        let mut answers = self
+            .core
+            .ask_able(&view, members, Abilities::PORT_TABLE, question)
+            .await;
+        answers.by.values_mut().flatten().for_each(clean_row);
+        answers.by.insert(view.me, self.own_rows(&view).await);
+
+        Ok(PortList {
+            ports: rows::combine(&view, &answers.by),
+            silent: answers.silent,
+        })
+    }
+
+    /// Answers [`Question::Ports`].
+    pub async fn rows_for_member(&self, after: Option<&HostRow>) -> Result<Vec<u8>, ApiError> {
+        let rows = self.own_rows(&*self.core.current_view()?).await;
+        Ok(portion(rows.iter().filter(|row| Some(*row) > after)))
+    }
+
+    async fn own_rows(&self, view: &View) -> Vec<HostRow> {
+        let publishing = self.publishing().await;
+        rows::of_host(
+            view,
+            &publishing.table(view),
+            publishing.at.as_ref(),
+            is_here,
+        )
+    }
+}
+
+fn clean_row(row: &mut HostRow) {
+    clean(&mut row.publication.leads_to);
+    if let PortState::Closed(closure) = &mut row.state {
+        clean(&mut closure.reason);
+    }
+}

@@ -1,0 +1,44 @@
+//! Decides who gets each port of a host.
+//!
+//! ```text
+//! view --claims()--> claims --+
+//!                             +--assign()--> PortTable --> rules, listeners, reservations,
+//!             HostFacts ------+                            admission, status, why, port ls
+//! ```
+//!
+//! [`assign`] cuts all claims into *cells*: consecutive ports at one address, or at all other
+//! addresses, for which the same claims compete. `ranking` selects the winner of each cell.
+//!
+//! INVARIANT: the winner does not depend on a host's addresses, programs or configuration. These
+//! only close a cell. So a moving address changes no owner, and other hosts can
+//! [predict](predicted) the winner, which they need to enforce policies.
+
+mod admission;
+mod assign;
+mod claims;
+mod exposure;
+mod facts;
+mod ranking;
+mod released;
+pub mod rows;
+mod starts;
+mod table;
+
+pub use admission::{Rejection, admit, newcomer};
+pub use assign::assign;
+pub use claims::{Claim, Claimant, claims};
+pub use exposure::{Exposure, exposures};
+pub use facts::{HostFacts, Precedence, forbidden};
+pub use starts::Starts;
+pub use table::{PortTable, Refusal, Refused, published_at};
+
+use crate::NodeId;
+use crate::view::View;
+
+/// Returns a host's table as every member can compute it, without the ports that the host closes.
+pub fn predicted(view: &View, host: NodeId) -> PortTable<'_> {
+    assign(&claims(view), &HostFacts::of(view, host))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,195 @@
+//! Requests for ports of the hosts.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+
+use crate::objects::{
+    Application, Endpoint, ForwardedPorts, PROJECT_LABEL, Published, Service, Span,
+};
+use crate::view::View;
+use crate::{Label, NodeId};
+
+/// Most names by which a reservation recognizes containers, so that it fits into a record.
+const MAX_NAMES: usize = 8;
+
+/// A request for a single port, or for a range that keeps its numbers.
+#[derive(Clone, Debug)]
+pub struct Claim<'a> {
+    pub place: Published,
+    /// Ports of the claimant's virtual address.
+    pub forwarded: ForwardedPorts,
+    pub by: Arc<Claimant<'a>>,
+}
+
+/// A service, or a group of containers that share their published ports.
+pub struct Claimant<'a> {
+    pub service: &'a Service,
+    view: &'a View,
+    /// Selected on demand, because only contested ports need them.
+    containers: OnceLock<Vec<&'a Endpoint>>,
+}
+
+/// Returns all claims that this host knows.
+pub fn claims(view: &View) -> Vec<Claim<'_>> {
+    let services = view.publishing().chain(&view.unrouted_ports);
+    services
+        .flat_map(|service| claims_of(view, service, OnceLock::new()))
+        .collect()
+}
+
+/// Returns the claims of a container that the view lacks, and those that compete with them.
+pub(super) fn claims_beside<'a>(
+    view: &'a View,
+    service: &'a Service,
+    container: &'a Endpoint,
+) -> Vec<Claim<'a>> {
+    let spans = service.spec.published_spans();
+    let mut all = claims(view);
+    all.retain(|claim| spans.iter().any(|s| s.meets(&claim.place.span()).is_some()));
+    all.extend(claims_of(view, service, OnceLock::from(vec![container])));
+    all
+}
+
+fn claims_of<'a>(
+    view: &'a View,
+    service: &'a Service,
+    containers: OnceLock<Vec<&'a Endpoint>>,
+) -> impl Iterator<Item = Claim<'a>> {
+    let by = Arc::new(Claimant {
+        service,
+        view,
+        containers,
+    });
+    let published = service.spec.published();
+    published.map(move |(place, forwarded)| Claim {
+        place,
+        forwarded,
+        by: by.clone(),
+    })
+}
+
+impl Claim<'_> {
+    /// Returns the ports of the virtual address behind a part of the claimed ports.
+    pub fn behind(&self, part: Span) -> ForwardedPorts {
+        let nth = part.first - self.place.port;
+        ForwardedPorts {
+            port: self.forwarded.port.saturating_add(nth),
+            target: self.forwarded.target.saturating_add(nth),
+            count: part.count(),
+            ..self.forwarded
+        }
+    }
+
+    /// Whether it is a range that keeps its numbers, or a part of one that has moved on the virtual
+    /// address.
+    pub(super) fn is_of_range(&self) -> bool {
+        let Published { proto, port, .. } = self.place;
+        let mut requested = self
+            .by
+            .containers()
+            .iter()
+            .flat_map(|e| e.published_ports());
+        self.place.is_range()
+            || requested.any(|r| r.count > 1 && r.port == r.target && r.span().has(proto, port))
+    }
+
+    pub(super) fn is(&self, other: &Self) -> bool {
+        self.place == other.place && Arc::ptr_eq(&self.by, &other.by)
+    }
+}
+
+impl<'a> Claimant<'a> {
+    pub fn containers(&self) -> &[&'a Endpoint] {
+        self.containers
+            .get_or_init(|| self.view.selected(self.service))
+    }
+
+    pub fn containers_on(&self, host: NodeId) -> impl Iterator<Item = &'a Endpoint> {
+        let containers = self.containers().iter().copied();
+        containers.filter(move |container| container.node == host)
+    }
+
+    pub fn runs_on(&self, host: NodeId) -> bool {
+        self.containers_on(host).next().is_some()
+    }
+
+    /// Whether it has a container whose names and project are known.
+    pub fn is_described(&self) -> bool {
+        self.containers().iter().any(|e| e.is_described())
+    }
+
+    /// Whether it is a container that Docker is starting.
+    pub fn is_anonymous(&self) -> bool {
+        self.service.is_of_containers() && !self.is_described()
+    }
+
+    pub fn project(&self) -> Option<&'a str> {
+        let project = self.service.spec.selector.get(PROJECT_LABEL)?;
+        self.service.is_of_containers().then_some(project)
+    }
+
+    /// Whether a client of one of them would get a wrong server from the other.
+    pub fn is_rival_of(&self, other: &Self) -> bool {
+        let is_replica = |own: &&Endpoint| {
+            let mut others = other.containers().iter();
+            others.any(|e| e.id == own.id || e.is_replica_of(own))
+        };
+        !self.containers().iter().any(is_replica)
+    }
+
+    pub(super) fn application(&self) -> Application {
+        let name = &self.service.spec.name;
+        if !self.service.is_of_containers() {
+            return Application::Service(name.clone());
+        }
+        if let Some(project) = self.project() {
+            return Application::Project(project.to_owned());
+        }
+
+        let names = self.containers().iter().flat_map(|e| &e.names);
+        let names = std::iter::once(name).chain(names);
+        Application::Containers(names.take(MAX_NAMES).cloned().collect())
+    }
+
+    /// Identifies it within its project. Only first names count, because other projects have the
+    /// same aliases.
+    pub(super) fn part_of_project(&self) -> Application {
+        let names = self.containers().iter().map(|e| e.called());
+        Application::Containers(names.take(MAX_NAMES).collect())
+    }
+
+    /// Returns its name for users, such as `shop/web` for a service of a Compose project.
+    pub fn title(&self) -> String {
+        let name = &self.service.spec.name;
+        let Some(project) = self.project() else {
+            return name.to_string();
+        };
+
+        // Compose names containers PROJECT-SERVICE-NUMBER, and gives them the alias SERVICE.
+        let is_service = |alias: &&Label| {
+            let stem = name.as_str().rsplit_once('-').map_or("", |(stem, _)| stem);
+            stem.ends_with(&format!("-{alias}"))
+        };
+        let mut aliases = self.containers().iter().flat_map(|e| &e.names);
+        let service = aliases.find(is_service).unwrap_or(name);
+        format!("{}/{service}", project.escape_debug())
+    }
+}
+
+/// Text such as `service "web"` or `container "db"`.
+impl fmt::Display for Claimant<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = &self.service.spec.name;
+        if self.service.is_of_containers() {
+            write!(f, "container \"{name}\"")
+        } else {
+            write!(f, "service \"{name}\"")
+        }
+    }
+}
+
+impl fmt::Debug for Claimant<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

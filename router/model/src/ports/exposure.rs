@@ -1,0 +1,53 @@
+//! Predicts where the internet can reach the ports of a new container, by a trial assignment.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::claims::claims_beside;
+use super::{HostFacts, assign};
+use crate::objects::{Endpoint, Span, service_of_container};
+use crate::public::is_public;
+use crate::view::View;
+
+/// Ports that a container would open on another host with a public address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exposure {
+    pub ports: Span,
+    pub host: String,
+    pub address: IpAddr,
+    /// The address is that of a NAT. A cloud's NAT forwards all ports, and a home router none.
+    pub is_nat: bool,
+}
+
+/// Leaves out ports that already lead to a replica of the container.
+pub fn exposures(view: &View, container: &Endpoint) -> Vec<Exposure> {
+    let service = service_of_container(container, view.plan.container_ports4());
+    let claims = claims_beside(view, &service, container);
+
+    let mut found = BTreeMap::new();
+    let addresses = view.member_addresses().into_iter();
+    for (address, node) in addresses.filter(|(ip, node)| is_public(*ip) && *node != view.me) {
+        let Some(host) = view.member(&node) else {
+            continue;
+        };
+        let mut facts = HostFacts::of(view, node);
+        facts.closed.extend(view.closed_ports_of(node).cloned());
+        let table = assign(&claims, &facts);
+
+        for place in table.routes.keys() {
+            let winner = table.at(address, place.proto, place.port);
+            if let Some(claim) = winner.filter(|claim| std::ptr::eq(claim.by.service, &service)) {
+                let ports = claim.place.span();
+                found.entry((ports, &host.name)).or_insert(Exposure {
+                    ports,
+                    host: host.name.to_string(),
+                    address,
+                    is_nat: !host.host_addrs.contains(&address),
+                });
+            }
+        }
+    }
+    found.into_values().collect()
+}

@@ -1,0 +1,98 @@
+//! Everything besides the claims that decides about the ports of one host.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::Starts;
+use crate::layout::{ESP_UDP_PORT, VXLAN_PORT};
+use crate::objects::{Abilities, ClosedAt, ClosedPorts, Obstacle, PortReservation, Span};
+use crate::view::View;
+use crate::{NodeId, Proto};
+
+/// Default port of nodes (`weft up --port`).
+const DEFAULT_PORT: u16 = 6783;
+const SSH_PORT: u16 = 22;
+
+/// Ports that no host publishes. They apply to TCP and UDP alike, so that users need not remember
+/// which.
+const FORBIDDEN: [(u16, Obstacle); 4] = [
+    (SSH_PORT, Obstacle::Ssh),
+    (DEFAULT_PORT, Obstacle::Weft),
+    (VXLAN_PORT, Obstacle::Weft),
+    (ESP_UDP_PORT, Obstacle::Weft),
+];
+
+/// Whether no host publishes this port.
+pub fn forbidden(port: u16) -> bool {
+    FORBIDDEN.iter().any(|(forbidden, _)| *forbidden == port)
+}
+
+/// The order of claims that all members expect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Precedence {
+    /// The order of 0.5.0, while a member lacks [`Abilities::PORT_TABLE`].
+    Released,
+    Current,
+}
+
+impl Precedence {
+    pub fn of(view: &View) -> Self {
+        // A new member has no abilities until its records arrive. It has no endpoint either.
+        let endpoints = view.endpoints.iter();
+        let endpoints = endpoints.chain(view.away.iter().map(|away| &away.endpoint));
+        let mut older = view.lacking(Abilities::PORT_TABLE);
+        if older.any(|member| endpoints.clone().any(|e| e.node == member.id)) {
+            Self::Released
+        } else {
+            Self::Current
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct HostFacts {
+    pub node: NodeId,
+    /// The claims come from this host's own view, so their virtual addresses are valid there.
+    pub is_own: bool,
+    pub precedence: Precedence,
+    /// Addresses that the host announces.
+    pub addrs: Vec<IpAddr>,
+    pub reservations: Vec<PortReservation>,
+    pub starts: Starts,
+    /// Ports that the host serves for nobody. If several entries apply, the first is the reason.
+    pub closed: Vec<ClosedPorts>,
+    /// Names of programs that hold ports only for the cluster's containers, and get no reservation.
+    pub runtimes: BTreeSet<String>,
+    /// The daemon relays all clients (`--respect-firewall`).
+    pub is_relayed: bool,
+}
+
+impl HostFacts {
+    /// Returns the facts that every member has about a host.
+    pub fn of(view: &View, node: NodeId) -> Self {
+        let closed = [Proto::Tcp, Proto::Udp].into_iter().flat_map(|proto| {
+            FORBIDDEN.map(|(port, obstacle)| {
+                ClosedPorts::new(Span::new(proto, port, 1), ClosedAt::All, obstacle)
+            })
+        });
+        let addrs = view.member(&node).map(|host| host.host_addrs.clone());
+
+        Self {
+            node,
+            is_own: node == view.me,
+            precedence: Precedence::of(view),
+            addrs: addrs.unwrap_or_default(),
+            reservations: view.reservations_of(node).cloned().collect(),
+            starts: Starts::default(),
+            closed: closed.collect(),
+            runtimes: BTreeSet::new(),
+            is_relayed: false,
+        }
+    }
+
+    /// Returns a port among these that SSH or weft needs on this host.
+    pub fn forbidden_in(&self, ports: Span) -> Option<&ClosedPorts> {
+        let mut forbidden = self.closed.iter().filter(|c| c.obstacle.is_forbidden());
+        forbidden.find(|closed| closed.ports.meets(&ports).is_some())
+    }
+}

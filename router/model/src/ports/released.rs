@@ -1,0 +1,59 @@
+//! The order of claims in versions up to 0.5.0. Hosts with these versions enforce policies for the
+//! winner that they expect. So all hosts keep this order while the cluster has one of them.
+
+use std::net::IpAddr;
+
+use super::{Claim, HostFacts, Precedence};
+use crate::objects::{Obstacle, seniority};
+
+/// Services by name, also those from labels, then local containers, then the oldest ones.
+pub(super) fn rank<'a>(claim: &Claim<'a>, host: &HostFacts) -> impl Ord + use<'a> {
+    let by = &claim.by;
+    let containers = by.service.is_of_containers().then(|| {
+        let since = by.containers().iter().map(|e| seniority(e)).min();
+        (!by.runs_on(host.node), since)
+    });
+    let is_unrecorded = by.service.is_declared() && !by.service.is_routed();
+    let name = &by.service.spec.name;
+    (is_unrecorded, claim.place.addr.is_none(), containers, name)
+}
+
+/// Whether a host reserves ports at this address. In the released order, that keeps rivals away
+/// from all other addresses too, so the host must have the address.
+pub(super) fn can_reserve_at(addr: Option<IpAddr>, host: &HostFacts) -> bool {
+    host.precedence == Precedence::Current
+        || addr.is_none_or(|ip| ip.is_loopback() || host.addrs.contains(&ip))
+}
+
+/// Returns why a claim loses all its ports because of some of them. `ranges` has all claims to
+/// ranges.
+pub(super) fn bar<'a>(
+    claim: &Claim<'a>,
+    ranges: &[&Claim<'a>],
+    host: &HostFacts,
+) -> Option<Obstacle> {
+    if let Some(obstacle) = bar_of_host(claim, host) {
+        return Some(obstacle);
+    }
+
+    let precedes = |range: &&Claim<'a>| {
+        range.place.addr == claim.place.addr
+            && range.place.span().meets(&claim.place.span()).is_some()
+            && rank(range, host) < rank(claim, host)
+            && bar_of_host(range, host).is_none()
+    };
+    let why = "its range overlaps another one, and a host runs weft 0.5.0 or older";
+    (claim.place.is_range() && ranges.iter().any(precedes)).then(|| Obstacle::Other(why.to_owned()))
+}
+
+fn bar_of_host(claim: &Claim<'_>, host: &HostFacts) -> Option<Obstacle> {
+    let Claim { place, by, .. } = claim;
+    if let Some(closed) = host.forbidden_in(place.span()) {
+        return Some(closed.obstacle.clone());
+    }
+
+    let mut overlapping = host.reservations.iter().filter(|r| r.overlaps(place));
+    let reservation = overlapping.find(|r| !r.holder.is(&by.application()))?;
+    let is_exempt = by.service.is_created() || by.runs_on(host.node);
+    (!is_exempt).then(|| Obstacle::Reserved(reservation.holder.clone()))
+}
