@@ -173,7 +173,7 @@ pub(crate) enum Command {
     /// Manage networks: containers reach each other directly only within one
     #[command(subcommand)]
     Network(NetworkCommand),
-    /// Manage the ports that this host reserves for one application
+    /// List published ports, and release reserved ones
     #[command(subcommand)]
     Port(port::PortCommand),
     /// Show multicast groups and their members

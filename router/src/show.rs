@@ -1,6 +1,7 @@
 //! Output of commands: aligned tables, units, and JSON with `--json`.
 
 pub(crate) mod output;
+mod ports;
 mod services;
 mod table;
 
@@ -21,6 +22,7 @@ use weft_model::objects::{
 use weft_model::underlay::{Offload, OffloadState};
 
 pub(crate) use output::line;
+pub(crate) use ports::ports;
 pub(crate) use services::{drained, service, services};
 pub(crate) use table::{screen, table};
 

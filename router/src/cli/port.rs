@@ -9,8 +9,24 @@ use crate::show;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PortCommand {
+    /// List the published ports of all hosts: where they lead, where they are open, and for whom
+    #[command(alias = "list")]
+    Ls(ListArgs),
     /// End this host's reservation of a port, so that another application can have it
     Release(ReleaseArgs),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Each host reports the ports that it serves. (public) marks a host that serves a port at a public
+address of one of its interfaces. Firewalls are not considered.
+
+Examples:
+  weft port ls
+  weft port ls --json")]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    json: JsonFlag,
 }
 
 #[derive(Debug, Args)]
@@ -35,7 +51,16 @@ fn parse_span(text: &str) -> Result<Span, PortError> {
 }
 
 pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
-    let PortCommand::Release(args) = command;
+    match command {
+        PortCommand::Ls(args) => {
+            show::data(args.json.json, &client.get("/v1/ports")?, show::ports);
+            Ok(())
+        }
+        PortCommand::Release(args) => release(&args, client),
+    }
+}
+
+fn release(args: &ReleaseArgs, client: &Client) -> anyhow::Result<()> {
     let request = ReleaseRequest { ports: args.port };
     let ended: Vec<PortReservation> = client.post("/v1/ports/release", &request)?;
     show::data(args.json.json, &ended, |ended| {
