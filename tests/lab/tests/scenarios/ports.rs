@@ -1,5 +1,8 @@
 //! Ports of services: port ranges, ports at one address, and ports that programs on the hosts use.
 
+mod stories;
+pub(crate) mod table;
+
 use std::time::Duration;
 
 use weft_lab::{Container, Host, Lab, Spawned};
@@ -21,6 +24,19 @@ fn answers(lab: &Lab, what: &str, wanted: &str, mut ask: impl FnMut() -> weft_la
     lab.wait(&format!("{wanted} answers {what}"), 20, || {
         let out = ask();
         out.is_ok() && out.ok().starts_with(&format!("{wanted} "))
+    });
+}
+
+/// Returns the name of the server that answers, or an empty text.
+pub(crate) fn server(client: &Host, proto: &str, to: &str) -> String {
+    let answer = client.tool(&["ask", proto, to, "--wait", "2"]).stdout;
+    answer.split(' ').next().unwrap_or_default().to_owned()
+}
+
+/// Waits until this server answers.
+pub(crate) fn leads_to(lab: &Lab, client: &Host, to: &str, name: &str) {
+    answers(lab, to, name, || {
+        client.tool(&["ask", "tcp", to, "--wait", "2"])
     });
 }
 

@@ -8,6 +8,7 @@ mod external;
 mod network_policy;
 mod outages;
 mod pods;
+mod ports;
 mod theft;
 
 use std::collections::BTreeSet;

@@ -5,18 +5,16 @@ use weft_lab::{Engine, Host};
 use super::compose::{project, write_project};
 use super::docker::{Engines, is_published};
 use crate::labels::{warns, words};
+use crate::ports::{leads_to, server};
 
 /// First word of the answer to the host's own processes on that port.
 fn own_answer(host: &Host, to: &str) -> String {
-    let answer = host.tool(&["ask", "tcp", to, "--wait", "1"]).stdout;
-    answer.split(' ').next().unwrap_or_default().to_owned()
+    server(host, "tcp", to)
 }
 
 /// Waits until this server answers the host's own processes.
 fn answers(engines: &Engines, host: &Host, to: &str, server: &str) {
-    let what = format!("{server} answers at {to}");
-    let lab = &engines.scene.lab;
-    lab.wait(&what, 20, || own_answer(host, to) == server);
+    leads_to(&engines.scene.lab, host, to, server);
 }
 
 /// Waits until Docker has told `h1` the container's name. Until then, any other may be its replica.
@@ -83,17 +81,21 @@ fn replicas_of_a_compose_service_share_its_port() {
 #[test]
 fn containers_that_start_together_get_different_ports() {
     let engines = Engines::new("docker-together", &[]);
-    let (scene, on_h1) = (&engines.scene, &engines.on_h1);
+    let scene = &engines.scene;
     let names = ["web1", "web2", "web3", "web4", "web5", "web6"];
     std::thread::scope(|scope| {
-        for name in names {
-            scope.spawn(move || on_h1.serve(name, &["--network", "weft", "-p", "80"]));
+        for (name, docker) in names
+            .into_iter()
+            .zip([&engines.on_h1, &engines.on_h2].repeat(3))
+        {
+            scope.spawn(move || docker.serve(name, &["--network", "weft", "-p", "80"]));
         }
     });
 
     let mut servers = Vec::new();
-    let is_each_reached = scene.lab.becomes_true(5, || {
-        let ports = (61_000..).take(names.len());
+    let is_each_reached = scene.lab.becomes_true(20, || {
+        // Each host has its own half of the range.
+        let ports = (61_000..61_003).chain(63_268..63_271);
         servers = ports
             .map(|port| own_answer(&scene.h1, &format!("127.0.0.1:{port}")))
             .collect();
@@ -104,23 +106,21 @@ fn containers_that_start_together_get_different_ports() {
 }
 
 #[test]
-fn one_port_for_two_containers_that_start_together_is_refused_or_reported() {
+fn one_port_for_two_containers_that_start_together_is_refused() {
     let engines = Engines::new("docker-same-port", &[]);
     let (scene, on_h1) = (&engines.scene, &engines.on_h1);
     let web = "weft], ports: [\"8080:80\"";
     let dir = write_project(on_h1, "shop", &[("one", web), ("two", web)]);
 
     let up = on_h1.compose(&dir, &["up", "-d"]);
-    if up.stderr.contains("already published by container") {
-        return;
-    }
+    assert!(up.stderr.contains("already published by container"), "{up}");
 
-    up.ok();
-    let is_reported = || scene.h1.status().to_string().contains("\"port-lost\"");
-    scene.lab.wait("the host warns", 30, is_reported);
-    on_h1.compose(&dir, &["rm", "-sf", "two"]).ok();
-    scene.lab.wait("the warning ends", 30, || !is_reported());
-    is_published(scene, 8080, "shop-one");
+    let running = on_h1
+        .compose(&dir, &words("ps --services --status running"))
+        .ok();
+    assert!(["one", "two"].contains(&running.as_str()), "{running}");
+    on_h1.compose(&dir, &["restart", "-t", "0", &running]).ok();
+    is_published(scene, 8080, &format!("shop-{running}"));
 }
 
 #[test]
@@ -175,7 +175,11 @@ fn service_at_one_host_s_address_keeps_containers_from_its_port_only_there() {
         .on_h2
         .serve("far", &words("--network weft -p 8080:80"));
     answers(&engines, &scene.h2, "127.0.0.1:8080", "far");
-    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    answers(&engines, &scene.h1, "127.0.0.1:8080", "far");
+    assert_eq!(
+        own_answer(&scene.h2, &format!("{}:8080", scene.h1.v4())),
+        ""
+    );
     is_refused(&engines.on_h1, "8080:80", "service \"shop\"");
 }
 
@@ -202,7 +206,7 @@ fn service_gets_its_floating_address_although_a_container_publishes_the_port() {
         answers(&engines, host, &format!("{floating}:8080"), "backend");
     }
     answers(&engines, &scene.h2, "127.0.0.1:8080", "far");
-    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    is_published(scene, 8080, "far");
     let shop = scene.h1.weft(&words("service inspect shop")).ok();
     assert!(!shop.contains("can't be served"), "{shop}");
 
@@ -220,7 +224,7 @@ fn backend_keeps_its_own_port_when_its_service_gets_it_at_one_address() {
     is_published(scene, 8080, "backend");
 
     create_shop(&engines, "127.0.0.1:8080:80");
-    warns(&scene.lab, &scene.h1, "both at one address and at all");
+    answers(&engines, &scene.h1, "127.0.0.1:8080", "backend");
     is_published(scene, 8080, "backend");
 }
 
@@ -254,7 +258,7 @@ fn loopback_port_leads_to_the_host_s_own_container_although_another_host_publish
 }
 
 #[test]
-fn port_that_a_declared_service_has_at_all_addresses_is_reported() {
+fn port_of_a_declared_service_is_only_for_its_containers_on_their_host() {
     let engines = Engines::new("docker-service-address", &[]);
     let (scene, on_h1) = (&engines.scene, &engines.on_h1);
     on_h1.serve(
@@ -266,12 +270,16 @@ fn port_that_a_declared_service_has_at_all_addresses_is_reported() {
     });
     is_published(scene, 8080, "all");
 
-    on_h1.serve("one", &words("--network weft -p 127.0.0.1:8080:80"));
-    warns(
-        &scene.lab,
-        &scene.h1,
-        "both at one address and at all addresses",
+    is_refused(on_h1, "127.0.0.1:8080:80", "service \"shop\"");
+    on_h1.serve(
+        "second",
+        &words("--network weft -l weft.service=shop -p 8080:80"),
     );
+
+    engines
+        .on_h2
+        .serve("blog", &words("--network weft -p 8080:80"));
+    answers(&engines, &scene.h2, "127.0.0.1:8080", "blog");
 }
 
 #[test]
@@ -286,17 +294,23 @@ fn second_declared_service_with_a_port_is_reported_until_the_port_is_free() {
         scene.h1.weft(&words("service inspect shop")).is_ok()
     });
 
-    on_h1.serve(
+    is_published(scene, 8080, "one");
+    engines.on_h2.serve(
         "two",
         &words("--network weft -l weft.service=blog -p 8080:80"),
     );
     let warning = "weft.service of container two has no effect: port 8080/tcp is already published";
-    warns(&scene.lab, &scene.h1, warning);
-    is_published(scene, 8080, "one");
+    warns(&scene.lab, &scene.h2, warning);
+    answers(&engines, &scene.h1, "127.0.0.1:8080", "one");
+    scene
+        .lab
+        .wait("h2 does not lead to the other service", 20, || {
+            own_answer(&scene.h2, "127.0.0.1:8080").is_empty()
+        });
 
     on_h1.run(&words("rm -f one")).ok();
     is_published(scene, 8080, "two");
-    assert!(!scene.h1.status().to_string().contains("label-ignored"));
+    assert!(!scene.h2.status().to_string().contains("label-ignored"));
 }
 
 #[test]

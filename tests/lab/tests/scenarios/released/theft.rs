@@ -9,7 +9,7 @@ use super::{reported, row, runs};
 use crate::removal::{nodes, unowned};
 use crate::theft::advised;
 
-fn change_to(host: &Host, release: Release) {
+pub(super) fn change_to(host: &Host, release: Release) {
     let before = runs(host);
     host.install(release);
     host.weft(&["restart"]).ok();
