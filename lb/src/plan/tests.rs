@@ -223,6 +223,17 @@ fn a_port_range_is_cut_around_the_host_s_own_ports() {
     assert!(netns.contains("ip daddr 10.32.0.10 udp dport 10000-20000 accept"));
 }
 
+#[test]
+fn redirected_listener_is_closed_also_at_excluded_addresses() {
+    let view = view();
+    let mut local = local(&view);
+    local.publishing.at = Some([[127, 0, 0, 1].into()].into());
+    local.publishing.redirected = [(published(8080), 40_000)].into();
+    let host = host_fragment(&plan(&view, &local)).to_string();
+    let [closed, skipped] = ["40000 } drop", "ip daddr != "].map(|rule| host.find(rule).unwrap());
+    assert!(closed < skipped, "{host}");
+}
+
 /// Checks that all jump targets exist. Otherwise the kernel refuses the whole table.
 fn leads_to_chains_that_are_there(text: &str) {
     for target in text.split("goto ").skip(1) {

@@ -41,15 +41,16 @@ pub fn host_fragment(plan: &LbPlan) -> Table {
         "ip daddr 127.0.0.0/8 return",
         "ip6 daddr ::1 return",
         "fib daddr type != local return",
-        elsewhere,
-        skip_exceptions(plan),
     ];
+    // These listeners are bound to all addresses, also to those without published ports.
     if !plan.publishing.redirected.is_empty() {
         let ports = plan.publishing.redirected.iter();
         let ports = ports.map(|(published, to)| format!("{} . {to}", published.proto));
         let ports = anonymous(ports.collect::<BTreeSet<_>>());
         rules.push(format!("meta l4proto . th dport {ports} drop"));
     }
+    rules.extend(elsewhere);
+    rules.extend(skip_exceptions(plan));
     published(plan, &mut table, &mut rules);
 
     let hook = "nat hook prerouting priority dstnat";
