@@ -115,12 +115,17 @@ fn one_port_for_two_containers_that_start_together_is_refused() {
     let up = on_h1.compose(&dir, &["up", "-d"]);
     assert!(up.stderr.contains("already published by container"), "{up}");
 
-    let running = on_h1
-        .compose(&dir, &words("ps --services --status running"))
-        .ok();
-    assert!(["one", "two"].contains(&running.as_str()), "{running}");
-    on_h1.compose(&dir, &["restart", "-t", "0", &running]).ok();
-    is_published(scene, 8080, &format!("shop-{running}"));
+    let mut running = String::new();
+    scene.lab.wait("exactly one runs", 20, || {
+        running = on_h1.run(&words("ps --format {{.Names}}")).ok();
+        running.lines().count() == 1
+    });
+    on_h1.run(&["restart", "-t", "0", &running]).ok();
+    is_published(
+        scene,
+        8080,
+        running.replace('_', "-").trim_end_matches("-1"),
+    );
 }
 
 #[test]
