@@ -60,6 +60,8 @@ pub struct Publishing {
     /// See [`HostFacts::closed`].
     pub closed: Vec<ClosedPorts>,
     pub starts: Starts,
+    /// Addresses of the host that claims or reservations name.
+    pub here: BTreeSet<IpAddr>,
 }
 
 impl Publishing {
@@ -67,6 +69,7 @@ impl Publishing {
     pub fn facts(&self, view: &View) -> HostFacts {
         let mut facts = HostFacts::of(view, view.me);
         facts.closed.extend(self.closed.iter().cloned());
+        facts.addrs.extend(&self.here);
         facts.starts = self.starts.clone();
         facts.is_relayed = self.relayed;
         facts
@@ -77,9 +80,25 @@ impl Publishing {
     pub fn table<'a>(&self, view: &'a View) -> PortTable<'a> {
         let mut table = ports::assign(&ports::claims(view), &self.facts(view));
         for route in table.routes.values_mut() {
-            route.take_if(|claim| !self.ports.contains(&claim.place));
+            route.take_if(|claim| !self.has_checked(claim.place));
         }
         table
+    }
+
+    /// A range stays checked when another container's port cuts it anew.
+    fn has_checked(&self, place: Published) -> bool {
+        if self.ports.contains(&place) {
+            return true;
+        }
+        let at_address = self
+            .ports
+            .iter()
+            .filter(|checked| checked.addr == place.addr);
+        place.is_range()
+            && place
+                .span()
+                .without(at_address.map(Published::span).collect())
+                .is_empty()
     }
 }
 

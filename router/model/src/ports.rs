@@ -9,9 +9,9 @@
 //! [`assign`] cuts all claims into *cells*: consecutive ports at one address, or at all other
 //! addresses, for which the same claims compete. `ranking` selects the winner of each cell.
 //!
-//! INVARIANT: the winner does not depend on a host's addresses, programs or configuration. These
-//! only close a cell. So a moving address changes no owner, and other hosts can
-//! [predict](predicted) the winner, which they need to enforce policies.
+//! INVARIANT: the winner at an address of a host does not depend on the host's programs or
+//! configuration, which only close a cell. So other hosts can [predict](predicted) it, which they
+//! need to enforce policies. They don't know the ports that only a container's own host serves.
 
 mod admission;
 mod assign;

@@ -105,7 +105,10 @@ fn taken_in(view: &View) -> Vec<(Span, String)> {
         .into_iter()
         .map(|(name, ports)| ServiceSpec::new(name, ports))
         .collect();
-    let services = view.publishing().map(|service| &service.spec);
+    let services = view
+        .publishing()
+        .chain(&view.unrouted_ports)
+        .map(|service| &service.spec);
     let published = services.chain(&declared).flat_map(|spec| {
         let ports = spec.published();
         ports.map(|(port, _)| (port.span(), spec.name.to_string()))

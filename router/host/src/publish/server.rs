@@ -107,16 +107,16 @@ impl PortServer {
     /// it must be repeated after [`Self::find_programs`].
     pub(super) async fn update(&mut self, view: &View, runtime: &RuntimePorts) -> Option<Records> {
         let claims = claims(view);
-        let here = addresses_here(view, &claims);
         let mut next = self.publishing.clone();
+        next.here = addresses_here(view, &claims);
         next.at = self.options.allowed.here();
-        next.closed = self.options.closed(&here, next.at.as_ref());
+        next.closed = self.options.closed(&next.here, next.at.as_ref());
 
         // The firewall filters by the published port, so a placeholder must listen there.
         let nothing = RuntimePorts::default();
         let site = Site {
             plan: view.plan,
-            here: &here,
+            here: &next.here,
             allowed: next.at.as_ref(),
             runtime: if next.relayed { &nothing } else { runtime },
             clients: if next.relayed {
@@ -148,10 +148,11 @@ impl PortServer {
                 .extend(self.ranges.update(&table, &self.relays));
         }
         next.starts.settle(view, &table);
-        self.publishing = next;
 
-        let excluded = self.options.announced(view, self.publishing.at.as_ref());
-        Some(Records::of(view, &table, &here, excluded))
+        let excluded = self.options.announced(view, next.at.as_ref());
+        let records = Records::of(view, &table, &next.here, excluded);
+        self.publishing = next;
+        Some(records)
     }
 
     /// Returns why a placeholder could not be bound to a single port. A program is not identified.
@@ -190,7 +191,7 @@ impl PortOptions {
         here: &BTreeSet<IpAddr>,
         allowed: Option<&BTreeSet<IpAddr>>,
     ) -> Vec<ClosedPorts> {
-        let own = [(Proto::Udp, self.own_port), (Proto::Tcp, self.own_port)].into_iter();
+        let own = std::iter::once((Proto::Udp, self.own_port));
         let own = own.chain(self.own_tcp_port.map(|port| (Proto::Tcp, port)));
         let mut closed: Vec<_> = own
             .map(|(proto, port)| {
@@ -274,6 +275,6 @@ mod tests {
         let closed = options.closed(&BTreeSet::new(), None);
         assert!(closed.iter().all(|closed| closed.obstacle.is_forbidden()));
         let ports = Vec::from_iter(closed.iter().map(|closed| closed.ports.to_string()));
-        assert_eq!(ports, ["7000/udp", "7000/tcp", "443/tcp"]);
+        assert_eq!(ports, ["7000/udp", "443/tcp"]);
     }
 }

@@ -32,6 +32,7 @@ pub use declared::{
     CHECK_LABEL, PORTS_LABEL, SERVICE_LABEL, declared_check, declared_selector, declared_services,
     is_declared, read_declared_ports,
 };
+pub(crate) use ports::MAX_MOVED;
 pub(super) use ports::parse_port;
 pub use ports::{
     ForwardedPorts, PortError, PortFault, Publish, Published, PublishedAt, PublishedPort,

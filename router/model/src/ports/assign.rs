@@ -5,17 +5,16 @@ use std::iter::Peekable;
 use std::net::IpAddr;
 
 use super::ranking::Contest;
-use super::{Claim, HostFacts, PortTable, Refusal, Refused};
+use super::{Claim, HostFacts, PortTable, Refusal, Refused, released};
 use crate::objects::{
     Application, ClosedPorts, MAX_RELAYED, Obstacle, PortReservation, Published, Span,
 };
 
 /// Decides about all claims on one host. Their order is irrelevant.
 pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
-    // Only the container's own host knows a port that a service's record lacks.
-    let claims = claims.iter().filter(|claim| {
-        host.is_own || claim.by.service.is_routed() || claim.by.service.is_of_containers()
-    });
+    let claims = claims
+        .iter()
+        .filter(|claim| host.is_own || claim.by.is_known_on(host.node));
     let ranges: Vec<_> = claims.clone().filter(|c| c.place.is_range()).collect();
 
     let mut claims = Sweep::new(claims.map(|claim| (claim.place.span(), claim)));
@@ -91,7 +90,11 @@ impl Piece<'_, '_> {
         let closed = self.closed.iter();
         let closed = closed.map(|(_, nth)| self.host.closed[*nth].at.addr());
 
-        let mut addresses: Vec<IpAddr> = claimed.chain(reserved).chain(closed).flatten().collect();
+        // Another host's records can name any number of addresses that it does not have.
+        let named = reserved.chain(closed).flatten();
+        let named = named.filter(|ip| self.host.is_own || self.host.addrs.contains(ip));
+
+        let mut addresses: Vec<IpAddr> = claimed.flatten().chain(named).collect();
         addresses.sort();
         addresses.dedup();
         addresses
@@ -199,7 +202,9 @@ impl<'a> Builder<'a> {
             && let Some(holder) = contest.new_holder(winner, obstacle)
         {
             self.reserve(place, winner.place.span(), holder);
-        } else if let Some(kept) = contest.reservation.filter(|r| r.addr == addr) {
+        } else if let Some(kept) = contest.reservation.filter(|r| r.addr == addr)
+            && released::can_reserve_at(addr, piece.host)
+        {
             self.reserve(place, kept.ports, kept.holder.clone());
         }
 

@@ -80,17 +80,19 @@ impl Claim<'_> {
         }
     }
 
-    /// Whether it is a range that keeps its numbers, or a part of one that has moved on the virtual
-    /// address.
-    pub(super) fn is_of_range(&self) -> bool {
-        let Published { proto, port, .. } = self.place;
+    /// Returns the whole range, if it was cut into several claims on the containers' virtual address.
+    pub(super) fn whole(&self) -> Published {
+        let Published {
+            proto, addr, port, ..
+        } = self.place;
         let mut requested = self
             .by
             .containers()
             .iter()
             .flat_map(|e| e.published_ports());
-        self.place.is_range()
-            || requested.any(|r| r.count > 1 && r.port == r.target && r.span().has(proto, port))
+        let range =
+            requested.find(|r| r.addr == addr && r.port == r.target && r.span().has(proto, port));
+        range.map_or(self.place, |range| range.span().at(addr))
     }
 
     pub(super) fn is(&self, other: &Self) -> bool {
@@ -111,6 +113,16 @@ impl<'a> Claimant<'a> {
 
     pub fn runs_on(&self, host: NodeId) -> bool {
         self.containers_on(host).next().is_some()
+    }
+
+    /// Whether a host other than this one has the same claims.
+    pub(super) fn is_known_on(&self, host: NodeId) -> bool {
+        if !self.service.is_of_containers() {
+            // Only a container's own host knows a port that its service's record lacks.
+            return self.service.is_routed();
+        }
+        let stays_on_host = self.service.spec.choice.is_some();
+        !stays_on_host || self.runs_on(host)
     }
 
     /// Whether it has a container whose names and project are known.

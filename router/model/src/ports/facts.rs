@@ -55,8 +55,8 @@ pub struct HostFacts {
     /// The claims come from this host's own view, so their virtual addresses are valid there.
     pub is_own: bool,
     pub precedence: Precedence,
-    /// Addresses that the host announces.
-    pub addrs: Vec<IpAddr>,
+    /// Addresses of the host, as far as they are known.
+    pub addrs: BTreeSet<IpAddr>,
     pub reservations: Vec<PortReservation>,
     pub starts: Starts,
     /// Ports that the host serves for nobody. If several entries apply, the first is the reason.
@@ -75,19 +75,27 @@ impl HostFacts {
                 ClosedPorts::new(Span::new(proto, port, 1), ClosedAt::All, obstacle)
             })
         });
-        let addrs = view.member(&node).map(|host| host.host_addrs.clone());
+        let addrs = view
+            .member(&node)
+            .into_iter()
+            .flat_map(|host| &host.host_addrs);
 
         Self {
             node,
             is_own: node == view.me,
             precedence: Precedence::of(view),
-            addrs: addrs.unwrap_or_default(),
+            addrs: addrs.copied().collect(),
             reservations: view.reservations_of(node).cloned().collect(),
             starts: Starts::default(),
             closed: closed.collect(),
             runtimes: BTreeSet::new(),
             is_relayed: false,
         }
+    }
+
+    /// `None` is all addresses.
+    pub(super) fn has_address(&self, addr: Option<IpAddr>) -> bool {
+        addr.is_none_or(|ip| ip.is_loopback() || self.addrs.contains(&ip))
     }
 
     /// Returns a port among these that SSH or weft needs on this host.

@@ -22,6 +22,8 @@ struct Rank {
     is_application: bool,
     is_wildcard: bool,
     is_elsewhere: bool,
+    /// The record of a service from labels outlasts its containers while a member is down.
+    is_abandoned: bool,
     lacks_reservation: bool,
     /// Among other hosts' applications, a service from labels comes first.
     is_remote_container: bool,
@@ -54,6 +56,11 @@ impl<'c, 'a> Contest<'c, 'a> {
         }
 
         let reservation = self.reservation?;
+        // A reservation at all addresses does not extend to one that has yet to arrive.
+        if reservation.addr.is_none() && !self.host.has_address(claim.place.addr) {
+            return None;
+        }
+
         // A floating address stays with its application, also while another one restarts here.
         let can_take_over =
             claim.place.addr.is_some() || reservation.addr.is_none_or(|ip| ip.is_loopback());
@@ -85,6 +92,7 @@ impl<'c, 'a> Contest<'c, 'a> {
             is_application,
             is_wildcard,
             is_elsewhere,
+            is_abandoned: is_application && by.containers().is_empty(),
             lacks_reservation: is_application && !self.reservation.is_some_and(|r| holds(by, r)),
             is_remote_container: local.is_none() && by.service.is_of_containers(),
             since: match local.or_else(oldest) {
@@ -128,6 +136,8 @@ impl<'c, 'a> Contest<'c, 'a> {
         let application = winner.by.application();
         let others = self.claims.iter().map(|claim| &claim.by);
         let mut rivals = others.filter(|by| by.is_described() && by.is_rival_of(&winner.by));
+
+        // A reservation for a project would not keep its own services apart.
         let is_local_sibling = |rival: &Claimant<'_>| {
             rival.runs_on(self.host.node) && rival.application().is(&application)
         };
@@ -156,7 +166,7 @@ impl<'c, 'a> Contest<'c, 'a> {
         };
 
         // Within a range, a socket may belong to a passing client.
-        let keeps_port = !winner.is_of_range()
+        let keeps_port = !winner.whole().is_range()
             && !winner.by.runs_on(self.host.node)
             && !self.host.runtimes.contains(&program.name);
         keeps_port.then(|| Application::Program(program.name.clone()))

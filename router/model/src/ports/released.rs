@@ -1,10 +1,11 @@
 //! The order of claims in versions up to 0.5.0. Hosts with these versions enforce policies for the
 //! winner that they expect. So all hosts keep this order while the cluster has one of them.
 
+use std::cell::LazyCell;
 use std::net::IpAddr;
 
-use super::{Claim, HostFacts, Precedence};
-use crate::objects::{Obstacle, seniority};
+use super::{Claim, HostFacts, Precedence, forbidden};
+use crate::objects::{MAX_MOVED, Obstacle, Published, seniority};
 
 /// Services by name, also those from labels, then local containers, then the oldest ones.
 pub(super) fn rank<'a>(claim: &Claim<'a>, host: &HostFacts) -> impl Ord + use<'a> {
@@ -21,8 +22,7 @@ pub(super) fn rank<'a>(claim: &Claim<'a>, host: &HostFacts) -> impl Ord + use<'a
 /// Whether a host reserves ports at this address. In the released order, that keeps rivals away
 /// from all other addresses too, so the host must have the address.
 pub(super) fn can_reserve_at(addr: Option<IpAddr>, host: &HostFacts) -> bool {
-    host.precedence == Precedence::Current
-        || addr.is_none_or(|ip| ip.is_loopback() || host.addrs.contains(&ip))
+    host.precedence == Precedence::Current || host.has_address(addr)
 }
 
 /// Returns why a claim loses all its ports because of some of them. `ranges` has all claims to
@@ -48,12 +48,25 @@ pub(super) fn bar<'a>(
 
 fn bar_of_host(claim: &Claim<'_>, host: &HostFacts) -> Option<Obstacle> {
     let Claim { place, by, .. } = claim;
-    if let Some(closed) = host.forbidden_in(place.span()) {
+    if let Some(closed) = host.forbidden_in(place.span())
+        && forbidden(closed.ports.first)
+    {
         return Some(closed.obstacle.clone());
     }
 
-    let mut overlapping = host.reservations.iter().filter(|r| r.overlaps(place));
+    let place = LazyCell::new(|| unit(claim));
+    let mut overlapping = host.reservations.iter().filter(|r| r.overlaps(&place));
     let reservation = overlapping.find(|r| !r.holder.is(&by.application()))?;
     let is_exempt = by.service.is_created() || by.runs_on(host.node);
     (!is_exempt).then(|| Obstacle::Reserved(reservation.holder.clone()))
+}
+
+/// Returns the ports that are barred together with a claim. Released versions can't cut a long range.
+pub(super) fn unit(claim: &Claim<'_>) -> Published {
+    let whole = claim.whole();
+    if whole.count > MAX_MOVED {
+        whole
+    } else {
+        claim.place
+    }
 }

@@ -122,10 +122,13 @@ pub fn of_host(
     for (place, claim, state) in served.chain(refused) {
         let state = if place.addr.is_none_or(&is_here) {
             state
-        } else if claim.place.addr.is_some() {
+        } else if claim.place.addr.is_none() {
+            continue;
+        } else if matches!(state, PortState::Open(_)) {
             PortState::Closed(Closure::new(NO_ADDRESS, "it lacks the address"))
         } else {
-            continue;
+            // Users must see this before a floating address arrives.
+            state
         };
         let publication = Publication::new(place, claim);
         rows.insert(HostRow { publication, state });

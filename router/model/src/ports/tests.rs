@@ -166,6 +166,44 @@ fn floating_address_never_leads_to_a_container_at_all_addresses() {
 }
 
 #[test]
+fn floating_address_gets_its_application_although_the_host_has_reserved_the_port() {
+    let mut cluster = Cluster::new();
+    cluster.start(&app("blog", Container, HERE, "80:80"));
+    cluster.start(&app("wiki", Container, 3, "80:80"));
+    cluster.start(&app("shop", Container, 2, &format!("{FLOATING}:80:80")));
+    cluster.view.members[0].host_addrs.push(FLOATING);
+    cluster.settle();
+    assert_eq!(cluster.server(FLOATING, 80), "shop");
+}
+
+#[test]
+fn reservation_at_another_host_s_address_closes_nothing_beside_an_old_member() {
+    let mut cluster = Cluster::new();
+    cluster.start(&app("one", Container, 2, "192.0.2.2:80:80"));
+    cluster.start(&app("all", Container, 3, "80:80"));
+    cluster.view.abilities.insert(node(3), Abilities::PROJECTS);
+    cluster.settle();
+    assert_eq!(cluster.server(OTHER, 80), "all");
+}
+
+#[test]
+fn long_range_stays_closed_while_an_old_member_enforces_no_policy_for_it() {
+    let mut cluster = Cluster::with_old_member();
+    cluster.start(&app("one", Container, HERE, "11502:11502"));
+    cluster.start(&app("wide", Container, 2, "11500-11799:11500-11799"));
+    assert_eq!(cluster.server(OTHER, 11600), "");
+}
+
+#[test]
+fn declared_service_without_containers_gives_way() {
+    let mut cluster = Cluster::new();
+    cluster.start(&app("shop", Declared, 2, "80:80"));
+    cluster.lose(2);
+    cluster.start(&app("blog", Container, 3, "80:80"));
+    assert_eq!(cluster.server(OTHER, 80), "blog");
+}
+
+#[test]
 fn range_loses_only_its_contested_port() {
     let mut cluster = Cluster::new();
     cluster.start(&app("one", Container, HERE, "11502:11502"));

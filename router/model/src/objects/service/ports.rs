@@ -8,7 +8,7 @@ use super::{ContainerPorts, Span};
 use crate::Proto;
 
 /// Most ports of a range that is forwarded to other port numbers: each port needs rules of its own.
-pub(super) const MAX_MOVED: u16 = 256;
+pub(crate) const MAX_MOVED: u16 = 256;
 /// Most ports that one container may publish. A range that keeps its numbers counts as one.
 pub(super) const MAX_PER_CONTAINER: usize = 256;
 

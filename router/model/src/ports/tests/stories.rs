@@ -13,7 +13,7 @@ use super::cluster::{
 use super::{nginx_at, port};
 use crate::Proto;
 use crate::objects::{Published, Span, seniority};
-use crate::ports::{Claim, Refusal, assign, claims, predicted, published_at};
+use crate::ports::{Claim, Refusal, assign, claims, predicted, published_at, released};
 use crate::view::View;
 
 const APPS: usize = 6;
@@ -178,7 +178,9 @@ fn other_hosts_predict_the_winner(cluster: &Cluster) {
     let view = cluster.view_of(2);
     let prediction = predicted(&view, node(HERE));
     let table = cluster.table();
-    for (at, port) in probes().filter(|(at, _)| *at != LOOPBACK) {
+    for (at, port) in
+        probes().filter(|(at, _)| *at == OTHER || view.members[0].host_addrs.contains(at))
+    {
         let server = server_in(&table, at, port);
         assert!(
             ["", server_in(&prediction, at, port)].contains(&server),
@@ -229,6 +231,11 @@ fn owners_stay(before: &Cluster, cluster: &Cluster, is_start: bool) {
             continue;
         };
 
+        let is_absent = !cluster.facts().has_address(now.place.addr);
+        if is_absent && reserved.is_some_and(|r| r.addr.is_none()) {
+            continue;
+        }
+
         if let Some(reserved) = reserved {
             let names = [now.by.application(), now.by.part_of_project()];
             assert!(
@@ -239,7 +246,7 @@ fn owners_stay(before: &Cluster, cluster: &Cluster, is_start: bool) {
             // A service without containers answers nobody.
             let is_same = then.by.application().is(&now.by.application());
             assert!(
-                is_same || !now.by.is_described(),
+                is_same || !now.by.is_described() || !then.by.is_described(),
                 "{at}:{port} {then:?} {now:?}"
             );
         }
@@ -280,7 +287,9 @@ fn assigned_by_0_5(view: &View) -> BTreeMap<Published, Claim<'_>> {
         let mut ranges = assigned
             .keys()
             .filter(|at| at.is_range() && at.addr == place.addr);
-        let mut reserved = view.reservations_of(view.me).filter(|r| r.overlaps(place));
+        let mut reserved = view
+            .reservations_of(view.me)
+            .filter(|r| r.overlaps(&released::unit(&claim)));
         let is_exempt = by.service.is_created() || by.runs_on(view.me);
         if ranges.all(|range| range.span().meets(&place.span()).is_none())
             && (is_exempt || reserved.all(|r| r.holder.is(&by.application())))
