@@ -20,8 +20,9 @@ use weft_fuzz::scene::Host;
 use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
 use weft_model::events::Event;
 use weft_model::objects::{
-    ALLOW_LABEL, Abilities, Confirmation, Grant, HEALTH_LABEL, Inventory, Kind, Lineage, Object,
-    PendingRemoval, Rule, ServiceExtras, ServiceSpec, Sweep, TokenUse, TokenUses, write_host_ports,
+    ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, Grant, HEALTH_LABEL, Inventory,
+    Kind, Lineage, Object, Obstacle, PendingRemoval, Program, Rule, ServiceExtras, ServiceSpec,
+    Span, Sweep, TokenUse, TokenUses, write_host_ports,
 };
 use weft_model::{NodeId, Now, Secret};
 
@@ -171,6 +172,17 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
         covers: vec![([2; 8], 9), ([4; 8], 0), ([5; 8], 0)],
         ..Lineage::default()
     };
+    let nginx = Program {
+        name: "nginx".to_owned(),
+        pid: 812,
+    };
+    let closed = |at, obstacle| {
+        Object::ClosedPorts(ClosedPorts::new(
+            Span::new(weft_model::Proto::Tcp, 80, 2),
+            at,
+            obstacle,
+        ))
+    };
     let objects = [
         (
             "confirmation of a worker's grant",
@@ -188,6 +200,19 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
             "secret that names two removed nodes",
             Object::Secret(Secret::new([7; 32])),
             Some(removals),
+        ),
+        (
+            "port of a program",
+            closed(ClosedAt::Wildcard, Obstacle::Program(nginx)),
+            None,
+        ),
+        (
+            "port that is closed at one address",
+            closed(
+                ClosedAt::One([192, 0, 2, 1].into()),
+                Obstacle::Other("why".to_owned()),
+            ),
+            None,
         ),
     ];
 
