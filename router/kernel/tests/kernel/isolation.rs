@@ -106,6 +106,8 @@ fn all_forms_of_permits_are_loaded_and_changed_without_replacing_the_table() {
                 "{}",
                 listed[0]
             );
+            // An administrator can save the host's rules and load them at boot.
+            sh("nft list ruleset | unshare --net nft -f -");
             handles.insert(listed.map(|text| text.lines().next().unwrap().to_owned()));
         }
         assert_eq!(handles.len(), 1, "{handles:?}");

@@ -259,23 +259,18 @@ fn other_programs_can_t_delete_the_second_filter() {
         lab.host.install_vxlan_filter(&vxlan).unwrap();
         ensure(lab, VXLAN_CARRIER).unwrap();
         let shown = sh("nft list ruleset");
-        let table = shown.lines().find(|l| l.contains("weft_vxlan_")).unwrap();
-        let name = table.split_whitespace().nth(2).unwrap().to_owned();
         for text in [
             "flags owner",
-            "ip saddr . @th,176,48 @peers",
+            "ip saddr 192.0.2.2 @th,176,48",
             "meta skuid",
-            "ip6 saddr . @th,176,48 @sealed6",
-            "elements = { 2001:db8::2 . ",
+            "ip6 saddr 2001:db8::2 @th,176,48",
         ] {
             assert!(shown.contains(text), "{text}: {shown}");
         }
-        let rules = || sh(&format!("nft list table inet {name}"));
+        let rules = || sh("nft list ruleset | sed -n '/^table inet weft_vxlan_/,/^}/p'");
         let before = rules();
-        for damage in ["flush ruleset", &format!("flush chain inet {name} in")] {
-            run(&format!("nft {damage}"));
-            assert_eq!(rules(), before, "{damage}");
-        }
+        sh("nft flush ruleset");
+        assert_eq!(rules(), before);
         lab.weft_netns().close_unguarded_vxlan(&lab.host).unwrap();
         let link = lab.in_weft_netns("ip -br link show wx0");
         assert!(link.contains("UP"), "{link}");
@@ -287,7 +282,7 @@ fn other_programs_can_t_delete_the_second_filter() {
         assert!(rules().contains("2001:db8::2 "));
         other.peers.clear();
         lab.host.install_vxlan_filter(&other).unwrap();
-        assert!(!rules().contains("elements"));
+        assert!(!rules().contains("saddr"));
         lab.host.remove_vxlan_filter();
         assert!(!lab.host.has_vxlan_filter());
         assert_eq!(sh("nft list ruleset"), "");

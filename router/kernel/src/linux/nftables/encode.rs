@@ -7,13 +7,15 @@ use crate::linux::netlink::raw::{CREATE, push, terminated};
 
 pub(crate) const NFT_MSG_NEWTABLE: u16 = 0;
 const NFT_MSG_NEWCHAIN: u16 = 3;
-const NFT_MSG_NEWRULE: u16 = 6;
+pub(crate) const NFT_MSG_NEWRULE: u16 = 6;
+const NFT_MSG_DELRULE: u16 = 8;
 pub(crate) const NFT_MSG_NEWSET: u16 = 9;
 pub(crate) const NFT_MSG_NEWSETELEM: u16 = 12;
 pub(crate) const NFT_MSG_DELSETELEM: u16 = 14;
-const APPEND: u16 = 0x800;
+pub(crate) const APPEND: u16 = 0x800;
 const NFT_TABLE_F_OWNER: u32 = 2;
 pub(crate) const PRE_ROUTING: u32 = 0;
+pub(crate) const FORWARD: u32 = 2;
 pub(crate) const LOCAL_OUT: u32 = 3;
 /// Runs before other chains of the type, which would not see packets that an earlier chain has
 /// translated.
@@ -28,7 +30,14 @@ pub(crate) const VALUE: u16 = 1;
 const VERDICT: u16 = 2;
 /// `NFT_GOTO`.
 const GOTO: u32 = (-4_i32).cast_unsigned();
+/// `NFT_JUMP`.
+const JUMP: u32 = (-3_i32).cast_unsigned();
+/// `NFT_CMP_EQ`, `NFT_CMP_NEQ`, `NFT_CMP_GTE`.
+const EQUAL: u32 = 0;
+const UNEQUAL: u32 = 1;
+pub(crate) const AT_LEAST: u32 = 5;
 const CT_STATE: u32 = 0;
+const CT_STATE_INVALID: u32 = 1;
 pub(crate) const META_MARK: u32 = 3;
 /// `NFT_BITWISE_LSHIFT`.
 const LEFT: u32 = 1;
@@ -61,6 +70,15 @@ pub(crate) const fn chain(
         hook,
         priority,
     }
+}
+
+/// Returns the name of an owned table. The socket's port makes it unique, because the old and the
+/// new daemon both have one during a handover.
+///
+/// `nft list ruleset` includes the table, and loading that text would fail as a whole because of
+/// the owner. nft ignores the trailing space, so it loads a copy, which disappears when nft exits.
+pub(crate) fn owned_name(purpose: &str, port: u32) -> String {
+    format!("weft_{purpose}_{port} ")
 }
 
 /// Creates a table that is deleted with the socket and that no other program can change.
@@ -98,6 +116,17 @@ pub(crate) fn new_rule(batch: &mut Batch, table: &str, chain: &str, rule: &[u8])
     });
 }
 
+/// Deletes one rule of a chain, or all.
+pub(crate) fn delete_rules(batch: &mut Batch, table: &str, chain: &str, handle: Option<u64>) {
+    batch.add(kind(NFT_MSG_DELRULE), 0, |body| {
+        push(body, 1, &terminated(table));
+        push(body, 2, &terminated(chain));
+        if let Some(handle) = handle {
+            push(body, 3, &handle.to_be_bytes());
+        }
+    });
+}
+
 pub(crate) fn nested(kind: u16, value: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     push(&mut body, kind, value);
@@ -116,10 +145,11 @@ pub(crate) fn numbers(of: &[(u16, u32)]) -> Vec<u8> {
         .collect()
 }
 
-/// Loads the connection's state. Any rule that does so enables connection tracking in the
-/// namespace, which chains of type `nat` need.
+/// Matches `ct state != invalid`, which is every packet in a chain of type `nat`. Such a rule
+/// enables connection tracking in the namespace, which these chains need.
 pub(crate) fn tracked() -> Vec<u8> {
-    expression("ct", &numbers(&[(1, REG), (2, CT_STATE)]))
+    let state = expression("ct", &numbers(&[(1, REG), (2, CT_STATE)]));
+    [state, compare(UNEQUAL, &CT_STATE_INVALID.to_ne_bytes())].concat()
 }
 
 pub(crate) fn meta(key: u32) -> Vec<u8> {
@@ -135,7 +165,11 @@ pub(crate) fn is_meta(key: u32, value: &[u8]) -> Vec<u8> {
 }
 
 pub(crate) fn is_equal(value: &[u8]) -> Vec<u8> {
-    let mut data = numbers(&[(1, REG), (2, 0)]);
+    compare(EQUAL, value)
+}
+
+pub(crate) fn compare(operator: u32, value: &[u8]) -> Vec<u8> {
+    let mut data = numbers(&[(1, REG), (2, operator)]);
     push(&mut data, 3, &nested(VALUE, value));
     expression("cmp", &data)
 }
@@ -146,13 +180,10 @@ pub(crate) fn is_marked(bits: u32) -> Vec<u8> {
     push(&mut mask, 4, &nested(VALUE, &bits.to_ne_bytes()));
     push(&mut mask, 5, &nested(VALUE, &[0; 4]));
 
-    let mut differs = numbers(&[(1, REG), (2, 1)]);
-    push(&mut differs, 3, &nested(VALUE, &[0; 4]));
-
     [
         meta(META_MARK),
         expression("bitwise", &mask),
-        expression("cmp", &differs),
+        compare(UNEQUAL, &[0; 4]),
     ]
     .concat()
 }
@@ -177,7 +208,17 @@ pub(crate) fn verdict(code: u32) -> Vec<u8> {
 
 /// Builds the verdict that continues in another chain without returning.
 pub(crate) fn goto(chain: &str) -> Vec<u8> {
-    let mut data = numbers(&[(1, GOTO)]);
+    to_chain(GOTO, chain)
+}
+
+pub(crate) fn jump(chain: &str) -> Vec<u8> {
+    let mut data = numbers(&[(1, REG_VERDICT)]);
+    push(&mut data, 2, &to_chain(JUMP, chain));
+    expression("immediate", &data)
+}
+
+fn to_chain(code: u32, chain: &str) -> Vec<u8> {
+    let mut data = numbers(&[(1, code)]);
     push(&mut data, 2, &terminated(chain));
     nested(VERDICT, &data)
 }

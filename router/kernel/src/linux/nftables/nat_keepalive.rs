@@ -13,7 +13,7 @@ use std::io;
 use crate::linux::netlink::nfnetlink::{Batch, TableFamily, open};
 use crate::linux::netlink::raw::RawSocket;
 use crate::linux::nftables::encode::{
-    AFTER_CONNTRACK, PRE_ROUTING, chain, new_chain, new_rule, new_table, tracked,
+    AFTER_CONNTRACK, PRE_ROUTING, chain, new_chain, new_rule, new_table, owned_name, tracked,
 };
 
 const CHAIN: &str = "keep";
@@ -28,7 +28,7 @@ impl NatKeepalive {
     /// Creates the table in the calling thread's namespace.
     pub(crate) fn create() -> io::Result<Self> {
         let socket = open()?;
-        let table = format!("weft_nat_{}", socket.port()?);
+        let table = owned_name("nat", socket.port()?);
 
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);

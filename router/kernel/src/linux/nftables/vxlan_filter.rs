@@ -25,85 +25,21 @@ use std::os::fd::{AsFd, BorrowedFd};
 use weft_model::carrier::{Seal, VxlanView};
 use weft_model::layout::VXLAN_PORT;
 
-use crate::linux::netlink::nfnetlink::{Batch, TableFamily, kind, open};
-use crate::linux::netlink::raw::{CREATE, RawSocket, push, terminated};
+use crate::linux::netlink::nfnetlink::{Batch, TableFamily, open};
+use crate::linux::netlink::raw::RawSocket;
 use crate::linux::nftables::encode::{
-    ACCEPT, AFTER_CONNTRACK, Chain, DROP, ITEM, LOCAL_OUT, META_L4PROTO, META_NFPROTO,
-    NETWORK_HEADER, NFPROTO_IPV4, NFPROTO_IPV6, NFT_MSG_DELSETELEM, NFT_MSG_NEWSET,
-    NFT_MSG_NEWSETELEM, PRE_ROUTING, REG, TRANSPORT_HEADER, VALUE, chain, expression, is_equal,
-    is_meta, meta, nested, new_chain, new_rule, new_table, numbers, payload, tracked, verdict,
+    ACCEPT, AFTER_CONNTRACK, AT_LEAST, Chain, DROP, FORWARD, LOCAL_OUT, META_L4PROTO, META_NFPROTO,
+    NETWORK_HEADER, NFPROTO_IPV4, NFPROTO_IPV6, PRE_ROUTING, REG, TRANSPORT_HEADER, chain, compare,
+    delete_rules, expression, is_equal, is_meta, jump, meta, new_chain, new_chain_without_hook,
+    new_rule, new_table, owned_name, payload, tracked, verdict,
 };
 
-const FORWARD: u32 = 2;
 /// Runs after the equivalent chain in `inet weft`, which counts the packets that it drops.
 const BEFORE_FILTER: i32 = -10 + 1;
 const META_SKUID: u32 = 10;
 const META_SECPATH: u32 = 25;
-/// The first register of four bytes.
-const REG32: u32 = 8;
-/// Bytes of a MAC in a key. It is padded with two zero bytes, because registers are filled in
-/// words.
-const MAC: usize = 8;
-/// Maximum number of elements per message: an attribute is limited to 64 KiB.
-const ELEMENTS: usize = 1024;
-
-/// IP version of the outer header: its netfilter number, the offset and length of the source
-/// address, and nft(8)'s type for such addresses.
-#[derive(Clone, Copy)]
-struct Version {
-    nfproto: u8,
-    source: u32,
-    length: usize,
-    shown_as: u32,
-}
-
-const V4: Version = Version {
-    nfproto: NFPROTO_IPV4,
-    source: 12,
-    length: 4,
-    shown_as: 7,
-};
-const V6: Version = Version {
-    nfproto: NFPROTO_IPV6,
-    source: 8,
-    length: 16,
-    shown_as: 8,
-};
-/// nft(8)'s type for MAC addresses.
-const ETHER_ADDR: u32 = 9;
-
-impl Version {
-    /// Returns the length of a key in bytes: an address and a MAC.
-    fn key(self) -> usize {
-        self.length + MAC
-    }
-}
-
-/// A set of peers with the same IP version and encryption. Rules of the same transaction refer to
-/// it by its ID.
-#[derive(Clone, Copy)]
-struct Set {
-    name: &'static str,
-    id: u32,
-    seal: Seal,
-    version: Version,
-}
-
-const SETS: [Set; 4] = [
-    set("peers", 1, Seal::Plain, V4),
-    set("sealed", 2, Seal::Esp, V4),
-    set("peers6", 3, Seal::Plain, V6),
-    set("sealed6", 4, Seal::Esp, V6),
-];
-
-const fn set(name: &'static str, id: u32, seal: Seal, version: Version) -> Set {
-    Set {
-        name,
-        id,
-        seal,
-        version,
-    }
-}
+/// Chain with one rule per peer. nft(8) could list a set of addresses and MACs, but not load it.
+const PEERS: &str = "peers";
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Sender {
@@ -111,6 +47,28 @@ struct Sender {
     /// Source address of the outer packets.
     address: IpAddr,
     mac: [u8; 6],
+}
+
+impl Sender {
+    fn rule(&self) -> Vec<u8> {
+        let (nfproto, offset, address) = match self.address {
+            IpAddr::V4(address) => (NFPROTO_IPV4, 12, address.octets().to_vec()),
+            IpAddr::V6(address) => (NFPROTO_IPV6, 8, address.octets().to_vec()),
+        };
+        let out_of_esp = self.uses_esp.then(|| is_meta(META_SECPATH, &[1]));
+
+        [
+            out_of_esp.unwrap_or_default(),
+            is_meta(META_NFPROTO, &[nfproto]),
+            payload(NETWORK_HEADER, offset, address.len() as u32, REG),
+            is_equal(&address),
+            // The MAC follows the UDP and VXLAN headers and the inner destination address.
+            payload(TRANSPORT_HEADER, 8 + 8 + 6, 6, REG),
+            is_equal(&self.mac),
+            verdict(ACCEPT),
+        ]
+        .concat()
+    }
 }
 
 /// Peers that may send VXLAN.
@@ -128,25 +86,6 @@ impl Senders {
         });
         Self(senders.collect())
     }
-
-    /// Returns the keys of one set.
-    fn keys(&self, set: Set) -> impl Iterator<Item = Vec<u8>> {
-        let is_sealed = set.seal == Seal::Esp;
-        let own = self
-            .0
-            .iter()
-            .filter(move |sender| sender.uses_esp == is_sealed);
-        own.filter_map(move |Sender { address, mac, .. }| {
-            let mut key = match address {
-                IpAddr::V4(address) => address.octets().to_vec(),
-                IpAddr::V6(address) => address.octets().to_vec(),
-            };
-            let is_of_set = key.len() == set.version.length;
-            key.extend(mac);
-            key.resize(set.version.key(), 0);
-            is_of_set.then_some(key)
-        })
-    }
 }
 
 /// The table, which the kernel deletes when this value is dropped.
@@ -161,17 +100,11 @@ impl VxlanFilter {
     /// Creates the table in the calling thread's namespace.
     pub(crate) fn create(senders: &Senders) -> io::Result<Self> {
         let socket = open()?;
-        // Each table has a unique name, because the old and the new daemon may both have one during
-        // a handover.
-        let table = format!("weft_vxlan_{}", socket.port()?);
+        let table = owned_name("vxlan", socket.port()?);
 
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
-        for set in SETS {
-            batch.add(kind(NFT_MSG_NEWSET), CREATE, |body| {
-                new_set(body, &table, set);
-            });
-        }
+        new_chain_without_hook(&mut batch, &table, PEERS);
         fill(&mut batch, &table, senders);
 
         for chain in CHAINS {
@@ -201,12 +134,7 @@ impl VxlanFilter {
         }
 
         let mut batch = Batch::new(TableFamily::Inet);
-        for set in SETS {
-            batch.add(kind(NFT_MSG_DELSETELEM), 0, |body| {
-                push(body, 1, &terminated(&self.table));
-                push(body, 2, &terminated(set.name));
-            });
-        }
+        delete_rules(&mut batch, &self.table, PEERS, None);
         fill(&mut batch, &self.table, senders);
 
         self.socket.transact(&batch.finish())?;
@@ -215,33 +143,10 @@ impl VxlanFilter {
     }
 }
 
-fn new_set(body: &mut Vec<u8>, table: &str, set: Set) {
-    push(body, 1, &terminated(table));
-    push(body, 2, &terminated(set.name));
-    push(body, 3, &0u32.to_be_bytes());
-    let shown_as = set.version.shown_as << 6 | ETHER_ADDR;
-    push(body, 4, &shown_as.to_be_bytes());
-    push(body, 5, &(set.version.key() as u32).to_be_bytes());
-    push(body, 10, &set.id.to_be_bytes());
-}
-
 fn fill(batch: &mut Batch, table: &str, senders: &Senders) {
-    for set in SETS {
-        let keys: Vec<Vec<u8>> = senders.keys(set).collect();
-        for some in keys.chunks(ELEMENTS) {
-            let elements: Vec<u8> = some.iter().flat_map(|key| element(key)).collect();
-            batch.add(kind(NFT_MSG_NEWSETELEM), CREATE, |body| {
-                push(body, 1, &terminated(table));
-                push(body, 2, &terminated(set.name));
-                push(body, 4, &set.id.to_be_bytes());
-                push(body, 3, &elements);
-            });
-        }
+    for sender in &senders.0 {
+        new_rule(batch, table, PEERS, &sender.rule());
     }
-}
-
-fn element(key: &[u8]) -> Vec<u8> {
-    nested(ITEM, &nested(1, &nested(VALUE, key)))
 }
 
 const CHAINS: [Chain; 3] = [
@@ -250,44 +155,25 @@ const CHAINS: [Chain; 3] = [
     chain("through", "filter", FORWARD, BEFORE_FILTER),
 ];
 
-/// Returns each rule with its chain. The first rules of `in` don't match a fragment that ends
-/// before the inner header, so the last one drops it. The remaining fragments are useless without
-/// it.
-fn rules() -> Vec<(&'static str, Vec<u8>)> {
-    let accepting = SETS.map(|set| {
-        let out_of_esp = match set.seal {
-            Seal::Plain => Vec::new(),
-            Seal::Esp => is_meta(META_SECPATH, &[1]),
-        };
-        let Version {
-            nfproto,
-            source,
-            length,
-            ..
-        } = set.version;
-        let rule = [
-            is_vxlan(),
-            out_of_esp,
-            is_meta(META_NFPROTO, &[nfproto]),
-            payload(NETWORK_HEADER, source, length as u32, REG32),
-            // The MAC follows the UDP and VXLAN headers and the inner destination address.
-            payload(TRANSPORT_HEADER, 8 + 8 + 6, 6, REG32 + length as u32 / 4),
-            is_listed(REG32, set),
-            verdict(ACCEPT),
-        ];
-        ("in", rule.concat())
-    });
-
-    let others = [
+/// Returns each rule with its chain. The peers' rules don't match a fragment that ends before the
+/// inner header, so `in` drops it. The remaining fragments are useless without it.
+fn rules() -> [(&'static str, Vec<u8>); 4] {
+    [
+        ("in", [is_vxlan(), jump(PEERS)].concat()),
         ("in", [is_vxlan(), tracked(), count_and_drop()].concat()),
         // Packets without a socket have no user and don't match.
         (
             "out",
-            [is_vxlan(), meta(META_SKUID), count_and_drop()].concat(),
+            [
+                is_vxlan(),
+                meta(META_SKUID),
+                compare(AT_LEAST, &[0; 4]),
+                count_and_drop(),
+            ]
+            .concat(),
         ),
         ("through", [is_vxlan(), count_and_drop()].concat()),
-    ];
-    accepting.into_iter().chain(others).collect()
+    ]
 }
 
 fn is_vxlan() -> Vec<u8> {
@@ -301,10 +187,4 @@ fn is_vxlan() -> Vec<u8> {
 
 fn count_and_drop() -> Vec<u8> {
     [expression("counter", &[]), verdict(DROP)].concat()
-}
-
-fn is_listed(register: u32, set: Set) -> Vec<u8> {
-    let mut data = nested(1, &terminated(set.name));
-    data.extend(numbers(&[(2, register), (4, set.id)]));
-    expression("lookup", &data)
 }

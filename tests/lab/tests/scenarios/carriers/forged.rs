@@ -329,8 +329,8 @@ fn flushing_the_host_s_rules_lets_no_vxlan_in() {
         own.map(str::to_owned)
     };
     let table = own(h2).expect("a table of weft's own");
-    h2.run(&["sh", "-c", &format!("nft delete {table}")])
-        .fails_with(1);
+    h2.run(&["nft", "flush", "ruleset"]).ok();
+    assert_eq!(own(h2).as_ref(), Some(&table));
     h2.run(&["nft", "list", "ruleset"]).ok();
     h2.weft(&["restart"]).ok();
     s.lab.wait("its successor has one of its own", 10, || {
