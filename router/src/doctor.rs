@@ -8,6 +8,7 @@ mod warning;
 use std::path::Path;
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Status, Warning};
@@ -63,6 +64,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
                     .iter()
                     .map(DoctorWarning::to_warning),
             );
+            notes.extend(answers.firewall);
         }
         (Some(Err(ClientError::Starting { step, .. })), _) => {
             findings.push(DoctorWarning::Starting { step }.to_warning());
@@ -91,6 +93,8 @@ struct Answers {
     /// Peers whose loss was measured just now.
     measured: Vec<PeerRow>,
     services: Vec<ServiceRow>,
+    /// Published ports that the host's firewall restricts.
+    firewall: Vec<Warning>,
 }
 
 fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
@@ -98,13 +102,18 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
     Ok(Answers {
         status: client.get("/v1/status")?,
         peers: client.get("/v1/peers")?,
-        measured: match client.get("/v1/peers/measured") {
-            // An older daemon, which is a finding of its own.
-            Err(error) if error.is_unknown_path() => Vec::new(),
-            answer => answer?,
-        },
+        measured: list_if_known(&client, "/v1/peers/measured")?,
         services: client.get("/v1/services")?,
+        firewall: list_if_known(&client, "/v1/firewall")?,
     })
+}
+
+fn list_if_known<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Vec<T>, ClientError> {
+    match client.get(path) {
+        // An older daemon, which is a finding of its own.
+        Err(error) if error.is_unknown_path() => Ok(Vec::new()),
+        answer => answer,
+    }
 }
 
 /// Returns notes on a service that was just created or changed, one line each.

@@ -72,6 +72,7 @@ mod connection_limit;
 mod ended;
 pub(crate) mod fastpath;
 mod host;
+mod host_firewall;
 mod icmp_errors;
 mod isolation;
 mod kube_proxy;

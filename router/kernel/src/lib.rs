@@ -52,6 +52,7 @@ pub use esp::{EspPlan, InstalledEspKeys, plan_esp};
 pub use filter::Guard;
 pub use filter::fastpath::{Backend, FastMemory, FastPath, plan_fast_path};
 pub use filter::vxlan::CarrierTraffic;
+pub use firewall::needs::Forwarded;
 pub use linux::carriers::esp::esp_available;
 pub use linux::carriers::esp_port::EspPort;
 pub use linux::carriers::udp_route::UdpRoute;
@@ -80,7 +81,7 @@ pub use linux::netlink::sock_diag::{
     EndedFlows, Listener, TcpFlow, tcp_flows, tcp_flows_here, tcp_is_finishing, tcp_is_open,
     tcp_listeners, tcp_listeners_here, tcp_served,
 };
-pub use linux::nftables::openings::blocked_ports_in;
+pub use linux::nftables::host_firewall::blocked_ports_in;
 pub use linux::system::netns::{NETNS_DIR, inside, netns_number, netns_of_socket, open_netns};
 pub use linux::system::sysctl::{boot_id, ipv6_available};
 pub use linux::system::unused::netns_unused;

@@ -4,6 +4,7 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use ipnet::IpNet;
 use serde::Serialize;
 use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
@@ -11,6 +12,7 @@ use weft_model::warning::Remedy;
 
 use crate::address_overlap::AddressOverlap;
 use crate::error::KernelError;
+use crate::firewall::advice::example_network;
 
 /// A problem shown by `weft status` and `weft doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -39,6 +41,8 @@ pub enum KernelWarning {
         port: u16,
         /// Command that opens the port.
         allow: String,
+        /// Whether the command also saves the rule for the next boot.
+        is_saved: bool,
     },
     /// The host's firewall blocks traffic from containers to a port opened by `--allow-host`.
     HostPortDropped {
@@ -46,6 +50,30 @@ pub enum KernelWarning {
         port: u16,
         /// Command that opens the port to containers only.
         allow: String,
+        is_saved: bool,
+    },
+    /// The host's firewall drops the clients of a published port, except those that it lists.
+    PublishedPortDropped {
+        proto: Proto,
+        port: u16,
+        is_v6: bool,
+        chain: String,
+        /// Command that admits an example network.
+        allow: String,
+        is_saved: bool,
+    },
+    /// The host's firewall drops connections from a LAN to the cluster.
+    LanDropped {
+        subnet: IpNet,
+        allow: String,
+        is_saved: bool,
+    },
+    /// The host's firewall drops packets that the host itself sends.
+    OutputDropped {
+        /// UDP port of the tunnels. `None` for packets to the cluster.
+        port: Option<u16>,
+        allow: String,
+        is_saved: bool,
     },
     /// Rules of iptables-legacy drop outgoing traffic of containers or traffic to published ports.
     LegacyIptables {
@@ -53,6 +81,8 @@ pub enum KernelWarning {
         program: &'static str,
         /// Whether the rules could be read. If not, they may or may not drop the traffic.
         is_known: bool,
+        allow: String,
+        is_saved: bool,
     },
     /// A container has reached the limit of open connections.
     TooManyConnections {
@@ -137,12 +167,15 @@ impl Remedy for KernelWarning {
     fn remedy(&self) -> Option<String> {
         match self {
             KernelWarning::FirewalldActive => Some(trusting()),
-            KernelWarning::LegacyIptables { program, .. } => Some(accepting(program)),
             KernelWarning::NetworkHidden(clash) => clash.remedy(),
             KernelWarning::ForwardsDropped { chain, rule } => {
                 rule.map(|handle| deleting(chain, handle))
             }
             KernelWarning::PortDropped { allow, .. }
+            | KernelWarning::LegacyIptables { allow, .. }
+            | KernelWarning::PublishedPortDropped { allow, .. }
+            | KernelWarning::LanDropped { allow, .. }
+            | KernelWarning::OutputDropped { allow, .. }
             | KernelWarning::HostPortDropped { allow, .. } => Some(allow.clone()),
             KernelWarning::KernelRefuses(_)
             | KernelWarning::PlainVxlanUnused { .. }
@@ -159,19 +192,48 @@ pub(crate) fn trusting() -> String {
     )
 }
 
-fn accepting(program: &str) -> String {
-    format!(
-        "{program} -I FORWARD -i {HOST_VETH} -j ACCEPT && \
-         {program} -I FORWARD -o {HOST_VETH} -j ACCEPT"
-    )
-}
-
 fn deleting(chain: &str, handle: u64) -> String {
     format!("nft delete rule {chain} handle {handle}")
 }
 
 impl fmt::Display for KernelWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.describe(f)?;
+
+        let (what, allow, is_saved) = match self {
+            Self::PublishedPortDropped {
+                is_v6,
+                allow,
+                is_saved,
+                ..
+            } => (example_network(*is_v6), allow, is_saved),
+            Self::PortDropped {
+                allow, is_saved, ..
+            }
+            | Self::HostPortDropped {
+                allow, is_saved, ..
+            }
+            | Self::LanDropped {
+                allow, is_saved, ..
+            }
+            | Self::OutputDropped {
+                allow, is_saved, ..
+            }
+            | Self::LegacyIptables {
+                allow, is_saved, ..
+            } => ("it", allow, is_saved),
+            _ => return Ok(()),
+        };
+        write!(f, "; to allow {what}")?;
+        if !is_saved {
+            f.write_str(", run this and add it to the rules that load at boot")?;
+        }
+        write!(f, ": {allow}")
+    }
+}
+
+impl KernelWarning {
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KernelWarning::KernelRefuses(refused) => {
                 write!(f, "the kernel refused a change: {refused}")
@@ -182,7 +244,7 @@ impl fmt::Display for KernelWarning {
                     "plain VXLAN is not used, all traffic is encrypted: {why}"
                 )
             }
-            KernelWarning::NetworkHidden(clash) => clash.fmt(f),
+            KernelWarning::NetworkHidden(clash) => write!(f, "{clash}"),
             KernelWarning::FirewalldActive => write!(
                 f,
                 "firewalld is active: published ports and outgoing traffic of containers need `{}`",
@@ -207,16 +269,41 @@ impl fmt::Display for KernelWarning {
                     ),
                 }
             }
-            KernelWarning::PortDropped { proto, port, allow } => write!(
+            KernelWarning::PortDropped { proto, port, .. } => write!(
                 f,
                 "the host's firewall drops traffic to weft's own port {port}/{proto}, so other \
-                 nodes or devices reach it only after this host has contacted them; \
-                 to allow it: {allow}"
+                 nodes or devices reach it only after this host has contacted them"
             ),
-            KernelWarning::HostPortDropped { proto, port, allow } => write!(
+            KernelWarning::HostPortDropped { proto, port, .. } => write!(
                 f,
                 "the host's firewall drops traffic from containers to port {port}/{proto}, which \
-                 --allow-host opens; to allow it: {allow}"
+                 --allow-host opens"
+            ),
+            KernelWarning::PublishedPortDropped {
+                proto,
+                port,
+                is_v6,
+                chain,
+                ..
+            } => write!(
+                f,
+                "the host's firewall drops IPv{} clients of the published port {port}/{proto} \
+                 that chain {chain} does not list",
+                if *is_v6 { 6 } else { 4 }
+            ),
+            KernelWarning::LanDropped { subnet, .. } => write!(
+                f,
+                "the host's firewall drops traffic from the LAN {subnet} to the cluster"
+            ),
+            KernelWarning::OutputDropped { port: None, .. } => f.write_str(
+                "the host's firewall drops outgoing traffic to the cluster, so programs on this \
+                 host reach neither containers nor weft's name server",
+            ),
+            KernelWarning::OutputDropped {
+                port: Some(port), ..
+            } => write!(
+                f,
+                "the host's firewall drops outgoing traffic to port {port}/udp of other nodes"
             ),
             KernelWarning::ContainerUnlimited { container, ip, why } => write!(
                 f,
@@ -233,13 +320,14 @@ impl fmt::Display for KernelWarning {
                  {refused} attempts to open more were dropped. `weft flows` shows them; \
                  container-connections in weft.toml raises the limit"
             ),
-            KernelWarning::LegacyIptables { program, is_known } => {
+            KernelWarning::LegacyIptables {
+                program, is_known, ..
+            } => {
                 let drops = if *is_known { "drop" } else { "may drop" };
                 write!(
                     f,
                     "{program} rules {drops} outgoing traffic of containers or traffic to \
-                     published ports; to allow it: {}",
-                    accepting(program)
+                     published ports"
                 )
             }
         }

@@ -26,7 +26,14 @@ pub(super) fn findings(status: &Status, peers: &[PeerRow]) -> Vec<Warning> {
     // Replaced below by findings that include the addresses that were tried.
     all.retain(|found| found.code != "host-down");
     all.extend(seen(status, peers).iter().map(DoctorWarning::to_warning));
-    all.extend(names(status).map(|finding| finding.to_warning()));
+
+    // The firewall would drop the test's query, but it does not see those of containers.
+    let is_blocked = all
+        .iter()
+        .any(|found| found.code == "output-dropped" && !found.fields.contains_key("port"));
+    if !is_blocked {
+        all.extend(names(status).map(|finding| finding.to_warning()));
+    }
     all
 }
 

@@ -37,7 +37,7 @@ pub(super) enum DoctorWarning {
     RangeInUse {
         why: String,
     },
-    /// Note: a service is reachable on a port that the host's firewall blocks.
+    /// Note: the firewall's INPUT rules block a published port, but don't see its IPv4 clients.
     PublishedPastFirewall {
         service: Label,
         proto: Proto,
@@ -100,13 +100,10 @@ impl fmt::Display for DoctorWarning {
                 port,
             } => write!(
                 f,
-                "port {port}/{proto} of service {service} is reachable although the firewall's \
-                 INPUT rules block it: published ports bypass INPUT. To apply these rules: weft up \
-                 --respect-firewall. To allow only one network: nft 'add table inet published; add \
-                 chain inet published first {{ type filter hook prerouting priority -150; }}; add \
-                 rule inet published first fib daddr type local {proto} dport {port} ip saddr \
-                 192.0.2.0/24 accept; add rule inet published first fib daddr type local {proto} \
-                 dport {port} drop'"
+                "the firewall's INPUT rules block port {port}/{proto} of service {service}, but \
+                 IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
+                 --respect-firewall. To allow only one network: weft service update {service} \
+                 --publish-from 192.0.2.0/24"
             ),
             DoctorWarning::NoFastPath { why } => write!(
                 f,

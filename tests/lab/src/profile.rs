@@ -176,6 +176,11 @@ impl Profile {
         (is_first && self.has(Trait::Firewalld)).then(|| {
             let firewalld = Firewall::firewalld(host);
             firewalld.run("firewall-cmd --add-port=6783/udp");
+            // IPv6 clients of published ports need a rule for incoming traffic.
+            for proto in ["tcp", "udp"] {
+                let rule = format!("rule family=ipv6 port port=1-65535 protocol={proto} accept");
+                firewalld.run(&format!("firewall-cmd --add-rich-rule='{rule}'"));
+            }
             firewalld
         })
     }

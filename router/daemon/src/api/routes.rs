@@ -23,6 +23,7 @@ use tracing::warn;
 use weft_host::error::ApiError;
 use weft_host::lost;
 use weft_host::system::clients::Clients;
+use weft_host::warning::to_warning;
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
@@ -112,6 +113,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/backup", post(backup))
         .route("/v1/peers", get(peers))
         .route("/v1/peers/measured", get(measured_peers))
+        .route("/v1/firewall", get(firewall))
         .route("/v1/endpoints", get(endpoints))
         .route("/v1/nodes", get(nodes))
         .route("/v1/token", post(token))
@@ -186,6 +188,11 @@ async fn peers(daemon: Shared) -> Answer {
 
 async fn measured_peers(daemon: Shared) -> Answer {
     json(daemon.peers().measure().await?)
+}
+
+async fn firewall(daemon: Shared) -> Answer {
+    let notes = daemon.kernel.status().notes;
+    json(notes.iter().map(to_warning).collect::<Vec<_>>())
 }
 
 async fn endpoints(daemon: Shared) -> Answer {

@@ -2,9 +2,10 @@
 //! thousand services, this takes longer than all the rest of a pass.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use weft_kernel::{Backend, ServiceMap};
+use weft_kernel::{Backend, Forwarded, ServiceMap};
 use weft_lb::{
     ASKS_HOST, ASKS_VIP, HASH_SEED, LbPlan, PreviousPlan, host_fragment, netns_fragment,
 };
@@ -33,6 +34,35 @@ pub(crate) struct Balance {
 }
 
 impl Balance {
+    /// Returns the published ports whose packets the host forwards, for each IP version.
+    pub(super) fn forwarded(&self) -> Vec<Forwarded> {
+        let plan = &self.plan;
+        if plan.publishing.relayed {
+            return Vec::new();
+        }
+
+        let mut found = Vec::new();
+        for (published, front) in &plan.published {
+            let vip6 = plan.ipv6.then(|| plan.plan.v6(front.vip).into());
+            let vips = [IpAddr::from(front.vip)]
+                .into_iter()
+                .chain(vip6)
+                .filter(|vip| {
+                    published
+                        .addr
+                        .is_none_or(|at| !at.is_loopback() && at.is_ipv6() == vip.is_ipv6())
+                });
+            let backends = plan.services.get(front);
+            found.extend(vips.map(|vip| Forwarded {
+                published: published.span(),
+                vip,
+                vip_port: front.port,
+                target: backends.map_or(front.port, |backends| backends.target),
+            }));
+        }
+        found
+    }
+
     /// Returns the plan for a view. `last` is reused if nothing has changed.
     pub(crate) fn of(view: &Arc<View>, facts: LocalFacts, last: Option<Self>) -> Self {
         let last = match last {

@@ -123,6 +123,8 @@ pub struct ReconcileStatus {
     pub(crate) lans: Vec<IpNet>,
     /// Problems that only the user can solve.
     pub warnings: Vec<KernelWarning>,
+    /// Published ports that the host's firewall restricts.
+    pub notes: Arc<[KernelWarning]>,
     /// Containers that have reached their limit of connections.
     pub over_limit: Vec<KernelWarning>,
     /// Open connections of the containers.
@@ -410,7 +412,7 @@ impl Worker {
         // Filters come first: an address must not work before it is policed, and nothing is
         // forwarded unfiltered.
         let netns_rules = self.netns_rules(&policed, &facts, &balance, refuses_ended);
-        let host_plan = plan_host(&view, &facts);
+        let mut host_plan = plan_host(&view, &facts).with_ports(balance.forwarded(), &self.ports);
         let host_rules = self.host_rules(&policed, &facts, &host_plan, &balance);
         let rules = netns_rules.clone().and(host_rules.clone());
         if rules.is_ok() {
@@ -460,6 +462,8 @@ impl Worker {
         self.fast
             .finish(&self.devices, &view, &facts, may_be_fast, by_vxlan);
 
+        // Only weft's table keeps the host from routing between its other networks.
+        host_plan.is_guarded = host_rules.is_ok();
         let host = self.reconcile_host(&view, &host_plan);
         self.read_counters(&view, distributed);
         netns_rules.and(netns).and(host_rules).and(host)
@@ -545,6 +549,7 @@ impl Worker {
 
         let mut status = self.kernel.status.lock();
         status.host_changes = done.host_changes;
+        status.notes = done.notes.into();
         status.lans.clone_from(&self.own_networks);
         let address_overlaps = address_overlaps(view, &done.networks).into_iter();
         status.warnings = address_overlaps.map(KernelWarning::NetworkHidden).collect();

@@ -1,6 +1,6 @@
 //! The base filter of the host's namespace.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use ipnet::Ipv4Net;
 use weft_model::Proto;
@@ -11,28 +11,53 @@ use weft_model::objects::Guest;
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::{CLAMP, for_host, host_sets, kube_proxy, lan, outside, vxlan};
+use super::{CLAMP, for_host, host_firewall, host_sets, kube_proxy, lan, outside, vxlan};
+use crate::firewall::published::Protection;
 
-/// Devices (by index) whose packets the host forwards only because weft enabled forwarding. Packets
-/// from them that are not for the cluster are dropped. Rules use indices, because device names may
-/// contain any character.
+/// The parts of the host's filter that depend on other programs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guard {
-    pub v4: BTreeSet<u32>,
-    pub v6: BTreeSet<u32>,
+    /// Index and name of the devices whose packets the host forwards only because weft enabled
+    /// forwarding. Packets from them that are not for the cluster are dropped.
+    pub(crate) v4: BTreeMap<u32, String>,
+    pub(crate) v6: BTreeMap<u32, String>,
+    pub(crate) protection: Protection,
     /// Whether other programs route the host's packets by ip rules (ip-rule(8)), possibly by source
     /// address.
     pub by_rules: bool,
 }
 
+/// Returns the suffix for `iif` and `oif`, and the value that matches a device. Saved rules with an
+/// index don't load before the device exists, so it is used only if nft can't express the name.
+pub(super) fn device_key(index: u32, name: &str) -> (&'static str, String) {
+    if name
+        .bytes()
+        .all(|byte| byte.is_ascii_graphic() && !b"\"\\*".contains(&byte))
+    {
+        ("name", format!("\"{name}\""))
+    } else {
+        ("", index.to_string())
+    }
+}
+
 impl Guard {
-    /// Builds one rule for each IP version that needs it.
-    fn rules(&self, rule: impl Fn(&str, &str, &str) -> String) -> Vec<String> {
-        let families = [("ipv4", &self.v4), ("ipv6", &self.v6)].into_iter();
-        let families = families.filter(|(_, devices)| !devices.is_empty());
-        let rules = families.map(|(family, devices)| {
-            let same = devices.iter().map(|device| format!("{device} . {device}"));
-            rule(family, &anonymous(devices), &anonymous(same))
+    /// Drops packets from the devices, if their input and output device compare by `operator`.
+    fn rules(&self, operator: &str) -> Vec<String> {
+        let mut groups: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for (family, devices) in [("ipv4", &self.v4), ("ipv6", &self.v6)] {
+            for (index, name) in devices {
+                let (suffix, key) = device_key(*index, name);
+                groups.entry((family, suffix)).or_default().push(key);
+            }
+        }
+
+        let rules = groups.into_iter().map(|((family, suffix), keys)| {
+            let same = anonymous(keys.iter().map(|key| format!("{key} . {key}")));
+            let devices = anonymous(keys);
+            format!(
+                "meta nfproto {family} iif{suffix} {devices} \
+                 iif{suffix} . oif{suffix} {operator} {same} counter drop"
+            )
         });
         rules.collect()
     }
@@ -40,15 +65,13 @@ impl Guard {
     /// Drops packets forwarded from one device to another. Packets that leave by their input device
     /// are excluded here, because they may have been bridged.
     fn across(&self) -> Vec<String> {
-        self.rules(|family, devices, same| {
-            format!("meta nfproto {family} iif {devices} iif . oif != {same} counter drop")
-        })
+        self.rules("!=")
     }
 
     /// Drops packets that are routed back to their input device. This runs at the NAT hook, which
     /// bridged packets don't reach.
     fn back(&self) -> Vec<String> {
-        self.rules(|family, _, same| format!("meta nfproto {family} iif . oif {same} counter drop"))
+        self.rules("==")
     }
 }
 
@@ -98,6 +121,7 @@ pub fn host_filter(view: &View, local: &LocalFacts, guard: &Guard) -> Table {
     host_input(&mut table, view);
     outside::host_chain(&mut table, view);
     host_forward(&mut table, view, local, guard);
+    host_firewall::renumber(&mut table, &guard.protection);
     table
 }
 
@@ -273,6 +297,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
         ),
         "ip saddr {range} jump base_from_cluster",
         "ip6 saddr {range6} counter drop",
+        host_firewall::limits(table, &guard.protection),
         "ct status dnat accept",
         "counter drop",
     ];

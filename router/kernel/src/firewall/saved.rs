@@ -1,51 +1,51 @@
 //! Parses the output of `iptables-save`, the only stable form of iptables-legacy rules.
 
-use std::collections::BTreeSet;
+use super::packet::{STATE_DNAT, STATE_ESTABLISHED, STATE_NEW};
+use super::ranges::Ranges;
+use super::table::{Base, Hook, Table, TableFamily};
+use super::{Chains, Expression, Field, Rule, Verdict, padded_name};
 
-use super::{Chains, Comparison, Expression, Field, Packet, Rule, Verdict, padded_name};
-
-/// The rules of one table.
-#[derive(Debug, Default)]
-pub(crate) struct Saved {
-    rules: Chains,
-    /// Chains with policy DROP.
-    dropping: BTreeSet<String>,
-}
-
-impl Saved {
-    /// Parses the text. Lines that are neither chains nor rules are ignored.
-    pub(crate) fn read(text: &str) -> Self {
-        let mut saved = Self::default();
-        for line in text.lines() {
-            let words = words(line);
-            let words: Vec<&str> = words.iter().map(String::as_str).collect();
-            match words[..] {
-                [chain, policy, ..] if chain.starts_with(':') => {
-                    let chain = chain[1..].to_owned();
-                    if policy == "DROP" {
-                        saved.dropping.insert(chain.clone());
-                    }
-                    saved.rules.chains.insert(chain, Vec::new());
-                }
-                ["-A", chain, ref rest @ ..] => {
-                    let rule = Rule {
-                        handle: 0,
-                        comment: None,
-                        expressions: expressions(rest, &saved.rules),
-                    };
-                    let of_chain = saved.rules.chains.entry(chain.to_owned());
-                    of_chain.or_default().push(rule);
-                }
-                _ => {}
+/// Parses the table `filter`. Lines that are neither chains nor rules are ignored.
+pub(crate) fn parse(family: TableFamily, text: &str) -> Table {
+    let mut rules = Chains::default();
+    let mut bases = Vec::new();
+    for line in text.lines() {
+        let words = words(line);
+        let words: Vec<&str> = words.iter().map(String::as_str).collect();
+        match words[..] {
+            [chain, policy, ..] if chain.starts_with(':') => {
+                let name = chain[1..].to_owned();
+                rules.chains.insert(name.clone(), Vec::new());
+                let hook = match name.as_str() {
+                    "INPUT" => Hook::Input,
+                    "FORWARD" => Hook::Forward,
+                    "OUTPUT" => Hook::Output,
+                    _ => continue,
+                };
+                bases.push(Base {
+                    name,
+                    hook,
+                    drops: policy == "DROP",
+                });
             }
+            ["-A", chain, ref rest @ ..] => {
+                let expressions = expressions(rest, &rules);
+                let chain = rules.chains.entry(chain.to_owned()).or_default();
+                chain.push(Rule {
+                    handle: chain.len() as u64 + 1,
+                    comment: None,
+                    expressions,
+                });
+            }
+            _ => {}
         }
-        saved
     }
-
-    /// Whether a base chain drops all of these packets.
-    pub(crate) fn drops_all(&self, base: &str, packet: &Packet) -> bool {
-        let drops = self.dropping.contains(base);
-        self.rules.drops_all(base, drops, packet, true).is_some()
+    Table {
+        family,
+        name: "filter".to_owned(),
+        is_legacy: true,
+        rules,
+        bases,
     }
 }
 
@@ -85,11 +85,27 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
                 is_not = true;
                 continue;
             }
-            "-m" | "--comment" => drop(value()),
-            "-i" => expressions.extend(compare(Field::In, is_not, device(value()))),
-            "-o" => expressions.extend(compare(Field::Out, is_not, device(value()))),
-            "-p" => expressions.extend(compare(Field::Protocol, is_not, protocol(value()))),
-            "--dport" | "--dports" if !is_not => expressions.push(ports(value())),
+            "-m" | "--comment" | "--limit" | "--limit-burst" => drop(value()),
+            "-i" => expressions.extend(Expression::equals(Field::In, device(value()), is_not)),
+            "-o" => expressions.extend(Expression::equals(Field::Out, device(value()), is_not)),
+            "-p" => expressions.extend(Expression::equals(
+                Field::Protocol,
+                protocol(value()),
+                is_not,
+            )),
+            "-s" => expressions.push(network(Field::Source, value(), is_not)),
+            "-d" => expressions.push(network(Field::Destination, value(), is_not)),
+            "--dport" | "--dports" => expressions.push(ports(Field::Port, value(), is_not)),
+            "--ctorigdstport" => expressions.push(ports(Field::OriginalPort, value(), is_not)),
+            "--state" | "--ctstate" => {
+                expressions.extend(Expression::states(states(value()), is_not))
+            }
+            "--ctdir" => expressions.extend(Expression::equals(
+                Field::Direction,
+                vec![0],
+                value() == "REPLY",
+            )),
+            "--match-set" if is_not => expressions.push(Expression::NotListed),
             "-j" | "-g" => {
                 // The target's own options follow.
                 expressions.extend(verdict(word, value(), known).map(Expression::Verdict));
@@ -103,24 +119,24 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
     expressions
 }
 
-fn compare(field: Field, is_not: bool, value: Vec<u8>) -> [Expression; 2] {
-    let is = if is_not {
-        Comparison::Unequal
-    } else {
-        Comparison::Equal
-    };
+fn network(field: Field, text: &str, is_negated: bool) -> Expression {
+    text.parse()
+        .map_or(Expression::Unknown, |net| Expression::Among {
+            field,
+            values: Ranges::of_net(net),
+            is_negated,
+        })
+}
 
-    let register = 8;
-    let load = Expression::Load {
-        to: register,
-        field,
-    };
-    let compare = Expression::Compare {
-        register,
-        is,
-        value,
-    };
-    [load, compare]
+/// Translates the states that weft's packets can have.
+fn states(list: &str) -> u32 {
+    let bits = list.split(',').map(|state| match state {
+        "NEW" => STATE_NEW,
+        "ESTABLISHED" => STATE_ESTABLISHED,
+        "DNAT" => STATE_DNAT,
+        _ => 0,
+    });
+    bits.sum()
 }
 
 /// A trailing plus sign matches any suffix.
@@ -147,9 +163,11 @@ fn port_range(range: &str) -> Option<(u16, u16)> {
     Some((from.parse().ok()?, to.parse().ok()?))
 }
 
-fn ports(list: &str) -> Expression {
+fn ports(field: Field, list: &str, is_negated: bool) -> Expression {
     let ports: Option<Vec<_>> = list.split(',').map(port_range).collect();
-    ports.map_or(Expression::Unknown, Expression::Ports)
+    ports.map_or(Expression::Unknown, |ports| {
+        Expression::ports(field, &ports, is_negated)
+    })
 }
 
 /// Returns `None` if the packet continues with the next rule.
@@ -167,20 +185,21 @@ fn verdict(how: &str, target: &str, known: &Chains) -> Option<Verdict> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::firewall::Packet;
+    use crate::firewall::evaluate::Checks;
+    use crate::firewall::openings::Openings;
 
     /// Whether the rules drop all forwarded traffic of containers, and traffic to weft's own port.
     fn closed(rules: &str) -> (bool, bool) {
-        let saved = Saved::read(rules);
-        let forwarded = Packet::forwarded(&["eth0".to_owned()].into(), false);
+        let table = parse(TableFamily::Ip, rules);
         let arriving = Packet {
             port: Some((17, 6783)),
             ..Packet::default()
         };
+        let input = table.rules.fate(&table.bases[0], &arriving, Checks::Passed);
         (
-            forwarded
-                .iter()
-                .any(|packet| saved.drops_all("FORWARD", packet)),
-            saved.drops_all("INPUT", &arriving),
+            !Openings::of(&table, &[], &[]).wanted.is_empty(),
+            input.unconsidered_drop().is_some(),
         )
     }
 

@@ -1,287 +1,300 @@
+use weft_model::Proto;
+use weft_model::objects::Span;
+
+use super::advice::BootFiles;
+use super::diagnosis::{Diagnosis, FirewallReport};
+use super::evaluate::Checks;
+use super::needs::{Device, Forwarded, Needs};
+use super::openings::Openings;
+use super::published::Protection;
+use super::table::{Table, TableFamily};
 use super::*;
 
-fn rule(handle: u64, expressions: Vec<Expression>) -> Rule {
-    Rule {
-        handle,
-        comment: None,
-        expressions,
+/// Parses iptables rules that are separated by semicolons. `policy` is that of `FORWARD`.
+fn table(policy: &str, rules: &str) -> Table {
+    let chains = format!(":FORWARD {policy}\n:INPUT ACCEPT\n:DOCKER-USER -\n:DOCKER -\n:mine -");
+    let text = format!("{chains}\n-A {}", rules.replace("; ", "\n-A "));
+    Table {
+        is_legacy: false,
+        ..saved::parse(TableFamily::Ip, &text)
     }
 }
 
-fn ours(handle: u64) -> Rule {
-    Rule {
-        comment: Some(RULE_COMMENT.to_owned()),
-        ..rule(handle, [vec![], is(Field::In, "weft0"), accept()].concat())
-    }
+fn uplink() -> [Device; 1] {
+    [Device {
+        name: "eth0".to_owned(),
+        index: 2,
+        is_uplink: true,
+        addresses: vec!["2001:db8::1/64".parse().unwrap()],
+    }]
 }
 
-/// Matches `iifname` or `oifname`. A trailing star matches any suffix.
-fn is(field: Field, name: &str) -> Vec<Expression> {
-    let mut value = name.trim_end_matches('*').as_bytes().to_vec();
-    if !name.ends_with('*') {
-        value.resize(IFNAMSIZ, 0);
-    }
-    let compare = Expression::Compare {
-        register: 8,
-        is: Comparison::Equal,
-        value,
-    };
-    vec![Expression::Load { to: 8, field }, compare]
+/// Returns weft's rules, each with its chain and the number of the next rule, or 0 at the end.
+fn wanted(table: &Table) -> String {
+    let rules = Openings::of(table, &[], &uplink()).wanted.into_iter();
+    let rules = rules.map(|(at, kind)| format!("{kind:?} {} {}", at.chain, at.rule.unwrap_or(0)));
+    rules.collect::<Vec<_>>().join(", ")
 }
 
-/// Matches `ct state`.
-fn state(bits: u32) -> Vec<Expression> {
-    let (from, to) = (8, 8);
-    let none = 0u32.to_ne_bytes().to_vec();
-    vec![
-        Expression::Load {
-            to,
-            field: Field::State,
-        },
-        Expression::Mask {
-            from,
-            to,
-            mask: bits.to_ne_bytes().to_vec(),
-            xor: none.clone(),
-        },
-        Expression::Compare {
-            register: 8,
-            is: Comparison::Unequal,
-            value: none,
-        },
-    ]
-}
-
-fn accept() -> Vec<Expression> {
-    vec![Expression::Verdict(Verdict::Accept)]
-}
-
-fn drop() -> Vec<Expression> {
-    vec![Expression::Verdict(Verdict::Drop)]
-}
-
-fn jump(to: &str) -> Vec<Expression> {
-    vec![Expression::Verdict(Verdict::Jump(to.to_owned()))]
-}
-
-/// Creates a table with the chain `forward` and others.
-fn table(forward: Vec<Rule>, others: Vec<(&str, Vec<Rule>)>) -> Chains {
-    let others = others.into_iter().chain([("forward", forward)]);
-    Chains {
-        chains: others
-            .map(|(name, rules)| (name.to_owned(), rules))
-            .collect(),
-        ..Chains::default()
-    }
-}
-
-fn packets() -> Vec<Packet> {
-    Packet::forwarded(&["eth0".to_owned()].into(), false)
-}
-
-fn openings(chains: &Chains, drops: bool) -> Openings {
-    let name = "forward";
-    chains.openings(&[Base { name, drops }], &packets())
-}
-
-/// Returns chain and rule of each position.
-fn positions(chains: &Chains, drops: bool) -> Vec<(String, Option<u64>)> {
-    let positions = openings(chains, drops).positions.into_iter();
-    positions
-        .map(|position| (position.chain, position.rule))
-        .collect()
-}
+const AT_POLICY: &str = "Outgoing FORWARD 0, Incoming FORWARD 0";
 
 #[test]
-fn accept_rules_come_before_the_rule_or_policy_that_drops() {
-    let established = || rule(1, [state(6), accept()].concat());
-    let by_policy = table(vec![established()], vec![]);
-    assert_eq!(positions(&by_policy, false), []);
-    assert_eq!(positions(&by_policy, true), [("forward".to_owned(), None)]);
-    let by_rule = table(vec![established(), rule(2, drop())], vec![]);
-    assert_eq!(
-        positions(&by_rule, false),
-        [("forward".to_owned(), Some(2))]
-    );
-    let elsewhere = table(
-        vec![rule(1, jump("end")), rule(2, accept())],
-        vec![("end", vec![established(), rule(4, drop())])],
-    );
-    assert_eq!(positions(&elsewhere, true), [("end".to_owned(), Some(4))]);
+fn incoming_connections_pass_only_the_drop_that_docker_bypasses() {
+    assert_eq!(wanted(&table("ACCEPT", "")), "");
+    assert_eq!(wanted(&table("DROP", "")), AT_POLICY);
+    for (rules, expected) in [
+        (
+            "FORWARD -j DOCKER; FORWARD -j REJECT",
+            "Outgoing FORWARD 2, Incoming FORWARD 2",
+        ),
+        (
+            "FORWARD -j REJECT; FORWARD -j DOCKER",
+            "Outgoing FORWARD 1, Replies FORWARD 1",
+        ),
+        (
+            "FORWARD -j mine; mine -j DROP",
+            "Outgoing mine 1, Replies mine 1",
+        ),
+        ("FORWARD -i eth+ -j DROP", "Replies FORWARD 1"),
+        ("FORWARD -i eth1 -j DROP", ""),
+        (
+            "FORWARD -j DOCKER-USER; DOCKER-USER -i eth0 -j DROP",
+            "Replies DOCKER-USER 1",
+        ),
+        (
+            "DOCKER-USER -s 192.0.2.7/32 -j DROP",
+            "DockerUser FORWARD 0",
+        ),
+    ] {
+        assert_eq!(wanted(&table("ACCEPT", rules)), expected, "{rules}");
+    }
+
+    let other = Table {
+        family: TableFamily::Inet,
+        ..table("DROP", "")
+    };
+    assert_eq!(wanted(&other), "Outgoing FORWARD 0, Replies FORWARD 0");
 }
 
 #[test]
 fn rules_that_drop_only_some_packets_are_left_alone() {
-    let some = |expressions: Vec<Expression>| [vec![Expression::Unknown], expressions].concat();
-    let limits = || {
-        vec![
-            rule(1, some(drop())),
-            rule(2, some(accept())),
-            rule(3, some(jump("end"))),
-        ]
-    };
-    let chains = table(limits(), vec![("end", vec![rule(4, drop())])]);
-    assert_eq!(positions(&chains, false), []);
-    assert_eq!(positions(&chains, true), [("forward".to_owned(), None)]);
-    let invalid = table(vec![rule(1, [state(1), drop()].concat())], vec![]);
-    assert_eq!(positions(&invalid, false), []);
-}
-
-#[test]
-fn a_drop_after_a_partial_return_is_left_alone() {
-    let perhaps = |verdict| rule(1, vec![Expression::Unknown, Expression::Verdict(verdict)]);
-    let check = |last: Vec<Expression>| {
-        let check = vec![perhaps(Verdict::Return), rule(2, last)];
-        table(vec![rule(3, jump("check"))], vec![("check", check)])
-    };
-    assert_eq!(positions(&check(drop()), false), []);
-    let by_policy = [("forward".to_owned(), None)];
-    assert_eq!(positions(&check(drop()), true), by_policy);
-    assert_eq!(positions(&check(accept()), true), by_policy);
-    let meant = [is(Field::In, "weft0"), accept()].concat();
-    let packet = &packets()[0];
-    assert_eq!(check(meant).drops_all("forward", true, packet, true), None);
-    let base = table(vec![perhaps(Verdict::Return), rule(2, drop())], vec![]);
-    assert_eq!(positions(&base, false), [("forward".to_owned(), Some(2))]);
-}
-
-#[test]
-fn a_match_on_the_uplink_matches_all_packets_from_it() {
-    let from = |uplink| {
-        table(
-            vec![rule(1, [is(Field::In, uplink), drop()].concat())],
-            vec![],
-        )
-    };
-    assert_eq!(positions(&from("eth1"), false), []);
-    assert_eq!(
-        positions(&from("eth*"), false),
-        [("forward".to_owned(), Some(1))]
-    );
+    for rules in [
+        "FORWARD -s 192.0.2.0/24 -j DROP; FORWARD -p tcp -j ACCEPT",
+        "FORWARD -m mark --mark 1 -j mine; mine -j DROP",
+        "FORWARD --ctstate INVALID -j DROP",
+        "FORWARD --ctstate NEW -j mine; mine --mark 1 -j RETURN; mine -j DROP",
+    ] {
+        assert_eq!(wanted(&table("ACCEPT", rules)), "", "{rules}");
+        assert_eq!(wanted(&table("DROP", rules)), AT_POLICY, "{rules}");
+    }
 }
 
 #[test]
 fn a_rule_that_names_weft0_is_deliberate() {
-    let accepts = |name| {
-        let sides =
-            [Field::In, Field::Out].map(|side| rule(1, [is(side, name), accept()].concat()));
-        table(sides.to_vec(), vec![])
-    };
-    assert_eq!(positions(&accepts("weft0"), true), []);
-    assert_eq!(
-        positions(&accepts("wg0"), true),
-        [("forward".to_owned(), None)]
-    );
-    // The rule matches only some packets, but these are weft's.
-    let limited = [Field::In, Field::Out].map(|side| {
-        let expressions = [is(side, "weft0"), vec![Expression::Unknown], accept()];
-        rule(1, expressions.concat())
-    });
-    assert_eq!(positions(&table(limited.to_vec(), vec![]), true), []);
-    let refused = table(
-        vec![rule(7, [is(Field::Out, "weft0"), drop()].concat())],
-        vec![],
-    );
-    let found = openings(&refused, false);
-    assert!(found.positions.is_empty());
-    assert_eq!(found.deliberate.first().unwrap().rule, Some(7));
+    for selection in [
+        "FORWARD -o weft0 -j ACCEPT",
+        "FORWARD -i eth0 -o weft0 -s 192.0.2.0/24 -j ACCEPT",
+        "FORWARD -o weft0 -j mine; mine -p tcp -j ACCEPT; mine -j DROP",
+    ] {
+        assert_eq!(
+            wanted(&table("DROP", selection)),
+            "Outgoing FORWARD 0",
+            "{selection}"
+        );
+    }
+
+    let found = Openings::of(&table("ACCEPT", "FORWARD -o weft0 -j DROP"), &[], &uplink());
+    assert!(found.wanted.is_empty());
+    assert_eq!(found.deliberate.first().unwrap().rule, Some(1));
 }
 
 #[test]
-fn weft_s_rules_stay_while_they_are_needed_and_complete() {
-    let with = |ours: Vec<Rule>| {
-        let last = rule(9, drop());
-        table(ours.into_iter().chain([last]).collect(), vec![])
+fn weft_s_rules_stay_only_directly_before_their_drop() {
+    let is_complete = |policy, rules: &str| {
+        let mut table = table(policy, rules);
+        for rule in table.rules.chains.values_mut().flatten() {
+            rule.comment = Some(RULE_COMMENT.to_owned());
+        }
+        Openings::of(&table, &[], &uplink()).are_in(&table)
     };
-    let out = || Rule {
-        expressions: [is(Field::Out, "weft0"), accept()].concat(),
-        ..ours(2)
-    };
-    assert!(!openings(&with(vec![]), false).is_complete);
-    assert!(!openings(&with(vec![ours(1)]), false).is_complete);
-    assert!(openings(&with(vec![ours(1), out()]), false).is_complete);
-    assert!(!openings(&with(vec![ours(1), out(), ours(3), out()]), false).is_complete);
-    let needless = table(vec![ours(1), out()], vec![]);
-    assert_eq!(openings(&needless, false).positions, BTreeSet::new());
-    assert!(!openings(&needless, false).is_complete);
-    assert!(openings(&table(vec![], vec![]), false).is_complete);
-}
 
-fn to_port(port: u16) -> Packet {
-    Packet {
-        port: Some((17, port)),
-        ..Packet::default()
-    }
-}
-
-/// Whether the policy drops packets to the port after these expressions.
-fn is_dropped(expressions: Vec<Expression>, sets: Vec<(&str, Vec<Element>)>, port: u16) -> bool {
-    let mut chains = table(vec![rule(1, expressions)], vec![]);
-    let sets = sets.into_iter();
-    chains.sets = sets
-        .map(|(name, elements)| (name.to_owned(), elements))
-        .collect();
-    chains
-        .drops_all("forward", true, &to_port(port), true)
-        .is_some()
-}
-
-fn element(port: u16, is_end: bool, verdict: Option<Verdict>) -> Element {
-    Element {
-        key: port.to_be_bytes().to_vec(),
-        is_end,
-        verdict,
-    }
-}
-
-#[test]
-fn ports_are_matched_in_sets_ranges_and_maps() {
-    let look_up = |is_verdict_map| {
-        let field = Field::Port;
-        let look_up = Expression::LookUp {
-            register: 8,
-            set: "ports".to_owned(),
-            is_negated: false,
-            is_verdict_map,
-        };
-        vec![Expression::Load { to: 8, field }, look_up]
-    };
-    let among = || [look_up(false), accept()].concat();
-    let single = || {
-        vec![(
-            "ports",
-            vec![element(80, false, None), element(6783, false, None)],
-        )]
-    };
-    assert!(!is_dropped(among(), single(), 6783));
-    assert!(is_dropped(among(), single(), 6784));
-    let range = || {
-        let ends = [(0, true), (6000, false), (7000, true)];
-        vec![(
-            "ports",
-            ends.map(|(port, is_end)| element(port, is_end, None))
-                .to_vec(),
-        )]
-    };
-    assert!(!is_dropped(among(), range(), 6999));
-    assert!(is_dropped(among(), range(), 7000));
-    assert!(is_dropped(among(), range(), 80));
-    let map = || vec![("ports", vec![element(6783, false, Some(Verdict::Accept))])];
-    assert!(!is_dropped(look_up(true), map(), 6783));
-    assert!(is_dropped(look_up(true), map(), 80));
-    let of_iptables = || {
-        [
-            vec![Expression::Ports(vec![(22, 22), (6700, 6800)])],
-            accept(),
-        ]
-        .concat()
-    };
-    assert!(!is_dropped(of_iptables(), vec![], 6783));
-    assert!(is_dropped(of_iptables(), vec![], 80));
+    let pair = "FORWARD -i weft0 -j ACCEPT; FORWARD -o weft0 -j ACCEPT";
+    assert!(is_complete("DROP", pair));
+    assert!(!is_complete("ACCEPT", pair));
+    assert!(!is_complete("DROP", "FORWARD -i weft0 -j ACCEPT"));
+    assert!(!is_complete("DROP", &format!("{pair}; {pair}")));
+    assert!(!is_complete(
+        "DROP",
+        &format!("{pair}; FORWARD -s 192.0.2.7/32 -j DROP")
+    ));
 }
 
 #[test]
 fn loops_of_chains_end_the_evaluation() {
-    let chains = table(vec![rule(1, jump("forward"))], vec![]);
-    assert_eq!(positions(&chains, true), [("forward".to_owned(), None)]);
+    assert_eq!(wanted(&table("DROP", "FORWARD -j FORWARD")), AT_POLICY);
+}
+
+/// Whether a rule that looks the port up in these elements accepts it.
+fn is_accepted(elements: &[(u16, bool)], is_verdict_map: bool, port: u16) -> bool {
+    let mut table = table("DROP", "FORWARD -j ACCEPT");
+    let elements = elements.iter().map(|(port, is_end)| Element {
+        key: port.to_be_bytes().to_vec(),
+        is_end: *is_end,
+        verdict: is_verdict_map.then_some(Verdict::Accept),
+    });
+    table
+        .rules
+        .sets
+        .insert("ports".to_owned(), elements.collect());
+
+    let look_up = [
+        Expression::Load {
+            to: REGISTER,
+            field: Field::Port,
+        },
+        Expression::LookUp {
+            register: REGISTER,
+            set: "ports".to_owned(),
+            is_negated: false,
+            is_verdict_map,
+        },
+    ];
+    let rule = &mut table.rules.chains.get_mut("FORWARD").unwrap()[0];
+    rule.expressions
+        .splice(..usize::from(is_verdict_map), look_up);
+
+    let packet = Packet {
+        port: Some((17, port)),
+        ..Packet::default()
+    };
+    !table
+        .rules
+        .fate(&table.bases[0], &packet, Checks::Applied)
+        .is_closed()
+}
+
+#[test]
+fn ports_are_matched_in_sets_ranges_and_maps() {
+    let single = [(80, false), (6783, false)];
+    let range = [(0, true), (6000, false), (7000, true)];
+    for is_map in [false, true] {
+        assert!(is_accepted(&single, is_map, 6783));
+        assert!(!is_accepted(&single, is_map, 6784));
+        assert!(is_accepted(&range, is_map, 6999));
+        assert!(!is_accepted(&range, is_map, 7000));
+        assert!(!is_accepted(&range, is_map, 80));
+    }
+}
+
+/// Returns the needs of `-p 8080:80`.
+fn publishing(vip: &str) -> Needs {
+    let port = Forwarded {
+        published: Span::new(Proto::Tcp, 8080, 1),
+        vip: vip.parse().unwrap(),
+        vip_port: 8080,
+        target: 80,
+    };
+    Needs {
+        forwards: true,
+        changes_packets: true,
+        published: vec![port],
+        ..Needs::default()
+    }
+}
+
+#[test]
+fn ipv6_clients_are_those_that_input_admits() {
+    let office = Ranges::of_net("fd01::/64".parse().unwrap());
+    for (rules, expected) in [
+        ("INPUT -p tcp --dport 8080 -j ACCEPT; INPUT -j DROP", None),
+        ("INPUT --match-set bans src -j DROP", None),
+        ("INPUT -s fd01::/64 -j DROP", Some(office.complement())),
+        (
+            "INPUT -j mine; mine -s fd01::/64 -j RETURN; mine -j DROP",
+            Some(office.clone()),
+        ),
+        (
+            "INPUT -i eth0 -d 2001:db8::1/128 ! -s fd01::/64 -j DROP",
+            Some(office),
+        ),
+        (
+            "INPUT ! --match-set staff src -j DROP",
+            Some(Ranges::default()),
+        ),
+        (
+            "INPUT --mark 1 -j ACCEPT; INPUT -j DROP",
+            Some(Ranges::default()),
+        ),
+    ] {
+        let table = Table {
+            family: TableFamily::Ip6,
+            ..table("ACCEPT", rules)
+        };
+        let protection = Protection::of(&[table], &publishing("fd00::1"), &uplink());
+        let clients = protection
+            .entrances
+            .first()
+            .map(|first| first.limits[0].clients.clone());
+        assert_eq!(clients, expected, "{rules}");
+    }
+}
+
+#[test]
+fn packets_are_renumbered_only_for_rules_that_need_it() {
+    for (rule, expected) in [
+        ("--dport 80 -j DROP", true),
+        ("--dport 8080 -j ACCEPT", true),
+        ("--dport 8080 -j DROP", false),
+        ("--dport 443 -j DROP", false),
+        ("-o docker0 --dport 80 -j ACCEPT", false),
+    ] {
+        let table = table("ACCEPT", &format!("FORWARD -p tcp {rule}"));
+        let protection = Protection::of(&[table], &publishing("10.47.0.2"), &uplink());
+        assert_eq!(!protection.renumbered.is_empty(), expected, "{rule}");
+    }
+}
+
+fn report(table: Table) -> FirewallReport {
+    let tables = [table];
+    let devices = uplink();
+    let files = BootFiles::default();
+    let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
+    diagnosis.check(&publishing("10.47.0.2"), &Protection::default());
+    diagnosis.report
+}
+
+#[test]
+fn a_list_of_clients_is_a_note_and_a_closed_host_a_warning() {
+    let closed = "FORWARD -i eth0 --ctstate NEW -j DROP";
+    let found = report(table("ACCEPT", closed));
+    assert_eq!((found.warnings.len(), found.notes.len()), (1, 0));
+    assert!(
+        found.warnings[0]
+            .to_string()
+            .contains("add it to the rules that load at boot")
+    );
+
+    let found = report(table(
+        "ACCEPT",
+        &format!("FORWARD -s 192.0.2.0/24 -j ACCEPT; {closed}"),
+    ));
+    assert_eq!((found.warnings.len(), found.notes.len()), (0, 1));
+}
+
+#[test]
+fn advice_for_iptables_legacy_keeps_docker_user_in_force() {
+    let table = table(
+        "DROP",
+        "FORWARD -j DOCKER-USER; DOCKER-USER -s 192.0.2.7/32 -j DROP",
+    );
+    let text = report(Table {
+        is_legacy: true,
+        ..table
+    })
+    .warnings[0]
+        .to_string();
+    assert!(
+        text.contains("-A FORWARD -o weft0") && !text.contains("-I"),
+        "{text}"
+    );
 }

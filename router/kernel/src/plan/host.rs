@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use weft_model::claims;
 use weft_model::host::LocalFacts;
 use weft_model::layout::{
     GATEWAY_MAC, GATEWAY4, GATEWAY6, HOST_TABLE, HOST_VETH, RELAY_MARK, RELAY_MARK_MASK,
@@ -13,8 +12,10 @@ use weft_model::layout::{
 };
 use weft_model::objects::HostPorts;
 use weft_model::view::View;
+use weft_model::{Proto, claims};
 
 use super::{METRIC_FALLBACK, METRIC_ROUTE, plain_route};
+use crate::firewall::needs::{Forwarded, Needs};
 use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction, Selector, Via};
 
 /// Wanted state of the host's namespace.
@@ -25,10 +26,11 @@ pub struct HostPlan {
     /// Whether the host must forward packets, for published ports or for containers' outgoing
     /// traffic.
     pub forward: bool,
+    /// Whether the host's filter is in place. Without it, weft does not enable forwarding.
+    pub is_guarded: bool,
     /// Whether the kernel supports IPv6.
     pub ipv6: bool,
-    /// Ports of the host's programs that containers may reach.
-    pub open: HostPorts,
+    pub(crate) needs: Needs,
     /// The cluster's IPv4 and IPv6 ranges. They contain all destinations of the routes.
     range4: Ipv4Net,
     pub(crate) range6: Ipv6Net,
@@ -64,17 +66,28 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
         add_relay_routes(&mut kernel, local.ipv6);
     }
 
-    HostPlan {
-        kernel,
-        forward: !local.publishing.ports.is_empty()
-            || !local.veths.is_empty()
-            || !local.externals.is_empty(),
-        ipv6: local.ipv6,
+    let forward = !local.publishing.ports.is_empty()
+        || !local.veths.is_empty()
+        || !local.externals.is_empty();
+    let lans = view.own_externals().filter(|endpoint| endpoint.is_lan());
+    let needs = Needs {
+        forwards: forward,
+        changes_packets: !local.in_user_namespace,
+        lans: lans.flat_map(|lan| lan.subnets()).copied().collect(),
         open: local
             .host_ports
             .iter()
             .map(|open| (open.proto, open.port))
             .collect(),
+        name_server: Some(view.plan.dns4().into()),
+        ..Needs::default()
+    };
+    HostPlan {
+        kernel,
+        forward,
+        is_guarded: true,
+        ipv6: local.ipv6,
+        needs,
         range4: view.plan.range,
         range6,
     }
@@ -142,6 +155,18 @@ fn add_cluster_routes(
 }
 
 impl HostPlan {
+    /// Adds the ports that concern the host's firewall: the published ones, and weft's `own`.
+    #[must_use]
+    pub fn with_ports(mut self, published: Vec<Forwarded>, own: &HostPorts) -> Self {
+        self.needs.tunnels = own
+            .iter()
+            .copied()
+            .filter(|(proto, _)| *proto == Proto::Udp)
+            .collect();
+        self.needs.published = published;
+        self
+    }
+
     /// Returns the plan adapted to other programs' routing. If a family has routes or ip rules that
     /// could take precedence, weft's routes move to their own table, with a rule before all others.
     /// This is avoided otherwise: the first additional ip rule in a namespace makes the kernel

@@ -72,7 +72,9 @@ impl Scene {
             let all = self.h1.status()["warning_details"].as_array().cloned();
             let all = all.unwrap_or_default();
             for closed in all.iter().filter(|closed| !reported.contains(closed)) {
-                firewall.run(closed["remedy"].as_str().unwrap());
+                // These hosts share the machine's files, so nothing is saved there.
+                let remedy = closed["remedy"].as_str().unwrap();
+                firewall.run(remedy.split(" && sed ").next().unwrap());
             }
             let is_done = all.is_empty() && !reported.is_empty();
             reported.extend(all);
@@ -88,6 +90,7 @@ fn weft_works_beside_ufw_and_after_its_reload() {
     let scene = Scene::new("ufw");
     let (h1, h2) = (&scene.h1, &scene.h2);
     let ufw = Firewall::ufw(h1);
+    ufw.run("ufw allow from ::/0 to any port 8080");
     let before = Snapshot::take(h1);
     h1.up(&[]);
     assert_eq!(scene.opened_as_told(&ufw), ["port-dropped"]);
@@ -116,6 +119,7 @@ fn firewalld_that_comes_later_leaves_all_ways_open_also_after_its_reload() {
     h1.publish_web();
     let connection = scene.hold();
     let firewalld = Firewall::firewalld(h1);
+    firewalld.run("firewall-cmd --permanent --add-port=8080/tcp");
     // The command reloads the firewall.
     let reported = scene.opened_as_told(&firewalld);
     h2.join(h1);
@@ -160,4 +164,161 @@ fn status_has_the_commands_that_open_iptables_legacy() {
     assert_eq!(reported, ["legacy-iptables", "port-dropped"]);
     h2.join(h1);
     scene.all_ways_are_open(&web);
+}
+
+/// The state at boot, before Docker starts, with rules that were saved while weft 0.5.0 ran.
+#[test]
+fn saved_docker_user_applies_without_docker_and_loses_stale_rules() {
+    let Scene {
+        lab,
+        h1,
+        h2,
+        outside,
+        ..
+    } = &Scene::new("stale");
+    let rules = format!(
+        "*filter\n:DOCKER-USER - [0:0]
+-A INPUT -p udp --dport 6783 -m comment --comment weft -j ACCEPT
+-A DOCKER-USER -s {} -j ACCEPT
+-A DOCKER-USER -i weft0 -m comment --comment weft -j ACCEPT
+-A DOCKER-USER -o weft0 -m comment --comment weft -j ACCEPT
+-A DOCKER-USER -i eth0 -j DROP\nCOMMIT\n",
+        h2.v4()
+    );
+    h1.run_with(&["iptables-restore"], rules.as_bytes()).ok();
+    h1.up(&[]);
+    let web = h1.serve("web", &[]);
+    h1.publish_web();
+
+    let ask = ["ask", "tcp", &format!("{}:8080", h1.v4()), "--wait", "1"];
+    lab.wait("the listed client is served", 20, || h2.tool(&ask).is_ok());
+    assert!(!outside.tool(&ask).is_ok());
+    web.ask("tcp", &format!("{}:80", outside.v4())).ok();
+
+    h1.paste("iptables-save | iptables-restore").ok();
+    drop(web);
+    h1.weft(&["down"]).ok();
+    let left = h1.run(&["iptables", "-S"]).ok();
+    assert!(!left.contains("weft0") && left.contains("6783"), "{left}");
+}
+
+#[test]
+fn one_rule_for_the_container_s_port_applies_to_remote_backends() {
+    for is_unprivileged in [false, true] {
+        let lab = Lab::new(if is_unprivileged {
+            "limited"
+        } else {
+            "renumbered"
+        });
+        let subnet = lab.subnet("a");
+        let h1 = if is_unprivileged {
+            lab.unprivileged("h1", &subnet)
+        } else {
+            lab.host("h1", &subnet)
+        };
+        let [h2, banned, other] = ["h2", "banned", "other"].map(|name| lab.host(name, &subnet));
+        h1.netns().nft(&format!(
+            "table inet bans {{ chain routed {{ type filter hook forward priority 0;
+                ip saddr {} th dport 80 reject; ip6 saddr {} th dport 80 reject; }}; }}",
+            banned.v4(),
+            banned.v6()
+        ));
+        lab.cluster(&[h1.clone(), h2.clone()]);
+        let _far = h2.serve_with("far", &["-p", "8080:80", "-p", "8080:80/udp"]);
+
+        for to in [format!("{}:8080", h1.v4()), format!("[{}]:8080", h1.v6())] {
+            for proto in ["tcp", "udp"] {
+                let ask = ["ask", proto, &to, "--wait", "1"];
+                lab.wait(&format!("{proto} {to} answers"), 20, || {
+                    other.tool(&ask).is_ok()
+                });
+                assert!(!banned.tool(&ask).is_ok(), "{proto} {to}");
+            }
+        }
+    }
+}
+
+#[test]
+fn listed_rules_load_while_weft_runs_and_before_any_device_exists() {
+    let lab = Lab::new("listed");
+    let trusted: &[&str] = &["--trusted-subnet", "192.0.2.0/24"];
+    let [h1, h2] = lab.pair_by(&lab.subnet("a"), |_| (), [trusted; 2]);
+    h1.netns().nft(
+        "table inet mine {
+            chain in { type filter hook input priority 0; ip6 saddr != fd00::/8 tcp dport 8080-8089 drop; }
+            chain routed { type filter hook forward priority 0; policy drop; th dport 80 accept; }
+        }",
+    );
+    let ports = [
+        "-p",
+        "8080:80",
+        "-p",
+        "8081:80/udp",
+        "-p",
+        "8084-8086:8084-8086",
+    ];
+    let _web = [h1.serve_with("web", &ports), h2.serve("web", &[])];
+    h1.paste("weft service create web --port 80 --publish 8082:80 --publish-from 192.0.2.0/24")
+        .ok();
+    h1.paste("weft attach --lan 192.168.9.0/24 --name office")
+        .ok();
+
+    let mut saved = String::new();
+    let parts = [
+        "weft_vxlan_",
+        "weft_nat_",
+        "base_renumber",
+        "base_limits",
+        "lb_sources",
+        "base_lan",
+    ];
+    lab.wait("the host has all kinds of rules", 20, || {
+        saved = h1.run(&["nft", "list", "ruleset"]).stdout;
+        parts.iter().all(|part| saved.contains(part))
+    });
+    lab.netns("booting").nft(&saved);
+
+    h1.paste("weft service rm web").ok();
+    h1.netns().nft(&format!("flush ruleset\n{saved}"));
+    lab.wait("weft has replaced its stale rules", 20, || {
+        let rules = h1.run(&["nft", "list", "ruleset"]).stdout;
+        !rules.contains("lb_sources") && rules.matches("weft_nat_").count() == 1
+    });
+}
+
+#[test]
+fn doctor_names_dropped_output_and_its_commands_open_it() {
+    let scene = Scene::new("output");
+    let h1 = &scene.h1;
+    let ufw = Firewall::ufw(h1);
+    ufw.run("ufw allow 6783/udp; ufw default deny outgoing");
+    h1.up(&[]);
+
+    let output = h1.weft(&["doctor"]).stdout;
+    assert_eq!(output.matches("output-dropped").count(), 2, "{output}");
+    assert!(!output.contains("names-silent"), "{output}");
+    assert_eq!(scene.opened_as_told(&ufw), ["output-dropped"]);
+    h1.weft(&["doctor"]).ok();
+}
+
+#[test]
+fn status_has_the_command_that_admits_a_lan() {
+    let scene = Scene::new("closed-lan");
+    let h1 = &scene.h1;
+    let pc = scene.lab.client("pc", h1.subnet());
+    let ufw = Firewall::ufw(h1);
+    ufw.run("ufw allow 6783/udp; ufw route deny in on eth0");
+    h1.up(&[]);
+    let web = h1.serve("web", &[]);
+    h1.paste("weft attach --lan 192.0.2.0/24 --name office")
+        .ok();
+    pc.paste(&format!("ip route add {} via {}", web.ip(), h1.v4()))
+        .ok();
+
+    let ask = ["ask", "tcp", &format!("{}:80", web.ip()), "--wait", "1"];
+    assert!(!pc.tool(&ask).is_ok());
+    assert_eq!(scene.opened_as_told(&ufw), ["lan-dropped"]);
+    scene
+        .lab
+        .wait("the machine is served", 20, || pc.tool(&ask).is_ok());
 }

@@ -448,13 +448,15 @@ fn rules_that_do_not_see_published_ports_are_told_of_with_one_that_does() {
         .expect("a rule");
     let from = format!("{}/32", s.outside.v4());
     let limit = limit.trim().replace("192.0.2.0/24", &from);
-    host.run(&["sh", "-c", &limit]).ok();
+    host.paste(&limit).ok();
     let to = format!("{}:8080", host.v4());
     s.lab.wait("the port answers whom it should", 10, || {
         s.outside.tool(&["ask", "tcp", &to, "--wait", "2"]).is_ok()
     });
-    let other = s.hosts[1].tool(&["ask", "tcp", &to, "--wait", "1"]);
-    assert!(!other.is_ok(), "{other}");
+    let other = s.lab.client("other", s.outside.subnet());
+    s.lab.wait("it answers nobody else", 10, || {
+        !other.tool(&["ask", "tcp", &to, "--wait", "1"]).is_ok()
+    });
 }
 
 #[test]

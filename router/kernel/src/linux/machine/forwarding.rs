@@ -396,8 +396,8 @@ fn guarded_devices(
     family: Family,
     devices: Vec<String>,
     state: &HostState,
-) -> io::Result<BTreeSet<u32>> {
-    let mut found = BTreeSet::new();
+) -> io::Result<BTreeMap<u32, String>> {
+    let mut found = BTreeMap::new();
     let links = rtnl.links()?.into_iter();
     let links = links.filter(|link| !link.loopback && link.name != HOST_VETH);
     for link in links.filter(|link| devices.contains(&link.name)) {
@@ -411,7 +411,7 @@ fn guarded_devices(
             _ => before.map(|value| value == "0"),
         };
         if by_weft.unwrap_or(!is_on(&name)?) {
-            found.insert(link.index);
+            found.insert(link.index, link.name);
         }
     }
     Ok(found)

@@ -19,6 +19,7 @@ use weft_model::layout::{HOST_VETH, NFT_TABLE, RELAY_TABLE};
 use crate::error::{Doing, KernelError, Result};
 use crate::esp::EspPlan;
 use crate::filter::Guard;
+use crate::firewall::diagnosis::FirewallReport;
 use crate::linux::machine::forwarding::{self, HostState, SwitchError};
 use crate::linux::machine::in_use;
 use crate::linux::namespace::apply::{Namespace, NetnsKind, Report};
@@ -27,8 +28,8 @@ use crate::linux::namespace::weft_netns::{self, WeftNetns};
 use crate::linux::netlink::rtnl::{KernelRoute, Rtnl};
 use crate::linux::netlink::uplinks;
 use crate::linux::netlink::{conntrack, nfnetlink};
+use crate::linux::nftables::host_firewall::{self, HostFirewall};
 use crate::linux::nftables::nat_keepalive::NatKeepalive;
-use crate::linux::nftables::openings::{self, FirewallOpenings};
 use crate::linux::nftables::split_table;
 use crate::linux::nftables::vxlan_filter::{Senders, VxlanFilter};
 use crate::linux::system::netns::is_netns_name;
@@ -48,8 +49,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Host {
     namespace: OwnedFd,
     vxlan_filters: Mutex<VxlanFilters>,
-    /// weft's rules in tables of other programs.
-    openings: Mutex<FirewallOpenings>,
+    firewall: Mutex<HostFirewall>,
     /// Exists while the host forwards for weft.
     nat_keepalive: Mutex<Option<NatKeepalive>>,
 }
@@ -69,6 +69,8 @@ pub struct HostReport {
     pub host_changes: Vec<String>,
     /// Problems that only an administrator can solve.
     pub warnings: Vec<KernelWarning>,
+    /// Published ports that the host's firewall restricts.
+    pub notes: Vec<KernelWarning>,
     /// Networks that the host is in or has routes to.
     pub networks: Vec<InUse>,
 }
@@ -81,7 +83,7 @@ impl Host {
         Ok(Self {
             namespace,
             vxlan_filters: Mutex::default(),
-            openings: Mutex::default(),
+            firewall: Mutex::default(),
             nat_keepalive: Mutex::default(),
         })
     }
@@ -188,6 +190,7 @@ impl Host {
             let rules = other_rules(ns, plan.ipv6).doing(|| "read the host's ip rules".into())?;
             Ok(Guard {
                 by_rules: plan.forward && !rules.is_empty(),
+                protection: self.firewall.lock().protection(&ns.rtnl, &plan.needs)?,
                 ..guard
             })
         })
@@ -195,7 +198,7 @@ impl Host {
 
     /// Returns a problem for each of these ports that the host's firewall blocks. Changes nothing.
     pub fn blocked_ports(&self, ports: &BTreeSet<(Proto, u16)>) -> Result<Vec<KernelWarning>> {
-        self.run(|| openings::blocked_ports(ports))?
+        self.run(|| host_firewall::blocked_ports(ports, &host_firewall::boot_files()))?
     }
 
     /// Brings the host to the plan. `ports` are weft's own ports, which must be reachable. `save`
@@ -222,6 +225,8 @@ impl Host {
                 &datagrams.map(|(_, port)| *port).collect(),
             );
 
+            // Before the routes, so that no client arrives while `DOCKER-USER` is not linked.
+            let firewall = self.firewall.lock().reconcile(&ns.rtnl, &plan.needs, ports);
             let mut report = ns.reconcile(&wanted, NetnsKind::Host)?;
             if plan.ipv6 {
                 let deprecated = deprecate(&ns.rtnl, &plan.range6);
@@ -234,7 +239,7 @@ impl Host {
             let accepted = accept_replies(by_rules)
                 .doing(|| "allow replies of published ports to be routed".into());
             report.failures.extend(accepted.err());
-            if plan.forward {
+            if plan.forward && plan.is_guarded {
                 for family in Family::available(plan.ipv6) {
                     match forwarding::switch_on(&ns.rtnl, *family, state, &mut *save) {
                         Ok(changed) => report.changes += usize::from(changed),
@@ -245,22 +250,19 @@ impl Host {
 
             let mut host_changes = state.describe();
             self.update_nat_keepalive(plan.forward);
-            let mut openings = self.openings.lock();
-            let mut warnings = Vec::new();
-            match openings.reconcile(&ns.rtnl, plan.forward, ports, &plan.open) {
-                Ok(opened) => {
-                    host_changes.extend(opened.lines);
-                    warnings = opened.warnings;
-                }
-                Err(error) => report.failures.push(error),
-            }
+            let firewall = firewall.unwrap_or_else(|error| {
+                report.failures.push(error);
+                FirewallReport::default()
+            });
+            host_changes.extend(firewall.lines);
 
             let networks =
                 in_use::networks(&ns.rtnl).doing(|| "read the host's networks".into())?;
             Ok(HostReport {
                 report,
                 host_changes,
-                warnings,
+                warnings: firewall.warnings,
+                notes: firewall.notes,
                 networks,
             })
         })
@@ -302,14 +304,16 @@ impl Host {
             }
         }
 
-        results.push(self.remove_leftovers(name));
-        results.push(self.remove_stray_esp(&EspPlan::default()));
-        self.update_nat_keepalive(false);
-        results.push(self.run(openings::remove).and_then(|r| r));
+        // Forwarding ends before the table that restricts it.
         for family in [Family::V4, Family::V6] {
             let off = self.run(|| forwarding::switch_off(family, state));
             results.push(off.and_then(|r| r.doing(|| "restore the forwarding settings".into())));
         }
+
+        results.push(self.remove_leftovers(name));
+        results.push(self.remove_stray_esp(&EspPlan::default()));
+        self.update_nat_keepalive(false);
+        results.push(self.with(|ns| host_firewall::remove(&ns.rtnl)));
 
         results.push(weft_netns::forget(name).doing(|| format!("remove the namespace {name}")));
         results.into_iter().filter_map(Result::err).collect()

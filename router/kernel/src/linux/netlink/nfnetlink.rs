@@ -5,6 +5,7 @@ use std::io;
 
 use nix::sys::socket::SockProtocol;
 
+pub(crate) use crate::firewall::table::{Hook, TableFamily};
 use crate::linux::netlink::raw::{
     ACK, DUMP, Message, RawSocket, Request, attribute, attributes, be32, be64, push, terminated,
     text,
@@ -13,6 +14,7 @@ use crate::linux::netlink::raw::{
 const NFNL_SUBSYS_NFTABLES: u16 = 10;
 const NFNL_MSG_BATCH_BEGIN: u16 = 16;
 const NFNL_MSG_BATCH_END: u16 = 17;
+const NFNL_BATCH_GENID: u16 = 1;
 const NFT_MSG_GETCHAIN: u16 = 4;
 const NFT_MSG_GETRULE: u16 = 7;
 const NFT_MSG_GETSETELEM: u16 = 13;
@@ -44,19 +46,11 @@ const NFTA_COUNTER_PACKETS: u16 = 2;
 const COMMENT: u8 = 0;
 const NF_INET_LOCAL_IN: u32 = 1;
 const NF_INET_FORWARD: u32 = 2;
+const NF_INET_LOCAL_OUT: u32 = 3;
 const NF_INET_POST_ROUTING: u32 = 4;
 const NF_DROP: u32 = 0;
 /// Length of `struct nfgenmsg`: family, version, resource ID.
 pub(crate) const HEADER: usize = 4;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum TableFamily {
-    Inet,
-    Ip,
-    Ip6,
-    Netdev,
-    Other(u8),
-}
 
 impl TableFamily {
     fn number(self) -> u8 {
@@ -78,25 +72,6 @@ impl TableFamily {
             n => TableFamily::Other(n),
         }
     }
-
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            TableFamily::Inet => "inet",
-            TableFamily::Ip => "ip",
-            TableFamily::Ip6 => "ip6",
-            TableFamily::Netdev => "netdev",
-            TableFamily::Other(_) => "other",
-        }
-    }
-}
-
-/// Hook of a base chain, as far as it matters to weft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hook {
-    Input,
-    Forward,
-    NatPostrouting,
-    Elsewhere,
 }
 
 #[derive(Clone, Debug)]
@@ -121,6 +96,17 @@ impl Batch {
             family,
             requests: vec![border(NFNL_MSG_BATCH_BEGIN)],
         }
+    }
+
+    /// Begins a transaction that fails with `ERESTART` unless the rules have this [`generation`].
+    pub(crate) fn at_generation(family: TableFamily, generation: u32) -> Self {
+        let mut batch = Self::new(family);
+        push(
+            &mut batch.requests[0].body,
+            NFNL_BATCH_GENID,
+            &generation.to_be_bytes(),
+        );
+        batch
     }
 
     /// Adds a message. `write` appends its attributes.
@@ -186,7 +172,8 @@ fn read_chain(body: &[u8]) -> Option<Chain> {
     let number = attribute(attributes, NFTA_CHAIN_HOOK)
         .map(|hook| attribute(hook, NFTA_HOOK_HOOKNUM).and_then(be32));
     let hook = number.map(|number| match number {
-        Some(NF_INET_LOCAL_IN) => Hook::Input,
+        Some(NF_INET_LOCAL_IN) if !is_nat => Hook::Input,
+        Some(NF_INET_LOCAL_OUT) if !is_nat => Hook::Output,
         Some(NF_INET_FORWARD) => Hook::Forward,
         Some(NF_INET_POST_ROUTING) if is_nat => Hook::NatPostrouting,
         _ => Hook::Elsewhere,

@@ -5,7 +5,9 @@ use std::io;
 use std::net::IpAddr;
 
 use netlink_packet_route::route::RouteType;
+use weft_model::layout::HOST_VETH;
 
+use crate::firewall::needs::Device;
 use crate::linux::netlink::rtnl::{KernelRoute, Rtnl};
 use crate::linux::system::sysctl::ipv6_available;
 use crate::plan::uplinks::Uplink;
@@ -61,6 +63,32 @@ pub(crate) fn uplinks(rtnl: &Rtnl) -> io::Result<BTreeSet<u32>> {
         found.extend(defaults.filter_map(|route| route.device));
     }
     Ok(found)
+}
+
+/// Returns the devices at which outside clients can arrive.
+pub(crate) fn devices(rtnl: &Rtnl) -> io::Result<Vec<Device>> {
+    let uplinks = uplinks(rtnl)?;
+    let mut addresses = rtnl.addresses()?;
+    addresses.retain(|address| !is_link_local(address.net.addr()));
+
+    let links = rtnl
+        .links()?
+        .into_iter()
+        .filter(|link| !link.loopback && link.name != HOST_VETH);
+    let devices = links.map(|link| {
+        let own = addresses
+            .iter()
+            .filter(|address| address.device == link.index);
+        Device {
+            addresses: own.map(|address| address.net).collect(),
+            is_uplink: uplinks.contains(&link.index),
+            index: link.index,
+            name: link.name,
+        }
+    });
+    Ok(devices
+        .filter(|device| device.is_uplink || !device.addresses.is_empty())
+        .collect())
 }
 
 fn is_default(route: &KernelRoute) -> bool {

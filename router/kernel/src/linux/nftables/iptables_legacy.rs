@@ -1,16 +1,14 @@
 //! Reads the rules of iptables-legacy, which are separate from those of nftables. weft does not
 //! change them, but tells the administrator what to allow.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use weft_model::Proto;
+use weft_model::layout::HOST_VETH;
 
-use crate::firewall::Packet;
-use crate::firewall::saved::Saved;
-use crate::linux::nftables::host_port::HostPort;
+use crate::firewall::saved;
+use crate::firewall::table::{Table, TableFamily};
 use crate::warning::KernelWarning;
 
 const DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sbin"];
@@ -18,93 +16,66 @@ const DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sb
 /// rules means running a program.
 const MAX_AGE: Duration = Duration::from_secs(2);
 
-/// The filter table of one IP version.
-#[derive(Debug)]
-struct Table {
-    is_v6: bool,
-    program: &'static str,
-    /// `None` if the program to read them is missing on this host: a container may have created
-    /// them.
-    saved: Option<Saved>,
-}
+const KINDS: [(TableFamily, &str, &str); 2] = [
+    (TableFamily::Ip, "ip_tables_names", "iptables-legacy"),
+    (TableFamily::Ip6, "ip6_tables_names", "ip6tables-legacy"),
+];
 
-/// The rules, as last read.
+/// The filter tables, as last read.
 #[derive(Debug, Default)]
 pub(crate) struct IptablesLegacy {
-    last: Option<(Instant, Vec<Table>)>,
+    read_at: Option<Instant>,
+    tables: Vec<Table>,
+    /// Programs that are missing although their table exists: a container may have created it.
+    missing: Vec<&'static str>,
 }
 
 impl IptablesLegacy {
-    /// Returns a problem for each table that drops outgoing traffic of containers by these uplinks,
-    /// or traffic to published ports.
-    pub(crate) fn forwards_dropped(&mut self, uplinks: &BTreeSet<String>) -> Vec<KernelWarning> {
-        let mut warnings = Vec::new();
-        for table in self.tables() {
-            let may_drop = table.saved.as_ref().is_none_or(|saved| {
-                Packet::forwarded(uplinks, table.is_v6)
-                    .iter()
-                    .any(|packet| saved.drops_all("FORWARD", packet))
-            });
-            if may_drop {
-                warnings.push(KernelWarning::LegacyIptables {
-                    program: table.program,
-                    is_known: table.saved.is_some(),
-                });
-            }
+    pub(crate) fn tables(&mut self) -> &[Table] {
+        if self.read_at.is_none_or(|at| at.elapsed() >= MAX_AGE) {
+            *self = Self::read();
         }
-        warnings
+        &self.tables
     }
 
-    /// Returns a problem for each of these ports that the rules block.
-    pub(crate) fn ports_dropped(
-        &mut self,
-        at: HostPort,
-        ports: &BTreeSet<(Proto, u16)>,
-    ) -> Vec<KernelWarning> {
-        let mut warnings = Vec::new();
-        for table in self.tables() {
-            let Some(saved) = &table.saved else { continue };
-            for &(proto, port) in ports {
-                if saved.drops_all("INPUT", &at.packet(proto, port, table.is_v6)) {
-                    let allow = at.iptables_accept(table.program, proto, port);
-                    warnings.push(at.warning(proto, port, allow));
+    /// Returns a warning for each table that could not be read.
+    pub(crate) fn unreadable(&self) -> impl Iterator<Item = KernelWarning> + '_ {
+        self.missing
+            .iter()
+            .map(|program| KernelWarning::LegacyIptables {
+                program,
+                is_known: false,
+                allow: format!(
+                    "{program} -A FORWARD -i {HOST_VETH} -j ACCEPT && \
+                 {program} -A FORWARD -o {HOST_VETH} -j ACCEPT"
+                ),
+                is_saved: false,
+            })
+    }
+
+    fn read() -> Self {
+        let mut found = Self {
+            read_at: Some(Instant::now()),
+            ..Self::default()
+        };
+        for (family, file, program) in KINDS {
+            let names = std::fs::read_to_string(format!("/proc/thread-self/net/{file}"));
+            if names
+                .unwrap_or_default()
+                .lines()
+                .any(|name| name == "filter")
+            {
+                match save(program) {
+                    Some(text) => found.tables.push(saved::parse(family, &text)),
+                    None => found.missing.push(program),
                 }
             }
         }
-        warnings
-    }
-
-    fn tables(&mut self) -> &[Table] {
-        let fresh = self.last.take().filter(|(at, _)| at.elapsed() < MAX_AGE);
-        let (_, tables) = self
-            .last
-            .insert(fresh.unwrap_or_else(|| (Instant::now(), read())));
-        tables
+        found
     }
 }
 
-fn read() -> Vec<Table> {
-    let kinds = [
-        (false, "ip_tables_names", "iptables-legacy"),
-        (true, "ip6_tables_names", "ip6tables-legacy"),
-    ];
-
-    let mut tables = Vec::new();
-    for (is_v6, file, program) in kinds {
-        let names =
-            std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-        if names.lines().any(|name| name == "filter") {
-            tables.push(Table {
-                is_v6,
-                program,
-                saved: save(program),
-            });
-        }
-    }
-    tables
-}
-
-fn save(program: &str) -> Option<Saved> {
+fn save(program: &str) -> Option<String> {
     let paths = DIRECTORIES.map(|directory| format!("{directory}/{program}-save"));
     let path = paths.into_iter().find(|path| Path::new(path).exists())?;
 
@@ -115,5 +86,5 @@ fn save(program: &str) -> Option<Saved> {
         .output()
         .ok()
         .filter(|output| output.status.success())?;
-    Some(Saved::read(&String::from_utf8_lossy(&output.stdout)))
+    Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }

@@ -5,7 +5,9 @@ use std::io;
 
 use crate::firewall::{Chains, Comparison, Element, Expression, Field, Rule, Verdict};
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
-use crate::linux::netlink::raw::{attribute, attributes, be32, bytes_at, text};
+use crate::linux::netlink::raw::{attribute, attributes, be32, text};
+use crate::linux::nftables::encode::{NETWORK_HEADER, TRANSPORT_HEADER};
+use crate::linux::nftables::xtables;
 
 const NFTA_RULE_CHAIN: u16 = 2;
 const NFTA_RULE_EXPRESSIONS: u16 = 4;
@@ -20,9 +22,11 @@ const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_FLAGS: u16 = 3;
 const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
 const NFT_REG_VERDICT: u32 = 0;
-const TRANSPORT_HEADER: u32 = 2;
-/// Offset and length of the destination port in TCP and UDP headers.
-const DESTINATION_PORT: (u32, u32) = (2, 2);
+/// Source address of an IPv6 packet.
+const SOURCE6: Field = Field::Header {
+    offset: 8,
+    length: 16,
+};
 
 /// Reads all chains of a table, and those sets and maps that may be looked up with a known value.
 pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
@@ -42,16 +46,17 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
         .collect();
     for set in requested {
         let answers = nfnetlink::list_elements(family, table, &set)?;
-        let elements = nfnetlink::each_element(&answers)
+        let mut elements: Vec<_> = nfnetlink::each_element(&answers)
             .filter_map(element)
             .collect();
+        elements.sort();
         found.sets.insert(set, elements);
     }
     Ok(found)
 }
 
-/// Returns the sets that rules look up with a known packet property. Others, such as sets of
-/// addresses, may be long and are not read.
+/// Returns the sets that rules look up with a known packet property. Sets of addresses can be
+/// long, so only those of IPv6 clients are read, whose rules weft applies itself.
 fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
     expressions
         .iter()
@@ -67,7 +72,12 @@ fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '
                     Expression::Load { to, field } if to == register => Some(*field),
                     _ => None,
                 });
-            (loaded? != Field::Unknown).then(|| set.clone())
+            let is_relevant = match loaded? {
+                SOURCE6 | Field::Header { length: 1, .. } => true,
+                Field::Header { .. } | Field::Unknown => false,
+                _ => true,
+            };
+            is_relevant.then(|| set.clone())
         })
 }
 
@@ -83,34 +93,40 @@ fn element(attributes: &[u8]) -> Option<Element> {
 
 fn rule(attributes_of_rule: &[u8]) -> Option<Rule> {
     let list = attribute(attributes_of_rule, NFTA_RULE_EXPRESSIONS).unwrap_or_default();
-    Some(Rule {
+    let mut rule = Rule {
         handle: nfnetlink::handle_of(attributes_of_rule)?,
         comment: nfnetlink::comment_of(attributes_of_rule),
-        expressions: attributes(list)
-            .filter_map(|(_, expression)| parse_expression(expression))
-            .collect(),
-    })
+        expressions: Vec::new(),
+    };
+
+    for (_, expression) in attributes(list) {
+        let name = attribute(expression, NFTA_EXPR_NAME)
+            .map(text)
+            .unwrap_or_default();
+        let data = attribute(expression, NFTA_EXPR_DATA).unwrap_or_default();
+        match name.as_str() {
+            "match" => xtables::add_match(&mut rule, data),
+            name => rule.expressions.extend(parse_expression(name, data)),
+        }
+    }
+    Some(rule)
 }
 
 /// Parses an expression. Returns `None` if it only counts, logs or modifies the packet.
-fn parse_expression(expression: &[u8]) -> Option<Expression> {
-    let name = attribute(expression, NFTA_EXPR_NAME)
-        .map(text)
-        .unwrap_or_default();
-    let data = attribute(expression, NFTA_EXPR_DATA).unwrap_or_default();
-
-    match name.as_str() {
+fn parse_expression(name: &str, data: &[u8]) -> Option<Expression> {
+    match name {
+        // A single packet is below every rate. The flag stands for `limit rate over`.
+        "limit" if number(data, 5).unwrap_or(0) == 0 => None,
         "counter" | "log" | "notrack" | "last" => None,
         "immediate" => decision(data),
         "reject" => Some(Expression::Verdict(Verdict::Drop)),
         "queue" => Some(Expression::Verdict(Verdict::Accept)),
-        "meta" | "ct" | "payload" => load(&name, data),
+        "meta" | "ct" | "payload" => load(name, data),
         "bitwise" => mask(data).or(Some(Expression::Unknown)),
         "cmp" => compare(data).or(Some(Expression::Unknown)),
         "range" => range(data).or(Some(Expression::Unknown)),
         "lookup" => look_up(data).or(Some(Expression::Unknown)),
-        "match" => xt_match(data),
-        "target" => xt_target(data),
+        "target" => xtables::xt_target(data),
         _ => Some(Expression::Unknown),
     }
 }
@@ -160,6 +176,7 @@ fn verdict(data: &[u8]) -> Option<Verdict> {
 fn load(name: &str, data: &[u8]) -> Option<Expression> {
     let field = match name {
         "meta" => match number(data, 2)? {
+            4 => Field::InIndex,
             6 => Field::In,
             7 => Field::Out,
             15 => Field::Version,
@@ -168,14 +185,17 @@ fn load(name: &str, data: &[u8]) -> Option<Expression> {
         },
         "ct" => match number(data, 2)? {
             0 => Field::State,
+            1 => Field::Direction,
             2 => Field::Status,
+            12 if attribute(data, 3) == Some(&[0]) => Field::OriginalPort,
             _ => Field::Unknown,
         },
-        _ => {
-            let position = (number(data, 3)?, number(data, 4)?);
-            let is_port = number(data, 2)? == TRANSPORT_HEADER && position == DESTINATION_PORT;
-            if is_port { Field::Port } else { Field::Unknown }
-        }
+        _ => match (number(data, 2)?, number(data, 3)?, number(data, 4)?) {
+            (NETWORK_HEADER, offset, length) => Field::Header { offset, length },
+            (TRANSPORT_HEADER, 2, 2) => Field::Port,
+            (TRANSPORT_HEADER, 13, 1) => Field::TcpFlags,
+            _ => Field::Unknown,
+        },
     };
 
     let to = register(data, 1)?;
@@ -229,93 +249,4 @@ fn look_up(data: &[u8]) -> Option<Expression> {
         is_negated: number(data, 5).is_some_and(|flags| flags & 1 != 0),
         is_verdict_map: number(data, 3) == Some(NFT_REG_VERDICT),
     })
-}
-
-/// Parses iptables' extensions (xtables). Those for ports are supported: `struct xt_tcp`, `xt_udp`
-/// and `xt_multiport_v1`.
-fn xt_match(data: &[u8]) -> Option<Expression> {
-    let info = attribute(data, 3).unwrap_or_default();
-    let expression = match attribute(data, 1).map(text)?.as_str() {
-        "comment" => return None,
-        "tcp" => xt_tcp(info),
-        "udp" => xt_port_range(info, 8),
-        "multiport" => xt_multiport(info),
-        _ => None,
-    };
-    Some(expression.unwrap_or(Expression::Unknown))
-}
-
-/// Parses `struct xt_tcp`. Returns `None` if it requires a TCP option, or flags that the first
-/// packet of a connection does not have.
-fn xt_tcp(info: &[u8]) -> Option<Expression> {
-    const SYN: u8 = 2;
-
-    let [option, mask, flags] = bytes_at(info, 8)?;
-    if option != 0 || SYN & mask != flags {
-        return None;
-    }
-    xt_port_range(info, 11)
-}
-
-/// Parses `struct xt_tcp` or `xt_udp`, whose flags for negation are at `inverted_at`. Returns
-/// `None` if it restricts the source port or is negated.
-fn xt_port_range(info: &[u8], inverted_at: usize) -> Option<Expression> {
-    let source = (port_at(info, 0)?, port_at(info, 2)?);
-    if source != (0, u16::MAX) || *info.get(inverted_at)? != 0 {
-        return None;
-    }
-
-    let destination = (port_at(info, 4)?, port_at(info, 6)?);
-    Some(Expression::Ports(vec![destination]))
-}
-
-/// Parses `struct xt_multiport_v1`. Returns `None` if it concerns source ports or is negated.
-fn xt_multiport(info: &[u8]) -> Option<Expression> {
-    if *info.first()? != 1 || *info.get(47)? != 0 {
-        return None;
-    }
-
-    let count = usize::from(*info.get(1)?);
-    // A flag for each port: whether it begins a range that the next port ends.
-    let begins_range = info.get(32..47)?;
-    let mut ports: Vec<(u16, u16)> = Vec::new();
-    for at in 0..count.min(begins_range.len()) {
-        let port = port_at(info, 2 + 2 * at)?;
-        match ports.last_mut() {
-            Some((_, end)) if begins_range[at - 1] != 0 => *end = port,
-            _ => ports.push((port, port)),
-        }
-    }
-    Some(Expression::Ports(ports))
-}
-
-fn port_at(info: &[u8], offset: usize) -> Option<u16> {
-    bytes_at(info, offset).map(u16::from_ne_bytes)
-}
-
-fn xt_target(data: &[u8]) -> Option<Expression> {
-    match attribute(data, 1).map(text)?.as_str() {
-        "REJECT" | "DROP" => Some(Expression::Verdict(Verdict::Drop)),
-        "NFQUEUE" => Some(Expression::Verdict(Verdict::Accept)),
-        _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_tcp_flags_of_a_first_packet_match() {
-        // No condition, `--syn`, `--tcp-flags ALL NONE` and `--tcp-flags SYN,FIN SYN,FIN`.
-        for (mask, flags, matches) in [
-            (0, 0, true),
-            (0x17, 2, true),
-            (0x3f, 0, false),
-            (3, 3, false),
-        ] {
-            let info = [0, 0, 255, 255, 0, 0, 255, 255, 0, mask, flags, 0];
-            assert_eq!(xt_tcp(&info).is_some(), matches, "{mask} {flags}");
-        }
-    }
 }

@@ -1,0 +1,213 @@
+//! Follows a packet through the chains of one table, for all source addresses at once.
+
+use std::collections::BTreeSet;
+
+use super::matching::Match;
+use super::ranges::Ranges;
+use super::{Base, Chains, Packet, Verdict};
+
+/// Maximum depth of jumps, as in the kernel.
+const MAX_DEPTH: usize = 16;
+
+/// A rule of a table, or the end of a chain.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Position {
+    pub(crate) chain: String,
+    /// Handle of the rule. `None` for the end, where the policy applies.
+    pub(crate) rule: Option<u64>,
+}
+
+/// The place where a base chain drops packets.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Dropped {
+    pub(super) at: Position,
+    /// Whether the rule, or a jump to it, names `weft0` or the packet's port.
+    pub(super) is_specific: bool,
+}
+
+/// The result of a base chain. Rules with unknown conditions count as not matching.
+#[derive(Debug, Default)]
+pub(super) struct Fate {
+    drops: Vec<(Dropped, Ranges)>,
+    /// Whether a rule with an unknown condition lets some of the dropped packets pass.
+    pub(super) has_exceptions: bool,
+    /// Whether a rule that names `weft0` or the packet's port accepts some packets.
+    pub(super) has_specific_accept: bool,
+}
+
+impl Fate {
+    pub(super) fn admitted(&self) -> Ranges {
+        let dropped: Ranges = self
+            .drops
+            .iter()
+            .flat_map(|(_, clients)| clients.iter())
+            .collect();
+        dropped.complement()
+    }
+
+    /// Returns where the clients are dropped that no rule lists.
+    pub(super) fn default_drop(&self) -> Option<&Dropped> {
+        let found = self.drops.iter().find(|(_, clients)| clients.is_majority());
+        found.map(|(dropped, _)| dropped)
+    }
+
+    /// Like `default_drop`, unless the administrator has selected among these packets.
+    pub(super) fn unconsidered_drop(&self) -> Option<&Dropped> {
+        self.default_drop().filter(|_| !self.has_specific_accept)
+    }
+
+    pub(super) fn has_specific_drop(&self) -> bool {
+        self.drops.iter().any(|(dropped, _)| dropped.is_specific)
+    }
+
+    /// Whether no packet passes, whatever its unknown properties are.
+    pub(super) fn is_closed(&self) -> bool {
+        !self.has_exceptions && self.admitted().is_empty()
+    }
+}
+
+/// How to treat a chain from which only some packets return, and that drops the rest.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Checks {
+    /// The chain sorts out unusual packets, and weft's pass it.
+    Passed,
+    /// Only the listed clients pass it.
+    Applied,
+}
+
+struct Walk<'a> {
+    chains: &'a Chains,
+    packet: &'a Packet,
+    checks: Checks,
+    fate: Fate,
+}
+
+impl Walk<'_> {
+    /// Returns the clients whose packets return from the chain.
+    fn chain(
+        &mut self,
+        chain: &str,
+        mut clients: Ranges,
+        is_specific: bool,
+        depth: usize,
+    ) -> Ranges {
+        if depth > MAX_DEPTH {
+            return clients;
+        }
+
+        let mut returned = Vec::new();
+        let mut is_check = false;
+        for rule in self.chains.chains.get(chain).into_iter().flatten() {
+            let Some(found) = self.chains.matches(rule, self.packet) else {
+                continue;
+            };
+            let matched = clients.intersection(&found.clients);
+            let Some(verdict) = found.verdicts.first().filter(|_| !matched.is_empty()) else {
+                continue;
+            };
+
+            let is_specific = is_specific || found.is_specific;
+            self.fate.has_specific_accept |= is_specific && *verdict == Verdict::Accept;
+            self.fate.has_exceptions |= found.has_exemptions;
+            if is_check || !self.applies(&found) {
+                self.fate.has_exceptions |= found.verdicts != [Verdict::Drop];
+                // A return from a base chain ends at its policy.
+                is_check |=
+                    self.checks == Checks::Passed && *verdict == Verdict::Return && depth > 0;
+                continue;
+            }
+
+            clients = clients.without(&matched);
+            match verdict {
+                Verdict::Accept => {}
+                Verdict::Return => returned.push(matched),
+                Verdict::Goto(to) => returned.push(self.chain(to, matched, is_specific, depth + 1)),
+                Verdict::Jump(to) => {
+                    let back = self.chain(to, matched, is_specific, depth + 1);
+                    clients = clients.iter().chain(back.iter()).collect();
+                }
+                Verdict::Drop => {
+                    let at = Position {
+                        chain: chain.to_owned(),
+                        rule: Some(rule.handle),
+                    };
+                    self.fate.drops.push((Dropped { at, is_specific }, matched));
+                }
+            }
+        }
+        returned
+            .iter()
+            .flat_map(Ranges::iter)
+            .chain(clients.iter())
+            .collect()
+    }
+
+    fn applies(&self, found: &Match) -> bool {
+        let is_for_all = !found.has_exemptions && found.clients == Ranges::all();
+        !found.is_uncertain && (is_for_all || self.checks == Checks::Applied)
+    }
+}
+
+impl Chains {
+    pub(super) fn fate(&self, base: &Base, packet: &Packet, checks: Checks) -> Fate {
+        let mut walk = Walk {
+            chains: self,
+            packet,
+            checks,
+            fate: Fate::default(),
+        };
+        let rest = walk.chain(&base.name, Ranges::all(), false, 0);
+
+        if base.drops {
+            let at = Position {
+                chain: base.name.clone(),
+                rule: None,
+            };
+            walk.fate.drops.push((
+                Dropped {
+                    at,
+                    is_specific: false,
+                },
+                rest,
+            ));
+        }
+        walk.fate
+    }
+
+    /// Returns the rules that the packet can match, in a chain and in those that it jumps to.
+    pub(super) fn reachable(&self, chain: &str, packet: &Packet) -> Vec<Match> {
+        let mut all = Vec::new();
+        let mut seen = BTreeSet::from([chain.to_owned()]);
+        let mut pending = vec![chain.to_owned()];
+        while let Some(chain) = pending.pop() {
+            let rules = self.chains.get(&chain).into_iter().flatten();
+            for found in rules.filter_map(|rule| self.matches(rule, packet)) {
+                for to in found.verdicts.iter().filter_map(Verdict::target) {
+                    if seen.insert(to.to_owned()) {
+                        pending.push(to.to_owned());
+                    }
+                }
+                all.push(found);
+            }
+        }
+        all
+    }
+
+    /// Whether the packet can get from one chain to another.
+    pub(super) fn leads_to(&self, chain: &str, to: &str, packet: &Packet) -> bool {
+        let rules = self.reachable(chain, packet);
+        let mut verdicts = rules.iter().flat_map(|found| &found.verdicts);
+        verdicts.any(|verdict| verdict.target() == Some(to))
+    }
+
+    /// Whether a rule that follows from this chain selects the addresses of an IPv6 network.
+    pub(crate) fn selects_sources(&self, chain: &str, net: &Ranges) -> bool {
+        let packet = Packet {
+            is_v6: true,
+            ..Packet::default()
+        };
+        self.reachable(chain, &packet).iter().any(|found| {
+            !found.clients.is_majority() && !found.clients.intersection(net).is_empty()
+        })
+    }
+}

@@ -1,0 +1,52 @@
+//! The traffic that weft needs from the host's firewall, and the devices that carry it.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
+use weft_model::objects::{HostPorts, Span};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Needs {
+    /// Whether the host forwards for containers or published ports.
+    pub(crate) forwards: bool,
+    /// Whether rules can change packets. In a user namespace they can't.
+    pub(crate) changes_packets: bool,
+    pub(crate) published: Vec<Forwarded>,
+    /// Subnets of the LANs that this host serves.
+    pub(crate) lans: Vec<IpNet>,
+    /// Ports of the host's programs that containers may reach.
+    pub(crate) open: HostPorts,
+    /// Ports to which this host sends its tunnels' packets.
+    pub(crate) tunnels: HostPorts,
+    pub(crate) name_server: Option<IpAddr>,
+}
+
+/// A published port or range in one IP version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Forwarded {
+    pub published: Span,
+    /// Destination after the host's translation.
+    pub vip: IpAddr,
+    pub vip_port: u16,
+    /// Port of the containers.
+    pub target: u16,
+}
+
+/// A device of the host that has a default route, or an address that is not link-local.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Device {
+    pub(crate) name: String,
+    pub(crate) index: u32,
+    pub(crate) is_uplink: bool,
+    pub(crate) addresses: Vec<IpNet>,
+}
+
+/// Returns the uplinks, or one unknown device if there are none.
+pub(super) fn uplinks(devices: &[Device]) -> Vec<Option<&Device>> {
+    let found: Vec<_> = devices
+        .iter()
+        .filter(|device| device.is_uplink)
+        .map(Some)
+        .collect();
+    if found.is_empty() { vec![None] } else { found }
+}
