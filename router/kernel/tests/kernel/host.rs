@@ -111,7 +111,7 @@ table inet two {
 ];
 
 #[test]
-fn a_marked_pair_of_accept_rules_passes_any_firewall() {
+fn outgoing_connections_pass_any_firewall() {
     for (rules, chains) in FIREWALLS {
         on_a_host(|lab| {
             let _lan = lab.lan();
@@ -123,13 +123,13 @@ fn a_marked_pair_of_accept_rules_passes_any_firewall() {
             lab.attach(&b).unwrap();
             let (_, report) = lab.bring_up();
             assert_eq!(report.warnings, [], "{rules}");
-            let are_paired = || {
+            let are_opened = || {
                 chains.iter().all(|chain| {
                     let listed = sh(&format!("nft list chain {chain}"));
-                    listed.matches("comment \"weft\"").count() == 2
+                    listed.matches("iifname \"weft0\"").count() == 1
                 })
             };
-            assert!(are_paired(), "{}", sh("nft list ruleset"));
+            assert!(are_opened(), "{}", sh("nft list ruleset"));
             let output =
                 |chain: &&str| report.host_changes.iter().any(|line| line.contains(*chain));
             assert!(chains.iter().all(output), "{report:?}");
@@ -142,7 +142,7 @@ fn a_marked_pair_of_accept_rules_passes_any_firewall() {
             sh(&load);
             lab.bring_up();
             lab.bring_up();
-            assert!(are_paired(), "{}", sh("nft list ruleset"));
+            assert!(are_opened(), "{}", sh("nft list ruleset"));
             assert!(a.pings("192.0.2.2"), "after a reload");
             assert!(lab.teardown().is_empty());
             assert_eq!(snapshot(), before);
@@ -236,6 +236,39 @@ fn forwarding_stays_on_if_another_program_needs_it() {
 }
 
 #[test]
+fn only_a_masqueraded_bridge_shows_that_an_engine_needs_ipv6_forwarding() {
+    for is_masqueraded in [false, true] {
+        on_a_host(|lab| {
+            let _lan = lab.lan();
+            // Neither a router's own setting nor a strange name exempts a device.
+            sh("sysctl -qw net.ipv6.conf.up0.forwarding=1; ip link add 'a\"*' type bridge");
+            let a = lab.container([10, 32, 0, 2]);
+            lab.attach(&a).unwrap();
+            lab.bring_up();
+
+            sh("ip link add br0 up type bridge; ip addr add fd07::1/64 dev br0 nodad");
+            sh(
+                "nft 'table ip6 engine { chain pass { type filter hook forward priority 0; }; \
+                chain out { type nat hook postrouting priority 100; }; }'",
+            );
+            if is_masqueraded {
+                sh("nft add rule ip6 engine out ip6 saddr fd07::/64 masquerade");
+            }
+            lab.bring_up();
+
+            let rules = sh("nft list chain inet weft base_forward");
+            let is_guarded = rules
+                .lines()
+                .any(|rule| rule.contains("ipv6") && rule.contains("up0"));
+            assert_eq!(is_guarded, !is_masqueraded, "{rules}");
+            assert!(lab.teardown().is_empty());
+            let forwarding = read("/proc/sys/net/ipv6/conf/all/forwarding").unwrap();
+            assert_eq!(forwarding == "1\n", is_masqueraded);
+        });
+    }
+}
+
+#[test]
 fn a_host_that_already_forwards_gets_no_guard() {
     on_a_host(|lab| {
         sh("sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
@@ -245,7 +278,7 @@ fn a_host_that_already_forwards_gets_no_guard() {
         lab.bring_up();
         assert!(lab.saved.is_empty());
         let rules = sh("nft list chain inet weft base_forward");
-        assert!(!rules.contains(" iif "), "{rules}");
+        assert!(!rules.contains("iifname . oifname"), "{rules}");
         assert!(lab.teardown().is_empty());
         assert_eq!(snapshot(), before);
     });
@@ -478,7 +511,7 @@ fn settings_of_the_first_release_are_taken_over_and_restored() {
         lab.bring_up();
         assert_eq!(read(FORWARD4).unwrap(), "0\n");
         assert!(a.pings("192.0.2.2") && a.pings("2001:db8::2"));
-        assert!(sh("nft list chain inet weft base_forward").contains(" iif "));
+        assert!(sh("nft list chain inet weft base_forward").contains("iifname . oifname"));
         assert!(lab.teardown().is_empty());
         assert_eq!(snapshot(), before);
     });

@@ -5,8 +5,8 @@
 //!   published ports. Others want the host to forward if `ip_forward` is on.
 //! * For IPv6, the kernel checks only `all/forwarding` (`ip6_forward`). weft enables it, and
 //!   restores the devices' own settings at once. Others want the host to forward if
-//!   `default/forwarding` is on again, as it is after a change of `all`, or if new forwarding
-//!   chains have appeared.
+//!   `default/forwarding` is on again, as it is after a change of `all`, or if an engine has
+//!   begun to masquerade a bridge's IPv6 network.
 //!
 //! A device whose own IPv6 setting is off behaves as a host: it accepts router advertisements, even
 //! if it or the router appears later.
@@ -15,28 +15,32 @@
 //! because of weft ([`Guard`]). If others want the host to forward, nothing is dropped, and
 //! forwarding stays on when weft stops.
 //!
-//! Other programs may find IPv6 forwarding enabled and leave it as it is. So weft also looks for
-//! *new forwarding chains*: a new chain in a table with a hook for forwarding or source NAT
-//! (Docker, libvirt, firewalld, ufw and `ip6tables -t nat` all create one), or a new table of
-//! iptables-legacy.
+//! podman and CNI plugins find `all/forwarding` enabled and leave it as it is, so only their
+//! masquerading shows that they need it. New chains alone show nothing: Docker and firewalls
+//! create them also on hosts that don't forward.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
+use std::net::IpAddr;
 
+use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::route::RouteType;
 use serde::{Deserialize, Serialize};
 use weft_model::layout::{HOST_VETH, NFT_TABLE};
 
 use crate::filter::Guard;
+use crate::firewall::ranges::Ranges;
 use crate::linux::netlink::nfnetlink::{self, Hook, TableFamily};
 use crate::linux::netlink::rtnl::{Link, Rtnl};
+use crate::linux::nftables::ruleset;
 use crate::linux::system::sysctl;
 use crate::state::Family;
 
 const FORWARD4: &str = "net/ipv4/ip_forward";
 const FORWARD6: &str = "net/ipv6/conf/all/forwarding";
 const DEFAULT6: &str = "net/ipv6/conf/default/forwarding";
+const LOOPBACK6: &str = "net/ipv6/conf/lo/forwarding";
 
 /// Previous settings of the host. They must survive the daemon, so that `weft down` or the next
 /// start can restore them. The caller stores them in the state directory.
@@ -53,7 +57,8 @@ pub struct HostState {
 struct EnabledForwarding {
     /// Previous values by name.
     before: BTreeMap<String, String>,
-    /// Chains of other programs for forwarding or source NAT that existed before.
+    /// Chains of other programs for forwarding or source NAT that existed before, and the
+    /// [`masqueraded_bridges`].
     forwarders: BTreeSet<String>,
     /// Whether only the necessary settings are on. False in the state of weft's first release,
     /// which enabled all of them, and after a crash in the middle of the change.
@@ -179,14 +184,45 @@ fn others_forward(family: Family, state: &HostState) -> io::Result<bool> {
 
     match family {
         Family::V4 if switched.minimal => is_on(FORWARD4),
-        Family::V6
-            if switched.minimal
-                && sysctl::read(DEFAULT6)?.as_ref() != switched.before.get(DEFAULT6) =>
-        {
-            Ok(true)
+        Family::V4 => Ok(!forwarders(family)?.is_subset(&switched.forwarders)),
+        Family::V6 => {
+            // Enabling `all` again changes both settings, unless one was on before.
+            for name in [DEFAULT6, LOOPBACK6] {
+                let was_off = switched.before.get(name).is_some_and(|value| value == "0");
+                if switched.minimal && was_off && is_on(name)? {
+                    return Ok(true);
+                }
+            }
+            Ok(!masqueraded_bridges()?.is_subset(&switched.forwarders))
         }
-        _ => Ok(!forwarders(family)?.is_subset(&switched.forwarders)),
     }
+}
+
+/// Returns the IPv6 networks of bridges for which another program has a source NAT rule.
+fn masqueraded_bridges() -> io::Result<BTreeSet<String>> {
+    let rtnl = Rtnl::open()?;
+    let mut bridges = rtnl.links()?;
+    bridges.retain(|link| link.kind == Some(InfoKind::Bridge));
+    let mut addresses = rtnl.addresses()?;
+    addresses.retain(|address| {
+        matches!(address.net.addr(), IpAddr::V6(ip) if !ip.is_unicast_link_local())
+            && bridges.iter().any(|link| link.index == address.device)
+    });
+
+    let mut found = BTreeSet::new();
+    if addresses.is_empty() {
+        return Ok(found);
+    }
+    for chain in nfnetlink::chains()? {
+        let is_of_v6 = chain.family.versions().contains(&true);
+        if is_of_v6 && chain.hook == Some(Hook::NatPostrouting) && chain.table != NFT_TABLE {
+            let rules = ruleset::read(chain.family, &chain.table)?;
+            let nets = addresses.iter().map(|address| address.net.trunc());
+            let nets = nets.filter(|net| rules.selects_sources(&chain.name, &Ranges::of_net(*net)));
+            found.extend(nets.map(|net| net.to_string()));
+        }
+    }
+    Ok(found)
 }
 
 /// Saves the state before a change that can only be undone with it.
@@ -319,7 +355,8 @@ fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<boo
 
     let mut switched = EnabledForwarding {
         before,
-        forwarders: forwarders(Family::V6)?,
+        // Released versions read the chains after a downgrade.
+        forwarders: &forwarders(Family::V6)? | &masqueraded_bridges()?,
         ..EnabledForwarding::default()
     };
     switched.find_devices(links);
@@ -390,7 +427,7 @@ pub(crate) fn guard(rtnl: &Rtnl, wanted: bool, ipv6: bool, state: &HostState) ->
     Ok(guard)
 }
 
-/// Returns those of the devices whose own setting was not enabled by others.
+/// Returns those of the devices that would not forward without weft.
 fn guarded_devices(
     rtnl: &Rtnl,
     family: Family,
@@ -401,16 +438,15 @@ fn guarded_devices(
     let links = rtnl.links()?.into_iter();
     let links = links.filter(|link| !link.loopback && link.name != HOST_VETH);
     for link in links.filter(|link| devices.contains(&link.name)) {
-        let name = own_switch(family, &link.name);
+        let name = match family {
+            Family::V4 => own_switch(family, &link.name),
+            // A device's `forwarding` does not make it forward. This setting of Linux 6.17 does.
+            Family::V6 => format!("net/ipv6/conf/{}/force_forwarding", link.name),
+        };
         let before = state
             .of(family)
             .and_then(|switched| switched.before.get(&name));
-        // For IPv6, devices have their previous settings, except during the change of `all`.
-        let by_weft = match state.of(family) {
-            Some(switched) if family == Family::V6 && switched.minimal => None,
-            _ => before.map(|value| value == "0"),
-        };
-        if by_weft.unwrap_or(!is_on(&name)?) {
+        if before.map_or(!is_on(&name)?, |value| value == "0") {
             found.insert(link.index, link.name);
         }
     }
