@@ -60,8 +60,11 @@ impl Server {
             first.signal(Signal::SIGKILL);
             first.wait(Duration::from_secs(20));
         }
-        // A real machine would lose all rules with its kernel.
-        self.host.netns().run(&["nft", "flush", "ruleset"]).ok();
+        // A real machine would lose these with its kernel.
+        let reset = "nft flush ruleset
+            ! ip link show docker0 || ip link del docker0
+            for switch in /proc/sys/net/ipv?/conf/*/forwarding; do echo 0 >$switch || :; done";
+        self.host.netns().run(&["sh", "-ec", reset]).ok();
     }
 
     /// Cuts its power and boots it again.

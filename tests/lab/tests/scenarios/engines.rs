@@ -10,6 +10,7 @@ mod declared;
 mod demo;
 mod docker;
 mod external;
+mod firewalls;
 mod podman;
 mod ports;
 pub(crate) mod projects;
