@@ -124,7 +124,9 @@ impl Walk<'_> {
                 Verdict::Goto(to) => returned.push(self.chain(to, matched, is_specific, depth + 1)),
                 Verdict::Jump(to) => {
                     let back = self.chain(to, matched, is_specific, depth + 1);
-                    clients = clients.iter().chain(back.iter()).collect();
+                    if !back.is_empty() {
+                        clients = clients.iter().chain(back.iter()).collect();
+                    }
                 }
                 Verdict::Drop => {
                     let at = Position {

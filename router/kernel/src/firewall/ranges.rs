@@ -3,6 +3,7 @@
 //! Addresses are aligned to the left, so a prefix means the same for both IP versions.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 
 use ipnet::IpNet;
 
@@ -57,13 +58,35 @@ impl Ranges {
         if is_negated { self.complement() } else { self }
     }
 
-    pub(crate) fn without(&self, other: &Self) -> Self {
-        let outside: Self = self.complement().iter().chain(other.iter()).collect();
-        outside.complement()
+    /// Returns the positions of the ranges that overlap this one. A chain can have thousands of
+    /// bans, so a rule must not cost a pass over all ranges.
+    fn overlapping(&self, first: u128, last: u128) -> Range<usize> {
+        self.0.partition_point(|own| own.1 < first)..self.0.partition_point(|own| own.0 <= last)
+    }
+
+    pub(crate) fn without(mut self, other: &Self) -> Self {
+        for (first, last) in other.0.iter().copied().rev() {
+            let at = self.overlapping(first, last);
+            let cut = &self.0[at.clone()];
+            let before = cut
+                .first()
+                .filter(|own| own.0 < first)
+                .map(|own| (own.0, first - 1));
+            let after = cut
+                .last()
+                .filter(|own| own.1 > last)
+                .map(|own| (last + 1, own.1));
+            self.0.splice(at, before.into_iter().chain(after));
+        }
+        self
     }
 
     pub(crate) fn intersection(&self, other: &Self) -> Self {
-        self.without(&other.complement())
+        let parts = other.iter().flat_map(|(first, last)| {
+            let own = self.0[self.overlapping(first, last)].iter();
+            own.map(move |own| (own.0.max(first), own.1.min(last)))
+        });
+        Self(parts.collect())
     }
 
     /// Returns the first and last address of each range.
@@ -112,5 +135,36 @@ pub(super) fn bytes_of(ip: IpAddr) -> Vec<u8> {
     match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operations_agree_with_those_on_bits() {
+        let parts = [
+            (0, 0),
+            (1, 1),
+            (2, 5),
+            (6, 6),
+            (7, u128::MAX - 1),
+            (u128::MAX, u128::MAX),
+        ];
+        let of = |bits: u8| {
+            (0..6)
+                .filter(|at| bits >> at & 1 == 1)
+                .map(|at| parts[at])
+                .collect::<Ranges>()
+        };
+
+        for one in 0..64 {
+            assert_eq!(of(one).complement(), of(!one));
+            for other in 0..64 {
+                assert_eq!(of(one).intersection(&of(other)), of(one & other));
+                assert_eq!(of(one).without(&of(other)), of(one & !other));
+            }
+        }
     }
 }
