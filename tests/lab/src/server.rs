@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use crate::command::{Out, Spawned, becomes_true, patient, run_command};
+use crate::command::{Out, Spawned, becomes_true, patient, run_command, wait_until};
 use crate::groups;
 use crate::host::{Host, above_the_test, path_text};
 use crate::machine::release_with_engines;
@@ -60,11 +60,17 @@ impl Server {
             first.signal(Signal::SIGKILL);
             first.wait(Duration::from_secs(20));
         }
-        // A real machine would lose these with its kernel.
-        let reset = "nft flush ruleset
-            ! ip link show docker0 || ip link del docker0
+
+        // A real machine would lose its rules, devices and settings with its kernel.
+        let netns = self.host.netns();
+        // A table can't be flushed until the process that owns it has ended.
+        wait_until("the rules are gone", 20, || {
+            netns.run(&["nft", "flush", "ruleset"]).is_ok()
+                && netns.run(&["nft", "list", "tables"]).stdout.is_empty()
+        });
+        let reset = "! ip link show docker0 || ip link del docker0
             for switch in /proc/sys/net/ipv?/conf/*/forwarding; do echo 0 >$switch || :; done";
-        self.host.netns().run(&["sh", "-ec", reset]).ok();
+        netns.run(&["sh", "-ec", reset]).ok();
     }
 
     /// Cuts its power and boots it again.
