@@ -206,8 +206,13 @@ impl fmt::Display for KernelWarning {
                 allow,
                 is_saved,
                 ..
-            } => (example_network(*is_v6), allow, is_saved),
-            Self::PortDropped {
+            } if allow.contains(example_network(*is_v6)) => {
+                (example_network(*is_v6), allow, is_saved)
+            }
+            Self::PublishedPortDropped {
+                allow, is_saved, ..
+            }
+            | Self::PortDropped {
                 allow, is_saved, ..
             }
             | Self::HostPortDropped {

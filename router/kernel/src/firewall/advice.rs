@@ -55,11 +55,12 @@ pub(super) enum Traffic {
         port: u16,
         seen: u16,
     },
-    Lan(IpNet),
+    /// From a subnet to the cluster's range. A rule that named `weft0` would replace weft's own.
+    Lan(IpNet, IpNet),
     /// From the host to this port of other hosts.
     Tunnel(Proto, u16),
-    /// From the host to the cluster.
-    ToCluster,
+    /// From the host to the cluster's ranges.
+    ToCluster([IpNet; 2]),
 }
 
 /// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
@@ -89,9 +90,8 @@ impl Traffic {
                 "-s {} -p {proto} -m conntrack --ctstate DNAT --ctorigdstport {port}",
                 example_network(is_v6)
             ),
-            // A rule with the exact name would end weft's own rules for `weft0`.
-            Self::Lan(net) => format!("-s {net} -o weft+"),
-            Self::ToCluster => format!("-o {HOST_VETH}"),
+            Self::Lan(net, range) => format!("-s {net} -d {range}"),
+            Self::ToCluster(_) => format!("-o {HOST_VETH}"),
         }
     }
 
@@ -112,11 +112,11 @@ impl Traffic {
                 ip(is_v6),
                 example_network(is_v6)
             ),
-            Self::Lan(net) => format!(
-                "{} saddr {net} oifname {HOST_VETH}",
+            Self::Lan(net, range) => format!(
+                "{0} saddr {net} {0} daddr {range}",
                 ip(net.addr().is_ipv6())
             ),
-            Self::ToCluster => format!("oifname {HOST_VETH}"),
+            Self::ToCluster(_) => format!("oifname {HOST_VETH}"),
         }
     }
 
@@ -136,9 +136,9 @@ impl Traffic {
                 "ufw route prepend allow from {} to any port {seen} proto {proto}",
                 example_network(is_v6)
             ),
-            Self::Lan(net) => format!("ufw route prepend allow out on weft+ from {net}"),
+            Self::Lan(net, range) => format!("ufw route prepend allow from {net} to {range}"),
             Self::Tunnel(proto, port) => format!("ufw allow out {port}/{proto}"),
-            Self::ToCluster => format!("ufw allow out on {HOST_VETH}"),
+            Self::ToCluster(_) => format!("ufw allow out on {HOST_VETH}"),
         }
     }
 
@@ -149,25 +149,30 @@ impl Traffic {
                 .map(|option| format!("firewall-cmd --permanent {option} && "));
             commands.collect::<String>() + "firewall-cmd --reload"
         };
-        // firewalld filters outgoing and forwarded traffic only in policies.
-        let policy = |name: String, from: &str, to: &str, option: String| {
-            permanent(&[
-                format!("--new-policy={name}"),
-                format!("--policy={name} --set-priority=-30000"),
-                format!("--policy={name} --add-ingress-zone={from}"),
-                format!("--policy={name} --add-egress-zone={to}"),
-                format!("--policy={name} {option}"),
-            ])
+        // firewalld filters outgoing and forwarded traffic only in policies. The first command
+        // fails if earlier advice has created the policy.
+        let policy = |from: &str, rules: &[String]| {
+            let name = format!("weft-{}", from.to_lowercase());
+            let settings = [
+                "--set-priority=-30000".to_owned(),
+                format!("--add-ingress-zone={from}"),
+                "--add-egress-zone=ANY".to_owned(),
+            ];
+            let options = settings.iter().chain(rules);
+            let options: Vec<_> = options
+                .map(|option| format!("--policy={name} {option}"))
+                .collect();
+            format!(
+                "firewall-cmd --quiet --permanent --new-policy={name} || true; {}",
+                permanent(&options)
+            )
         };
-        // weft's own table admits only the LANs that this host serves.
-        let to_cluster = |name: &str, from| {
-            let policy = policy(
-                name.to_owned(),
-                from,
-                "trusted",
-                "--set-target=ACCEPT".to_owned(),
-            );
-            format!("{} && {policy}", trusting())
+        let to_cluster = |source: &str, range: IpNet| {
+            let version = if range.addr().is_ipv6() { 6 } else { 4 };
+            format!(
+                "--add-rich-rule='rule family=ipv{version} {source}destination address={range} \
+                 accept'"
+            )
         };
 
         match self {
@@ -180,14 +185,12 @@ impl Traffic {
             )]),
             // With `StrictForwardPorts`, no rule admits ports that other programs translate.
             Self::Published { .. } => "weft up --respect-firewall".to_owned(),
-            Self::Lan(_) => to_cluster("weft-lans", "ANY"),
-            Self::ToCluster => to_cluster("weft-host", "HOST"),
-            Self::Tunnel(proto, port) => policy(
-                format!("weft-{port}"),
-                "HOST",
+            Self::Lan(net, range) => policy(
                 "ANY",
-                format!("--add-port={port}/{proto}"),
+                &[to_cluster(&format!("source address={net} "), range)],
             ),
+            Self::ToCluster(ranges) => policy("HOST", &ranges.map(|range| to_cluster("", range))),
+            Self::Tunnel(proto, port) => policy("HOST", &[format!("--add-port={port}/{proto}")]),
         }
     }
 }

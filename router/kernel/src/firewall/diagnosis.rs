@@ -134,7 +134,7 @@ impl<'a> Diagnosis<'a> {
             port: Some((Proto::Udp.number(), 53)),
             ..Packet::to_cluster(None, false)
         };
-        let mut probes = vec![(query, None, Traffic::ToCluster)];
+        let mut probes = vec![(query, None, Traffic::ToCluster(needs.ranges))];
         for &(proto, port) in &needs.tunnels {
             let packet = Packet {
                 to: uplinks(self.devices)[0].map(|device| device.name.clone()),
@@ -315,7 +315,9 @@ impl<'a> Diagnosis<'a> {
                     .iter()
                     .any(|net| net.contains(&subnet) || subnet.contains(net))
             });
+            let range = needs.ranges[usize::from(subnet.addr().is_ipv6())];
             let packet = Packet {
+                destination: Some(range.addr()),
                 from_index: device.map(|device| device.index),
                 ..Packet::to_cluster(device.map(|device| &*device.name), subnet.addr().is_ipv6())
             };
@@ -326,7 +328,7 @@ impl<'a> Diagnosis<'a> {
                 if let Some(dropped) = fate.unconsidered_drop().filter(|_| is_closed) {
                     let Advice { allow, is_saved } =
                         self.files
-                            .allow(table, &dropped.at.chain, Traffic::Lan(subnet));
+                            .allow(table, &dropped.at.chain, Traffic::Lan(subnet, range));
                     self.warn(KernelWarning::LanDropped {
                         subnet,
                         allow,

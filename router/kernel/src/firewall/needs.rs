@@ -12,6 +12,8 @@ pub(crate) struct Needs {
     /// Whether rules can change packets. In a user namespace they can't.
     pub(crate) changes_packets: bool,
     pub(crate) published: Vec<Forwarded>,
+    /// The cluster's IPv4 and IPv6 range.
+    pub(crate) ranges: [IpNet; 2],
     /// Subnets of the LANs that this host serves.
     pub(crate) lans: Vec<IpNet>,
     /// Ports of the host's programs that containers may reach.

@@ -73,6 +73,7 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     let needs = Needs {
         forwards: forward,
         changes_packets: !local.in_user_namespace,
+        ranges: [view.plan.range.into(), range6.into()],
         lans: lans.flat_map(|lan| lan.subnets()).copied().collect(),
         open: local
             .host_ports

@@ -287,27 +287,59 @@ fn listed_rules_load_while_weft_runs_and_before_any_device_exists() {
 }
 
 #[test]
-fn doctor_names_dropped_output_and_its_commands_open_it() {
-    let scene = Scene::new("output");
-    let h1 = &scene.h1;
-    let ufw = Firewall::ufw(h1);
+fn doctor_names_output_that_ufw_drops() {
+    let scene = Scene::new("ufw-output");
+    let ufw = Firewall::ufw(&scene.h1);
     ufw.run("ufw allow 6783/udp; ufw default deny outgoing");
+    output_is_opened_as_told(&scene, &ufw);
+}
+
+#[test]
+fn doctor_names_output_that_firewalld_drops() {
+    let scene = Scene::new("firewalld-output");
+    let firewalld = Firewall::firewalld(&scene.h1);
+    firewalld.run(
+        "firewall-cmd --permanent --add-port=6783/udp; firewall-cmd --permanent --new-policy=out
+        for option in --add-ingress-zone=HOST --add-egress-zone=ANY --set-target=DROP; do
+            firewall-cmd --permanent --policy=out $option
+        done; firewall-cmd --reload",
+    );
+    output_is_opened_as_told(&scene, &firewalld);
+}
+
+fn output_is_opened_as_told(scene: &Scene, firewall: &Firewall) {
+    let h1 = &scene.h1;
     h1.up(&[]);
 
     let output = h1.weft(&["doctor"]).stdout;
     assert_eq!(output.matches("output-dropped").count(), 2, "{output}");
     assert!(!output.contains("names-silent"), "{output}");
-    assert_eq!(scene.opened_as_told(&ufw), ["output-dropped"]);
+    assert_eq!(scene.opened_as_told(firewall), ["output-dropped"]);
     h1.weft(&["doctor"]).ok();
 }
 
 #[test]
-fn status_has_the_command_that_admits_a_lan() {
-    let scene = Scene::new("closed-lan");
+fn status_names_a_lan_that_ufw_drops() {
+    let scene = Scene::new("ufw-lan");
+    let ufw = Firewall::ufw(&scene.h1);
+    ufw.run("ufw allow 6783/udp; ufw route deny in on eth0");
+    lan_is_admitted_as_told(&scene, &ufw);
+}
+
+#[test]
+fn status_names_a_lan_that_firewalld_drops() {
+    let scene = Scene::new("firewalld-lan");
+    let firewalld = Firewall::firewalld(&scene.h1);
+    firewalld.run(
+        "firewall-cmd --permanent --add-port=6783/udp
+        firewall-cmd --permanent --zone=trusted --add-interface=weft0; firewall-cmd --reload",
+    );
+    lan_is_admitted_as_told(&scene, &firewalld);
+}
+
+fn lan_is_admitted_as_told(scene: &Scene, firewall: &Firewall) {
     let h1 = &scene.h1;
     let pc = scene.lab.client("pc", h1.subnet());
-    let ufw = Firewall::ufw(h1);
-    ufw.run("ufw allow 6783/udp; ufw route deny in on eth0");
     h1.up(&[]);
     let web = h1.serve("web", &[]);
     h1.paste("weft attach --lan 192.0.2.0/24 --name office")
@@ -317,7 +349,7 @@ fn status_has_the_command_that_admits_a_lan() {
 
     let ask = ["ask", "tcp", &format!("{}:80", web.ip()), "--wait", "1"];
     assert!(!pc.tool(&ask).is_ok());
-    assert_eq!(scene.opened_as_told(&ufw), ["lan-dropped"]);
+    assert_eq!(scene.opened_as_told(firewall), ["lan-dropped"]);
     scene
         .lab
         .wait("the machine is served", 20, || pc.tool(&ask).is_ok());
