@@ -35,22 +35,23 @@
 mod access;
 mod index;
 mod project;
+mod resolution;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
 
-use weft_model::objects::{Domain, Endpoint, Service, ServicePort};
+use weft_model::objects::{Domain, Endpoint, ServicePort};
 use weft_model::view::View;
 use weft_model::{EndpointId, NetworkName};
 
 use crate::arpa::{self, Spot};
 use crate::cluster_space::ClusterSpace;
 pub(crate) use access::{Access, Client};
-use index::{Index, Reverse, prefer};
+use index::{Index, Reverse};
 pub use project::Project;
-use project::is_called;
+pub use resolution::{Reason, Resolution, Target};
 
 /// Zone of all names.
 pub const DOMAIN: &str = "weft.internal";
@@ -276,230 +277,68 @@ impl Zone {
             .collect();
         let parts: Vec<&str> = labels.iter().map(String::as_str).collect();
 
-        if let Some(answer) = self.of_project(client_kind, &parts, kind, seed) {
-            return answer;
-        }
-        if let Some(found) = self.outside_name(client_kind, &parts) {
-            return self.records(found, kind, seed, None);
-        }
-        match parts.as_slice() {
-            [] => Answer::Forward,
-            [.., "localhost"] => localhost(kind),
-            ["internal"] => Answer::NoData(None),
-            [below @ .., "weft", "internal"] => self.inside(client_kind, below, kind, seed),
-            _ if matches!(client_kind, ClientKind::Pod(_)) => Answer::Forward,
-            ["host", "docker" | "containers", "internal"] if self.index.own_host.is_some() => {
-                self.records(Addresses::of(self.index.own_host), kind, seed, None)
-            }
-            [.., "arpa"] => self.reverse(client_kind, &labels, kind),
-            [name] => self.short(client_kind, name, kind, seed),
-            below => match self.find(client_kind, below) {
-                Some(found) => self.found(client_kind, below, found, kind, seed, None),
-                None => Answer::Forward,
-            },
-        }
-    }
-
-    /// Resolves the DNS name of an outside target for every client, so that none bypasses the
-    /// gateway.
-    fn outside_name(&self, client_kind: &ClientKind, labels: &[&str]) -> Option<Addresses> {
-        if labels.len() < 2 || self.index.targets.is_empty() {
-            return None;
-        }
-
-        let targets = self.index.targets.get(&labels.join("."))?;
-        let mut found = targets.iter().collect();
-        prefer(&mut found, |e| client_kind.sees(&e.network));
-        prefer(&mut found, |e| self.index.sees(client_kind, e));
-        View::keep_one_site(&mut found, self.view.me);
-        Some(Addresses::of_endpoints(&found))
-    }
-
-    fn inside(&self, client_kind: &ClientKind, below: &[&str], kind: Kind, seed: u64) -> Answer {
-        let apex = Some(DOMAIN.to_owned());
-        if below.is_empty() {
-            return at_apex(kind, apex);
-        }
-
-        match self.find(client_kind, below) {
-            Some(found) => self.found(client_kind, below, found, kind, seed, apex),
-            None if below == ["host"] && self.index.own_host.is_some() => {
-                self.records(Addresses::of(self.index.own_host), kind, seed, apex)
-            }
-            None if below == ["node"] => Answer::NoData(apex),
-            None => Answer::NoName(apex),
-        }
-    }
-
-    fn short(&self, client_kind: &ClientKind, name: &str, kind: Kind, seed: u64) -> Answer {
-        match self.find(client_kind, &[name]) {
-            Some(found) => self.found(client_kind, &[name], found, kind, seed, None),
-            None if matches!(kind, Kind::Ns | Kind::Soa | Kind::Delegation) => Answer::Forward,
-            None => Answer::NoName(None),
-        }
-    }
-
-    /// Resolves a name below the zone. The cluster's own names take precedence over those set with
-    /// `weft dns add`.
-    fn find(&self, client_kind: &ClientKind, below: &[&str]) -> Option<Addresses> {
-        self.of_cluster(client_kind, below)
-            .or_else(|| self.bound(below))
-    }
-
-    /// Resolves a name from `weft dns add`.
-    fn bound(&self, below: &[&str]) -> Option<Addresses> {
-        let names = &self.view.names;
-        let name = hyphenated(&below.join("."));
-        let first = names.partition_point(|bound| bound.name.as_str() < name.as_str());
-        let bound = names[first..].iter();
-        let bound = bound.take_while(|bound| bound.name.as_str() == name);
-        let outside: Vec<IpAddr> = bound.map(|bound| bound.ip).collect();
-        (!outside.is_empty()).then(|| Addresses {
-            outside,
-            ..Addresses::default()
-        })
-    }
-
-    /// Resolves the name of a service, container or host.
-    fn of_cluster(&self, client_kind: &ClientKind, below: &[&str]) -> Option<Addresses> {
-        let mut found = match below {
-            [name] => return self.named(client_kind, &hyphenated(name)),
-            [name, "node"] => {
-                let addresses = self.index.nodes.get(*name)?.iter();
-                let mut hosts = addresses
-                    .filter_map(|ip| self.view.endpoint_at(*ip))
-                    .collect();
-                prefer(&mut hosts, |host| self.index.is_up(host));
-                return Some(Addresses::of(hosts.iter().map(|host| host.ip)));
-            }
-            ["all", name] => self.all_endpoints(client_kind, &hyphenated(name)),
-            ["nearest", name] => self.nearest(client_kind, &hyphenated(name)),
-            [port, proto, "all" | "tasks" | "nearest", name] | [port, proto, name]
-                if port.starts_with('_') && proto.starts_with('_') =>
-            {
-                self.service(&hyphenated(name))?;
-                return Some(Addresses::default());
-            }
-            [name, network @ ..] if !network.is_empty() => {
-                self.in_network(client_kind, &hyphenated(name), network)
-            }
-            _ => Vec::new(),
+        let below = parts.strip_suffix(&["weft", "internal"]);
+        let apex = below.map(|_| DOMAIN.to_owned());
+        let Some(Resolution { reason, target }) = self.resolve(client_kind, &parts) else {
+            return match parts.as_slice() {
+                [.., "localhost"] => localhost(kind),
+                ["internal"] | ["node", "weft", "internal"] => Answer::NoData(apex),
+                ["weft", "internal"] => at_apex(kind, apex),
+                [.., "weft", "internal"] => Answer::NoName(apex),
+                _ if matches!(client_kind, ClientKind::Pod(_)) => Answer::Forward,
+                [.., "arpa"] => self.reverse(client_kind, &labels, kind),
+                [_] if !matches!(kind, Kind::Ns | Kind::Soa | Kind::Delegation) => {
+                    Answer::NoName(None)
+                }
+                _ => Answer::Forward,
+            };
         };
 
-        if found.is_empty()
-            && let ["tasks", name] = below
-        {
-            found = self.all_endpoints(client_kind, &hyphenated(name));
+        if matches!(target, Target::Absent) {
+            return Answer::Absent;
         }
-        // Container engines allow dots in names, too.
-        if found.is_empty() && below.len() >= 2 {
-            found = self.preferred(client_kind, &below.join("."));
-        }
-        (!found.is_empty()).then(|| Addresses::of_endpoints(&found))
-    }
-
-    fn in_network(&self, client_kind: &ClientKind, name: &str, network: &[&str]) -> Vec<&Endpoint> {
-        let visible = self.index.visible(&self.view, client_kind, name);
-        let members = visible.filter(|endpoint| is_called(&endpoint.network, &network.join(".")));
-        self.index.preferred(&self.view, client_kind, members)
-    }
-
-    /// Resolves a single label as the name server, a service, containers or an id, in this order.
-    fn named(&self, client_kind: &ClientKind, name: &str) -> Option<Addresses> {
-        if name == "dns" {
-            return Some(Addresses::of([self.view.plan.dns4()]));
+        if kind != Kind::Srv {
+            return self.records(self.addresses(target), kind, seed, apex);
         }
 
-        if let Some(service) = self.service(name) {
-            let internal = self.internal_backends(client_kind, service);
-            if !internal.is_empty() {
-                return Some(Addresses::of_endpoints(&internal));
-            }
-            let mut found = Addresses::of([service.vip]);
-            let backends = self.view.backends(service);
-            if !backends.is_empty() && backends.iter().all(|e| e.health().ipv4_only) {
-                found.with_ipv6.clear();
-            }
-            if !backends.is_empty() && backends.iter().all(|e| e.is_ipv6_only()) {
-                found.overlay.clear();
-            }
-            return Some(found);
-        }
-
-        let endpoints = self.preferred(client_kind, name);
-        if !endpoints.is_empty() {
-            return Some(Addresses::of_endpoints(&endpoints));
-        }
-
-        let id: EndpointId = name.parse().ok()?;
-        let index = self.view.endpoints.binary_search_by_key(&id, |e| e.id);
-        Some(Addresses::of_endpoints(
-            &[&self.view.endpoints[index.ok()?]],
-        ))
-    }
-
-    fn internal_backends(&self, client_kind: &ClientKind, service: &Service) -> Vec<&Endpoint> {
-        let mut internal = self
-            .view
-            .internal_backends(service, |e| self.index.sees(client_kind, e));
-        if !internal.is_empty() && self.view.can_take_over(service) {
-            internal.retain(|e| self.index.is_up(e));
-        }
-        internal
-    }
-
-    fn service(&self, name: &str) -> Option<&Service> {
-        self.view.service(name).map(Arc::as_ref)
-    }
-
-    /// Containers of a name that new connections should go to.
-    fn preferred(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let visible = self.index.visible(&self.view, client_kind, name);
-        let mut endpoints = self.index.preferred(&self.view, client_kind, visible);
-        if endpoints.is_empty() {
-            // The gateways of an outside target are down.
-            let targets = self.index.targets.get(name).into_iter().flatten();
-            endpoints.extend(targets.filter(|e| client_kind.sees(&e.network)));
-        }
-        endpoints
-    }
-
-    fn all_endpoints(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let mut endpoints = match self.service(name) {
-            Some(service) => self.view.selected(service),
-            None => self.index.visible(&self.view, client_kind, name).collect(),
-        };
-        prefer(&mut endpoints, |e| self.index.is_up(e));
-        endpoints
-    }
-
-    fn nearest(&self, client_kind: &ClientKind, name: &str) -> Vec<&Endpoint> {
-        let mut ready = match self.service(name) {
-            Some(service) => match self.internal_backends(client_kind, service) {
-                internal if internal.is_empty() => self.view.backends(service),
-                internal => internal,
+        let ports = match reason {
+            Reason::Cluster => self.ports(client_kind, below.unwrap_or(&parts)),
+            // The client may have used the alias of a link.
+            Reason::ProjectService(name) => match parts.as_slice() {
+                ["nearest", _] => self.ports(client_kind, &["nearest", name.as_str()]),
+                _ => self.ports(client_kind, &[name.as_str()]),
             },
-            None => self.preferred(client_kind, name),
+            Reason::Project | Reason::OutsideTarget | Reason::Manual | Reason::OwnHost => {
+                Vec::new()
+            }
         };
-        prefer(&mut ready, |endpoint| endpoint.node == self.view.me);
-        ready
+        if ports.is_empty() {
+            return Answer::NoData(apex);
+        }
+        Answer::Found(shuffled(ports.into_iter(), seed))
     }
 
-    fn found(
-        &self,
-        client_kind: &ClientKind,
-        below: &[&str],
-        found: Addresses,
-        kind: Kind,
-        seed: u64,
-        apex: Option<String>,
-    ) -> Answer {
-        match kind {
-            Kind::Srv => match shuffled(self.ports(client_kind, below).into_iter(), seed) {
-                ports if ports.is_empty() => Answer::NoData(apex),
-                ports => Answer::Found(ports),
+    fn addresses(&self, target: Target<'_>) -> Addresses {
+        match target {
+            Target::Service(service) => {
+                let mut found = Addresses::of([service.vip]);
+                let backends = self.view.backends(service);
+                if !backends.is_empty() && backends.iter().all(|e| e.health().ipv4_only) {
+                    found.with_ipv6.clear();
+                }
+                if !backends.is_empty() && backends.iter().all(|e| e.is_ipv6_only()) {
+                    found.overlay.clear();
+                }
+                found
+            }
+            Target::Endpoints(endpoints) => Addresses::of_endpoints(&endpoints),
+            Target::Hosts(ips) => Addresses::of(ips),
+            Target::NameServer => Addresses::of([self.view.plan.dns4()]),
+            Target::Addresses(outside) => Addresses {
+                outside,
+                ..Addresses::default()
             },
-            _ => self.records(found, kind, seed, apex),
+            Target::Ports | Target::Absent => Addresses::default(),
         }
     }
 
@@ -603,7 +442,7 @@ impl Zone {
         reverse.of(ip).find(|name| {
             let labels: Vec<&str> = name.split('.').collect();
             let found = self.find(client_kind, &labels);
-            found.is_some_and(|found| found.holds(ip))
+            found.is_some_and(|found| self.addresses(found.target).holds(ip))
         })
     }
 }

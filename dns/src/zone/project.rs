@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use weft_model::NetworkName;
-use weft_model::objects::{Endpoint, compose_network, query_name};
+use weft_model::objects::{Endpoint, Service, compose_network, query_name};
 
 use super::index::prefer;
-use super::{Addresses, Answer, ClientKind, Kind, Zone};
+use super::{ClientKind, Reason, Resolution, Target, Zone};
 
 /// A container's Compose project, with the names that only its own host knows of. All names are as
 /// by [`query_name`].
@@ -54,15 +54,22 @@ pub(super) fn is_called(own: &NetworkName, name: &str) -> bool {
         || *own == compose_network(name)
 }
 
+fn of_containers(own: Vec<&Endpoint>) -> Resolution<'_> {
+    let target = if own.is_empty() {
+        Target::Absent
+    } else {
+        Target::Endpoints(own)
+    };
+    target.by(Reason::Project)
+}
+
 impl Zone {
-    /// Answers a query for one of the project's own names. Returns `None` for all other names.
+    /// Resolves one of the project's own names. Returns `None` for all other names.
     pub(super) fn of_project(
         &self,
         client_kind: &ClientKind,
         labels: &[&str],
-        kind: Kind,
-        seed: u64,
-    ) -> Option<Answer> {
+    ) -> Option<Resolution<'_>> {
         let ClientKind::Project(networks, project) = client_kind else {
             return None;
         };
@@ -74,18 +81,18 @@ impl Zone {
 
         let whole = query_name(&labels.join("."));
         if let Some(name) = self.own_name(project, &whole) {
-            return Some(self.own_answer(client_kind, project, name, Scope::All, kind, seed));
+            return Some(self.resolve_own(client_kind, project, name, Scope::All));
         }
         if let ["nearest", name] = labels {
             let name = query_name(name);
             let name = self.own_name(project, &name)?;
-            return Some(self.own_answer(client_kind, project, name, Scope::Nearest, kind, seed));
+            return Some(self.resolve_own(client_kind, project, name, Scope::Nearest));
         }
 
         if let ["all" | "tasks", name] = labels {
             let name = query_name(name);
             let name = self.own_name(project, &name)?;
-            return self.all_own(client_kind, project, name, kind, seed);
+            return self.all_own(client_kind, project, name);
         }
 
         (1..labels.len()).find_map(|dot| {
@@ -94,7 +101,7 @@ impl Zone {
             let network = labels[dot..].join(".");
             let is_joined = networks.iter().any(|own| is_called(own, &network));
             let scope = Scope::Network(&network);
-            is_joined.then(|| self.own_answer(client_kind, project, name, scope, kind, seed))
+            is_joined.then(|| self.resolve_own(client_kind, project, name, scope))
         })
     }
 
@@ -113,25 +120,21 @@ impl Zone {
         is_own.then_some(name)
     }
 
-    fn own_answer(
+    fn resolve_own(
         &self,
         client_kind: &ClientKind,
         project: &Project,
         name: &str,
         scope: Scope<'_>,
-        kind: Kind,
-        seed: u64,
-    ) -> Answer {
-        if self.is_own_service(project, name) {
+    ) -> Resolution<'_> {
+        if let Some(service) = self.own_service(project, name) {
             let found = match scope {
                 Scope::All => self.named(client_kind, name),
-                Scope::Nearest => Some(Addresses::of_endpoints(&self.nearest(client_kind, name))),
+                Scope::Nearest => Some(Target::Endpoints(self.nearest(client_kind, name))),
                 Scope::Network(_) => None,
             };
             if let Some(found) = found {
-                let nearest = ["nearest", name];
-                let below = &nearest[usize::from(matches!(scope, Scope::All))..];
-                return self.found(client_kind, below, found, kind, seed, None);
+                return found.by(Reason::ProjectService(&service.spec.name));
             }
         }
 
@@ -151,33 +154,25 @@ impl Zone {
             own = self.not_described_yet(client_kind, project, name);
         }
 
-        if own.is_empty() {
-            return Answer::Absent;
-        }
-        self.records(Addresses::of_endpoints(&own), kind, seed, None)
+        of_containers(own)
     }
 
-    /// Answers with all of the project's containers of a name, ready or not. Returns `None` if the
+    /// Resolves to all of the project's containers of a name, ready or not. Returns `None` if the
     /// backends of its service are meant.
     fn all_own(
         &self,
         client_kind: &ClientKind,
         project: &Project,
         name: &str,
-        kind: Kind,
-        seed: u64,
-    ) -> Option<Answer> {
-        if self.is_own_service(project, name) {
+    ) -> Option<Resolution<'_>> {
+        if self.own_service(project, name).is_some() {
             return None;
         }
 
         let visible = self.index.visible(&self.view, client_kind, name);
         let mut own: Vec<&Endpoint> = visible.filter(|e| project.contains(e)).collect();
         prefer(&mut own, |endpoint| self.index.is_up(endpoint));
-        if own.is_empty() {
-            return Some(Answer::Absent);
-        }
-        Some(self.records(Addresses::of_endpoints(&own), kind, seed, None))
+        Some(of_containers(own))
     }
 
     /// Like Docker, answers from one network, so that no container counts twice.
@@ -191,16 +186,14 @@ impl Zone {
         endpoints.retain(|endpoint| Some(&endpoint.network) == first.as_ref());
     }
 
-    /// Whether a service has this name, balances over containers of the project, and over none of
-    /// another project.
-    fn is_own_service(&self, project: &Project, name: &str) -> bool {
-        let Some(service) = self.service(name) else {
-            return false;
-        };
-
+    /// Returns the service with this name if it balances over containers of the project, and over
+    /// none of another project.
+    fn own_service(&self, project: &Project, name: &str) -> Option<&Service> {
+        let service = self.service(name)?;
         let backends = self.view.selected(service);
         let mut projects = backends.iter().filter_map(|e| e.project()).peekable();
-        projects.peek().is_some() && projects.all(|other| other == project.name)
+        let is_own = projects.peek().is_some() && projects.all(|other| other == project.name);
+        is_own.then_some(service)
     }
 
     /// Returns the project's containers of this name on this host whose records lack their names.

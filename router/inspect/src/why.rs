@@ -14,6 +14,7 @@ mod down;
 mod external;
 mod fault;
 mod group;
+mod names;
 mod namespace;
 mod network_policy;
 mod node_port;
@@ -27,6 +28,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
+use weft_dns::zone::{Project, Reason};
 use weft_host::address_owner::node_name;
 use weft_host::containers::Containers;
 use weft_host::containers::names_inside::NamesInside;
@@ -60,6 +62,7 @@ use addresses::PeerAddresses;
 pub use check::CheckError;
 use check::Origin;
 use fault::{Fault, is_port_full};
+use names::SenderNames;
 use parties::{Receiver, Sender};
 use stage::Stage;
 use trace::{CLUSTER, Query, Trace};
@@ -98,7 +101,7 @@ impl Tracer {
         }
 
         let proto = request.proto.unwrap_or(Proto::Tcp);
-        let port = request.port.or_else(|| first_port(&view, &request.to));
+        let port = request.port.or_else(|| self.default_port(&view, &request));
         let traffic = port.map_or(Traffic::Echo, |port| Traffic::Port(proto, port));
         let question = Question {
             from: request.from.clone(),
@@ -165,6 +168,28 @@ impl Tracer {
         Ok(verdict::verdict(&question, steps, rtt))
     }
 
+    /// Returns the port of the receiver's service, unless the name means something else to the sender.
+    fn default_port(&self, view: &View, request: &WhyRequest) -> Option<u16> {
+        let port = first_port(view, &request.to)?;
+        let is_hidden = parties::sender(view, &request.from).is_ok_and(|sender| {
+            let names =
+                SenderNames::new(view, &Facts::default(), &sender, self.project_of(&sender));
+            names
+                .resolve(&request.to)
+                .is_some_and(|found| found.reason == Reason::Project)
+        });
+        (!is_hidden).then_some(port)
+    }
+
+    /// Returns the Compose project of a sender on this host, as its name server knows it.
+    fn project_of(&self, sender: &Sender<'_>) -> Option<Arc<Project>> {
+        let Sender::Endpoint(from) = sender else {
+            return None;
+        };
+        let netns = self.containers.lock().get(&from.id)?.namespace.clone()?;
+        self.names_inside.private.project_of(netns.number())
+    }
+
     async fn addresses(&self, view: &View) -> PeerAddresses {
         PeerAddresses::of(&self.peers(view).await)
     }
@@ -217,9 +242,12 @@ impl Tracer {
             }
         }
 
-        let receiver = match parties::receiver(view, &facts, &sender, &to, Some(traffic)) {
+        let project = self.project_of(&sender);
+        let receiver = match parties::receiver(view, &facts, &sender, project, &to, Some(traffic)) {
             Ok(receiver) => receiver,
-            Err(down @ Fault::HostDown { .. }) => return Err(down),
+            Err(known @ (Fault::HostDown { .. } | Fault::ProjectNameAbsent { .. })) => {
+                return Err(known);
+            }
             Err(unknown) => outside(view, &to).await.ok_or(unknown)?,
         };
 

@@ -8,7 +8,7 @@ use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
 
 use super::*;
-use crate::zone::Data;
+use crate::zone::{Answer, Data, Kind};
 
 const VIP: [u8; 4] = [10, 47, 0, 2];
 

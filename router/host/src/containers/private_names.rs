@@ -168,7 +168,7 @@ impl PrivateNames {
     }
 
     /// Returns the project of the container in this namespace.
-    pub(crate) fn project_of(&self, netns: u64) -> Option<Arc<Project>> {
+    pub fn project_of(&self, netns: u64) -> Option<Arc<Project>> {
         let inner = self.0.borrow();
         inner.projects.of(inner.namespaces.get(&netns)?)
     }

@@ -37,17 +37,12 @@ pub struct Addresses {
 /// Looks up the addresses of a name (IPv4 and IPv6), or the names of an address. Returns `None` if
 /// the name doesn't exist.
 pub fn ask(server: IpAddr, text: &str) -> anyhow::Result<Option<Found>> {
-    ask_within(TIMEOUT, server, text)
-}
-
-/// Like [`ask`], with a timeout for each reply.
-pub fn ask_within(timeout: Duration, server: IpAddr, text: &str) -> anyhow::Result<Option<Found>> {
     let server = SocketAddr::new(server, 53);
     if let Ok(ip) = text.parse::<IpAddr>() {
         let name = Name::from(ip);
         let reply = Server {
             at: server,
-            timeout,
+            timeout: TIMEOUT,
         }
         .query(&name, RecordType::PTR)?;
         let names = names_in(&reply);
@@ -59,7 +54,7 @@ pub fn ask_within(timeout: Duration, server: IpAddr, text: &str) -> anyhow::Resu
     }
 
     let name = full_name(text)?;
-    Ok(addresses(server, timeout, &name)?.map(|found| Found {
+    Ok(addresses(server, TIMEOUT, &name)?.map(|found| Found {
         name,
         addresses: found.addresses,
         names: Vec::new(),
@@ -116,7 +111,7 @@ pub(crate) fn service_hosts(
 }
 
 /// Completes a name of one label with weft.internal, the containers' search domain.
-pub(crate) fn full_name(text: &str) -> anyhow::Result<String> {
+pub fn full_name(text: &str) -> anyhow::Result<String> {
     let name = text.trim_end_matches('.');
     let is_valid = !name.is_empty()
         && name.len() <= 253

@@ -361,9 +361,14 @@ impl End {
         let own = IpAddr::from(self.view.plan.dns4());
         let servers = self.namespace.name_servers();
         let server = servers.and_then(|all| all.first().copied()).unwrap_or(own);
-        let outcome = self
-            .namespace
-            .run(|| lookup::ask_within(DNS_TIMEOUT, server, name));
+        let outcome = self.namespace.run(|| {
+            // With the cluster's domain, a name never means the project's own container.
+            let name = match self.endpoint.project() {
+                Some(_) => name.trim_end_matches('.').to_owned(),
+                None => lookup::full_name(name)?,
+            };
+            lookup::addresses(SocketAddr::new(server, 53), DNS_TIMEOUT, &name)
+        });
 
         let why = match outcome {
             Ok(Ok(Some(found))) if found.addresses.contains(&to) => {

@@ -23,6 +23,11 @@ pub(crate) enum Fault {
         /// Most similar existing name.
         nearest: Option<String>,
     },
+    /// The sender's Compose project has the name, but no running container with it.
+    ProjectNameAbsent {
+        name: String,
+        project: String,
+    },
     /// A name that was bound with `weft dns add` has the address of no endpoint.
     StaleRecord {
         name: String,
@@ -335,6 +340,9 @@ impl Remedy for Fault {
                 };
                 Some(meant.unwrap_or(command))
             }
+            Fault::ProjectNameAbsent { .. } => {
+                Some("in the project's directory: weft compose ps".to_owned())
+            }
             Fault::StaleRecord { name, address } => Some(format!(
                 "if no container will get {address} again: weft dns rm {name} {address}"
             )),
@@ -478,6 +486,11 @@ impl fmt::Display for Fault {
                     None => Ok(()),
                 }
             }
+            Fault::ProjectNameAbsent { name, project } => write!(
+                f,
+                "{name} belongs to the sender's Compose project {project}, which has no running \
+                 container of this name on weft"
+            ),
             Fault::StaleRecord { name, address } => write!(
                 f,
                 "{name} was bound to {address} with weft dns add, but no endpoint has this address"

@@ -2,16 +2,20 @@
 //! I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
+use weft_dns::zone::{Project, Reason, Resolution, Target};
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
+use weft_host::members::plain;
 use weft_model::explain::{Attempt, Facts};
-use weft_model::objects::{BoundName, Domain, Endpoint, Liveness, Member, Role, Service};
+use weft_model::objects::{Domain, Endpoint, Liveness, Member, Role, Service};
 use weft_model::ports::predicted;
 use weft_model::reach::Traffic;
 use weft_model::view::{Away, View};
 use weft_model::{Label, refers_to_node};
 
 use super::fault::Fault;
+use super::names::SenderNames;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sender<'a> {
@@ -79,6 +83,7 @@ pub(super) fn receiver(
     view: &View,
     facts: &Facts,
     sender: &Sender<'_>,
+    project: Option<Arc<Project>>,
     input: &str,
     traffic: Option<Traffic>,
 ) -> Result<Receiver, Fault> {
@@ -90,80 +95,102 @@ pub(super) fn receiver(
         return Ok(to_endpoint(view, pod, None));
     }
 
-    let is_open = |to: &Endpoint| may_reach(view, facts, sender, to, traffic);
-    let name = short(input);
-    if let Some(service) = service_called(view, name) {
-        let name = Some(service.spec.name.to_string());
-        // The name resolves to backends in internal networks, which no virtual IP leads to, if the
-        // client may reach them.
-        let is_only_way =
-            view.backends(service).is_empty() && matches!(sender, Sender::Endpoint(_));
-        if let Some(backend) = view
-            .internal_backends(service, |to| is_only_way || is_open(to))
-            .first()
-        {
-            return Ok(to_endpoint(view, backend, name));
-        }
-
-        let vip = resolved(view, service.vip, &view.backends(service));
-        let description = format!("service {} at {vip}", service.spec.name);
-        return Ok(Receiver {
-            name,
-            ..Receiver::at(vip, description)
-        });
-    }
-
-    let own = match sender {
-        Sender::Endpoint(from) if from.is_workload() => Some(facts.routing.endpoints(view, from)),
-        Sender::Endpoint(_) | Sender::Outside(_) => None,
+    let names = SenderNames::new(view, facts, sender, project);
+    let Some(Resolution { reason, target }) = names.resolve(input) else {
+        return unresolved(view, sender, input, traffic).ok_or_else(|| unknown(view, input));
     };
-    let mut named: Vec<&Endpoint> = called(view, name).collect();
-    if let Sender::Endpoint(from) = sender
-        && Domain::of_query(name).is_some()
-    {
-        let targets = view.outside_targets();
-        let mut meant: Vec<&Endpoint> = targets.filter(|e| has_dns_name(e, name)).collect();
-        View::keep_one_site(&mut meant, from.node);
-        named.retain(|e| !has_dns_name(e, name) || meant.contains(e));
-        // While their gateways are down, targets keep their DNS name.
-        if named.is_empty() {
-            named = meant;
-        }
-    }
 
-    let seen = named
-        .iter()
-        .copied()
-        .filter(|to| {
-            own.as_ref()
-                .is_none_or(|own| own.iter().any(|e| e.network == to.network))
-        })
-        .min_by_key(|to| !is_open(to));
-    // A rule makes the name of a container in another network visible.
-    if let Some(endpoint) = seen.or_else(|| named.iter().copied().find(|to| is_open(to))) {
-        let queried = if is_qualified(input) { input } else { name };
-        return Ok(to_endpoint(view, endpoint, Some(queried.to_owned())));
-    }
-
-    if let Ok(wanted) = name.parse::<BoundName>()
-        && let Some(bound) = view.names.iter().find(|known| known.name == wanted)
-    {
-        return Ok(Receiver {
-            name: Some(name.to_owned()),
+    let name = Some(input.to_owned());
+    let at = |ip: Ipv4Addr| Receiver::at(ip.into(), address_in_words(view, ip.into()));
+    let found = match target {
+        Target::Service(service) => Some(to_service(view, sender, service, name)),
+        Target::Endpoints(endpoints) => endpoints
+            .into_iter()
+            // Names outlast their host by a minute. The trace explains a target's lost gateways.
+            .filter(|to| reason == Reason::OutsideTarget || view.endpoint_at(to.ip).is_some())
+            .min_by_key(|to| !may_reach(view, facts, sender, to, traffic))
+            .map(|to| to_endpoint(view, to, name)),
+        Target::Hosts(ips) if reason == Reason::OwnHost => ips.first().copied().map(at),
+        Target::Hosts(_) => to_host_called(view, sender, input, traffic),
+        Target::NameServer => Some(at(view.plan.dns4())),
+        Target::Addresses(ips) => ips.first().map(|ip| Receiver {
+            name: Some(short(input).to_owned()),
             is_bound: true,
-            ..Receiver::at(bound.ip, format!("{} (weft dns ls)", bound.ip))
-        });
-    }
+            ..Receiver::at(*ip, format!("{ip} (weft dns ls)"))
+        }),
+        Target::Ports => None,
+        Target::Absent => return absent(view, names.project().unwrap_or_default(), input),
+    };
 
-    // The sender can't resolve these by name, but the user may mean them.
-    let endpoint = named.first().copied().or_else(|| by_id(view, input));
-    if let Some(endpoint) = endpoint {
+    let mut receiver = found.ok_or_else(|| unknown(view, input))?;
+    if reason == Reason::Project {
+        receiver.description += ", of the sender's Compose project";
+    }
+    Ok(receiver)
+}
+
+/// Finds what the user may mean by a name that the sender can't resolve.
+fn unresolved(
+    view: &View,
+    sender: &Sender<'_>,
+    input: &str,
+    traffic: Option<Traffic>,
+) -> Option<Receiver> {
+    match called(view, short(input)).next() {
+        Some(endpoint) => Some(to_endpoint(view, endpoint, None)),
+        None => to_host_called(view, sender, input, traffic),
+    }
+}
+
+/// Explains a name of the sender's project that resolves to nothing.
+fn absent(view: &View, project: &str, input: &str) -> Result<Receiver, Fault> {
+    let is_own = |endpoint: &Endpoint| endpoint.project() == Some(project);
+    // The container runs in another network.
+    if let Some(endpoint) = called(view, short(input)).find(|endpoint| is_own(endpoint)) {
         return Ok(to_endpoint(view, endpoint, None));
     }
 
-    let host = host_called(view, name).ok_or_else(|| unknown(view, input))?;
+    let mut away = view.away.iter();
+    match away.find(|away| is_own(&away.endpoint) && refers_to_away(input, away)) {
+        Some(away) => Err(host_fault(away)),
+        None => Err(Fault::ProjectNameAbsent {
+            name: input.to_owned(),
+            project: plain(project.to_owned()),
+        }),
+    }
+}
+
+fn to_service(
+    view: &View,
+    sender: &Sender<'_>,
+    service: &Service,
+    name: Option<String>,
+) -> Receiver {
+    let backends = view.backends(service);
+    // No virtual IP is forwarded into an internal network, so the sender needs a rule for the
+    // backend itself.
+    if backends.is_empty()
+        && matches!(sender, Sender::Endpoint(_))
+        && let Some(backend) = view.internal_backends(service, |_| true).first()
+    {
+        return to_endpoint(view, backend, name);
+    }
+
+    let vip = resolved(view, service.vip, &backends);
+    Receiver {
+        name,
+        ..Receiver::at(vip, format!("service {} at {vip}", service.spec.name))
+    }
+}
+
+fn to_host_called(
+    view: &View,
+    sender: &Sender<'_>,
+    input: &str,
+    traffic: Option<Traffic>,
+) -> Option<Receiver> {
     let is_ipv6 = matches!(sender, Sender::Outside(IpAddr::V6(_)));
-    to_host(view, host, traffic, is_ipv6).ok_or_else(|| unknown(view, input))
+    to_host(view, host_called(view, short(input))?, traffic, is_ipv6)
 }
 
 fn may_reach(
@@ -311,11 +338,6 @@ fn pod_called<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {
     endpoints.find(|e| e.is_pod_called(namespace, name))
 }
 
-fn has_dns_name(target: &Endpoint, name: &str) -> bool {
-    let name = Domain::of_query(name);
-    name.is_some() && target.outside_name() == name.as_ref()
-}
-
 fn by_id<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {
     view.endpoints.iter().find(|e| e.id.to_string() == input)
 }
@@ -342,6 +364,18 @@ fn refers_to_away(input: &str, away: &Away) -> bool {
     is_named || is_pod || endpoint.ip.to_string() == input || endpoint.has_name(input)
 }
 
+fn host_fault(away: &Away) -> Fault {
+    let host = away.host.clone();
+    if away.is_removed {
+        Fault::HostRemoved { host }
+    } else {
+        Fault::HostDown {
+            host,
+            tried: Vec::new(),
+        }
+    }
+}
+
 fn unknown(view: &View, input: &str) -> Fault {
     // A host that is down has no endpoint, and a removed host is no member.
     let address = input.parse().ok();
@@ -354,15 +388,7 @@ fn unknown(view: &View, input: &str) -> Fault {
     }
 
     if let Some(away) = view.away.iter().find(|away| refers_to_away(input, away)) {
-        let host = away.host.clone();
-        return if away.is_removed {
-            Fault::HostRemoved { host }
-        } else {
-            Fault::HostDown {
-                host,
-                tried: Vec::new(),
-            }
-        };
+        return host_fault(away);
     }
 
     match input.parse() {
@@ -448,7 +474,14 @@ pub(super) mod tests {
     }
 
     fn destination(view: &View, from: &str, to: &str) -> Result<(Option<String>, String), Fault> {
-        let found = receiver(view, &Facts::default(), &sender(view, from)?, to, None)?;
+        let found = receiver(
+            view,
+            &Facts::default(),
+            &sender(view, from)?,
+            None,
+            to,
+            None,
+        )?;
         Ok((found.name, found.address.to_string()))
     }
 
@@ -485,7 +518,7 @@ pub(super) mod tests {
         });
         let sender = sender(&view, "client").unwrap();
         assert!(
-            receiver(&view, &Facts::default(), &sender, "old", None)
+            receiver(&view, &Facts::default(), &sender, None, "old", None)
                 .unwrap()
                 .is_bound
         );
@@ -503,7 +536,8 @@ pub(super) mod tests {
         let sender = sender(&view, "h1").unwrap();
         let at = |port| {
             let traffic = Some(Traffic::Port(Proto::Tcp, port));
-            let receiver = receiver(&view, &Facts::default(), &sender, "h2", traffic).unwrap();
+            let receiver =
+                receiver(&view, &Facts::default(), &sender, None, "h2", traffic).unwrap();
             receiver.address.to_string()
         };
         assert_eq!(at(8080), "192.0.2.2");

@@ -583,7 +583,7 @@ mod tests {
     fn traced(view: &View, from: &str, to: &str, traffic: Traffic) -> Trace {
         let sender = parties::sender(view, from).unwrap();
         let receiver =
-            parties::receiver(view, &Facts::default(), &sender, to, Some(traffic)).unwrap();
+            parties::receiver(view, &Facts::default(), &sender, None, to, Some(traffic)).unwrap();
         trace(view, &Facts::default(), &sender, &receiver, traffic)
     }
 

@@ -41,6 +41,17 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
         stage.finds("web", "api.weft.internal") == "prod-api"
     });
     assert_eq!(stage.finds("web", "api"), "stage-api");
+    let why = |host: &weft_lab::Host, to: &str| host.weft(&["why", "stage-web-1", to, "--json"]);
+    for host in [&h1, &h2] {
+        lab.wait("the host knows both containers", 20, || {
+            let listed = host.weft(&words("ps --json")).ok();
+            listed.contains("stage-web-1") && listed.contains("stage-api-1")
+        });
+        let own = why(host, "api:80").ok();
+        assert!(own.contains("to container stage-api-1"), "{own}");
+        let shared = why(host, "api.weft.internal:80").ok();
+        assert!(shared.contains("to service api"), "{shared}");
+    }
 
     for command in ["stop db", "rm -f db"] {
         stage.run(&format!("docker compose {command}")).ok();
@@ -48,6 +59,8 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
             stage.finds("web", "db.weft.internal") == "prod-db"
         });
         assert_eq!([stage.finds("web", "db"), port()], ["", ""], "{command}");
+        let stopped = why(&h2, "db:80");
+        assert!(stopped.stdout.contains("project-name-absent"), "{stopped}");
     }
     h2.weft(&["restart"]).ok();
     assert_eq!([stage.finds("web", "db"), port()], ["", ""]);
