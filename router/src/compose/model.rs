@@ -89,6 +89,12 @@ pub(super) enum Condition {
     Healthy,
     #[serde(rename = "service_completed_successfully")]
     Completed,
+    /// What `up --wait` demands: running, and healthy if it has a check.
+    #[serde(skip)]
+    Ready,
+    /// [`Self::Started`] for a service that can be a job, and so can have ended already.
+    #[serde(skip)]
+    Ran,
     #[default]
     #[serde(other)]
     Started,
@@ -136,6 +142,23 @@ impl Model {
         all.filter(|(name, _)| self.services.contains_key(*name))
     }
 
+    /// Removes optional dependencies on services of disabled profiles, as Compose does. A service
+    /// that the command names enables its profiles.
+    pub(super) fn drop_disabled_dependencies(&mut self, enabled: &[String], named: &[String]) {
+        let named = named.iter().filter_map(|name| self.services.get(name));
+        let profiles: BTreeSet<&String> = named.flat_map(|service| &service.profiles).collect();
+        let active = self.services.iter().filter(|(name, service)| {
+            enabled.contains(name) || service.profiles.iter().any(|own| profiles.contains(own))
+        });
+        let active: BTreeSet<String> = active.map(|(name, _)| name.clone()).collect();
+
+        for service in self.services.values_mut() {
+            service
+                .depends_on
+                .retain(|name, dependency| dependency.required || active.contains(name));
+        }
+    }
+
     /// Returns these services and all that they depend on, each after its dependencies. It does not
     /// follow services that `is_end` accepts, and leaves them out.
     pub(super) fn closure<'a>(
@@ -179,6 +202,13 @@ impl Service {
             .iter()
             .filter(|from| !from.starts_with("container:"));
         shared.chain(volumes.filter_map(|from| from.split(':').next()))
+    }
+
+    /// Whether the file shows that the service is no job. The state of its containers does not say
+    /// whether they have finished or were stopped.
+    pub(super) fn is_server(&self) -> bool {
+        let restart = self.rest.get("restart").and_then(Value::as_str);
+        matches!(restart, Some("always" | "unless-stopped")) || !self.ports.is_empty()
     }
 
     /// Whether the file asks for no container.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_model::compose::{ProjectState, ServiceOnHost};
 use weft_model::objects::{ServiceState, query_name};
 
-use super::model::{Dependency, Model};
+use super::model::{Condition, Dependency, Model};
 
 /// The services that a command is about.
 #[derive(Debug)]
@@ -131,6 +131,47 @@ pub(super) fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a S
         let strictest = awaited.entry(name).or_insert(*dependency);
         strictest.condition = strictest.condition.min(dependency.condition);
         strictest.required |= dependency.required;
+    }
+
+    for (name, dependency) in &mut awaited {
+        if dependency.condition == Condition::Started && !model.services[*name].is_server() {
+            dependency.condition = Condition::Ran;
+        }
+    }
+    awaited
+}
+
+/// Returns what `up --wait` demands of the services on other hosts.
+pub(super) fn awaited_at_end<'a>(
+    model: &'a Model,
+    placement: &Placement<'a>,
+    state: &ProjectState,
+) -> BTreeMap<&'a String, Dependency> {
+    let used = model.closure(placement.elsewhere.iter().copied(), &|_| false);
+    let all = used.iter().chain(&placement.here);
+    let jobs: BTreeSet<&String> = all
+        .flat_map(|name| model.dependencies(name))
+        .filter(|(_, dependency)| dependency.condition == Condition::Completed)
+        .map(|(name, _)| name)
+        .collect();
+
+    let mut awaited = BTreeMap::new();
+    for name in used {
+        let exists = rows_of(state, name).any(|row| row.state != ServiceState::Removed);
+        if exists && !placement.here.contains(&name) {
+            let condition = if jobs.contains(name) {
+                Condition::Completed
+            } else {
+                Condition::Ready
+            };
+            awaited.insert(
+                name,
+                Dependency {
+                    condition,
+                    required: true,
+                },
+            );
+        }
     }
     awaited
 }

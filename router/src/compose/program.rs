@@ -51,6 +51,11 @@ fn exit_code(status: std::process::ExitStatus) -> ExitCode {
     code.map_or(ExitCode::FAILURE, ExitCode::from)
 }
 
+fn failure_of(command: &mut Command) -> Result<Option<ExitCode>> {
+    let status = command.status().context("can't run Compose")?;
+    Ok((!status.success()).then(|| exit_code(status)))
+}
+
 /// Returns the directory of the user's settings for Docker's command line.
 fn docker_config() -> PathBuf {
     let home = || Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".docker");
@@ -136,12 +141,12 @@ impl Compose {
 
     /// Runs a command whose output is progress. Returns the exit status if it fails.
     pub(super) fn prepare(&self, words: &[&str]) -> Result<Option<ExitCode>> {
-        let mut command = self.command(words, Stdio::null())?;
-        let status = command
-            .stdout(io::stderr())
-            .status()
-            .context("can't run Compose")?;
-        Ok((!status.success()).then(|| exit_code(status)))
+        failure_of(self.command(words, Stdio::null())?.stdout(io::stderr()))
+    }
+
+    /// Runs the user's command. Returns the exit status if it fails.
+    pub(super) fn run(&self, words: &[OsString]) -> Result<Option<ExitCode>> {
+        failure_of(&mut self.command(words, Stdio::inherit())?)
     }
 
     fn output(&self, words: &[&str]) -> Result<Result<Vec<u8>, Refused>> {

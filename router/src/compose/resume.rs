@@ -21,7 +21,7 @@ pub(super) fn resume(
     compose: &Compose,
     client: &Client,
 ) -> Result<Option<ExitCode>> {
-    let Ok(model) = compose.model(&arguments.operands)? else {
+    let Ok(mut model) = compose.model(&arguments.operands)? else {
         return Ok(None);
     };
     let is_known = |name: &String| model.services.contains_key(name);
@@ -39,6 +39,7 @@ pub(super) fn resume(
     let Ok(enabled) = compose.enabled_services(&model)? else {
         return Ok(None);
     };
+    model.drop_disabled_dependencies(&enabled, &arguments.operands);
     let named = if arguments.operands.is_empty() {
         &enabled
     } else {

@@ -16,7 +16,7 @@ use super::arguments::{Arguments, StartKind};
 use super::findings::Findings;
 use super::list::project_state;
 use super::model::Model;
-use super::placement::{Placement, Request, awaited, rows_of};
+use super::placement::{Placement, Request, awaited, awaited_at_end, rows_of};
 use super::program::Compose;
 use super::services::examine;
 use super::waiting::{Verdict, Waiter, verdict, whereabouts};
@@ -60,7 +60,7 @@ pub(super) fn start(
     let named: Vec<String> = operands
         .map(|word| word.split('=').next().unwrap_or(word).to_owned())
         .collect();
-    let model = match compose.model(&named)? {
+    let mut model = match compose.model(&named)? {
         Ok(model) => model,
         Err(refused) => return Ok(refused.report()),
     };
@@ -73,12 +73,13 @@ pub(super) fn start(
         );
     }
 
-    let enabled;
+    let enabled = match compose.enabled_services(&model)? {
+        Ok(enabled) => enabled,
+        Err(refused) => return Ok(refused.report()),
+    };
+    model.drop_disabled_dependencies(&enabled, &named);
+
     let request = if named.is_empty() {
-        enabled = match compose.enabled_services(&model)? {
-            Ok(enabled) => enabled,
-            Err(refused) => return Ok(refused.report()),
-        };
         Request::all(
             &model,
             model
@@ -284,10 +285,11 @@ impl<'a> Start<'a> {
             bail!("watch would start them here too; instead use: weft compose up --watch");
         }
 
-        let waits =
-            self.kind != StartKind::Create && !self.arguments.has(&["--no-start", "--no-deps"]);
+        let waits = self.kind != StartKind::Create
+            && !self.arguments.has(&["--no-start", "--no-deps"])
+            && !self.arguments.is_dry_run();
         let mut last = placement.here.clone();
-        if waits && !self.arguments.is_dry_run() {
+        if waits {
             let waiter = Waiter {
                 client: self.client,
                 project: &self.model.name,
@@ -314,9 +316,36 @@ impl<'a> Start<'a> {
             last.retain(|name| is_named(name) || !first.contains(name));
             waiter.wait(awaited(self.model, &last))?;
         }
-        Err(self
-            .compose
-            .exec(&self.without_dependencies(request, &last)))
+
+        let words = self.without_dependencies(request, &last);
+        if waits && self.arguments.has(&["--wait"]) {
+            return self.run_and_wait(&words, placement, state);
+        }
+        Err(self.compose.exec(&words))
+    }
+
+    /// Runs `up --wait`, and then waits for the services that Compose can't see.
+    fn run_and_wait(
+        &self,
+        words: &[OsString],
+        placement: &Placement<'a>,
+        state: &ProjectState,
+    ) -> Result<ExitCode> {
+        if let Some(code) = self.compose.run(words)? {
+            return Ok(code);
+        }
+
+        let seconds = self.arguments.values(&["--wait-timeout"]).last();
+        let seconds = seconds
+            .and_then(|text| text.parse().ok())
+            .filter(|seconds| *seconds > 0);
+        let waiter = Waiter {
+            client: self.client,
+            project: &self.model.name,
+            timeout: seconds.map_or(self.args.dependency_timeout, Duration::from_secs),
+        };
+        waiter.wait(awaited_at_end(self.model, placement, state))?;
+        Ok(ExitCode::SUCCESS)
     }
 
     /// Returns those of the user's flags that Compose applies to dependencies too.

@@ -33,6 +33,15 @@ pub(super) fn verdict(state: &ProjectState, service: &str, condition: Condition)
 
     let (is_met, has_failed) = match condition {
         Condition::Started => (any(|state| state.is_running()), false),
+        // A higher status means that a signal has stopped it.
+        Condition::Ran => (
+            any(|state| state.is_running() || matches!(state, ServiceState::Exited(0..128))),
+            false,
+        ),
+        Condition::Ready => (
+            any(|state| matches!(state, ServiceState::Healthy | ServiceState::Running)),
+            !any(|state| !matches!(state, ServiceState::Unhealthy | ServiceState::Exited(_))),
+        ),
         Condition::Healthy => (
             any(|state| matches!(state, ServiceState::Healthy | ServiceState::Running)),
             all(ServiceState::Unhealthy),
@@ -60,8 +69,8 @@ pub(super) fn whereabouts(state: &ProjectState, service: &str) -> String {
 
 fn goal(condition: Condition) -> &'static str {
     match condition {
-        Condition::Started => "run",
-        Condition::Healthy => "be healthy",
+        Condition::Started | Condition::Ran => "run",
+        Condition::Healthy | Condition::Ready => "be healthy",
         Condition::Completed => "complete successfully",
     }
 }
@@ -143,6 +152,10 @@ mod tests {
                 Verdict::Pending,
             ),
             (Condition::Healthy, &[Unhealthy, Healthy], Verdict::Met),
+            (Condition::Ran, &[Exited(0)], Verdict::Met),
+            (Condition::Ran, &[Exited(137)], Verdict::Pending),
+            (Condition::Ready, &[Starting], Verdict::Pending),
+            (Condition::Ready, &[Exited(0), Unhealthy], Verdict::Failed),
             (Condition::Healthy, &[Starting], Verdict::Pending),
             (Condition::Healthy, &[Unhealthy], Verdict::Failed),
             (Condition::Completed, &[Exited(0)], Verdict::Met),

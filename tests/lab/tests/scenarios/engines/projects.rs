@@ -2,6 +2,7 @@
 
 mod commands;
 mod comparison;
+mod dependencies;
 mod generated;
 mod layouts;
 mod list;

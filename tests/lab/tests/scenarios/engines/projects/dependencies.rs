@@ -1,0 +1,63 @@
+//! Commands whose services are on other hosts, beside the same commands on one host.
+
+use super::{Project, two_hosts};
+
+const FILE: &str = "services:
+  db:
+    image: server
+    command: db
+    healthcheck: { test: test ! -e /broken, interval: 1s, retries: 1 }
+  job: { image: server, entrypoint: 'true' }
+  debug: { image: server, command: debug, profiles: [debug] }
+  web:
+    image: server
+    command: web
+    depends_on:
+      db: { condition: service_started, restart: true }
+      debug: { condition: service_started, required: false }
+  worker: { image: server, command: worker, depends_on: [job] }";
+
+#[test]
+fn dependencies_on_another_host_count_as_on_one_host() {
+    let engines = two_hosts("project-dependencies");
+    let lab = &engines.scene.lab;
+    let [one, two] = &Project::on_both(&engines, "shop", FILE);
+    let reference = &Project::new(&one.host, "reference", FILE);
+    let shows = |state: &str| {
+        lab.wait(state, 30, || {
+            two.run("weft compose ps").ok().contains(state)
+        });
+    };
+    one.run("weft compose up -d db job").ok();
+    shows("exited (0)");
+
+    let both = [(reference, "docker"), (two, "weft")];
+    for (project, tool) in both {
+        project
+            .run(&format!(
+                "{tool} compose up -d; {tool} compose up --wait web"
+            ))
+            .ok();
+    }
+    assert_eq!(
+        [reference.services(), two.services()],
+        ["db job web worker", "web worker"]
+    );
+
+    for project in [reference, one] {
+        project.run("docker compose exec db touch /broken").ok();
+        lab.wait("db is unhealthy", 30, || {
+            project.run("docker compose ps").ok().contains("unhealthy")
+        });
+    }
+    shows("unhealthy");
+    for (project, tool) in both {
+        let error = project
+            .run(&format!("{tool} compose up --wait web"))
+            .fails_with(1);
+        assert!(error.contains("unhealthy"), "{error}");
+    }
+
+    two.run("weft compose --profile debug up -d web").ok();
+    assert_eq!(two.services(), "debug web worker");
+}
