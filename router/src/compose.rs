@@ -7,9 +7,11 @@
 //! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
 //! | `findings.rs`, `renumber.rs` | the report, with an override file that would work |
 //! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
+//! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `start.rs`, `resume.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
+mod elsewhere;
 mod findings;
 mod list;
 mod model;
@@ -77,6 +79,10 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
     let arguments = Arguments::read(&args.words);
     let compose = Compose::find(&arguments)?;
 
+    if matches!(arguments.verb(), Verb::Resume | Verb::Local) {
+        elsewhere::report(&arguments, &compose, client);
+    }
+
     let done = match arguments.verb() {
         Verb::Start(kind) => return start::start(args, &arguments, kind, &compose, client),
         Verb::Release => Some(release::release(
@@ -88,7 +94,7 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
         Verb::Resume => resume::resume(args, &arguments, &compose, client)?,
         Verb::Ps => list::ps(&arguments, &compose, client)?,
         Verb::Port => list::port(&arguments, &compose, client)?,
-        Verb::Other => None,
+        Verb::Local | Verb::Other => None,
     };
     match done {
         Some(code) => Ok(code),

@@ -2,6 +2,8 @@
 
 use std::ffi::OsString;
 
+use weft_host::config::quoted;
+
 /// Flags before the command that take a value.
 const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file --project-directory --ansi --progress --parallel";
 /// The same for `up`, `create`, `scale` and `watch`.
@@ -10,6 +12,24 @@ const UP_VALUES: &str =
 const RUN_VALUES: &str = "-e --env -l --label -p --publish -u --user -v --volume -w --workdir \
     --cap-add --cap-drop --entrypoint --env-from-file --name --pull";
 const PORT_VALUES: &str = "--index --protocol";
+/// Commands that act on the existing containers of services, with their flags that take a value.
+const LOCAL_COMMANDS: [(&str, &str); 15] = [
+    ("attach", "--index --detach-keys"),
+    ("down", "-t --timeout --rmi"),
+    ("events", "--since --until"),
+    ("exec", "-e --env --index -u --user -w --workdir"),
+    ("images", "--format"),
+    ("kill", "-s --signal"),
+    ("logs", "--index --since --until -n --tail"),
+    ("pause", ""),
+    ("restart", "-t --timeout"),
+    ("rm", ""),
+    ("stats", "--format"),
+    ("stop", "-t --timeout"),
+    ("top", ""),
+    ("unpause", ""),
+    ("wait", ""),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verb {
@@ -19,6 +39,8 @@ pub(super) enum Verb {
     Ps,
     Port,
     Release,
+    /// One of [`LOCAL_COMMANDS`].
+    Local,
     /// Compose alone carries it out.
     Other,
 }
@@ -41,7 +63,8 @@ pub(super) struct Arguments {
     pub(super) command: Vec<OsString>,
     global_flags: Flags,
     flags: Flags,
-    /// The command's words that are neither flags nor their values. Only the first for `run`.
+    /// The command's words that are neither flags nor their values. Only the first for `run` and
+    /// `exec`.
     pub(super) operands: Vec<String>,
 }
 
@@ -99,6 +122,11 @@ impl Flags {
     }
 }
 
+fn local_values(command: &str) -> Option<&'static str> {
+    let found = LOCAL_COMMANDS.iter().find(|(name, _)| *name == command);
+    found.map(|(_, flags)| *flags)
+}
+
 fn is_flag(word: &str) -> bool {
     word.len() > 1 && word.starts_with('-')
 }
@@ -123,11 +151,13 @@ impl Arguments {
     }
 
     fn read_command(&mut self, words: &[String]) {
-        let is_run = words.first().is_some_and(|name| name == "run");
+        let has_program = words
+            .first()
+            .is_some_and(|name| name == "run" || name == "exec");
         let with_value = match words.first().map(String::as_str) {
             Some("run") => RUN_VALUES,
             Some("port") => PORT_VALUES,
-            _ => UP_VALUES,
+            name => name.and_then(local_values).unwrap_or(UP_VALUES),
         };
 
         let mut at = 1;
@@ -139,7 +169,7 @@ impl Arguments {
                 at += self.flags.read(&words[at..], with_value) - 1;
             } else {
                 self.operands.push(word.clone());
-                if is_run {
+                if has_program {
                     return;
                 }
             }
@@ -161,8 +191,21 @@ impl Arguments {
             Some("start") => Verb::Resume,
             Some("ps") => Verb::Ps,
             Some("port") => Verb::Port,
+            Some(name) if local_values(name).is_some() => Verb::Local,
             _ => Verb::Other,
         }
+    }
+
+    /// Returns the command line for a shell, without the names of other services.
+    pub(super) fn for_service(&self, service: &str) -> String {
+        let is_other = |word: &OsString| {
+            word != service && self.operands.iter().any(|name| word == name.as_str())
+        };
+        let (verb, rest) = self.command.split_at(1);
+        let rest = rest.iter().filter(|word| !is_other(word));
+        let words = self.global.iter().chain(verb).chain(rest);
+        let words: Vec<String> = words.map(|word| quoted(&word.to_string_lossy())).collect();
+        words.join(" ")
     }
 
     /// Whether the command has one of these flags.
@@ -229,6 +272,8 @@ mod tests {
             ),
             ("-fa.yaml up -t5 --scale web=2 --pull=always -- web", "web"),
             ("run --rm -te A=b -w /srv web ls -l db", "web"),
+            ("logs -t db -n 5", "db"),
+            ("exec -u root db ls web", "db"),
             ("up -w web", "web"),
             ("port --index 2 web 80", "web 80"),
         ] {

@@ -20,7 +20,7 @@ pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectSta
 }
 
 /// Returns the project on all hosts. `None` if Compose can't read it, or no host has it on weft.
-fn on_weft(
+pub(super) fn on_weft(
     arguments: &Arguments,
     compose: &Compose,
     client: &Client,

@@ -77,6 +77,9 @@ pub(super) struct Dependency {
     pub(super) condition: Condition,
     #[serde(default = "yes")]
     pub(super) required: bool,
+    /// Compose restarts the service with this dependency.
+    #[serde(default)]
+    pub(super) restart: bool,
 }
 
 fn yes() -> bool {

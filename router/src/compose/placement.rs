@@ -169,6 +169,7 @@ pub(super) fn awaited_at_end<'a>(
                 Dependency {
                     condition,
                     required: true,
+                    restart: false,
                 },
             );
         }

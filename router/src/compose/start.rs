@@ -13,6 +13,7 @@ use weft_model::objects::{REPLICATED_LABEL, ServiceState};
 
 use super::ComposeArgs;
 use super::arguments::{Arguments, StartKind};
+use super::elsewhere::missed_restarts;
 use super::findings::Findings;
 use super::list::project_state;
 use super::model::Model;
@@ -127,7 +128,12 @@ impl<'a> Start<'a> {
         }
 
         let (placement, state) = self.place(request, announced)?;
-        self.warn_of_copies(&self.lasting(request, &placement), &state);
+        let lasting = self.lasting(request, &placement);
+        self.warn_of_copies(&lasting, &state);
+        for note in missed_restarts(self.model, &state, &lasting) {
+            eprintln!("weft: note: {note}");
+        }
+
         if placement.elsewhere.is_empty() {
             return Err(self.compose.exec(&self.arguments.command));
         }

@@ -58,6 +58,24 @@ fn dependencies_on_another_host_count_as_on_one_host() {
         assert!(error.contains("unhealthy"), "{error}");
     }
 
+    for (project, command, note) in [
+        (
+            two,
+            "stop -t 1 worker db",
+            "db is on h1; run there: weft compose stop -t 1 db\n",
+        ),
+        (
+            two,
+            "logs -t db",
+            "db is on h1; run there: weft compose logs -t db",
+        ),
+        (two, "up -d web", "web does not restart with db on h1"),
+        (one, "restart db", "web on h2 does not restart with db"),
+    ] {
+        let output = project.run(&format!("weft compose {command}"));
+        assert!(output.is_ok() && output.stderr.contains(note), "{output}");
+    }
+
     two.run("weft compose --profile debug up -d web").ok();
     assert_eq!(two.services(), "debug web worker");
 }
