@@ -5,7 +5,8 @@
 //! | `arguments.rs` | the parts of Compose's command line that weft needs |
 //! | `program.rs`, `model.rs` | runs Compose, and reads the project as Compose understands it |
 //! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
-//! | `findings.rs`, `renumber.rs` | the report, with an override file that would work |
+//! | `keys.rs` | keys of the file that have no effect |
+//! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
 //! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `start.rs`, `resume.rs`, `release.rs`, `list.rs` | the commands |
@@ -13,9 +14,11 @@
 mod arguments;
 mod elsewhere;
 mod findings;
+mod keys;
 mod list;
 mod model;
 mod networks;
+mod override_file;
 mod placement;
 mod program;
 mod release;
@@ -77,6 +80,7 @@ fn parse_timeout(text: &str) -> Result<Duration, TimeError> {
 /// Returns only if Compose is not to run, or can't.
 pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCode> {
     let arguments = Arguments::read(&args.words);
+    arguments.check_global_flags()?;
     let compose = Compose::find(&arguments)?;
 
     if matches!(arguments.verb(), Verb::Resume | Verb::Local) {

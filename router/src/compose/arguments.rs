@@ -5,13 +5,19 @@ use std::ffi::OsString;
 use weft_host::config::quoted;
 
 /// Flags before the command that take a value.
-const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file --project-directory --ansi --progress --parallel";
+const GLOBAL_VALUES: &str = "-f --file -p --project-name --profile --env-file \
+    --project-directory --workdir --ansi --progress --parallel --insecure-registry --log-level";
 /// The same for `up`, `create`, `scale` and `watch`.
 const UP_VALUES: &str =
     "-t --timeout --attach --no-attach --exit-code-from --pull --scale --wait-timeout";
 const RUN_VALUES: &str = "-e --env -l --label -p --publish -u --user -v --volume -w --workdir \
     --cap-add --cap-drop --entrypoint --env-from-file --name --pull";
 const PORT_VALUES: &str = "--index --protocol";
+/// Flags before the command that take no value.
+const GLOBAL_SWITCHES: &str = "--all-resources --compatibility --dry-run --no-ansi --verbose \
+    -D --debug -h --help -v --version";
+/// Flags of the standalone Compose that select an engine.
+const ENGINE_FLAGS: [&str; 3] = ["-H", "--host", "--context"];
 /// Commands that act on the existing containers of services, with their flags that take a value.
 const LOCAL_COMMANDS: [(&str, &str); 15] = [
     ("attach", "--index --detach-keys"),
@@ -43,6 +49,15 @@ pub(super) enum Verb {
     Local,
     /// Compose alone carries it out.
     Other,
+}
+
+/// A flag with which Compose could start the project without weft.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum FlagError {
+    #[error("weft does not know whether {0} takes a value; write it as {0}=VALUE or {0}=true")]
+    Unknown(String),
+    #[error("weft compose works only with this host's Docker engine; leave out {0}")]
+    OtherEngine(String),
 }
 
 /// A command that may create containers and networks.
@@ -122,6 +137,17 @@ impl Flags {
     }
 }
 
+fn start_kind(command: &str) -> Option<StartKind> {
+    match command {
+        "up" => Some(StartKind::Up),
+        "create" => Some(StartKind::Create),
+        "run" => Some(StartKind::Run),
+        "scale" => Some(StartKind::Scale),
+        "watch" => Some(StartKind::Watch),
+        _ => None,
+    }
+}
+
 fn local_values(command: &str) -> Option<&'static str> {
     let found = LOCAL_COMMANDS.iter().find(|(name, _)| *name == command);
     found.map(|(_, flags)| *flags)
@@ -177,22 +203,42 @@ impl Arguments {
         }
     }
 
+    pub(super) fn check_global_flags(&self) -> Result<(), FlagError> {
+        let mut words = self.command.iter().filter_map(|word| word.to_str());
+        if !words.any(|word| start_kind(word).is_some()) {
+            return Ok(());
+        }
+
+        let flags = &self.global_flags.0;
+        if let Some((flag, _)) = flags
+            .iter()
+            .find(|(flag, _)| ENGINE_FLAGS.contains(&flag.as_str()))
+        {
+            return Err(FlagError::OtherEngine(flag.clone()));
+        }
+        // The word that looks like the command can be this flag's value.
+        if let Some((flag, None)) = flags.last()
+            && self.verb() == Verb::Other
+            && !GLOBAL_SWITCHES
+                .split_whitespace()
+                .any(|known| known == flag)
+        {
+            return Err(FlagError::Unknown(flag.clone()));
+        }
+        Ok(())
+    }
+
     pub(super) fn verb(&self) -> Verb {
         let name = self.command.first().and_then(|word| word.to_str());
         let wants_help = self.has(&["-h", "--help"]) || self.global_flags.has(&["-h", "--help"]);
         match name {
             Some("release") => Verb::Release,
             _ if wants_help => Verb::Other,
-            Some("up") => Verb::Start(StartKind::Up),
-            Some("create") => Verb::Start(StartKind::Create),
-            Some("run") => Verb::Start(StartKind::Run),
-            Some("scale") => Verb::Start(StartKind::Scale),
-            Some("watch") => Verb::Start(StartKind::Watch),
             Some("start") => Verb::Resume,
             Some("ps") => Verb::Ps,
             Some("port") => Verb::Port,
             Some(name) if local_values(name).is_some() => Verb::Local,
-            _ => Verb::Other,
+            _ => name.and_then(start_kind).map_or(Verb::Other, Verb::Start),
         }
     }
 
@@ -247,6 +293,16 @@ impl Arguments {
         self.global_flags.values(&["-f", "--file"])
     }
 
+    pub(super) fn env_files(&self) -> impl Iterator<Item = &str> {
+        self.global_flags.values(&["--env-file"])
+    }
+
+    pub(super) fn project_directory(&self) -> Option<&str> {
+        self.global_flags
+            .values(&["--project-directory", "--workdir"])
+            .last()
+    }
+
     pub(super) fn project_name(&self) -> Option<&str> {
         self.global_flags.values(&["-p", "--project-name"]).last()
     }
@@ -294,6 +350,17 @@ mod tests {
         );
         assert_eq!(read("run --help web").verb(), Verb::Other);
         assert!(!read("up --no-deps=false").has(&["--no-deps"]));
+    }
+
+    #[test]
+    fn no_flag_hides_a_start() {
+        for line in ["--new x up", "--new x -p shop run web", "--context=far up"] {
+            assert!(read(line).check_global_flags().is_err(), "{line}");
+        }
+        for line in ["--workdir x up", "--new up", "--new=x up"] {
+            assert_eq!(read(line).check_global_flags(), Ok(()));
+            assert_eq!(read(line).verb(), Verb::Start(StartKind::Up));
+        }
     }
 
     proptest! {

@@ -32,6 +32,9 @@ pub(super) struct Network {
     pub(super) attachable: bool,
     pub(super) enable_ipv6: Option<bool>,
     pub(super) labels: BTreeMap<String, String>,
+    /// All keys, as Compose wrote them.
+    #[serde(skip)]
+    pub(super) source: Value,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -66,6 +69,9 @@ pub(super) struct Service {
     network_mode: Option<String>,
     ipc: Option<String>,
     pid: Option<String>,
+    /// All keys, as Compose wrote them.
+    #[serde(skip)]
+    pub(super) source: Value,
     /// All other keys.
     #[serde(flatten)]
     pub(super) rest: BTreeMap<String, Value>,
@@ -128,7 +134,17 @@ pub(super) struct Port {
 
 impl Model {
     pub(super) fn parse(json: &[u8]) -> anyhow::Result<Self> {
-        serde_json::from_slice(json).context("can't read the output of: docker compose config")
+        let failure = "can't read the output of: docker compose config";
+        let source: Value = serde_json::from_slice(json).context(failure)?;
+        let mut model = Self::deserialize(&source).context(failure)?;
+
+        for (name, service) in &mut model.services {
+            service.source = source["services"][name].clone();
+        }
+        for (key, network) in &mut model.networks {
+            network.source = source["networks"][key].clone();
+        }
+        Ok(model)
     }
 
     /// Returns the services that are in the network with this key, each with its settings there.

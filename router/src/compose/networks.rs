@@ -13,6 +13,7 @@ use weft_model::compose::{
 use weft_model::objects::{NetworkView, PROJECT_LABEL, compose_network};
 
 use super::findings::Findings;
+use super::keys;
 use super::model::{Model, Network, Pool};
 use super::renumber::Renumbering;
 
@@ -154,6 +155,7 @@ impl<'a> Planner<'a> {
             held.internal = self.network.internal;
             held.labels = labels(self.model, self.key, self.network);
             self.check_options();
+            keys::check_network(self.network, &mut self.findings);
             renumbering = self.prepare_addresses(&mut held, taken);
         }
         self.check_internal(&held);

@@ -10,6 +10,7 @@ use weft_model::objects::{SERVICE_LABEL, Span};
 use weft_model::ports;
 
 use super::findings::Findings;
+use super::keys;
 use super::model::{Model, Port, Service};
 use super::networks::{self, Prepared};
 use super::renumber::Renumbering;
@@ -70,6 +71,7 @@ pub(super) fn examine(
         check_addresses(name, service, &on_weft, &mut own);
         check_ports(name, service, &mut own);
         check_host_access(name, service, &mut own);
+        keys::check_service(name, service, &on_weft, &mut own);
         note_default_address(name, service, engine, &mut own);
         if !services.contains(&name) {
             // The override file is for all hosts, so it keeps their changes.

@@ -17,6 +17,7 @@ use super::elsewhere::missed_restarts;
 use super::findings::Findings;
 use super::list::project_state;
 use super::model::Model;
+use super::override_file;
 use super::placement::{Placement, Request, awaited, awaited_at_end, rows_of};
 use super::program::Compose;
 use super::services::examine;
@@ -117,7 +118,7 @@ impl<'a> Start<'a> {
         let checked = self.model.services.keys().filter(is_moved);
         let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
         let (project, findings) = examine(self.model, &engine, &checked);
-        report(&findings)?;
+        report(&findings, self.arguments)?;
 
         let announced = Instant::now();
         if !self.arguments.is_dry_run() {
@@ -446,7 +447,7 @@ fn containers_on_bridges<'e>(project: &HeldProject, engine: &'e EngineState) -> 
 }
 
 /// Prints the findings. Fails if the project can't start.
-fn report(findings: &Findings) -> Result<()> {
+fn report(findings: &Findings, arguments: &Arguments) -> Result<()> {
     if findings.problems.is_empty() {
         for note in &findings.notes {
             eprintln!("weft: note: {note}");
@@ -466,7 +467,7 @@ fn report(findings: &Findings) -> Result<()> {
         "weft: note: the override has the present values of variables, so check it for passwords"
     );
     bail!(
-        "nothing was started. With the override above, the project works: add it to \
-         compose.override.yaml on each host, or pass it with a second -f"
+        "nothing was started. With the override above, the project works; on each host, {}",
+        override_file::advice(arguments)
     )
 }

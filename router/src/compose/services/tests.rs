@@ -147,3 +147,29 @@ fn settings_of_a_present_network_are_not_dropped() {
         assert_eq!(examined(&engine, in_file, json!({})).1.problems.len(), 1);
     }
 }
+
+#[test]
+fn each_key_without_effect_gets_a_note() {
+    let network = json!({
+        "attachable": true, "enable_ipv4": false, "enable_ipv6": true, "x-own": 1, "future": true,
+        "ipam": {"options": {"a": "b"}},
+    });
+    let web = json!({"networks": {"default": {
+        "aliases": ["www"], "interface_name": "lan", "link_local_ips": ["169.254.7.7"],
+        "driver_opts": {"weft.limit-egress": "1mbit", "colour": "blue"},
+    }}});
+    let notes = examined(&engine(), network, web).1.notes;
+
+    let keys = [
+        "enable_ipv4",
+        "future",
+        "options",
+        "interface_name",
+        "link_local_ips",
+        "colour",
+    ];
+    assert_eq!(notes.len(), keys.len(), "{notes:?}");
+    for key in keys {
+        assert!(notes.iter().any(|note| note.contains(key)), "{key}");
+    }
+}

@@ -3,6 +3,7 @@
 mod commands;
 mod comparison;
 mod dependencies;
+mod files;
 mod generated;
 mod layouts;
 mod list;
