@@ -120,6 +120,13 @@ impl<'a> Planner<'a> {
             Some(found) if self.network.is_external() => found.driver.as_str(),
             _ => self.network.driver.as_deref().unwrap_or("bridge"),
         };
+        // weft does the job of Swarm's overlay, unless Swarm does it already.
+        let is_in_swarm = in_docker.is_some_and(|found| found.driver == "overlay");
+        let driver = if driver == "overlay" && !is_in_swarm {
+            "bridge"
+        } else {
+            driver
+        };
 
         let cluster_name = in_docker.and_then(|found| found.cluster_name.as_ref());
         let is_held = cluster_name == Some(&compose_network(name));

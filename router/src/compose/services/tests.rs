@@ -173,3 +173,17 @@ fn each_key_without_effect_gets_a_note() {
         assert!(notes.iter().any(|note| note.contains(key)), "{key}");
     }
 }
+
+#[test]
+fn overlay_moves_to_weft_unless_docker_has_it() {
+    let held = |engine: &EngineState| examined(engine, json!({"driver": "overlay"}), json!({})).0;
+    let mut engine = engine();
+    assert_eq!(held(&engine).networks.len(), 1);
+
+    let overlay = DockerNetwork {
+        driver: "overlay".to_owned(),
+        ..DockerNetwork::default()
+    };
+    engine.networks.insert("shop_default".to_owned(), overlay);
+    assert!(held(&engine).networks.is_empty());
+}

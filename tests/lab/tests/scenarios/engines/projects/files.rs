@@ -11,7 +11,8 @@ fn no_key_flag_or_override_is_lost_in_silence() {
         image: server
         command: git
         ports: ['22:80']
-        networks: { default: { link_local_ips: [169.254.7.7] } }";
+        networks: { default: { link_local_ips: [169.254.7.7] } }
+networks: { default: { driver: overlay, attachable: true } }";
     let [one, two] = &Project::on_both(&engines, "forge", file);
     let existing = one.dir.join("docker-compose.override.yml");
     std::fs::write(&existing, "networks: { default: { labels: { a: b } } }\n").unwrap();
@@ -54,7 +55,7 @@ fn no_key_flag_or_override_is_lost_in_silence() {
     started.ok();
     assert_eq!(one.driver("default"), "weft");
 
-    two.run("weft compose up -d db").ok();
+    two.run("weft compose up -d db; docker compose down; docker compose up -d db; weft compose up -d db").ok();
     engines
         .scene
         .lab
