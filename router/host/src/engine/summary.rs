@@ -11,6 +11,8 @@ use weft_model::objects::{
 
 /// Label of the containers of `docker compose run`.
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+/// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
+pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Length of the shortened id that engines add to a container's names.
 pub(crate) const SHORT_ID: usize = 12;
 
@@ -72,6 +74,15 @@ impl Summary {
 
     pub(crate) fn service(&self) -> Option<&str> {
         self.label(COMPOSE_SERVICE_LABEL)
+    }
+
+    /// Returns the services of its project that it depends on.
+    pub(crate) fn dependencies(&self) -> impl Iterator<Item = &str> {
+        let entries = self
+            .label(DEPENDS_ON_LABEL)
+            .unwrap_or_default()
+            .split_terminator(',');
+        entries.filter_map(|entry| entry.split(':').next())
     }
 
     pub(crate) fn is_one_off(&self) -> bool {

@@ -11,13 +11,14 @@ use tracing::warn;
 use weft_model::compose::Moved;
 use weft_model::ports;
 
+use super::order::stages;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
 use crate::engine::summary::Summary;
 use crate::error::ApiError;
 
-/// Containers that have to start again.
-pub(super) struct Move(Vec<Arc<Summary>>);
+/// Containers that have to start again, in groups that can start or stop together.
+pub(super) struct Move(Vec<Vec<Arc<Summary>>>);
 
 impl Move {
     /// Selects the running containers in these networks, and their sidecars.
@@ -30,7 +31,7 @@ impl Move {
                 .keys()
                 .any(|name| networks.contains(name.as_str()))
         };
-        let mut containers: Vec<Arc<Summary>> = running
+        let containers: Vec<Arc<Summary>> = running
             .filter(|container| {
                 let parent = container
                     .parent()
@@ -57,15 +58,23 @@ impl Move {
             )));
         }
 
-        // Compose creates containers after those that they depend on.
-        containers.sort_by_key(|c| (c.parent().is_some(), c.details.created));
-        Ok(Self(containers))
+        // With the stopped ones, because a dependency can pass through a job that has ended.
+        let mut stages = stages(all.to_vec());
+        for stage in &mut stages {
+            stage.retain(|c| containers.iter().any(|moved| Arc::ptr_eq(moved, c)));
+        }
+        stages.retain(|stage| !stage.is_empty());
+        Ok(Self(stages))
+    }
+
+    fn containers(&self) -> impl Iterator<Item = &Arc<Summary>> {
+        self.0.iter().flatten()
     }
 
     /// Fails if a container of another project could not start on weft. `weft compose` has checked
     /// the project's own file.
     pub(super) fn check_ports_beside(&self, project: &str) -> Result<(), ApiError> {
-        for container in self.0.iter().filter(|c| c.project() != Some(project)) {
+        for container in self.containers().filter(|c| c.project() != Some(project)) {
             let mut ports = container.requested_ports.iter().flatten();
             if let Some(refused) = ports.find(|wanted| ports::forbidden(wanted.port)) {
                 return Err(ApiError::conflict(format!(
@@ -79,8 +88,15 @@ impl Move {
     }
 
     async fn stop(&self, engine: &Engine) -> Result<(), ApiError> {
+        for stage in self.0.iter().rev() {
+            Self::stop_together(engine, stage.clone()).await?;
+        }
+        Ok(())
+    }
+
+    async fn stop_together(engine: &Engine, stage: Vec<Arc<Summary>>) -> Result<(), ApiError> {
         let mut stops = JoinSet::new();
-        for container in self.0.clone() {
+        for container in stage {
             let engine = engine.clone();
             stops.spawn(async move {
                 let name = &container.details.name;
@@ -93,7 +109,7 @@ impl Move {
 
     async fn start(&self, engine: &Engine) -> Moved {
         let mut moved = Moved::default();
-        for container in &self.0 {
+        for container in self.containers() {
             if let Err(error) = start_in_its_networks(engine, container).await {
                 let name = container.details.name.clone();
                 moved.failed.insert(name, format!("{error:#}"));
@@ -145,7 +161,12 @@ impl Driver {
             return replacing.await.map(|()| Moved::default());
         }
 
-        self.store_interrupted(containers.0.iter().map(|c| c.details.id.clone()).collect());
+        self.store_interrupted(
+            containers
+                .containers()
+                .map(|c| c.details.id.clone())
+                .collect(),
+        );
         if let Some(warning) = self.disk.probe().await {
             self.store_interrupted(Vec::new());
             return Err(ApiError::conflict(format!("nothing was moved: {warning}")));
@@ -177,10 +198,14 @@ impl Driver {
             return;
         }
 
+        // The engine may still be stopping some.
+        for container in ids.iter().rev() {
+            if let Err(error) = engine.stop(container).await {
+                warn!(container, %error, "can't stop a container after an interrupted move");
+            }
+        }
         for container in ids {
-            // The engine may still be stopping it.
-            let stopped = engine.stop(&container).await;
-            if let Err(error) = stopped.and(engine.start(&container).await) {
+            if let Err(error) = engine.start(&container).await {
                 warn!(container, %error, "can't start a container after an interrupted move");
             }
         }

@@ -7,6 +7,7 @@ mod files;
 mod generated;
 mod layouts;
 mod list;
+mod moves;
 mod neighbours;
 mod networks;
 mod observe;

@@ -1,0 +1,65 @@
+//! The order in which Compose starts containers. It stops them in the reverse order. No I/O.
+
+use std::sync::Arc;
+
+use crate::engine::summary::Summary;
+
+/// Returns groups of containers that depend only on those of earlier groups.
+pub(super) fn stages(mut remaining: Vec<Arc<Summary>>) -> Vec<Vec<Arc<Summary>>> {
+    remaining.sort_by_key(|container| container.details.created);
+
+    let mut stages = Vec::new();
+    while !remaining.is_empty() {
+        let (blocked, free): (Vec<_>, Vec<_>) = remaining
+            .iter()
+            .cloned()
+            .partition(|container| remaining.iter().any(|other| needs(container, other)));
+
+        if free.is_empty() {
+            // Containers from different versions of a file can depend on each other.
+            stages.push(vec![remaining.remove(0)]);
+        } else {
+            stages.push(free);
+            remaining = blocked;
+        }
+    }
+    stages
+}
+
+fn needs(container: &Summary, other: &Summary) -> bool {
+    let is_dependency = container.project() == other.project()
+        && container
+            .dependencies()
+            .any(|name| other.service() == Some(name));
+    is_dependency || container.parent().is_some_and(|parent| other.is(parent))
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::objects::ServiceState;
+
+    use super::*;
+    use crate::engine::summary::DEPENDS_ON_LABEL;
+
+    fn order(services: &[(&str, &str)]) -> Vec<String> {
+        let containers = services.iter().map(|(name, needed)| {
+            let mut container = Summary::of_service("shop", name, ServiceState::Running);
+            container
+                .details
+                .labels
+                .insert(DEPENDS_ON_LABEL.to_owned(), (*needed).to_owned());
+            Arc::new(container)
+        });
+        let stages = stages(containers.collect()).into_iter();
+        stages
+            .map(|stage| Vec::from_iter(stage.iter().filter_map(|c| c.service())).join(" "))
+            .collect()
+    }
+
+    #[test]
+    fn dependencies_come_first_and_a_cycle_loses_no_container() {
+        let web = ("web", "gone:service_started:false,db:service_healthy:true");
+        assert_eq!(order(&[web, ("db", ""), ("cron", "")]), ["db cron", "web"]);
+        assert_eq!(order(&[web, ("db", "web")]), ["web", "db"]);
+    }
+}
