@@ -60,6 +60,10 @@ impl HeldNetwork {
 pub struct HoldRequest {
     /// Services that its `links` and `local_ports` don't list keep their stored ones.
     pub project: HeldProject,
+    /// Compose's hashes of the services that it is about to start. It recreates containers with
+    /// another hash, so the move succeeds even if these can't start.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub config_hashes: BTreeMap<String, String>,
     /// Containers of other projects may be restarted too.
     pub move_all: bool,
 }

@@ -1,5 +1,6 @@
 //! Runs the real Compose.
 
+use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io::{self, Seek};
@@ -203,6 +204,20 @@ impl Compose {
                 .map(str::to_owned)
                 .collect()
         }))
+    }
+
+    /// Returns the hashes by which Compose decides whether to recreate the containers of these
+    /// services. Empty if Compose refuses, so that all containers count as current.
+    pub(super) fn config_hashes(&self, services: &[&String]) -> Result<BTreeMap<String, String>> {
+        let names: Vec<&str> = services.iter().map(|name| name.as_str()).collect();
+        let output = self.output(&["--profile", "*", "config", "--hash", &names.join(",")])?;
+        let output = output.unwrap_or_default();
+
+        let text = String::from_utf8_lossy(&output);
+        let pairs = text.lines().filter_map(|line| line.split_once(' '));
+        Ok(pairs
+            .map(|(name, hash)| (name.to_owned(), hash.to_owned()))
+            .collect())
     }
 
     /// Fails if Compose would use another engine than the one with this id, which weft serves.

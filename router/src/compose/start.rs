@@ -159,27 +159,21 @@ impl<'a> Start<'a> {
                 names.join(", ")
             );
         }
+
+        let mut config_hashes = BTreeMap::new();
+        if !moved.is_empty() && !self.arguments.has(&["--no-recreate"]) {
+            config_hashes = self.compose.config_hashes(services)?;
+        }
         let request = HoldRequest {
             project,
+            config_hashes,
             move_all: self.args.move_all,
         };
         let answer: Moved = self
             .client
             .post_for(MOVE_TIMEOUT, "/v1/compose/hold", &request)?;
-
-        let mut failed = answer.failed;
-        failed.retain(|name, _| {
-            !moved
-                .get(name.as_str())
-                .is_some_and(|owner| self.owns(owner, services))
-        });
-        for (container, why) in &failed {
-            eprintln!("weft: can't start {container} again: {why}");
-        }
-        if !failed.is_empty() {
-            bail!(
-                "the project is on weft now, but these containers are stopped; to recreate them, name their services: weft compose up -d SERVICE"
-            );
+        for (container, why) in &answer.failed {
+            eprintln!("weft: note: {container} can't start until it is recreated: {why}");
         }
         Ok(())
     }

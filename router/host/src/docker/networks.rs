@@ -415,8 +415,23 @@ async fn rejoin(engine: &Engine, network: &str) -> Result<()> {
 }
 
 async fn reconnect(engine: &Engine, container: &str, network: &Listed) -> Result<()> {
+    let settings = settings_in(engine, container, &network.name).await?;
+    connect_with(engine, container, network, &settings).await
+}
+
+/// Returns a container's settings in a network.
+pub(super) async fn settings_in(engine: &Engine, container: &str, network: &str) -> Result<Value> {
     let inspected: Value = engine.get(&format!("/containers/{container}/json")).await?;
-    let joined = &inspected["NetworkSettings"]["Networks"][&network.name];
+    Ok(inspected["NetworkSettings"]["Networks"][network].clone())
+}
+
+/// Replaces a stopped container's settings in a network by those from [`settings_in`].
+pub(super) async fn connect_with(
+    engine: &Engine,
+    container: &str,
+    network: &Listed,
+    joined: &Value,
+) -> Result<()> {
     let kept = ["IPAMConfig", "Links", "Aliases", "DriverOpts", "GwPriority"];
     let mut requested: BTreeMap<_, _> = kept.map(|key| (key, joined[key].clone())).into();
 

@@ -7,6 +7,7 @@
 //! | `release.rs` | decides which networks go back to bridges |
 //! | `blocks.rs` | addresses for a project's networks and containers |
 //! | `moving.rs`, `order.rs` | stops and starts containers around a change of their networks |
+//! | `snapshot.rs` | undoes a move that has failed |
 //! | `rows.rs` | a project's services on all hosts |
 
 mod announce;
@@ -17,5 +18,6 @@ mod order;
 mod parts;
 mod release;
 mod rows;
+mod snapshot;
 
 pub use rows::second_copies;

@@ -13,6 +13,8 @@ use weft_model::objects::{
 const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
 pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
+/// Label with a hash of the service's settings.
+const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Length of the shortened id that engines add to a container's names.
 pub(crate) const SHORT_ID: usize = 12;
 
@@ -83,6 +85,12 @@ impl Summary {
             .unwrap_or_default()
             .split_terminator(',');
         entries.filter_map(|entry| entry.split(':').next())
+    }
+
+    /// Whether Compose recreates it. `hashes` are those of its project's file, by service.
+    pub(crate) fn is_outdated(&self, hashes: &BTreeMap<String, String>) -> bool {
+        let wanted = self.service().and_then(|service| hashes.get(service));
+        wanted.is_some_and(|hash| self.label(CONFIG_HASH_LABEL) != Some(hash))
     }
 
     pub(crate) fn is_one_off(&self) -> bool {

@@ -12,18 +12,20 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 use weft_core::node::Command;
 use weft_model::compose::{
-    BridgeSpec, ContainerOwner, DockerNetwork, EngineState, HeldProject, HoldRequest, LeaveRequest,
-    Left, Moved,
+    BridgeSpec, ContainerOwner, DockerNetwork, EngineState, HeldNetwork, HeldProject, HoldRequest,
+    LeaveRequest, Left, Moved,
 };
 use weft_model::objects::compose_network;
 use weft_model::{ErrorKind, NetworkName};
 
 use super::moving::{Move, strangers};
 use super::release::Release;
+use super::snapshot::Snapshot;
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
 use crate::docker::networks::{self, Listed};
+use crate::engine::summary::Summary;
 use crate::error::ApiError;
 use crate::services::Services;
 
@@ -99,6 +101,7 @@ impl Driver {
         let HoldRequest {
             mut project,
             move_all,
+            config_hashes,
         } = request;
         let engine = self.listed_engine().await?;
         let _one_at_a_time = self.state.moving.lock().await;
@@ -146,10 +149,33 @@ impl Driver {
         });
         self.forget_scopes(|id| from_bridges.clone().any(|c| c.is(id)));
 
+        let name = project.name.clone();
+        let stays = |network: &String| {
+            listed.iter().any(|found| found.name == *network) && !names.contains(network.as_str())
+        };
+        let networks = project.networks.iter().map(|held| held.name.clone());
+        let changed = networks.filter(|network| !stays(network)).collect();
+        let before = Snapshot::take(self, &engine, &name, changed, listed).await?;
+        let networks = project.networks.iter().map(HeldNetwork::cluster_name);
+        let created: Vec<NetworkName> = networks
+            .filter(|network| view.network(network.as_str()).is_none())
+            .collect();
+
+        let is_outdated = |c: &Summary| c.project() == Some(&name) && c.is_outdated(&config_hashes);
         let replacing = self.replace_by_weft(&engine, &replaced, project);
-        let moved = self.while_stopped(&engine, &containers, replacing).await?;
-        self.announce_projects().await?;
-        Ok(moved)
+        let moved = self
+            .while_stopped(&engine, &containers, &before, is_outdated, replacing)
+            .await;
+        let announced = self.announce_projects().await;
+
+        if moved.is_err() {
+            for network in created {
+                if let Err(error) = self.free(network).await {
+                    warn!(error = %error.0, "a network of the failed move stays in the cluster");
+                }
+            }
+        }
+        moved.and_then(|moved| announced.map(|()| moved))
     }
 
     /// Adds the former bridges, the services' data, and the networks and services that commands
@@ -198,12 +224,10 @@ impl Driver {
             .collect();
         self.store_held(&project.name.clone(), Some(project));
 
-        let mut removed = Ok(());
         for network in replaced {
-            removed = removed.and(self.remove_from_engine(engine, network).await);
+            self.remove_from_engine(engine, network).await?;
         }
         self.sync_networks_of(engine).await?;
-        removed?;
 
         let state = self.state.lock();
         match names.iter().find_map(|name| state.warnings.get(name)) {
@@ -230,14 +254,19 @@ impl Driver {
             ..Left::default()
         };
 
-        let mut replaced: Vec<Listed> = engine.get("/networks").await?;
+        let listed: Vec<Listed> = engine.get("/networks").await?;
+        let mut replaced = listed.clone();
         replaced.retain(|found| {
             bridges.contains_key(found.name.as_str()) && found.cluster_name().is_some()
         });
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
         let containers = Move::of(&names, &all)?;
+        let changed = replaced.iter().map(|found| found.name.clone()).collect();
+        let before = Snapshot::take(self, &engine, &request.project, changed, listed).await?;
         let replacing = self.replace_by_bridges(&engine, remaining, &replaced, &bridges);
-        left.moved = self.while_stopped(&engine, &containers, replacing).await?;
+        left.moved = self
+            .while_stopped(&engine, &containers, &before, |_| false, replacing)
+            .await?;
 
         self.announce_projects().await?;
         // Also those that stayed at an earlier release, because another host used them.
@@ -263,8 +292,7 @@ impl Driver {
         Ok(left)
     }
 
-    /// `remaining` is the project with the networks that stay on weft. If Docker refuses a change,
-    /// the whole project stays held, and that network is on weft again.
+    /// `remaining` is the project with the networks that stay on weft.
     async fn replace_by_bridges(
         &self,
         engine: &Engine,
@@ -273,26 +301,19 @@ impl Driver {
         bridges: &BTreeMap<&str, Option<BridgeSpec>>,
     ) -> Result<(), ApiError> {
         let _guard = self.state.engine.lock().await;
-        let replacing = async {
-            for network in replaced {
-                self.remove_from_engine(engine, network).await?;
-                if let Some(bridge) = &bridges[network.name.as_str()] {
-                    create_bridge(engine, &network.name, bridge).await?;
-                }
+        for network in replaced {
+            self.remove_from_engine(engine, network).await?;
+            if let Some(bridge) = &bridges[network.name.as_str()] {
+                create_bridge(engine, &network.name, bridge).await?;
             }
-            Ok(())
-        };
-        let result: Result<(), ApiError> = replacing.await;
-
-        if result.is_ok() {
-            let name = remaining.name.clone();
-            self.store_held(
-                &name,
-                Some(remaining).filter(|project| !project.networks.is_empty()),
-            );
         }
-        self.sync_networks_of(engine).await?;
-        result
+
+        let name = remaining.name.clone();
+        self.store_held(
+            &name,
+            Some(remaining).filter(|project| !project.networks.is_empty()),
+        );
+        Ok(self.sync_networks_of(engine).await?)
     }
 
     /// Removes a network from the cluster, unless a host uses it.
@@ -311,7 +332,11 @@ impl Driver {
         }
     }
 
-    async fn remove_from_engine(&self, engine: &Engine, network: &Listed) -> Result<(), ApiError> {
+    pub(super) async fn remove_from_engine(
+        &self,
+        engine: &Engine,
+        network: &Listed,
+    ) -> Result<(), ApiError> {
         // Otherwise the driver would create it again.
         let batch = self.state.lock().remove_network(&network.id);
         self.disk.write(None, batch);
@@ -325,7 +350,7 @@ impl Driver {
         })
     }
 
-    fn store_held(&self, name: &str, project: Option<HeldProject>) {
+    pub(super) fn store_held(&self, name: &str, project: Option<HeldProject>) {
         let batch = {
             let mut state = self.state.lock();
             let batch = state.set_held(name, project);
@@ -338,7 +363,11 @@ impl Driver {
     }
 }
 
-async fn create_bridge(engine: &Engine, name: &str, bridge: &BridgeSpec) -> Result<(), ApiError> {
+pub(super) async fn create_bridge(
+    engine: &Engine,
+    name: &str,
+    bridge: &BridgeSpec,
+) -> Result<(), ApiError> {
     let mut request = json!(bridge);
     request["Name"] = json!(name);
     request["Driver"] = json!("bridge");

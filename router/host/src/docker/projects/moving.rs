@@ -12,6 +12,7 @@ use weft_model::compose::Moved;
 use weft_model::ports;
 
 use super::order::stages;
+use super::snapshot::Snapshot;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
 use crate::engine::summary::Summary;
@@ -117,6 +118,30 @@ impl Move {
         }
         moved
     }
+
+    /// Fails if a container did not start, unless `is_replaced` accepts it or its parent.
+    fn check(
+        &self,
+        moved: Moved,
+        is_replaced: impl Fn(&Summary) -> bool,
+    ) -> Result<Moved, ApiError> {
+        for container in self.containers() {
+            let name = &container.details.name;
+            let parent = container
+                .parent()
+                .and_then(|id| self.containers().find(|c| c.is(id)));
+            if let Some(why) = moved.failed.get(name)
+                && !is_replaced(container)
+                && !parent.is_some_and(|parent| is_replaced(parent))
+            {
+                return Err(ApiError::conflict(format!(
+                    "can't start {name} in its new network: {why}; correct that, or stop the \
+                     container before the move"
+                )));
+            }
+        }
+        Ok(moved)
+    }
 }
 
 /// Whether a container could not start after one of these networks was replaced. Compose 2.26
@@ -150,42 +175,50 @@ async fn start_in_its_networks(engine: &Engine, container: &Summary) -> anyhow::
 }
 
 impl Driver {
-    /// Runs `replacing` while the containers are stopped. They start again even if it fails.
+    /// Runs `replacing` while the containers are stopped. Goes back to `before` if it fails, or if
+    /// a container does not start. `is_replaced` selects those that Compose is about to recreate.
     pub(super) async fn while_stopped(
         &self,
         engine: &Engine,
         containers: &Move,
+        before: &Snapshot,
+        is_replaced: impl Fn(&Summary) -> bool,
         replacing: impl Future<Output = Result<(), ApiError>>,
     ) -> Result<Moved, ApiError> {
-        if containers.0.is_empty() {
-            return replacing.await.map(|()| Moved::default());
-        }
-
-        self.store_interrupted(
-            containers
-                .containers()
-                .map(|c| c.details.id.clone())
-                .collect(),
-        );
-        if let Some(warning) = self.disk.probe().await {
-            self.store_interrupted(Vec::new());
-            return Err(ApiError::conflict(format!("nothing was moved: {warning}")));
-        }
-
-        let mut result = containers.stop(engine).await;
-        if result.is_ok() {
-            result = replacing.await;
-        }
-        let moved = containers.start(engine).await;
-        self.store_interrupted(Vec::new());
-
-        if let Err(mut error) = result {
-            for (name, why) in &moved.failed {
-                error.0.text += &format!("; can't start {name} again: {why}");
+        if !containers.0.is_empty() {
+            self.store_interrupted(
+                containers
+                    .containers()
+                    .map(|c| c.details.id.clone())
+                    .collect(),
+            );
+            if let Some(warning) = self.disk.probe().await {
+                self.store_interrupted(Vec::new());
+                return Err(ApiError::conflict(format!("nothing was moved: {warning}")));
             }
-            return Err(error);
         }
-        Ok(moved)
+
+        let moving = async {
+            containers.stop(engine).await?;
+            replacing.await?;
+            containers.check(containers.start(engine).await, is_replaced)
+        };
+        let mut result = moving.await;
+
+        if let Err(ApiError(error)) = &mut result {
+            let stopped = containers.stop(engine).await;
+            match stopped.and(before.restore(self, engine).await) {
+                Ok(()) => error.text += "; the project is on its previous networks again",
+                Err(cause) => error.text += &format!("; can't undo the move: {}", cause.0.text),
+            }
+            for (name, why) in containers.start(engine).await.failed {
+                error.text += &format!("; can't start {name} again: {why}");
+            }
+        }
+        if !containers.0.is_empty() {
+            self.store_interrupted(Vec::new());
+        }
+        result
     }
 
     /// Starts the containers that an earlier daemon has stopped for a move.

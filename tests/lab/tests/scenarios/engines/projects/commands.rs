@@ -36,7 +36,7 @@ pub(super) fn has_warning(host: &Host, code: &str) -> bool {
     host.status().to_string().contains(&format!("\"{code}\""))
 }
 
-fn cluster_networks(host: &Host) -> usize {
+pub(super) fn cluster_networks(host: &Host) -> usize {
     items(&host.weft(&words("network ls --json")).json()).count()
 }
 

@@ -1,5 +1,6 @@
 //! Moves between bridges and weft lose no work, and are complete or undone.
 
+use super::commands::cluster_networks;
 use super::{Project, two_hosts};
 
 #[test]
@@ -34,4 +35,56 @@ fn worker_reaches_its_database_while_it_stops() {
             "{command}: {answers}"
         );
     }
+}
+
+#[test]
+fn move_that_fails_is_undone() {
+    let engines = two_hosts("project-undone");
+    let file = "services:
+      db: { image: server, command: db }
+      web: { image: server, command: web, ports: ['22:80'], depends_on: [db] }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    let works_on = |driver: &str| {
+        assert_eq!(project.driver("default"), driver);
+        engines
+            .scene
+            .lab
+            .wait("web finds db", 20, || project.finds("web", "db") == "db");
+    };
+
+    // Only a bridge accepts the guest's address, and web's port.
+    project
+        .run(
+            "docker network create --subnet 172.28.0.0/24 --label com.docker.compose.project=shop \
+         --label com.docker.compose.network=default shop_default; docker compose up -d
+         docker run -d --name guest --network shop_default --ip 172.28.0.77 \
+         server guest; sed -i s/22:80/2222:80/ compose.yaml",
+        )
+        .ok();
+    let error = project
+        .run("weft compose --move-all up -d --no-recreate")
+        .fails_with(1);
+    assert!(
+        error.contains("can't start shop-web-1") && error.contains("previous networks"),
+        "{error}"
+    );
+    works_on("bridge");
+    assert_eq!(project.finds("web", "172.28.0.77"), "guest");
+    assert_eq!(cluster_networks(&project.host), 1);
+
+    // The old web still can't start on weft, but now Compose replaces it.
+    project
+        .run("docker rm -f guest; weft compose up -d --scale web=2")
+        .ok();
+    works_on("weft");
+
+    // Only weft lets replicas share a port.
+    let error = project.run("weft compose release").fails_with(1);
+    assert!(error.contains("previous networks"), "{error}");
+    works_on("weft");
+    assert_eq!(project.run("docker compose ps -q").ok().lines().count(), 3);
+    project
+        .run("docker compose down; docker compose up -d")
+        .ok();
+    works_on("weft");
 }

@@ -1,0 +1,109 @@
+//! A project's networks before a move, to go back to if the move fails.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+use weft_model::compose::HeldProject;
+
+use super::hold::create_bridge;
+use crate::docker::Driver;
+use crate::docker::engine::Engine;
+use crate::docker::networks::{self, Listed};
+use crate::error::ApiError;
+
+pub(super) struct Snapshot {
+    project: String,
+    held: Option<HeldProject>,
+    /// Names of the networks that the move replaces or creates.
+    names: BTreeSet<String>,
+    /// All networks of the engine.
+    listed: Vec<Listed>,
+    /// A move drops fixed addresses that the new network lacks.
+    fixed: Vec<FixedAddress>,
+}
+
+struct FixedAddress {
+    container: String,
+    network: String,
+    /// The container's settings in the network, as the engine writes them.
+    settings: Value,
+}
+
+impl Snapshot {
+    pub(super) async fn take(
+        driver: &Driver,
+        engine: &Engine,
+        project: &str,
+        names: BTreeSet<String>,
+        listed: Vec<Listed>,
+    ) -> Result<Self, ApiError> {
+        let mut fixed = Vec::new();
+        for container in driver.private.summaries() {
+            let id = &container.details.id;
+            for network in container
+                .networks
+                .keys()
+                .filter(|name| names.contains(*name))
+            {
+                let settings = networks::settings_in(engine, id, network).await?;
+                if settings["IPAMConfig"]
+                    .as_object()
+                    .is_some_and(|ips| !ips.is_empty())
+                {
+                    fixed.push(FixedAddress {
+                        container: id.clone(),
+                        network: network.clone(),
+                        settings,
+                    });
+                }
+            }
+        }
+
+        Ok(Self {
+            project: project.to_owned(),
+            held: driver.state.lock().held.get(project).cloned(),
+            names,
+            listed,
+            fixed,
+        })
+    }
+
+    /// Restores as much as the engine permits. The containers must be stopped.
+    pub(super) async fn restore(&self, driver: &Driver, engine: &Engine) -> Result<(), ApiError> {
+        let _guard = driver.state.engine.lock().await;
+        driver.store_held(&self.project, self.held.clone());
+
+        let present: Vec<Listed> = engine.get("/networks").await?;
+        let mut result = Ok(());
+        for name in &self.names {
+            let before = called(&self.listed, name);
+            let now = called(&present, name);
+            if before.map(|network| &network.id) == now.map(|network| &network.id) {
+                continue;
+            }
+
+            if let Some(now) = now {
+                result = result.and(driver.remove_from_engine(engine, now).await);
+            }
+            if let Some(bridge) = before.and_then(Listed::as_bridge) {
+                result = result.and(create_bridge(engine, name, &bridge).await);
+            }
+        }
+        // This creates the networks that were on weft.
+        driver.sync_networks_of(engine).await?;
+
+        let restored: Vec<Listed> = engine.get("/networks").await?;
+        for fixed in &self.fixed {
+            if let Some(network) = called(&restored, &fixed.network) {
+                let connected =
+                    networks::connect_with(engine, &fixed.container, network, &fixed.settings);
+                result = result.and(connected.await.map_err(ApiError::from));
+            }
+        }
+        result
+    }
+}
+
+fn called<'a>(networks: &'a [Listed], name: &str) -> Option<&'a Listed> {
+    networks.iter().find(|network| network.name == name)
+}
