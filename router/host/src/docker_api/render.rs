@@ -144,10 +144,10 @@ pub(super) fn summary(container: &Container, client: &Client) -> Value {
         }
     }
 
-    let remark = if details.is_paused {
-        "Paused"
-    } else {
-        container.health()
+    let remark = match container.health() {
+        _ if details.is_paused => "Paused",
+        "starting" => "health: starting",
+        health => health,
     };
     json!({
         "Id": container.id,

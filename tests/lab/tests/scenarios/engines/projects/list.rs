@@ -121,7 +121,7 @@ networks: { weft: { external: true } }";
         .run("docker compose up -d")
         .ok();
     let remote = "services:
-      vpn: { image: server, command: vpn, expose: ['80'] }
+      vpn: { image: server, command: vpn, expose: ['80'], healthcheck: { test: 'false', start_period: 1h } }
       app: { image: server, command: app 81, environment: [PORTS=], network_mode: 'service:vpn', labels: { tier: web } }";
     Project::new(h1, "far", remote)
         .run("weft compose create --no-recreate vpn; docker compose down")
@@ -143,6 +143,13 @@ networks: { weft: { external: true } }";
         get(h1, &socket(h1), &path)["RepoTags"],
         get(h2, ENGINE, &path)["RepoTags"]
     );
+
+    let is_starting = |host: &Host, socket: &str| {
+        items(&get(host, socket, "/containers/json")).any(|row| {
+            row["Names"][0] == "/far-vpn-1" && text(&row["Status"]).ends_with("(health: starting)")
+        })
+    };
+    assert!(is_starting(h2, ENGINE) && is_starting(h1, &socket(h1)));
 
     let _paused = [
         Paused::new(h1, "near-bridged-1"),
