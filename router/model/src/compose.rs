@@ -14,6 +14,9 @@ pub const COMPOSE_NETWORK_LABEL: &str = "com.docker.compose.network";
 /// Option of a bridge with the address for published ports that name none.
 pub const HOST_BINDING_OPTION: &str = "com.docker.network.bridge.host_binding_ipv4";
 
+/// The services that each service of a file depends on.
+pub type Dependencies = BTreeMap<String, BTreeSet<String>>;
+
 /// A project whose networks a host keeps on weft. The host stores this as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -64,6 +67,8 @@ pub struct HoldRequest {
     /// another hash, so the move succeeds even if these can't start.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub config_hashes: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependencies: Dependencies,
     /// Containers of other projects may be restarted too.
     pub move_all: bool,
 }
@@ -85,6 +90,8 @@ pub struct LeaveRequest {
     pub project: String,
     /// The bridges that the file defines, by name.
     pub bridges: BTreeMap<String, BridgeSpec>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dependencies: Dependencies,
     /// Containers of other projects may be restarted too.
     pub move_all: bool,
 }

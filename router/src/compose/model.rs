@@ -8,6 +8,7 @@ use anyhow::Context;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_model::compose::Dependencies;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -159,6 +160,16 @@ impl Model {
         let service = self.services.get(name).into_iter();
         let all = service.flat_map(|service| &service.depends_on);
         all.filter(|(name, _)| self.services.contains_key(*name))
+    }
+
+    /// Returns all that each service depends on, also through services of other hosts.
+    pub(super) fn all_dependencies(&self) -> Dependencies {
+        let all = self.services.keys().filter_map(|name| {
+            let direct = self.dependencies(name).map(|(needed, _)| needed);
+            let needed = self.closure(direct, &|_| false);
+            (!needed.is_empty()).then(|| (name.clone(), needed.into_iter().cloned().collect()))
+        });
+        all.collect()
     }
 
     /// Removes optional dependencies on services of disabled profiles, as Compose does. A service

@@ -46,6 +46,7 @@ pub(super) fn release(
                 own.map(|(key, network)| (network.name.clone(), bridge(&model, key, network)));
             LeaveRequest {
                 bridges: bridges.collect(),
+                dependencies: model.all_dependencies(),
                 project: model.name,
                 move_all,
             }
@@ -54,6 +55,7 @@ pub(super) fn release(
         (Err(_), Some(name)) => LeaveRequest {
             project: name.to_owned(),
             bridges: BTreeMap::new(),
+            dependencies: BTreeMap::new(),
             move_all,
         },
         (Err(refused), None) => {

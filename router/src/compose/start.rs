@@ -152,23 +152,24 @@ impl<'a> Start<'a> {
 
     /// `services` are those that Compose is about to start, and to recreate if necessary.
     fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &[&String]) -> Result<()> {
+        let mut request = HoldRequest {
+            project,
+            config_hashes: BTreeMap::new(),
+            dependencies: BTreeMap::new(),
+            move_all: self.args.move_all,
+        };
         if !moved.is_empty() {
             let names: Vec<&str> = moved.keys().copied().collect();
             eprintln!(
                 "weft: moving from bridges to weft, with a restart: {}",
                 names.join(", ")
             );
+            request.dependencies = self.model.all_dependencies();
+            if !self.arguments.has(&["--no-recreate"]) {
+                request.config_hashes = self.compose.config_hashes(services)?;
+            }
         }
 
-        let mut config_hashes = BTreeMap::new();
-        if !moved.is_empty() && !self.arguments.has(&["--no-recreate"]) {
-            config_hashes = self.compose.config_hashes(services)?;
-        }
-        let request = HoldRequest {
-            project,
-            config_hashes,
-            move_all: self.args.move_all,
-        };
         let answer: Moved = self
             .client
             .post_for(MOVE_TIMEOUT, "/v1/compose/hold", &request)?;

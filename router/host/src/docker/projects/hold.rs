@@ -102,6 +102,7 @@ impl Driver {
             mut project,
             move_all,
             config_hashes,
+            dependencies,
         } = request;
         let engine = self.listed_engine().await?;
         let _one_at_a_time = self.state.moving.lock().await;
@@ -133,7 +134,7 @@ impl Driver {
             }
         }
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
-        let containers = Move::of(&names, &all)?;
+        let containers = Move::of(&names, &all, &project.name, &dependencies)?;
         containers.check_ports_beside(&project.name)?;
 
         for network in &project.networks {
@@ -260,7 +261,7 @@ impl Driver {
             bridges.contains_key(found.name.as_str()) && found.cluster_name().is_some()
         });
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
-        let containers = Move::of(&names, &all)?;
+        let containers = Move::of(&names, &all, &request.project, &request.dependencies)?;
         let changed = replaced.iter().map(|found| found.name.clone()).collect();
         let before = Snapshot::take(self, &engine, &request.project, changed, listed).await?;
         let replacing = self.replace_by_bridges(&engine, remaining, &replaced, &bridges);

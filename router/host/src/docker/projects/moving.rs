@@ -8,7 +8,7 @@ use anyhow::bail;
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tracing::warn;
-use weft_model::compose::Moved;
+use weft_model::compose::{Dependencies, Moved};
 use weft_model::ports;
 
 use super::order::stages;
@@ -23,7 +23,12 @@ pub(super) struct Move(Vec<Vec<Arc<Summary>>>);
 
 impl Move {
     /// Selects the running containers in these networks, and their sidecars.
-    pub(super) fn of(networks: &BTreeSet<&str>, all: &[Arc<Summary>]) -> Result<Self, ApiError> {
+    pub(super) fn of(
+        networks: &BTreeSet<&str>,
+        all: &[Arc<Summary>],
+        project: &str,
+        in_file: &Dependencies,
+    ) -> Result<Self, ApiError> {
         let running = all
             .iter()
             .filter(|c| c.state.is_running() || c.is_restarting);
@@ -60,7 +65,7 @@ impl Move {
         }
 
         // With the stopped ones, because a dependency can pass through a job that has ended.
-        let mut stages = stages(all.to_vec());
+        let mut stages = stages(all.to_vec(), project, in_file);
         for stage in &mut stages {
             stage.retain(|c| containers.iter().any(|moved| Arc::ptr_eq(moved, c)));
         }

@@ -2,18 +2,26 @@
 
 use std::sync::Arc;
 
+use weft_model::compose::Dependencies;
+
 use crate::engine::summary::Summary;
 
-/// Returns groups of containers that depend only on those of earlier groups.
-pub(super) fn stages(mut remaining: Vec<Arc<Summary>>) -> Vec<Vec<Arc<Summary>>> {
+/// Returns groups of containers that depend only on those of earlier groups. `in_file` adds to
+/// the labels of `project`, which lack dependencies after `up --no-deps`.
+pub(super) fn stages(
+    mut remaining: Vec<Arc<Summary>>,
+    project: &str,
+    in_file: &Dependencies,
+) -> Vec<Vec<Arc<Summary>>> {
     remaining.sort_by_key(|container| container.details.created);
 
     let mut stages = Vec::new();
     while !remaining.is_empty() {
-        let (blocked, free): (Vec<_>, Vec<_>) = remaining
-            .iter()
-            .cloned()
-            .partition(|container| remaining.iter().any(|other| needs(container, other)));
+        let (blocked, free): (Vec<_>, Vec<_>) = remaining.iter().cloned().partition(|container| {
+            remaining
+                .iter()
+                .any(|other| needs(container, other, project, in_file))
+        });
 
         if free.is_empty() {
             // Containers from different versions of a file can depend on each other.
@@ -26,11 +34,14 @@ pub(super) fn stages(mut remaining: Vec<Arc<Summary>>) -> Vec<Vec<Arc<Summary>>>
     stages
 }
 
-fn needs(container: &Summary, other: &Summary) -> bool {
-    let is_dependency = container.project() == other.project()
-        && container
-            .dependencies()
-            .any(|name| other.service() == Some(name));
+fn needs(container: &Summary, other: &Summary, project: &str, in_file: &Dependencies) -> bool {
+    let own = container
+        .service()
+        .filter(|_| container.project() == Some(project));
+    let listed = own.and_then(|name| in_file.get(name)).into_iter().flatten();
+    let mut needed = listed.map(String::as_str).chain(container.dependencies());
+    let is_dependency =
+        container.project() == other.project() && needed.any(|name| other.service() == Some(name));
     is_dependency || container.parent().is_some_and(|parent| other.is(parent))
 }
 
@@ -50,7 +61,7 @@ mod tests {
                 .insert(DEPENDS_ON_LABEL.to_owned(), (*needed).to_owned());
             Arc::new(container)
         });
-        let stages = stages(containers.collect()).into_iter();
+        let stages = stages(containers.collect(), "shop", &Dependencies::new()).into_iter();
         stages
             .map(|stage| Vec::from_iter(stage.iter().filter_map(|c| c.service())).join(" "))
             .collect()

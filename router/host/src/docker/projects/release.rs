@@ -107,6 +107,7 @@ mod tests {
         LeaveRequest {
             project: "shop".to_owned(),
             bridges: BTreeMap::new(),
+            dependencies: BTreeMap::new(),
             move_all,
         }
     }

@@ -16,11 +16,13 @@ fn worker_reaches_its_database_while_it_stops() {
         entrypoint: [sh, -c, 'trap "sleep 1; probe-glibc tcp:80:db >>/last; exit" TERM; sleep 999 & wait']
         depends_on: { migrate: { condition: service_completed_successfully } }"#;
     let project = Project::new(&engines.scene.h1, "shop", file);
-    project.run("docker compose up -d").ok();
+    project
+        .run("docker compose up -d migrate; docker compose up -d --no-deps worker")
+        .ok();
 
     let commands = [
         "docker compose stop; docker compose start",
-        "weft compose up -d",
+        "weft compose up -d --no-recreate",
         "weft compose release",
     ];
     for (command, count) in commands.into_iter().zip(1..) {
