@@ -71,3 +71,48 @@ fn older_hosts_keep_their_bridges_and_a_project_survives_going_back() {
         ["weft", "db web"]
     );
 }
+
+#[test]
+fn upgrade_neither_closes_nor_widens_the_ports_of_existing_containers() {
+    let lab = Lab::new("older-scopes");
+    let hosts = lab.two();
+    let [own, other] = &hosts;
+    own.install(Release::Fifth);
+    let engine = Engine::docker(own, &["--ip=127.0.0.1"]);
+    lab.cluster(&hosts);
+    add_server_image(&[&engine]);
+
+    let agent = "services: { agent: { image: server, command: agent, ports: [
+        { target: 80, published: '9100', mode: host } ] } }";
+    Project::new(own, "shop", agent)
+        .run("weft compose up -d")
+        .ok();
+    // With another file, 0.5.0 forgets the agent's mode.
+    let project = Project::new(own, "shop", &file(""));
+    project.run("weft compose up -d").ok();
+
+    own.install(Release::Current);
+    own.weft(&["restart"]).ok();
+    lab.wait("the open port is reported", 20, || {
+        own.weft(&["status"]).ok().contains("shop-web-1")
+    });
+    project
+        .run("docker restart shop-agent-1; docker restart shop-web-1")
+        .ok();
+    let servers = |port| [own, other].map(|host| server_at(other, &host.v4().to_string(), port));
+    lab.wait("the port stays open", 20, || {
+        servers(8080) == ["web", "web"]
+    });
+    assert_eq!(servers(9100), ["agent", ""]);
+
+    project
+        .run("docker compose up -d --force-recreate web")
+        .ok();
+    for release in [Release::Fifth, Release::Current] {
+        own.install(release);
+        own.weft(&["restart"]).ok();
+        lab.wait("the new container has the default address", 20, || {
+            server_at(own, "127.0.0.1", 8080) == "web" && servers(8080) == ["", ""]
+        });
+    }
+}
