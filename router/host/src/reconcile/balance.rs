@@ -52,12 +52,18 @@ impl Balance {
                         .addr
                         .is_none_or(|at| !at.is_loopback() && at.is_ipv6() == vip.is_ipv6())
                 });
+            // A part of a range has the frontend of the whole range, and keeps its numbers.
+            let nth = if front.is_range() {
+                published.port - front.port
+            } else {
+                0
+            };
             let backends = plan.services.get(front);
             found.extend(vips.map(|vip| Forwarded {
                 published: published.span(),
                 vip,
-                vip_port: front.port,
-                target: backends.map_or(front.port, |backends| backends.target),
+                vip_port: front.port + nth,
+                target: backends.map_or(front.port, |backends| backends.target) + nth,
             }));
         }
         found
