@@ -135,7 +135,9 @@ impl Driver {
         }
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
         let containers = Move::of(&names, &all, &project.name, &dependencies)?;
-        containers.check_ports_beside(&project.name)?;
+        containers
+            .check_ports_beside(&project.name, &self.publisher)
+            .await?;
 
         for network in &project.networks {
             let bridge = listed.iter().filter(|found| found.name == network.name);

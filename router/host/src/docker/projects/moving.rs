@@ -2,21 +2,26 @@
 //! containers, so they keep their volumes and all other files.
 
 use std::collections::BTreeSet;
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use anyhow::bail;
 use serde_json::Value;
 use tokio::task::JoinSet;
 use tracing::warn;
+use weft_model::Label;
 use weft_model::compose::{Dependencies, Moved};
-use weft_model::ports;
+use weft_model::objects::{PUBLISH_LABEL, write_container_ports};
 
 use super::order::stages;
 use super::snapshot::Snapshot;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
+use crate::docker::ports::with_identity;
 use crate::engine::summary::Summary;
 use crate::error::ApiError;
+use crate::publish::Publisher;
+use crate::publish::admission::Starter;
 
 /// Containers that have to start again, in groups that can start or stop together.
 pub(super) struct Move(Vec<Vec<Arc<Summary>>>);
@@ -79,16 +84,26 @@ impl Move {
 
     /// Fails if a container of another project could not start on weft. `weft compose` has checked
     /// the project's own file.
-    pub(super) fn check_ports_beside(&self, project: &str) -> Result<(), ApiError> {
+    pub(super) async fn check_ports_beside(
+        &self,
+        project: &str,
+        publisher: &Publisher,
+    ) -> Result<(), ApiError> {
         for container in self.containers().filter(|c| c.project() != Some(project)) {
-            let mut ports = container.requested_ports.iter().flatten();
-            if let Some(refused) = ports.find(|wanted| ports::forbidden(wanted.port)) {
-                return Err(ApiError::conflict(format!(
-                    "can't move container {}, because it publishes port {}, which the hosts need for \
-                     SSH or for weft",
-                    container.details.name, refused.port
-                )));
-            }
+            // Docker lists a port at all addresses once for each IP version.
+            let ports = container.published.iter().copied();
+            let ports: Vec<_> = ports
+                .filter(|port| port.addr != Some(Ipv6Addr::UNSPECIFIED.into()))
+                .collect();
+            let labels = [(PUBLISH_LABEL.to_owned(), write_container_ports(&ports))];
+            let labels = with_identity(labels.into(), &container.details.labels);
+
+            let name = &container.details.name;
+            let names: Vec<Label> = Label::near(name).into_iter().collect();
+            let admitted = publisher.admit(&names, &labels, Starter::Holder).await;
+            admitted.map_err(|error| {
+                ApiError::conflict(format!("can't move container {name}: {}", error.0.text))
+            })?;
         }
         Ok(())
     }
