@@ -12,7 +12,8 @@ use serde::de::DeserializeOwned;
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
 use weft_model::control::{PeerRow, Status, Warning};
-use weft_model::objects::{ServiceRow, ServiceSpec};
+use weft_model::objects::ServiceSpec;
+use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
 
 use crate::client::{Client, ClientError};
@@ -58,9 +59,8 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
                 .iter()
                 .filter_map(ClusterWarning::packet_loss);
             findings.extend(lossy.map(|warning| to_warning(&warning)));
-            let services = answers.services.iter().map(|row| &row.spec);
             notes.extend(
-                published::past_firewall(services)
+                published::past_firewall(published::open_here(answers.ports))
                     .iter()
                     .map(DoctorWarning::to_warning),
             );
@@ -92,7 +92,7 @@ struct Answers {
     peers: Vec<PeerRow>,
     /// Peers whose loss was measured just now.
     measured: Vec<PeerRow>,
-    services: Vec<ServiceRow>,
+    ports: PortList,
     /// Published ports that the host's firewall restricts.
     firewall: Vec<Warning>,
 }
@@ -103,22 +103,25 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
         status: client.get("/v1/status")?,
         peers: client.get("/v1/peers")?,
         measured: list_if_known(&client, "/v1/peers/measured")?,
-        services: client.get("/v1/services")?,
+        ports: list_if_known(&client, "/v1/ports/local")?,
         firewall: list_if_known(&client, "/v1/firewall")?,
     })
 }
 
-fn list_if_known<T: DeserializeOwned>(client: &Client, path: &str) -> Result<Vec<T>, ClientError> {
+fn list_if_known<T: DeserializeOwned + Default>(
+    client: &Client,
+    path: &str,
+) -> Result<T, ClientError> {
     match client.get(path) {
         // An older daemon, which is a finding of its own.
-        Err(error) if error.is_unknown_path() => Ok(Vec::new()),
+        Err(error) if error.is_unknown_path() => Ok(T::default()),
         answer => answer,
     }
 }
 
 /// Returns notes on a service that was just created or changed, one line each.
 pub(crate) fn notes_on(service: &ServiceSpec) -> Vec<String> {
-    let found = published::past_firewall([service]);
+    let found = published::past_firewall(published::of_service(service));
     found.iter().map(DoctorWarning::to_string).collect()
 }
 

@@ -6,20 +6,35 @@ use std::collections::BTreeSet;
 use weft_kernel::{Host, KernelWarning};
 use weft_model::Proto;
 use weft_model::objects::ServiceSpec;
+use weft_model::ports::rows::{PortList, Publication};
 
 use super::warning::DoctorWarning;
 
+/// Returns the ports that this host serves to other machines.
+pub(super) fn open_here(list: PortList) -> Vec<Publication> {
+    let open = list.ports.into_iter().filter(|row| !row.open_on.is_empty());
+    open.map(|row| row.publication)
+        .filter(|ports| !ports.address.is_some_and(|ip| ip.is_loopback()))
+        .collect()
+}
+
+pub(super) fn of_service(service: &ServiceSpec) -> Vec<Publication> {
+    let spans = service.published_spans().into_iter();
+    let all = spans.map(|ports| Publication {
+        ports,
+        address: None,
+        leads_to: service.name.to_string(),
+        service: Some(service.name.clone()),
+        project: None,
+    });
+    all.collect()
+}
+
 /// Published ports that the firewall's INPUT rules would block.
-pub(super) fn past_firewall<'a>(
-    services: impl IntoIterator<Item = &'a ServiceSpec>,
-) -> Vec<DoctorWarning> {
-    let mut ports: Vec<((Proto, u16), &ServiceSpec)> = Vec::new();
-    for service in services {
-        // The first port of a range stands for all.
-        let published = service.published_spans().into_iter();
-        ports.extend(published.map(|span| ((span.proto, span.first), service)));
-    }
-    let requested: BTreeSet<(Proto, u16)> = ports.iter().map(|(port, _)| *port).collect();
+pub(super) fn past_firewall(ports: Vec<Publication>) -> Vec<DoctorWarning> {
+    // The first port of a range stands for all.
+    let first = |of: &Publication| (of.ports.proto, of.ports.first);
+    let requested: BTreeSet<(Proto, u16)> = ports.iter().map(first).collect();
     if requested.is_empty() {
         return Vec::new();
     }
@@ -43,13 +58,12 @@ pub(super) fn past_firewall<'a>(
 
     ports
         .into_iter()
-        .filter(|(port, _)| closed.contains(port))
-        .map(
-            |((proto, port), service)| DoctorWarning::PublishedPastFirewall {
-                service: service.name.clone(),
-                proto,
-                port,
-            },
-        )
+        .filter(|of| closed.contains(&first(of)))
+        .map(|of| DoctorWarning::PublishedPastFirewall {
+            service: of.leads_to,
+            is_container: of.service.is_none(),
+            proto: of.ports.proto,
+            port: of.ports.first,
+        })
         .collect()
 }

@@ -39,7 +39,9 @@ pub(super) enum DoctorWarning {
     },
     /// Note: the firewall's INPUT rules block a published port, but don't see its IPv4 clients.
     PublishedPastFirewall {
-        service: Label,
+        service: String,
+        #[serde(skip)]
+        is_container: bool,
         proto: Proto,
         port: u16,
     },
@@ -96,8 +98,20 @@ impl fmt::Display for DoctorWarning {
             ),
             DoctorWarning::PublishedPastFirewall {
                 service,
+                is_container: true,
                 proto,
                 port,
+            } => write!(
+                f,
+                "the firewall's INPUT rules block port {port}/{proto} of container {service}, but \
+                 IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
+                 --respect-firewall. To see what is open: weft port ls"
+            ),
+            DoctorWarning::PublishedPastFirewall {
+                service,
+                proto,
+                port,
+                ..
             } => write!(
                 f,
                 "the firewall's INPUT rules block port {port}/{proto} of service {service}, but \
