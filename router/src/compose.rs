@@ -9,10 +9,12 @@
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
 //! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
+//! | `exposure.rs` | notes on ports that open on public hosts |
 //! | `start.rs`, `resume.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
 mod elsewhere;
+mod exposure;
 mod findings;
 mod keys;
 mod list;

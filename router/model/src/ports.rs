@@ -27,7 +27,7 @@ mod table;
 pub use admission::{Rejection, admit, newcomer};
 pub use assign::assign;
 pub use claims::{Claim, Claimant, claims};
-pub use exposure::{Exposure, exposures};
+pub use exposure::{Exposure, ExposureRequest, exposures};
 pub use facts::{HostFacts, Precedence, forbidden};
 pub use starts::Starts;
 pub use table::{PortTable, Refusal, Refused, published_at};

@@ -97,7 +97,7 @@ fn links(service: &Service) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn protocol(port: &Port) -> Option<Proto> {
+pub(super) fn protocol(port: &Port) -> Option<Proto> {
     match port.protocol.as_deref() {
         None | Some("tcp") => Some(Proto::Tcp),
         Some("udp") => Some(Proto::Udp),
@@ -105,7 +105,7 @@ fn protocol(port: &Port) -> Option<Proto> {
     }
 }
 
-fn local_target(port: &Port) -> Option<Span> {
+pub(super) fn local_target(port: &Port) -> Option<Span> {
     let target = Span::new(protocol(port)?, port.target, 1);
     (port.mode.as_deref() == Some("host")).then_some(target)
 }

@@ -14,6 +14,7 @@ use weft_model::objects::{REPLICATED_LABEL, ServiceState};
 use super::ComposeArgs;
 use super::arguments::{Arguments, StartKind};
 use super::elsewhere::missed_restarts;
+use super::exposure;
 use super::findings::Findings;
 use super::list::project_state;
 use super::model::Model;
@@ -120,6 +121,18 @@ impl<'a> Start<'a> {
         let (project, findings) = examine(self.model, &engine, &checked);
         report(&findings, self.arguments)?;
 
+        // Before a move opens the ports. Only services on weft have an entry for local ports.
+        let mut exposed = BTreeMap::new();
+        for &name in checked
+            .iter()
+            .filter(|name| project.local_ports.contains_key(**name))
+        {
+            exposed.insert(
+                name,
+                exposure::notes(self.client, self.model, &engine, name)?,
+            );
+        }
+
         let announced = Instant::now();
         if !self.arguments.is_dry_run() {
             if self.kind != StartKind::Run {
@@ -131,7 +144,9 @@ impl<'a> Start<'a> {
         let (placement, state) = self.place(request, announced)?;
         let lasting = self.lasting(request, &placement);
         self.warn_of_copies(&lasting, &state);
-        for note in missed_restarts(self.model, &state, &lasting) {
+        exposed.retain(|name, _| lasting.contains(name) || is_moved(name));
+        let notes = exposed.into_values().flatten();
+        for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
             eprintln!("weft: note: {note}");
         }
 

@@ -38,6 +38,7 @@ use weft_model::objects::{
     MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyChanges, ReleaseRequest,
     RemoveRequest, RevokeRequest, Rule, ServiceSpec,
 };
+use weft_model::ports::ExposureRequest;
 use weft_model::tap::TapRequest;
 use weft_model::{ErrorKind, Label, NameError};
 
@@ -149,6 +150,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/networks/{name}", axum::routing::delete(remove_network))
         .route("/v1/ports", get(ports))
         .route("/v1/ports/local", get(local_ports))
+        .route("/v1/ports/exposure", post(exposure))
         .route("/v1/ports/release", post(release_port))
         .route("/v1/compose/engine", get(compose_engine))
         .route("/v1/compose/projects/{name}", get(compose_project))
@@ -396,6 +398,10 @@ async fn ports(daemon: Shared) -> Answer {
 
 async fn local_ports(daemon: Shared) -> Answer {
     json(daemon.publisher().list_of(&[]).await?)
+}
+
+async fn exposure(daemon: Shared, Body(request): Body<ExposureRequest>) -> Answer {
+    json(request.answer(&*daemon.core.current_view()?))
 }
 
 async fn release_port(daemon: Shared, Body(request): Body<ReleaseRequest>) -> Answer {

@@ -6,10 +6,29 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::claims::claims_beside;
-use super::{HostFacts, assign};
-use crate::objects::{Endpoint, Span, service_of_container};
+use super::{HostFacts, assign, newcomer};
+use crate::Label;
+use crate::objects::{Endpoint, PROJECT_LABEL, PUBLISH_LABEL, Span, service_of_container};
 use crate::public::is_public;
 use crate::view::View;
+
+/// A container of a Compose project that is about to start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExposureRequest {
+    pub project: String,
+    pub names: Vec<Label>,
+    /// Its ports for all hosts, as in [`PUBLISH_LABEL`].
+    pub ports: String,
+}
+
+impl ExposureRequest {
+    pub fn answer(self, view: &View) -> Vec<Exposure> {
+        let labels = [(PROJECT_LABEL, self.project), (PUBLISH_LABEL, self.ports)];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value));
+        exposures(view, &newcomer(view, Some(&self.names), labels.into()))
+    }
+}
 
 /// Ports that a container would open on another host with a public address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

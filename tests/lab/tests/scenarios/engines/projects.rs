@@ -4,6 +4,7 @@ mod addresses;
 mod commands;
 mod comparison;
 mod dependencies;
+mod exposure;
 mod files;
 mod generated;
 mod layouts;

@@ -1,0 +1,116 @@
+//! Notes on ports that are about to open on other hosts with a public address.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use weft_model::Label;
+use weft_model::compose::{EngineState, HOST_BINDING_OPTION};
+use weft_model::objects::{ContainerPorts, Span, write_container_ports};
+use weft_model::ports::{Exposure, ExposureRequest};
+
+use super::model::{Model, Service};
+use super::services::{local_target, protocol};
+use crate::client::{Client, ClientError};
+
+/// Stands for a port that the engine will select.
+const RANDOM_PORT: u16 = u16::MAX;
+
+/// Returns the notes for one service on weft. It must not run here yet, or its ports count as open.
+pub(super) fn notes(
+    client: &Client,
+    model: &Model,
+    engine: &EngineState,
+    name: &str,
+) -> Result<Vec<String>, ClientError> {
+    let service = &model.services[name];
+    let ports = ports_for_all_hosts(service, default_address(model, engine, service));
+    if ports.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let request = ExposureRequest {
+        project: model.name.clone(),
+        names: Label::near(name).into_iter().collect(),
+        ports: write_container_ports(&ports),
+    };
+    match client.post::<Vec<Exposure>>("/v1/ports/exposure", &request) {
+        // An older daemon can't tell.
+        Err(error) if error.is_unknown_path() => Ok(Vec::new()),
+        answer => Ok(in_words(name, &answer?)),
+    }
+}
+
+/// Returns the address for ports that name none: that of the service's bridge, or the engine's.
+fn default_address(model: &Model, engine: &EngineState, service: &Service) -> Option<IpAddr> {
+    let mut networks = service
+        .networks
+        .keys()
+        .filter_map(|key| model.networks.get(key));
+    let of_bridge = networks.find_map(|network| {
+        let bridge = engine.networks.get(&network.name)?;
+        bridge.options.get(HOST_BINDING_OPTION)?.parse().ok()
+    });
+    of_bridge.or(engine.default_address)
+}
+
+fn ports_for_all_hosts(service: &Service, default: Option<IpAddr>) -> Vec<ContainerPorts> {
+    let ports = service
+        .ports
+        .iter()
+        .filter(|port| local_target(port).is_none());
+    let ports = ports.filter_map(|port| {
+        let addr = port
+            .host_ip
+            .as_ref()
+            .and_then(|ip| ip.parse().ok())
+            .or(default);
+        // The engine selects one port of a range, the first if it is free.
+        let first = port
+            .published
+            .as_ref()
+            .and_then(|text| text.split('-').next()?.parse().ok());
+        let first = first.filter(|first| *first != 0).unwrap_or(RANDOM_PORT);
+        Some(ContainerPorts::one(
+            protocol(port)?,
+            addr,
+            first,
+            port.target,
+        ))
+    });
+    ports.collect()
+}
+
+fn in_words(service: &str, exposures: &[Exposure]) -> Vec<String> {
+    let mut hosts: BTreeMap<Span, Vec<String>> = BTreeMap::new();
+    for Exposure {
+        ports,
+        host,
+        address,
+        is_nat,
+    } in exposures
+    {
+        hosts.entry(*ports).or_default().push(if *is_nat {
+            format!("{host} (public if the NAT at {address} forwards it)")
+        } else {
+            format!("{host} (public address {address})")
+        });
+    }
+
+    let mut ports: BTreeMap<Vec<String>, Vec<String>> = BTreeMap::new();
+    for (span, hosts) in hosts {
+        ports.entry(hosts).or_default().push(match span.first {
+            RANDOM_PORT => "a random port".to_owned(),
+            _ => span.to_string(),
+        });
+    }
+
+    let notes = ports.iter().map(|(hosts, ports)| {
+        format!(
+            "service {service} also opens {} on {}; to keep a port on this host, give it mode: \
+             host, or write 127.0.0.1:PORT:PORT",
+            ports.join(", "),
+            hosts.join(", ")
+        )
+    });
+    notes.collect()
+}
