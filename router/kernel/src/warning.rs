@@ -12,7 +12,6 @@ use weft_model::warning::Remedy;
 
 use crate::address_overlap::AddressOverlap;
 use crate::error::KernelError;
-use crate::firewall::advice::example_network;
 
 /// A problem shown by `weft status` and `weft doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -182,6 +181,15 @@ impl Remedy for KernelWarning {
             | KernelWarning::TooManyConnections { .. }
             | KernelWarning::ContainerUnlimited { .. } => None,
         }
+    }
+}
+
+/// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
+pub(crate) fn example_network(is_v6: bool) -> &'static str {
+    if is_v6 {
+        "2001:db8::/32"
+    } else {
+        "192.0.2.0/24"
     }
 }
 

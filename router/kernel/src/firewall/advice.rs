@@ -9,7 +9,7 @@ use super::Packet;
 use super::evaluate::Position;
 use super::openings::Opening;
 use super::table::{Owner, Table, TableFamily};
-use crate::warning::trusting;
+use crate::warning::{example_network, trusting};
 
 /// Files from which Debian, Red Hat, Arch and Alpine load rules at boot.
 pub(crate) const IPTABLES_FILES: [&str; 4] = [
@@ -61,15 +61,6 @@ pub(super) enum Traffic {
     Tunnel(Proto, u16),
     /// From the host to the cluster's ranges.
     ToCluster([IpNet; 2]),
-}
-
-/// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
-pub(crate) fn example_network(is_v6: bool) -> &'static str {
-    if is_v6 {
-        "2001:db8::/32"
-    } else {
-        "192.0.2.0/24"
-    }
 }
 
 impl Traffic {
