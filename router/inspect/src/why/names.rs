@@ -48,8 +48,8 @@ impl SenderNames {
 
     pub(super) fn resolve(&self, name: &str) -> Option<Resolution<'_>> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        self.zone
-            .resolve(&self.client, &Vec::from_iter(name.split('.')))
+        let labels: Vec<&str> = name.split('.').collect();
+        self.zone.resolve(&self.client, &labels)
     }
 
     pub(super) fn project(&self) -> Option<&str> {
