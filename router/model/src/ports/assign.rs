@@ -136,6 +136,12 @@ impl Piece<'_, '_> {
 /// Where the cells of one piece lead.
 type Row<'a> = Vec<(Option<IpAddr>, Option<Claim<'a>>)>;
 
+struct Decision<'a> {
+    served: Option<Claim<'a>>,
+    /// `None` if the cell's reservation, or lack of one, remains.
+    new_holder: Option<Application>,
+}
+
 #[derive(Default)]
 struct Builder<'a> {
     rows: Vec<(Span, Row<'a>)>,
@@ -146,10 +152,13 @@ struct Builder<'a> {
 
 impl<'a> Builder<'a> {
     fn add(&mut self, piece: &Piece<'_, 'a>) {
-        let wildcard = self.decide(piece, None);
+        let Decision {
+            served: wildcard,
+            new_holder,
+        } = self.decide(piece, None, None);
         let mut row = Row::new();
         for addr in piece.addresses() {
-            let served = self.decide(piece, Some(addr));
+            let served = self.decide(piece, Some(addr), new_holder.as_ref()).served;
             if !is_same(served.as_ref(), wildcard.as_ref()) {
                 row.push((Some(addr), served));
             }
@@ -166,8 +175,13 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Records the refusals and the reservation of one cell, and returns the claim that it serves.
-    fn decide(&mut self, piece: &Piece<'_, 'a>, addr: Option<IpAddr>) -> Option<Claim<'a>> {
+    /// Records the refusals and the reservation of one cell.
+    fn decide(
+        &mut self,
+        piece: &Piece<'_, 'a>,
+        addr: Option<IpAddr>,
+        next_wildcard: Option<&Application>,
+    ) -> Decision<'a> {
         let claims = piece.claims.iter().map(|(_, claim)| *claim);
         let claims = claims.filter(|claim| claim.place.addr.is_none() || claim.place.addr == addr);
         let contest = Contest {
@@ -176,6 +190,7 @@ impl<'a> Builder<'a> {
             claims: &claims.collect::<Vec<_>>(),
             ranges: piece.ranges,
             reservation: piece.reservation(addr),
+            next_wildcard,
         };
         let winner = contest.winner();
         let closed = winner.and_then(|winner| piece.obstacle(winner, addr));
@@ -198,9 +213,8 @@ impl<'a> Builder<'a> {
         }
 
         let obstacle = closed.as_ref().map(|closed| &closed.obstacle);
-        if let Some(winner) = winner
-            && let Some(holder) = contest.new_holder(winner, obstacle)
-        {
+        let new_holder = winner.and_then(|winner| contest.new_holder(winner, obstacle));
+        if let Some((winner, holder)) = winner.zip(new_holder.clone()) {
             self.reserve(place, winner.place.span(), holder);
         } else if let Some(kept) = contest.reservation.filter(|r| r.addr == addr)
             && released::can_reserve_at(addr, piece.host)
@@ -208,11 +222,12 @@ impl<'a> Builder<'a> {
             self.reserve(place, kept.ports, kept.holder.clone());
         }
 
-        if closed.is_some() {
+        let served = if closed.is_some() {
             None
         } else {
             winner.cloned()
-        }
+        };
+        Decision { served, new_holder }
     }
 
     fn reserve(&mut self, place: Published, origin: Span, holder: Application) {

@@ -14,6 +14,8 @@ pub(super) struct Contest<'c, 'a> {
     pub(super) ranges: &'c [&'c Claim<'a>],
     /// The reservation at this address, or else the one at all addresses.
     pub(super) reservation: Option<&'c PortReservation>,
+    /// The application that is just getting the reservation at all addresses.
+    pub(super) next_wildcard: Option<&'c Application>,
 }
 
 /// The order of the fields is that of precedence, and the least wins.
@@ -64,8 +66,13 @@ impl<'c, 'a> Contest<'c, 'a> {
         // A floating address stays with its application, also while another one restarts here.
         let can_take_over =
             claim.place.addr.is_some() || reservation.addr.is_none_or(|ip| ip.is_loopback());
+        let is_next_holder = reservation.addr.is_none()
+            && self
+                .next_wildcard
+                .is_some_and(|next| holds(&claim.by, next));
         let is_admitted = claim.by.service.is_created()
-            || holds(&claim.by, reservation)
+            || holds(&claim.by, &reservation.holder)
+            || is_next_holder
             || (can_take_over && self.host.starts.includes(&claim.by, self.host.node));
         (!is_admitted).then(|| Obstacle::Reserved(reservation.holder.clone()))
     }
@@ -93,7 +100,8 @@ impl<'c, 'a> Contest<'c, 'a> {
             is_wildcard,
             is_elsewhere,
             is_abandoned: is_application && by.containers().is_empty(),
-            lacks_reservation: is_application && !self.reservation.is_some_and(|r| holds(by, r)),
+            lacks_reservation: is_application
+                && !self.reservation.is_some_and(|r| holds(by, &r.holder)),
             is_remote_container: local.is_none() && by.service.is_of_containers(),
             since: match local.or_else(oldest) {
                 Some(since) if is_application => since,
@@ -150,8 +158,13 @@ impl<'c, 'a> Contest<'c, 'a> {
             return (!is_held).then_some(part);
         }
 
-        let takes_over = self.reservation.is_some_and(|r| !holds(&winner.by, r));
-        let is_contested = rivals.any(|rival| !rival.application().is(&application));
+        let takes_over = self
+            .reservation
+            .is_some_and(|r| !holds(&winner.by, &r.holder));
+        let is_contested = rivals.any(|rival| !rival.application().is(&application))
+            || self
+                .next_wildcard
+                .is_some_and(|next| !next.is(&application));
         (takes_over || (is_contested && !is_reserved)).then_some(application)
     }
 
@@ -173,8 +186,7 @@ impl<'c, 'a> Contest<'c, 'a> {
     }
 }
 
-fn holds(claimant: &Claimant<'_>, reservation: &PortReservation) -> bool {
-    let holder = &reservation.holder;
+fn holds(claimant: &Claimant<'_>, holder: &Application) -> bool {
     holder.is(&claimant.application())
         || (claimant.project().is_some() && holder.is(&claimant.part_of_project()))
 }
