@@ -41,7 +41,8 @@ impl Containerd {
     pub fn serve(&self, name: &str, flags: &[&str]) -> Out {
         let group = format!("/{}/{name}", groups::of(&self.host));
         let run = ["run", "--detach", "--env", "PATH=/bin", "--cgroup", &group];
-        let image = ["--rootfs", &self.root, name];
+        // The default weight needs a CPU controller, which cgroup v1 can have taken.
+        let image = ["--cpu-shares=0", "--rootfs", &self.root, name];
         let serve = ["lab-tool", "serve", "--name", name, "--port", "80"];
         self.run(&[&run[..], flags, &image, &serve].concat())
     }

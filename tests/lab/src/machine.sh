@@ -9,7 +9,9 @@ mount -t overlay -o "lowerdir=$release,upperdir=$dir/changed,workdir=$dir/work" 
 cd "$dir/root"
 mount -t proc proc proc
 mount -t sysfs sysfs sys
-mount --rbind /sys/fs/cgroup sys/fs/cgroup
+# podman 6 needs cgroup v2. If version 1 has this machine's controllers, podman can't set its default limit.
+mount --bind "$(findmnt --types cgroup2 --first-only --noheadings --output TARGET)" sys/fs/cgroup
+sed -i -e '/^pids_limit/d' -e '/^.containers/apids_limit = 0' etc/containers/containers.conf
 mount --rbind /dev dev
 mount -t tmpfs -o mode=755 tmpfs run
 mkdir run/lock
