@@ -25,12 +25,16 @@ pub fn path(run_dir: &Path) -> PathBuf {
     run_dir.join("weft.log")
 }
 
+pub fn parse_filter(filter: &str) -> anyhow::Result<EnvFilter> {
+    // boringtun logs an error whenever a device goes to sleep.
+    EnvFilter::try_new(format!("boringtun=off,{filter}")).map_err(|_| {
+        anyhow::anyhow!("\"{filter}\" is not a valid log filter; examples: info, weft=debug,info")
+    })
+}
+
 /// Initializes logging to a file in the run directory, or to standard error without one.
 pub fn init(run_dir: Option<&Path>, filter: &str, json: bool) -> anyhow::Result<()> {
-    // boringtun logs an error whenever a device goes to sleep.
-    let filter = EnvFilter::try_new(format!("boringtun=off,{filter}")).map_err(|_| {
-        anyhow::anyhow!("\"{filter}\" is not a valid log filter; examples: info, weft=debug,info")
-    })?;
+    let filter = parse_filter(filter)?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         // They would be printed on standard error, which panics if that is the same full disk.

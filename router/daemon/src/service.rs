@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use nix::sys::signal::SigSet;
+use serde::{Deserialize, Serialize};
+use weft_host::config::settings::Key;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, Options, UpConfig};
 use weft_host::system::whole_file;
 
@@ -134,13 +136,11 @@ pub fn restart(config: Option<&UpConfig>) -> anyhow::Result<()> {
         return systemd::restart();
     }
 
-    // The daemon would inherit blocked signals.
-    SigSet::all().thread_unblock()?;
     let next = UpConfig {
         take_over: true,
         ..config.clone()
     };
-    background::start(&next, |step| eprintln!("{step}")).context("the running daemon continues")?;
+    start_in_background(&next).context("the running daemon continues")?;
 
     if is_usual(&config.run_dir, &config.state_dir) {
         openrc::store_flags(&config.requested)
@@ -154,15 +154,87 @@ fn store_flags(config: &UpConfig) -> anyhow::Result<()> {
         foreground: false,
         ..config.requested.clone()
     };
-    let bytes = serde_json::to_vec(&flags)?;
-    whole_file::replace(&config.state_dir.join(FLAGS), &bytes, 0o600)
-        .context("can't save the flags")
+    FlagsFile {
+        of_service: flags,
+        last: None,
+    }
+    .write(&config.state_dir)
+}
+
+/// Content of [`FLAGS`].
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct FlagsFile {
+    #[serde(flatten)]
+    of_service: Options,
+    /// Flags of a later daemon that systemd did not start. No start applies them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last: Option<Options>,
+}
+
+impl FlagsFile {
+    fn read(state_dir: &Path) -> Self {
+        let bytes = fs::read(state_dir.join(FLAGS)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn write(&self, state_dir: &Path) -> anyhow::Result<()> {
+        whole_file::replace(&state_dir.join(FLAGS), &serde_json::to_vec(self)?, 0o600)
+            .context("can't save the flags")
+    }
 }
 
 /// Returns the saved flags. If they can't be read, the daemon starts without any.
 pub fn stored_flags(state_dir: &Path) -> Options {
-    let bytes = fs::read(state_dir.join(FLAGS)).unwrap_or_default();
-    serde_json::from_slice(&bytes).unwrap_or_default()
+    FlagsFile::read(state_dir).of_service
+}
+
+/// Returns the flags of the last daemon, however it was started.
+pub fn last_flags(state_dir: &Path) -> Options {
+    let file = FlagsFile::read(state_dir);
+    file.last.unwrap_or(file.of_service)
+}
+
+/// Starts a daemon in the background, and records its flags for [`last_flags`].
+pub fn start_in_background(config: &UpConfig) -> anyhow::Result<background::Summary> {
+    // The daemon would inherit blocked signals, and one that blocks SIGTERM can't be stopped.
+    SigSet::all()
+        .thread_unblock()
+        .context("can't unblock signals")?;
+    let summary = background::start(config, |step| eprintln!("{step}"))?;
+
+    let flags = Options {
+        state_dir: None,
+        run_dir: None,
+        ..config.requested.clone()
+    };
+    if flags.flags() != last_flags(&config.state_dir).flags() {
+        let file = FlagsFile {
+            last: Some(flags),
+            ..FlagsFile::read(&config.state_dir)
+        };
+        if let Err(error) = file.write(&config.state_dir) {
+            eprintln!("weft: note: {error:#}");
+        }
+    }
+    Ok(summary)
+}
+
+/// Removes a flag from the saved ones, while no daemon runs.
+pub fn forget_flag(config: &UpConfig, key: Key) -> anyhow::Result<()> {
+    let before = FlagsFile::read(&config.state_dir);
+    let after = FlagsFile {
+        of_service: key.removed_from(&before.of_service),
+        last: before.last.as_ref().map(|last| key.removed_from(last)),
+    };
+    if after == before {
+        return Ok(());
+    }
+
+    after.write(&config.state_dir)?;
+    match &after.last {
+        Some(last) if openrc::runs_here() && is_for(config) => openrc::store_flags(last),
+        _ => Ok(()),
+    }
 }
 
 /// Whether a service manager waits for notifications of this process (sd_notify(3)).

@@ -2,14 +2,17 @@
 //! `/etc/weft/weft.toml`, which overrides the defaults.
 
 pub(crate) mod allowed;
+pub mod document;
+pub mod edit;
 mod file;
 mod invitation;
 mod mended;
 mod merged;
 mod options;
+pub mod settings;
 pub mod typed;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -90,6 +93,9 @@ pub struct UpConfig {
     /// the same way.
     #[serde(rename = "asked")]
     pub requested: Options,
+    /// Values of the configuration file by key, including those that flags override.
+    #[serde(default)]
+    pub in_file: BTreeMap<String, serde_json::Value>,
 }
 
 impl UpConfig {
@@ -110,6 +116,7 @@ impl UpConfig {
             join: None,
             take_over: false,
             requested: Options::default(),
+            in_file: BTreeMap::new(),
             ..config.clone()
         };
         bare(self) == bare(other)
@@ -201,6 +208,7 @@ impl Options {
 
         let log = options.log.get_or_insert_with(|| DEFAULT_LOG.to_owned());
         Ok(UpConfig {
+            in_file: settings::of_file(&file),
             join: join.as_deref().map(invitation).transpose()?,
             hostname: node_name_from(hostname),
             port,

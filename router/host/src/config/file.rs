@@ -11,7 +11,8 @@ use toml::de::{DeTable, DeValue};
 use weft_carrier::{MAX_QUEUES, MAX_SOURCE_PORTS};
 
 use super::allowed::{self, Allowed};
-use super::{DEFAULT_FILE, DockerUse, Options, check_range, mended, typed};
+use super::document::{self, line_number};
+use super::{DEFAULT_FILE, DockerUse, Options, check_range, typed};
 use crate::system::saved_text::{self, UNREADABLE};
 
 /// Content of the configuration file.
@@ -21,6 +22,8 @@ pub struct FileConfig {
     pub options: Options,
     pub allow_publish: Allowed,
     pub container_connections: Option<u32>,
+    /// Keys that the file sets, also to their defaults.
+    pub keys: BTreeSet<&'static str>,
 }
 
 type Setter = fn(&mut FileConfig, &Value<'_>) -> Result<()>;
@@ -157,25 +160,20 @@ impl FileConfig {
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let mended = match DeTable::parse(text) {
-            Ok(_) => text.to_owned(),
-            Err(_) => mended::mended(text),
-        };
-        let table = match DeTable::parse(&mended) {
-            Ok(table) => table,
-            Err(error) => {
-                let at = error.span().map_or(0, |span| span.start);
-                let number = line_number(&mended, at);
-                let line = mended.lines().nth(number - 1);
-                let key = line.and_then(|line| line.split_once('='));
-                let key = key.map_or(String::new(), |(key, _)| format!("{}: ", key.trim()));
-                return Err(anyhow!("line {number}: {key}{}", error.message()));
-            }
-        };
+        let mended = document::repaired(text);
+        let table = document::parse(&mended)?;
 
         let mut config = Self::default();
-        let result = config.read_table(table.get_ref(), &mut BTreeSet::new());
+        let result = config.read_table(&table);
         result.map_err(|(at, error)| anyhow!("line {}: {error}", line_number(&mended, at)))?;
+        Ok(config)
+    }
+
+    /// The content of a file with a single key.
+    pub(super) fn of_one(name: &str, value: &str) -> Result<Self> {
+        let mut config = Self::default();
+        let key = config.set(name, &DeValue::String(value.into()))?;
+        config.keys.insert(key);
         Ok(config)
     }
 
@@ -192,12 +190,8 @@ impl FileConfig {
         directories
     }
 
-    /// Reads a table. Errors have their position in the text. `seen`: keys that were read already.
-    fn read_table(
-        &mut self,
-        table: &DeTable<'_>,
-        seen: &mut BTreeSet<&'static str>,
-    ) -> Result<(), (usize, String)> {
+    /// Reads a table. Errors have their position in the text.
+    fn read_table(&mut self, table: &DeTable<'_>) -> Result<(), (usize, String)> {
         let mut entries: Vec<_> = table.iter().collect();
         // Reports the first error in the file.
         entries.sort_by_key(|(key, _)| key.span().start);
@@ -207,12 +201,12 @@ impl FileConfig {
             let name = key.get_ref();
             match value.get_ref() {
                 DeValue::Table(inner) if name.eq_ignore_ascii_case(PUBLISH) => {
-                    self.read_table(inner, seen)?;
+                    self.read_table(inner)?;
                 }
                 value => {
                     let result = self.set(name, value);
                     let key = result.map_err(|error| (at, format!("{name}: {error}")))?;
-                    if !seen.insert(key) {
+                    if !self.keys.insert(key) {
                         return Err((at, format!("{name}: {key} is set twice")));
                     }
                 }
@@ -223,19 +217,25 @@ impl FileConfig {
 
     /// Reads one value, and returns the key's canonical name.
     fn set(&mut self, name: &str, value: &DeValue<'_>) -> Result<&'static str> {
-        let lower = name.to_lowercase().replace('_', "-");
-        let (name, negated) = match lower.as_str() {
-            // Names of the flags are accepted as well.
-            "no-relay" => ("relay", true),
-            "no-local-discovery" => ("local-discovery", true),
-            "trusted-subnet" => ("trusted-subnets", false),
-            name => (name, false),
-        };
-
-        let known = KEYS.iter().find(|(key, _)| *key == name);
-        let (key, setter) = known.with_context(|| unknown(name))?;
-        setter(self, &Value { value, negated }).map(|()| *key)
+        let (key, setter, negated) = lookup(name)?;
+        setter(self, &Value { value, negated }).map(|()| key)
     }
+}
+
+/// Returns the canonical name of a key, its reader, and whether `name` is its negated form.
+pub(super) fn lookup(name: &str) -> Result<(&'static str, Setter, bool)> {
+    let lower = name.to_lowercase().replace('_', "-");
+    let (name, negated) = match lower.as_str() {
+        // Names of the flags are accepted as well.
+        "no-relay" => ("relay", true),
+        "no-local-discovery" => ("local-discovery", true),
+        "trusted-subnet" => ("trusted-subnets", false),
+        name => (name, false),
+    };
+
+    let known = KEYS.iter().find(|(key, _)| *key == name);
+    let (key, setter) = known.with_context(|| unknown(name))?;
+    Ok((key, *setter, negated))
 }
 
 fn unknown(name: &str) -> String {
@@ -245,10 +245,6 @@ fn unknown(name: &str) -> String {
     }
     let names: Vec<&str> = KEYS.iter().map(|(name, _)| *name).collect();
     format!("unknown key; valid keys: {}", names.join(", "))
-}
-
-fn line_number(text: &str, at: usize) -> usize {
-    text[..at].matches('\n').count() + 1
 }
 
 /// A value of the file. Numbers and booleans may be quoted, and a single value is accepted for a
@@ -299,11 +295,7 @@ impl Value<'_> {
     }
 
     fn switch(&self) -> Result<bool> {
-        let switch = match self.text()?.to_lowercase().as_str() {
-            "true" | "yes" | "on" | "1" => true,
-            "false" | "no" | "off" | "0" => false,
-            _ => bail!("must be true or false"),
-        };
+        let switch = document::switch(&self.text()?).context("must be true or false")?;
         Ok(switch != self.negated)
     }
 }

@@ -43,7 +43,34 @@ impl Options {
             .collect()
     }
 
-    fn given(&self) -> Map<String, Value> {
+    /// Returns the flags that `next` has lost, and the flags that bring them back. A flag with a
+    /// new value is not lost, but the missing items of a list are.
+    pub fn lost_in(&self, next: &Self) -> (Vec<String>, Vec<String>) {
+        let next = next.given();
+        let mut lost = Vec::new();
+        let mut restoring = Vec::new();
+
+        for (field, value) in self.given() {
+            if NOT_REPEATED.contains(&field.as_str()) {
+                continue;
+            }
+            let present = match next.get(&field) {
+                None => Vec::new(),
+                Some(list @ Value::Array(_)) => flag(&field, list.clone()),
+                Some(_) => continue,
+            };
+
+            let mut missing = flag(&field, value);
+            missing.retain(|flag| !present.contains(flag));
+            if !missing.is_empty() {
+                restoring.extend(missing.iter().cloned().chain(present));
+                lost.extend(missing);
+            }
+        }
+        (lost, restoring)
+    }
+
+    pub(super) fn given(&self) -> Map<String, Value> {
         let Ok(Value::Object(mut fields)) = serde_json::to_value(self) else {
             unreachable!("a struct of plain data")
         };
@@ -57,7 +84,7 @@ impl Options {
 }
 
 /// Name of a field's flag.
-fn name(field: &str) -> String {
+pub(super) fn name(field: &str) -> String {
     match field {
         "file" => "config".to_owned(),
         "trusted_subnets" => "trusted-subnet".to_owned(),
