@@ -87,4 +87,5 @@ struct Setup {
     original: lifecycle::backup::Original,
     /// Flags and environment variables, for the next daemon.
     requested: Options,
+    settings: Vec<weft_host::config::settings::Setting>,
 }

@@ -5,6 +5,7 @@ pub mod declared;
 mod drain;
 pub mod families;
 pub mod health;
+pub mod objects;
 mod proxies;
 
 use std::sync::Arc;

@@ -21,13 +21,21 @@ stopped or stuck, and while the host is drained, cut off or removed. With --metr
 
 Exit status: 0 if this host is ready, 1 otherwise.")]
 pub(crate) struct ReadyArgs {
+    /// Also succeed while this host is cut off, if a published port has a ready backend here
+    #[arg(long)]
+    local: bool,
     #[command(flatten)]
     json: JsonFlag,
 }
 
 pub(super) fn ready(args: &ReadyArgs, client: &Client) -> ExitCode {
+    let path = if args.local {
+        "/v1/ready?local"
+    } else {
+        "/v1/ready"
+    };
     let answer = client
-        .get_within(TIMEOUT, "/v1/ready")
+        .get_within(TIMEOUT, path)
         .unwrap_or_else(|error| match error {
             ClientError::NotRunning(_) => Readiness::no("not-running", error.to_string()),
             ClientError::Starting { .. } => Readiness::no("starting", error.to_string()),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{RawQuery, State};
 use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -105,8 +105,11 @@ async fn listen(daemon: &Daemon, at: SocketAddr) -> TcpListener {
     }
 }
 
-async fn ready(State(daemon): State<Arc<Daemon>>) -> (StatusCode, String) {
-    let answer = daemon.readiness().await;
+async fn ready(
+    State(daemon): State<Arc<Daemon>>,
+    RawQuery(query): RawQuery,
+) -> (StatusCode, String) {
+    let answer = daemon.readiness(query.as_deref()).await;
     let status = match answer.ready {
         true => StatusCode::OK,
         false => StatusCode::SERVICE_UNAVAILABLE,

@@ -16,7 +16,8 @@ const CORE_TIMEOUT: Duration = Duration::from_millis(500);
 const LOOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Daemon {
-    pub(crate) async fn readiness(&self) -> Readiness {
+    /// With the query `local`, a host that is cut off is ready while it has a backend itself.
+    pub(crate) async fn readiness(&self, query: Option<&str>) -> Readiness {
         let answer = tokio::time::timeout(CORE_TIMEOUT, self.core.peers()).await;
         if answer.is_err() || late_loop(LOOP_TIMEOUT).is_some() {
             return Readiness::no("not-answering", "the daemon is stuck or overloaded");
@@ -27,13 +28,31 @@ impl Daemon {
                 &view,
                 &self.core.warnings(),
                 self.kernel.status().refused.is_some(),
+                query == Some("local") && has_own_backend(&view),
             ),
             None => Readiness::no("starting", "the daemon is still starting"),
         }
     }
 }
 
-fn decide(view: &View, warnings: &[ClusterWarning], kernel_refuses: bool) -> Readiness {
+/// Whether a published port has a ready backend on this host.
+fn has_own_backend(view: &View) -> bool {
+    view.balanced().any(|service| {
+        service.spec.published().next().is_some()
+            && !view.lacks_ready(service)
+            && view
+                .backends(service)
+                .iter()
+                .any(|backend| backend.node == view.me)
+    })
+}
+
+fn decide(
+    view: &View,
+    warnings: &[ClusterWarning],
+    kernel_refuses: bool,
+    serves_alone: bool,
+) -> Readiness {
     let others: Vec<_> = view
         .members
         .iter()
@@ -58,7 +77,7 @@ fn decide(view: &View, warnings: &[ClusterWarning], kernel_refuses: bool) -> Rea
             "kernel-refuses",
             "the kernel refuses weft's routes or rules; see: weft status",
         )
-    } else if others.len() > 1 && all_are_lost {
+    } else if others.len() > 1 && all_are_lost && !serves_alone {
         // Of two hosts, neither can tell which one has failed.
         Readiness::no("cut-off", "none of the other hosts answers")
     } else {

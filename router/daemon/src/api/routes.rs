@@ -20,8 +20,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixListener;
 use tracing::warn;
+use weft_host::address_owner::node_name;
+use weft_host::config::settings;
 use weft_host::error::ApiError;
 use weft_host::lost;
+use weft_host::services::objects::Objects;
 use weft_host::system::clients::Clients;
 use weft_host::warning::to_warning;
 use weft_inspect::bench;
@@ -165,6 +168,9 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/policy/suggestions", get(suggestions))
         .route("/v1/policy/explain", post(explain))
         .route("/v1/down", post(down))
+        .route("/v1/objects", get(objects))
+        .route("/v1/objects/check", post(check_service))
+        .route("/v1/config", get(config))
         .route("/v1/asked", get(requested))
         .route("/v1/handover", post(handover))
         .fallback(|| async {
@@ -205,8 +211,8 @@ async fn nodes(daemon: Shared) -> Answer {
     json(daemon.nodes()?)
 }
 
-async fn ready(daemon: Shared) -> Answer {
-    json(daemon.readiness().await)
+async fn ready(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
+    json(daemon.readiness(query.as_deref()).await)
 }
 
 async fn backup(daemon: Shared) -> Result<Vec<u8>, ApiError> {
@@ -515,6 +521,23 @@ async fn down(daemon: Shared) -> Answer {
     }
     daemon.down().await?;
     json(Empty {})
+}
+
+async fn objects(daemon: Shared) -> Answer {
+    json(Objects::of(&*daemon.core.current_view()?))
+}
+
+async fn check_service(daemon: Shared, Body(spec): Body<ServiceSpec>) -> Answer {
+    daemon.services().check_service(&spec).await?;
+    json(Empty {})
+}
+
+async fn config(daemon: Shared) -> Answer {
+    let view = daemon.core.current_view()?;
+    let mut all = daemon.setup.settings.clone();
+    settings::set_stored(&mut all, "name", &node_name(&view, &view.me));
+    settings::set_stored(&mut all, "range", &view.plan.range);
+    json(all)
 }
 
 async fn requested(daemon: Shared) -> Answer {

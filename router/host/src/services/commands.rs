@@ -26,6 +26,16 @@ impl Services {
         self.finish_service(reply).await
     }
 
+    /// Checks a service's published ports against containers and this host's programs.
+    pub async fn check_service(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
+        let view = self.core.current_view()?;
+        let old = view.service(spec.name.as_str()).map(|old| &old.spec);
+        spec.check()
+            .and_then(|()| spec.check_containers(old, view.endpoints.iter()))
+            .map_err(|error| ApiError::new(error.kind(), error.to_string()))?;
+        self.publisher.admit_service(spec).await
+    }
+
     pub async fn remove_service(&self, name: Label) -> Result<(), ApiError> {
         self.core.command(Command::RemoveService(name)).await?;
         self.publisher.serve().await

@@ -39,8 +39,14 @@ fn a_host_is_ready_only_if_it_can_serve() {
     h3.kill9();
     lab.wait("another host is down", 30, || h1.alive() == 2);
     becomes(None, "200");
+    let web = h1.serve("web", &[]);
+    h1.publish_web();
     h1.isolate();
     becomes(Some("cut-off"), "503");
+    h1.paste("weft ready --local && curl -fm 5 http://127.0.0.1:8080/")
+        .ok();
+    web.stop();
+    lab.wait("no backend", 20, || !h1.weft(&["ready", "--local"]).is_ok());
     h1.reconnect();
     becomes(None, "200");
     h2.weft(&["node", "rm", "h1", "--force"]).ok();

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tracing::warn;
 use weft_core::node::{Command, Reply};
 use weft_host::address_owner::node_name;
-use weft_host::config::UpConfig;
+use weft_host::config::{UpConfig, settings};
 use weft_host::containers::Containers;
 use weft_host::containers::attachments::Attachments;
 use weft_host::containers::names_inside::NamesInside;
@@ -316,6 +316,9 @@ fn last_isolation(config: &UpConfig) -> Option<Arc<Isolation>> {
 }
 
 fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>) -> Setup {
+    let words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+    let words: Vec<String> = words.collect();
+
     Setup {
         started: Instant::now(),
         port: config.port,
@@ -326,6 +329,7 @@ fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>)
         state_dir: config.state_dir.clone(),
         original: Original::read(&config.state_dir),
         requested: config.requested.clone(),
+        settings: settings::in_force(config, &settings::variables(), &words),
     }
 }
 
