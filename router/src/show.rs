@@ -1,11 +1,13 @@
 //! Output of commands: aligned tables, units, and JSON with `--json`.
 
+pub(crate) mod colour;
 pub(crate) mod output;
 mod ports;
 mod services;
 mod table;
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 
 use clap::Args;
 use serde::Serialize;
@@ -21,6 +23,7 @@ use weft_model::objects::{
 };
 use weft_model::underlay::{Offload, OffloadState};
 
+pub(crate) use colour::has_colours;
 pub(crate) use output::line;
 pub(crate) use ports::ports;
 pub(crate) use services::{drained, service, services};
@@ -347,6 +350,12 @@ pub(crate) fn endpoints(rows: &[EndpointRow]) -> String {
         head.push("STATE");
     }
 
+    // A pipe gets the daemon's order, on which scripts can rely.
+    let mut rows: Vec<_> = rows.iter().collect();
+    if std::io::stdout().is_terminal() {
+        rows.sort_by_key(|row| (row.kind == EndpointKind::Host, &row.names, &row.node));
+    }
+
     let cells = rows.iter().map(|row| {
         let names = match row.kind {
             EndpointKind::Host => "(host)".to_owned(),
@@ -598,7 +607,8 @@ fn pairs<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> String {
 }
 
 fn warnings(lines: &[String]) -> String {
-    lines.iter().map(|w| format!("warning: {w}\n")).collect()
+    let label = colour::state("warning");
+    lines.iter().map(|w| format!("{label}: {w}\n")).collect()
 }
 
 fn facts(facts: &[(&str, String)]) -> String {
