@@ -1,9 +1,11 @@
 //! The command line: all commands, and the flags of the short ones.
 
+mod apply;
 mod backup;
 mod bench;
 mod cluster_args;
 pub(crate) mod commands;
+mod config;
 pub(crate) mod drain;
 mod endpoint_args;
 mod environment;
@@ -18,6 +20,8 @@ mod lifecycle;
 mod members;
 mod mesh;
 pub(crate) mod multicast;
+pub(crate) mod on;
+mod option_notes;
 mod placement;
 pub(crate) mod policy;
 mod port;
@@ -88,6 +92,9 @@ pub(crate) struct Cli {
         hide_env_values = true
     )]
     pub(crate) config: Option<PathBuf>,
+    /// Run the command on these hosts over SSH, one after the other: `[USER@]HOST[:PORT]`
+    #[arg(long, global = true, display_order = BEHIND_ITS_OWN, value_name = "HOST", value_delimiter = ',')]
+    pub(crate) on: Vec<String>,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -95,13 +102,19 @@ pub(crate) struct Cli {
 impl Cli {
     /// Parses the command line. The help of all commands is laid out for the terminal only if it
     /// may be printed, because that takes longer than most commands.
-    pub(crate) fn read(words: Vec<OsString>) -> Result<Self, clap::Error> {
+    pub(crate) fn read(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
+        words::move_command_first(&mut words, &["up", "upgrade", "ui"]);
         if let Ok(read) = Self::try_parse_from(&words) {
             return Ok(read);
         }
 
         let mut command = help::for_screen(Self::command());
-        let matches = command.try_get_matches_from_mut(words)?;
+        if words.iter().any(|word| word == "-h") {
+            command = command.mut_subcommand("up", |up| up.override_help(up_args::SUMMARY));
+        }
+        let matches = command
+            .try_get_matches_from_mut(words)
+            .map_err(help::with_equivalent)?;
         Self::from_arg_matches(&matches).map_err(|error| error.format(&mut command))
     }
 }
@@ -110,6 +123,14 @@ impl Cli {
 pub(crate) enum Command {
     /// Start weft on this host: create a cluster, join one, or return to one
     Up(Box<UpArgs>),
+    /// Show or change this host's options
+    Config(config::ConfigArgs),
+    /// Print the networks, services, names and rules as a file for `weft apply`
+    Export,
+    /// Make the networks, services, names and rules follow a file
+    Apply(apply::ApplyArgs),
+    /// Print the version of this program
+    Version,
     /// Restart the daemon without breaking connections, after an upgrade or a change of the
     /// configuration
     Restart(RestartArgs),
@@ -256,8 +277,8 @@ The new daemon takes over the sockets and interfaces of the running one, so that
 breaks. It uses the flags and environment of the running one, and reads the configuration file
 again. If the new daemon does not start, the old one continues.
 
-Under systemd, `systemctl restart weft` does the same if the unit sets FileDescriptorStoreMax=,
-as weft's own unit does.
+Under systemd, weft checks the configuration and restarts the unit. `systemctl reload weft` does
+the same.
 
 Examples:
   install weft-new /usr/local/bin/weft && weft restart")]

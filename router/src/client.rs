@@ -102,6 +102,16 @@ impl Client {
         self.call(Method::GET, path, Bytes::new())
     }
 
+    /// GET of a path that the daemon of an earlier release lacks.
+    pub(crate) fn get_recent<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        match self.get(path) {
+            Err(error) if error.is_unknown_path() => {
+                anyhow::bail!("the running daemon is too old for this; first run: weft restart")
+            }
+            answer => Ok(answer?),
+        }
+    }
+
     pub(crate) fn get_within<T: DeserializeOwned>(
         &self,
         timeout: Duration,

@@ -17,6 +17,7 @@ use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
 
 use crate::client::{Client, ClientError};
+pub(crate) use here::taken_ports;
 use warning::DoctorWarning;
 
 #[derive(Debug, Serialize)]

@@ -44,7 +44,7 @@ fn run() -> ExitCode {
     let done = if cli::Inner::is_meant(&words) {
         cli::Inner::try_parse_from(words).map(|inner| cli::commands::execute_inner(&inner))
     } else {
-        cli::Cli::read(words).map(cli::commands::execute)
+        cli::Cli::read(words.clone()).map(|read| cli::on::execute(read, words))
     };
 
     match done {

@@ -1,4 +1,4 @@
-//! `weft up --on` and `weft upgrade --on`: work on other hosts with the user's own SSH client. The
+//! Commands with `--on`: work on other hosts with the user's own SSH client. The
 //! local machine needs neither a daemon nor root.
 //!
 //! ```text
@@ -9,6 +9,7 @@
 
 mod host;
 mod program;
+mod run;
 mod ssh;
 mod up;
 mod upgrade;
@@ -20,18 +21,19 @@ use ssh::Ssh;
 
 use crate::show::{or_dash, table};
 
+pub(crate) use host::PROGRAMS;
+pub(crate) use run::{RunRequest, run};
 pub(crate) use up::{Row, UpRequest, up};
-pub(crate) use upgrade::{BEFORE, UpgradeArgs, upgrade};
+pub(crate) use upgrade::{UpgradeArgs, previous_program, upgrade};
 
 /// Connects to each host. One after the other, because ssh may ask questions. Returns the names of
 /// hosts that can't be reached.
 fn connect<'a>(ssh: &'a Ssh, names: &[String]) -> anyhow::Result<(Vec<Host<'a>>, Vec<String>)> {
+    check_names(names)?;
+
     let mut hosts = Vec::new();
     let mut missing = Vec::new();
-    for (index, name) in names.iter().enumerate() {
-        if names[..index].contains(name) {
-            bail!("{name} is given twice");
-        }
+    for name in names {
         match Host::connect(ssh, name) {
             Ok(host) => hosts.push(host),
             Err(error) => {
@@ -41,6 +43,16 @@ fn connect<'a>(ssh: &'a Ssh, names: &[String]) -> anyhow::Result<(Vec<Host<'a>>,
         }
     }
     Ok((hosts, missing))
+}
+
+fn check_names(names: &[String]) -> anyhow::Result<()> {
+    for (index, name) in names.iter().enumerate() {
+        ssh::destination(name)?;
+        if names[..index].contains(name) {
+            bail!("{name} is given twice");
+        }
+    }
+    Ok(())
 }
 
 /// Prints progress. Results go to standard output.

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
-use weft_model::NetworkName;
-use weft_model::objects::BoundName;
+use weft_model::objects::{BoundName, default_network};
+use weft_model::{NameError, NetworkName};
 
 use super::{JsonFlag, drain};
 
@@ -14,12 +14,15 @@ pub(crate) enum NetworkCommand {
     /// Create a network
     Create(NetworkArgs),
     /// List the networks
+    #[command(alias = "list")]
     Ls(JsonFlag),
     /// Change a network
     Set(NetworkSetArgs),
     /// Remove an empty network
+    #[command(aliases = ["remove", "delete"])]
     Rm {
         /// Name of the network
+        #[arg(value_parser = parse_network)]
         name: NetworkName,
     },
 }
@@ -63,6 +66,7 @@ pub(crate) struct NetworkArgs {
 #[derive(Debug, Args)]
 pub(crate) struct NetworkSetArgs {
     /// Name of the network
+    #[arg(value_parser = parse_network)]
     pub(crate) name: NetworkName,
     /// Whether its containers get each other's multicast and broadcast packets
     #[arg(long, value_enum, value_name = "on|off")]
@@ -89,8 +93,10 @@ pub(crate) enum DnsCommand {
         json: JsonFlag,
     },
     /// List the names bound with `weft dns add`
+    #[command(alias = "list")]
     Ls(JsonFlag),
     /// Remove a name that was bound with `weft dns add`
+    #[command(aliases = ["remove", "delete"])]
     Rm {
         /// Name to remove
         name: BoundName,
@@ -109,10 +115,12 @@ pub(crate) enum DnsCommand {
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List the nodes
+    #[command(alias = "list")]
     Ls(JsonFlag),
     /// Stop sending new connections to a node's containers, before a reboot or maintenance
     Drain(drain::NodeDrainArgs),
     /// Remove a node permanently: revoke its key and reclaim its addresses
+    #[command(aliases = ["remove", "delete"])]
     Rm(NodeRmArgs),
     /// Replace the secret that all nodes of the cluster share
     Rekey(NodeRekeyArgs),
@@ -166,14 +174,25 @@ pub(crate) struct NodeRmArgs {
     /// Withdraw this host's removal of it, if `weft status` shows that as pending
     #[arg(long, conflicts_with_all = ["force", "stolen"])]
     pub(crate) cancel: bool,
+    /// Don't ask for confirmation
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) json: JsonFlag,
 }
 
 /// Parses a prefix length with or without a slash.
-fn parse_size(text: &str) -> Result<u8, String> {
+pub(super) fn parse_size(text: &str) -> Result<u8, String> {
     match text.strip_prefix('/').unwrap_or(text).parse() {
         Ok(size @ 8..=30) => Ok(size),
         _ => Err("must be a prefix length: /20 has 4,094 addresses, /16 has 65,534".to_owned()),
     }
+}
+
+/// Parses the name of an existing network. Docker and podman know `default` as `weft`.
+pub(super) fn parse_network(text: &str) -> Result<NetworkName, NameError> {
+    if text.eq_ignore_ascii_case("weft") {
+        return Ok(default_network());
+    }
+    text.parse()
 }

@@ -26,7 +26,7 @@ use super::{
     PathArgs, PsArgs, ServiceCommand, backup, bench, drain, events, flows, lifecycle, members,
     mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
-use super::{install, run};
+use super::{apply, config, install, run};
 use crate::client::Client;
 use crate::{compose, demo, doctor, remote, show};
 
@@ -35,6 +35,10 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Completions { shell } => {
             let script = install::completions(*shell);
             show::line(String::from_utf8_lossy(&script).trim_end());
+            return Ok(ExitCode::SUCCESS);
+        }
+        Command::Version => {
+            show::line(concat!("weft ", env!("CARGO_PKG_VERSION")));
             return Ok(ExitCode::SUCCESS);
         }
         Command::Install(args) => {
@@ -77,6 +81,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     match cli.command {
         Command::Up(args) => lifecycle::up(*args, environment),
         Command::Restart(args) => lifecycle::restart(&args, &environment).map(done),
+        Command::Config(args) => config::run(&args, &environment).map(done),
         Command::Down(args) => lifecycle::down(&environment, &args).map(done),
         Command::Reset(args) => lifecycle::reset(&environment, &args).map(done),
         Command::Backup(args) => backup::backup(&args, &environment.client()?).map(done),
@@ -158,6 +163,8 @@ fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
         Command::Multicast(command) => multicast::run(command, client),
         Command::Port(command) => port::run(command, client),
         Command::Policy(command) => policy::run(command, client),
+        Command::Export => apply::export(client),
+        Command::Apply(args) => apply::apply(&args, client),
         Command::Dns(command) => dns(command, client),
         Command::Node(NodeCommand::Ls(json)) => {
             let rows: Vec<NodeRow> = client.get("/v1/nodes")?;

@@ -33,7 +33,7 @@ pub(crate) struct EndpointArgs {
     #[arg(long = "name", value_name = "NAME")]
     pub(crate) names: Vec<Label>,
     /// Network, from `weft network ls` [default: default]
-    #[arg(long, value_name = "NET")]
+    #[arg(long, alias = "net", value_name = "NET", value_parser = super::cluster_args::parse_network)]
     pub(crate) network: Option<NetworkName>,
     /// IPv4 address [default: the next free one]
     #[arg(long, value_name = "IP")]

@@ -1,9 +1,11 @@
 //! Settings and rights that a command works with.
 
-use std::path::PathBuf;
+use std::io::IsTerminal;
+use std::path::{Path, PathBuf};
 
 use anyhow::bail;
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR, FileConfig, directory};
+use weft_host::system::saved_text;
 
 use super::StateArgs;
 use crate::client::Client;
@@ -42,4 +44,27 @@ pub(super) fn need_root(what: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     bail!("{what} must be run as root, for example with sudo")
+}
+
+/// Asks a user at a terminal, unless `--yes` was given. Programs are not asked.
+pub(super) fn confirm(question: &str, yes: bool) -> anyhow::Result<()> {
+    if yes || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
+        return Ok(());
+    }
+
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => bail!("nothing was changed"),
+    }
+}
+
+/// Reads a text file, or standard input for `-`.
+pub(super) fn read_input(file: &Path) -> anyhow::Result<String> {
+    match file.as_os_str() == "-" {
+        true => saved_text::read_from(std::io::stdin()),
+        false => saved_text::read(file),
+    }
 }

@@ -2,6 +2,7 @@
 //! command's flags.
 
 use clap::Command;
+use clap::error::{ContextKind, ContextValue};
 
 /// Longer lines are hard to read.
 const MAX_WIDTH: usize = 120;
@@ -12,16 +13,52 @@ const INDENT: &str = "      ";
 
 /// Headings of `weft --help` with their commands. docs/reference.md has the same groups.
 pub(super) const GROUPS: [(&str, &str); 7] = [
-    ("Cluster", "up token node down reset"),
+    ("Cluster", "up config token node down reset"),
     ("Containers", "compose run attach detach ps stop"),
-    ("Networking", "service port network policy dns multicast"),
+    (
+        "Networking",
+        "service port network policy dns multicast export apply",
+    ),
     ("Monitoring", "status peers ui events flows top ready"),
     ("Troubleshooting", "why doctor path bench tap exec report"),
     ("Maintenance", "install upgrade restart backup restore"),
-    ("Other", "demo completions help"),
+    ("Other", "demo completions version help"),
 ];
 /// Description of `weft help`. clap adds this command only when it parses.
 const ABOUT_HELP: &str = "Print this message or the help of a command";
+
+/// Commands of Docker and other tools, each with weft's command for that job.
+const EQUIVALENTS: [(&str, &str); 8] = [
+    ("init start", "weft up"),
+    ("leave", "weft reset"),
+    ("join-token invite", "weft token"),
+    ("info", "weft status"),
+    ("logs", "weft events, or journalctl -u weft"),
+    (
+        "inspect",
+        "weft ps --json, or ls --json after network or node",
+    ),
+    ("connect", "weft attach"),
+    ("disconnect", "weft detach"),
+];
+
+/// Adds weft's own command to the error for a command of another tool.
+pub(super) fn with_equivalent(mut error: clap::Error) -> clap::Error {
+    let typed = error
+        .get(ContextKind::InvalidSubcommand)
+        .map(ToString::to_string);
+    let found = EQUIVALENTS
+        .iter()
+        .find(|(names, _)| names.split(' ').any(|name| Some(name) == typed.as_deref()));
+    if let Some((_, command)) = found {
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(
+            ContextKind::Suggested,
+            ContextValue::StyledStrs(vec![format!("use: {command}").into()]),
+        );
+    }
+    error
+}
 
 /// Lays out the help of `weft` and its subcommands for this terminal.
 pub(crate) fn for_screen(command: Command) -> Command {

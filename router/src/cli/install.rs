@@ -8,13 +8,15 @@ use std::process::Command;
 use anyhow::{Context, bail};
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use nix::errno::Errno;
+use nix::unistd::{AccessFlags, access};
 use weft_daemon::service::{self, openrc, systemd};
 use weft_host::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 use weft_host::docker;
 use weft_host::system::whole_file;
 
 use crate::cli::{Cli, help};
-use crate::remote::BEFORE;
+use crate::remote::previous_program;
 use crate::show;
 
 /// systemd units.
@@ -33,7 +35,19 @@ const UNITS: [(&str, &str); 3] = [
     ),
 ];
 /// Examples that the docs mention, by their path below `examples`.
-const EXAMPLES: [(&str, &str); 14] = [
+const EXAMPLES: [(&str, &str); 17] = [
+    (
+        "ansible/weft.yml",
+        include_str!("../../../examples/ansible/weft.yml"),
+    ),
+    (
+        "cloud-init.yaml",
+        include_str!("../../../examples/cloud-init.yaml"),
+    ),
+    (
+        "cluster.toml",
+        include_str!("../../../examples/cluster.toml"),
+    ),
     ("bird.conf", include_str!("../../../examples/bird.conf")),
     (
         "cni/10-weft.conflist",
@@ -85,6 +99,7 @@ const EXAMPLES: [(&str, &str); 14] = [
     ),
     ("weft.toml", include_str!("../../../examples/weft.toml")),
 ];
+const UNITS_BELOW_PREFIX: &str = "lib/systemd/system";
 const DOCUMENTATION: &str = "share/doc/weft";
 /// Files that tell Docker the socket of its driver while no daemon runs.
 const PACKAGED_DOCKER_SPEC: &str = "/usr/lib/docker/plugins/weft.spec";
@@ -129,9 +144,9 @@ pub(crate) struct InstallArgs {
     /// Remove all installed files
     #[arg(long)]
     remove: bool,
-    /// Directory for the program and its files
-    #[arg(long, value_name = "DIR", default_value = "/usr/local")]
-    prefix: PathBuf,
+    /// Directory for the program and its files [default: /usr/local, or /opt if that is read-only]
+    #[arg(long, value_name = "DIR")]
+    prefix: Option<PathBuf>,
     /// Install to this directory for a package, and change nothing on this host
     #[arg(long, value_name = "DIR", conflicts_with = "remove")]
     root: Option<PathBuf>,
@@ -168,12 +183,34 @@ impl InstallFile {
 }
 
 pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
+    let prefix = match &args.prefix {
+        Some(prefix) => Path::new("/").join(prefix),
+        None if args.root.is_none() && is_read_only(Path::new(PROGRAM)) => "/opt".into(),
+        None => "/usr/local".into(),
+    };
     if args.remove {
-        return remove(&args.prefix);
+        return remove(&prefix);
     }
 
     let root = args.root.as_deref().unwrap_or(Path::new("/"));
-    for InstallFile { path, bytes, mode } in files(&args.prefix)? {
+    let files = files(&prefix)?;
+    if args.root.is_none()
+        && let Some(file) = files.iter().find(|file| is_read_only(&file.path))
+    {
+        let advice = match file.path.starts_with(&prefix) {
+            true => "choose another directory with --prefix",
+            false => {
+                "add weft to the system's own configuration, with the files of: weft install \
+                 --root DIR"
+            }
+        };
+        bail!(
+            "{} is on a read-only file system; {advice}",
+            file.path.display()
+        );
+    }
+
+    for InstallFile { path, bytes, mode } in files {
         let path = root.join(path.strip_prefix("/").unwrap_or(&path));
         let directory = path.parent().unwrap_or(root);
         fs::create_dir_all(directory)
@@ -183,11 +220,12 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     if args.root.is_some() {
         return Ok(());
     }
-    show::line(&format!("installed weft in {}/bin", args.prefix.display()));
+    show::line(&format!("installed weft in {}/bin", prefix.display()));
+    note_search_path(&prefix);
     add_nftables()?;
 
     if openrc::runs_here() {
-        let script = OPENRC_SCRIPT.replace(PROGRAM, &installed(&args.prefix));
+        let script = OPENRC_SCRIPT.replace(PROGRAM, &installed(&prefix));
         whole_file::replace(Path::new(openrc::SCRIPT), script.as_bytes(), 0o755)?;
     }
     match service::install() {
@@ -212,8 +250,11 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
     service::remove();
 
     let files = files(prefix)?.into_iter().map(|file| file.path);
-    let others = [BEFORE, openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
-    for path in files.chain(others) {
+    let previous = previous_program(&installed(prefix));
+    let others = [previous.as_str(), openrc::SCRIPT, openrc::SETTINGS].map(PathBuf::from);
+    // Versions before 0.6.0 put the units below every prefix.
+    let units = UNITS.map(|(name, _)| prefix.join(UNITS_BELOW_PREFIX).join(name));
+    for path in files.chain(others).chain(units) {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 bail!("can't remove {}: {error}", path.display());
@@ -231,6 +272,44 @@ fn remove(prefix: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether a file, which need not exist, would be on a read-only file system.
+fn is_read_only(path: &Path) -> bool {
+    let existing = path
+        .ancestors()
+        .skip(1)
+        .find(|directory| directory.exists());
+    existing.is_some_and(|directory| access(directory, AccessFlags::W_OK) == Err(Errno::EROFS))
+}
+
+/// systemd searches only two prefixes (systemd.unit(5)).
+fn unit_directory(prefix: &Path) -> PathBuf {
+    if prefix == Path::new("/usr") || prefix == Path::new("/usr/local") {
+        prefix.join(UNITS_BELOW_PREFIX)
+    } else {
+        "/etc/systemd/system".into()
+    }
+}
+
+/// Tells the user if `sudo weft` won't find the program, as on Red Hat's systems.
+fn note_search_path(prefix: &Path) {
+    let output = Command::new("sudo")
+        .args(["-n", "printenv", "PATH"])
+        .output();
+    let Some(output) = output.ok().filter(|output| output.status.success()) else {
+        return;
+    };
+
+    let directory = prefix.join("bin");
+    let searched = String::from_utf8_lossy(&output.stdout);
+    if !std::env::split_paths(searched.trim()).any(|path| path == directory) {
+        eprintln!(
+            "weft: note: sudo does not search {}; add it to secure_path with visudo, or run: sudo {}",
+            directory.display(),
+            installed(prefix)
+        );
+    }
+}
+
 /// Path of the installed program.
 fn installed(prefix: &Path) -> String {
     prefix.join("bin/weft").display().to_string()
@@ -242,7 +321,7 @@ fn files(prefix: &Path) -> anyhow::Result<Vec<InstallFile>> {
 
     for (name, text) in UNITS {
         let unit = text.replace(PROGRAM, &installed(prefix));
-        let path = prefix.join("lib/systemd/system").join(name);
+        let path = unit_directory(prefix).join(name);
         files.push(InstallFile::data(path, unit));
     }
     let spec = if prefix == Path::new("/usr") {

@@ -1,6 +1,5 @@
 //! `weft up`, `restart`, `down` and `reset`.
 
-use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -12,14 +11,14 @@ use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
 use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
-use weft_model::ErrorKind;
 use weft_model::control::{FindRequest, Status};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
+use weft_model::{ErrorKind, Proto};
 
-use super::environment::{Environment, need_root};
-use super::{DownArgs, RestartArgs, UpArgs, hidden_token};
+use super::environment::{Environment, confirm, need_root};
+use super::{DownArgs, RestartArgs, UpArgs, hidden_token, option_notes};
 use crate::client::{Client, ClientError};
-use crate::{remote, show};
+use crate::{doctor, remote, show};
 
 /// How long to wait for the daemon's process to exit after it confirmed `weft down`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,28 +84,49 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
             config.take_over = true;
             return run_in_foreground(config, json);
         }
-        match with_new_flags(options, &status, &client)? {
-            Some(config) if service::runs(status.pid) => {
-                service::restart(Some(&config))?;
-                show_running(&client, json)?;
-            }
-            Some(config) => replace(&client, config, json)?,
-            None => show::data(json, &already_up(status), |summary| {
-                format!(
-                    "weft is already up on this host: {} in cluster {}; see: weft status, or weft \
-                     restart",
-                    summary.name, summary.cluster
-                )
-            }),
-        }
+        change_flags(options, status, &client, json)?;
         return Ok(ExitCode::SUCCESS);
     }
 
     if config.options.foreground {
         return run_in_foreground(config, json);
     }
+    let before = still_wanted(&service::last_flags(&config.state_dir), &options);
     start_daemon(&config, &client, json)?;
+    option_notes::dropped(&before, &client);
+    option_notes::unapplied(&client);
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the earlier flags, except those that `--unset` names.
+fn still_wanted(before: &Options, given: &Options) -> Options {
+    let removal = Options {
+        unset: given.unset.clone(),
+        ..Options::default()
+    };
+    removal.over(before)
+}
+
+/// `weft up` while a daemon runs.
+fn change_flags(given: Options, status: Status, client: &Client, json: bool) -> anyhow::Result<()> {
+    let before = still_wanted(&client.get("/v1/asked")?, &given);
+    match with_new_flags(given, &status, client)? {
+        Some(config) => {
+            check_restart(&config, &status)?;
+            show::up(&replace_daemon(client, config, &status)?, json);
+        }
+        None => show::data(json, &already_up(status), |summary| {
+            format!(
+                "weft is already up on this host: {} in cluster {}; see: weft status, or weft \
+                 restart",
+                summary.name, summary.cluster
+            )
+        }),
+    }
+
+    option_notes::dropped(&before, client);
+    option_notes::unapplied(client);
+    Ok(())
 }
 
 fn up_on_hosts(
@@ -152,13 +172,6 @@ fn run_in_foreground(config: UpConfig, json: bool) -> anyhow::Result<ExitCode> {
 
 fn is_in_foreground(client: &Client) -> anyhow::Result<bool> {
     Ok(client.get::<Options>("/v1/asked")?.foreground)
-}
-
-/// Prints the state of a daemon that the service manager has just started.
-fn show_running(client: &Client, json: bool) -> anyhow::Result<()> {
-    let status: Status = client.get("/v1/status")?;
-    show::up(&already_up(status), json);
-    Ok(())
 }
 
 /// Unblocks all signals. Blocked ones are inherited, and a daemon that blocks SIGTERM can't be
@@ -238,8 +251,7 @@ fn move_to_other_cluster(
 
 /// Starts a daemon in the background, or through this host's service manager.
 fn start_daemon(config: &UpConfig, client: &Client, json: bool) -> anyhow::Result<()> {
-    unblock_signals()?;
-    let mut summary = background::start(config, |step| eprintln!("{step}"))?;
+    let mut summary = service::start_in_background(config)?;
     if service::is_for(config) {
         // The daemon keeps running even if it can't be handed to the service manager.
         match service::start(config) {
@@ -303,37 +315,70 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     need_root("weft restart")?;
     let client = environment.client()?;
     let mut current: Options = client.get("/v1/asked")?;
-    if current.foreground {
-        let status: Status = client.get("/v1/status")?;
-        if service::runs(status.pid) {
-            // The daemon could neither end nor start.
-            let mut warnings = status.warning_details.iter();
-            if let Some(stalled) = warnings.find(|warning| warning.code == "disk-stalled") {
-                bail!("{}; the running daemon continues", stalled.text);
-            }
-            service::restart(None)?;
-            return show_running(&client, args.json.json);
-        }
+    current.run_dir = Some(environment.run_dir()?);
+    let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
+    let config = current.check(file, &kernel_hostname())?;
+
+    let summary = if config.options.foreground {
+        check_restart(&config, &client.get("/v1/status")?)?;
+        service::restart(None)?;
+        already_up(client.get("/v1/status")?)
+    } else {
+        hand_over(&client, config)?
+    };
+    show::up(&summary, args.json.json);
+    option_notes::unapplied(&client);
+    Ok(())
+}
+
+/// Fails if a service manager would stop the running daemon, and the next one could not start. A
+/// handover needs no check, because the running daemon continues if it fails.
+pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<()> {
+    logfile::parse_filter(&next.log)?;
+    if !next.options.foreground {
+        return Ok(());
+    }
+    if !service::runs(status.pid) {
         bail!(
             "weft runs in the foreground on this host, under a service manager or in a terminal: \
              restart it there, for example with systemctl restart weft"
         );
     }
 
-    current.run_dir = Some(environment.run_dir()?);
-    let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
-    let config = current.check(file, &kernel_hostname())?;
-    replace(&client, config, args.json.json)
+    // The daemon could neither end nor start.
+    let mut warnings = status.warning_details.iter();
+    if let Some(stalled) = warnings.find(|warning| warning.code == "disk-stalled") {
+        bail!("{}; the running daemon continues", stalled.text);
+    }
+
+    let mut ports = next.ports();
+    ports.retain(|&(proto, port)| match proto {
+        Proto::Udp => port != status.port,
+        Proto::Tcp => Some(port) != status.tcp_port,
+    });
+    if let Some(taken) = doctor::taken_ports(ports).first() {
+        bail!("{}; the running daemon continues", taken.text);
+    }
+    Ok(())
 }
 
-fn replace(client: &Client, mut config: UpConfig, json: bool) -> anyhow::Result<()> {
+/// Replaces the running daemon by one with other options, and keeps them for the next boot.
+pub(super) fn replace_daemon(
+    client: &Client,
+    config: UpConfig,
+    status: &Status,
+) -> anyhow::Result<Summary> {
+    if !service::runs(status.pid) {
+        return hand_over(client, config);
+    }
+    service::restart(Some(&config))?;
+    Ok(already_up(client.get("/v1/status")?))
+}
+
+fn hand_over(client: &Client, mut config: UpConfig) -> anyhow::Result<Summary> {
     config.take_over = true;
-    unblock_signals()?;
-    match background::start(&config, |step| eprintln!("{step}")) {
-        Ok(summary) => {
-            show::up(&summary, json);
-            Ok(())
-        }
+    match service::start_in_background(&config) {
+        Ok(summary) => Ok(summary),
         Err(error) => {
             let now = match daemon_status(client) {
                 Ok(Some(old)) => format!("the running daemon continues (pid {})", old.pid),
@@ -366,7 +411,7 @@ fn already_up(status: Status) -> Summary {
 /// Returns the daemon's status, or `None` if no daemon runs. A daemon that was just killed may
 /// still accept a connection and then break it, so a broken connection is retried until none is
 /// accepted.
-fn daemon_status(client: &Client) -> anyhow::Result<Option<Status>> {
+pub(super) fn daemon_status(client: &Client) -> anyhow::Result<Option<Status>> {
     let begun = Instant::now();
     loop {
         match client.get("/v1/status") {
@@ -421,17 +466,7 @@ fn confirm_disconnect(client: &Client, until: &str, yes: bool) -> anyhow::Result
     for row in &rows {
         eprintln!("  {}", show::attachment(row));
     }
-    if yes || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(());
-    }
-
-    eprint!("Continue? [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => bail!("nothing was changed"),
-    }
+    confirm("Continue?", yes)
 }
 
 /// Stops the daemon and returns its flags, unless it ran in the foreground, where a service manager

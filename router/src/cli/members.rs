@@ -1,8 +1,10 @@
 //! Commands that invite and remove hosts, and replace the cluster's secret.
 
 use weft_model::control::{Status, TokenReply, TokenRequest};
-use weft_model::objects::{AfterTheft, Rekeying, RemoveRequest, Removed};
+use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
+use weft_model::refers_to_node;
 
+use super::environment::confirm;
 use super::{NodeRekeyArgs, NodeRmArgs, TokenArgs};
 use crate::client::Client;
 use crate::show;
@@ -43,6 +45,10 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
         anyhow::bail!("nothing was removed, because --stolen needs weft 0.6.0: {older}");
     }
 
+    if !args.cancel {
+        confirm_removal(args, client)?;
+    }
+
     let request = RemoveRequest {
         node: args.node.clone(),
         force: args.force,
@@ -74,6 +80,24 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
         );
     }
     Ok(())
+}
+
+fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
+    let nodes: Vec<NodeRow> = client.get("/v1/nodes")?;
+    let running = nodes.iter().find(|row| {
+        let is_meant = refers_to_node(&args.node, &row.name, &row.node)
+            || row.key.starts_with(&args.node.to_lowercase()) && args.node.len() >= row.node.len();
+        is_meant && !row.me && row.liveness != Liveness::Down
+    });
+    let Some(NodeRow { name, .. }) = running else {
+        return Ok(());
+    };
+
+    let question = format!(
+        "{name} is running. Its containers lose their network, and it can return only as a new \
+         node. Remove it?"
+    );
+    confirm(&question, args.yes)
 }
 
 pub(super) fn rekey(args: &NodeRekeyArgs, client: &Client) -> anyhow::Result<()> {

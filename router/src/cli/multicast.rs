@@ -22,6 +22,7 @@ Related commands:
   weft why web 239.1.2.3                         which containers get the packets of web to this \
                                                  group
   weft tap web                                   show packets, also those to groups")]
+    #[command(alias = "list")]
     Ls(JsonFlag),
 }
 

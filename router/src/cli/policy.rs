@@ -1,6 +1,6 @@
 //! `weft policy`: rules for traffic between containers.
 
-mod file;
+pub(super) mod file;
 mod output;
 
 use std::collections::BTreeSet;
@@ -8,7 +8,6 @@ use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand};
-use weft_host::system::saved_text;
 use weft_model::NetworkName;
 use weft_model::objects::{
     Explanation, ModeSpec, PolicyChange, PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow,
@@ -18,6 +17,8 @@ use weft_model::objects::{
 use self::file::PolicyFile;
 use self::output::{allowed, changed, explained, exported, list, mode_text, suggested};
 use super::JsonFlag;
+use super::cluster_args::parse_network;
+use super::environment::read_input;
 use crate::client::Client;
 use crate::show;
 
@@ -26,6 +27,7 @@ pub(crate) enum PolicyCommand {
     /// Allow connections from some containers to others
     Allow(RuleArgs),
     /// Remove a rule: what only it allowed ends at once
+    #[command(aliases = ["remove", "delete"])]
     Rm {
         /// Clients of the rule, as `weft policy ls` shows them
         from: Selector,
@@ -33,6 +35,7 @@ pub(crate) enum PolicyCommand {
         to: ServersByPort,
     },
     /// List the rules, and the networks that enforce them
+    #[command(alias = "list")]
     Ls(JsonFlag),
     /// Say whether containers may connect, and why
     Explain(RuleArgs),
@@ -59,7 +62,7 @@ The file has a rule or a network in each line, as `weft policy export` prints it
 Rules that the file lacks are removed, and networks that it does not name are no longer enforced.")]
 pub(crate) struct ApplyArgs {
     /// The file, or - for standard input
-    file: PathBuf,
+    pub(super) file: PathBuf,
     /// Only print the changes
     #[arg(long)]
     dry_run: bool,
@@ -108,6 +111,7 @@ allowed ports, hosts still reach them, and published ports still accept clients 
 cluster. All other traffic needs a rule: weft policy allow.")]
 pub(crate) struct NetworkArgs {
     /// Name of the network
+    #[arg(value_parser = parse_network)]
     network: NetworkName,
     #[command(flatten)]
     json: JsonFlag,
@@ -210,7 +214,7 @@ fn mode_of(policy: &PolicyView, network: &NetworkName) -> anyhow::Result<PolicyM
 }
 
 /// Rules come first and are removed last, so that no wanted traffic is ever refused.
-fn changes(now: PolicyFile, wanted: PolicyFile) -> Vec<PolicyChange> {
+pub(super) fn changes(now: PolicyFile, wanted: PolicyFile) -> Vec<PolicyChange> {
     let mut changes = Vec::new();
     for rule in wanted.rules.difference(&now.rules) {
         changes.push(PolicyChange::Allow(rule.clone()));
@@ -235,10 +239,7 @@ fn changes(now: PolicyFile, wanted: PolicyFile) -> Vec<PolicyChange> {
 }
 
 fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
-    let text = match args.file.as_os_str() == "-" {
-        true => saved_text::read_from(std::io::stdin())?,
-        false => saved_text::read(&args.file)?,
-    };
+    let text = read_input(&args.file)?;
     let wanted = PolicyFile::parse(&text);
     let wanted = wanted.with_context(|| args.file.display().to_string())?;
 
@@ -252,23 +253,39 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
     }
 
     let changes = changes(PolicyFile::of(policy.clone()), wanted);
-    for change in &changes {
-        if let PolicyChange::Mode(ModeSpec { network, mode }) = change {
-            let present = mode_of(&policy, network)?;
-            if *mode < present {
-                eprintln!(
-                    "weft: note: the file weakens network {network} from {present} to {mode}"
-                );
-            }
+    note_weakening(&policy, &changes);
+    warn_of(submit(&changes, args.dry_run, client)?);
+
+    show::data(args.json.json, &changes, |changes| changed(changes));
+    Ok(())
+}
+
+pub(super) fn note_weakening(policy: &PolicyView, changes: &[PolicyChange]) {
+    for change in changes {
+        if let PolicyChange::Mode(ModeSpec { network, mode }) = change
+            && let Ok(present) = mode_of(policy, network)
+            && *mode < present
+        {
+            eprintln!("weft: note: the file weakens network {network} from {present} to {mode}");
         }
     }
+}
 
+/// Makes all changes of a file or none, and returns the new rules.
+pub(super) fn submit(
+    changes: &[PolicyChange],
+    dry_run: bool,
+    client: &Client,
+) -> anyhow::Result<Vec<RuleRow>> {
     let request = PolicyChanges {
-        changes,
-        dry_run: args.dry_run,
+        changes: changes.to_vec(),
+        dry_run,
         lenient: true,
     };
-    let rows: Vec<RuleRow> = client.post("/v1/policy/changes", &request)?;
+    Ok(client.post("/v1/policy/changes", &request)?)
+}
+
+pub(super) fn warn_of(rows: Vec<RuleRow>) {
     for RuleRow {
         rule,
         warning,
@@ -284,7 +301,4 @@ fn apply(args: &ApplyArgs, client: &Client) -> anyhow::Result<()> {
             eprintln!("weft: warning: the rule \"{rule}\": {note}");
         }
     }
-
-    show::data(args.json.json, &request.changes, |changes| changed(changes));
-    Ok(())
 }

@@ -80,6 +80,14 @@ impl ChoiceArgs {
 /// Returns the service for `weft service create`.
 pub(crate) fn created(args: &ServiceArgs) -> anyhow::Result<ServiceSpec> {
     let mut ports = service_ports(&args.ports)?;
+    if ports.is_empty() {
+        for published in &args.publish {
+            let port = ServicePort::new(published.proto, published.target).times(published.count);
+            if !ports.contains(&port) {
+                ports.push(port);
+            }
+        }
+    }
     publish(&mut ports, &args.publish)?;
     let health = health(None, &args.health)?;
 

@@ -19,6 +19,7 @@ pub(crate) enum ServiceCommand {
     /// Create a service
     Create(ServiceArgs),
     /// List the services
+    #[command(alias = "list")]
     Ls(JsonFlag),
     /// Show one service
     Inspect {
@@ -32,6 +33,7 @@ pub(crate) enum ServiceCommand {
     /// Stop sending new connections to backends, before they are stopped
     Drain(ServiceDrainArgs),
     /// Remove a service
+    #[command(aliases = ["remove", "delete"])]
     Rm {
         /// Name of the service
         name: ServiceName,
@@ -63,16 +65,16 @@ pub(crate) struct ServiceArgs {
     /// Name of the service
     pub(crate) name: ServiceName,
     /// Port or port range (8000-8010), optionally with the backends' own port and the protocol (may
-    /// be repeated)
+    /// be repeated) [default: the ports of --publish]
     #[arg(
         long = "port",
         value_name = "P[:TARGET][/udp]",
-        required = true,
+        required_unless_present = "publish",
         value_parser = parse_ports
     )]
     pub(crate) ports: Vec<ServicePort>,
     /// Publish one of its ports on every host (may be repeated)
-    #[arg(long = "publish", value_name = "[ADDR:]P:PORT[/udp]")]
+    #[arg(long = "publish", short, value_name = "[ADDR:]P:PORT[/udp]")]
     pub(crate) publish: Vec<ContainerPorts>,
     /// Admit only these outside clients to its published ports (may be repeated)
     #[arg(
@@ -156,7 +158,7 @@ pub(crate) struct ServiceUpdateArgs {
     #[arg(long = "port", value_name = "P[:TARGET][/udp]", value_parser = parse_ports)]
     pub(crate) ports: Vec<ServicePort>,
     /// Replaces all its published ports
-    #[arg(long = "publish", value_name = "[ADDR:]P:PORT[/udp]")]
+    #[arg(long = "publish", short, value_name = "[ADDR:]P:PORT[/udp]")]
     pub(crate) publish: Vec<ContainerPorts>,
     /// Remove all its published ports
     #[arg(long, conflicts_with = "publish")]

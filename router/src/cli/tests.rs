@@ -254,3 +254,57 @@ fn an_invitation_is_for_one_host_and_one_hour_by_default() {
         (1, false, 3600)
     );
 }
+
+fn read(line: &str) -> Result<Cli, clap::Error> {
+    Cli::read(words::join_split_words(
+        format!("weft {line}").split(' ').map(Into::into),
+    ))
+}
+
+#[test]
+fn habits_from_docker_work_or_get_the_right_command() {
+    for (habit, meant) in [
+        ("policy watch weft", "policy watch default"),
+        ("run --network weft -- x", "run --network default -- x"),
+        ("join weft1_x", "up --join weft1_x"),
+        ("node list", "node ls"),
+        ("network remove a", "network rm a"),
+    ] {
+        assert_eq!(
+            format!("{:?}", read(habit).unwrap()),
+            format!("{:?}", read(meant).unwrap())
+        );
+    }
+    assert_eq!(
+        created(&create_args("web -p 8080:80 -p 81:80")).unwrap(),
+        created(&create_args(
+            "web --port 80 --publish 8080:80 --publish 81:80"
+        ))
+        .unwrap()
+    );
+    assert!(matches!(read("version").unwrap().command, Command::Version));
+    assert!(
+        read("leave")
+            .unwrap_err()
+            .to_string()
+            .contains("use: weft reset")
+    );
+}
+
+#[test]
+fn short_help_of_up_fits_one_screen_and_has_real_flags() {
+    let short = read("up -h").unwrap_err().to_string();
+    let long = read("up --help").unwrap_err().to_string();
+
+    assert!(
+        short.lines().count() < 24 && short.lines().all(|line| line.len() <= 80),
+        "{short}"
+    );
+    assert!(long.contains("--source-ports"), "{long}");
+    for flag in short
+        .split_whitespace()
+        .filter(|word| word.starts_with("--"))
+    {
+        assert!(long.contains(flag), "{flag}");
+    }
+}

@@ -7,6 +7,28 @@ use weft_host::config::Options;
 
 use super::JsonFlag;
 
+/// `weft up -h`, which fits a terminal of 80 by 24.
+pub(super) const SUMMARY: &str = "\
+Start weft on this host: create a cluster, join one, or return to one
+
+Usage: weft up [OPTIONS]
+
+Common options:
+  --join TOKEN|@FILE|-    Join with an invitation from `weft token`
+  --on HOST,HOST...       Set up these hosts over SSH as one cluster
+  --name NAME             This node's name [default: the host's name]
+  --port PORT             UDP port for traffic between nodes [default: 6783]
+  --advertise ADDR|NAME   Address at which other nodes reach this host
+  --range CIDR            Address range of a new cluster
+  --allow-host PORT       Let containers connect to this port of the host
+  --respect-firewall      Apply the host's firewall to published ports
+  --metrics ADDR:PORT     Serve Prometheus metrics
+  --unset FLAG            Reset an option
+
+All options, with examples:   weft up --help
+To store an option:           weft config set KEY VALUE
+";
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

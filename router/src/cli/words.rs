@@ -8,7 +8,7 @@ use weft_core::token::PREFIX;
 use weft_host::config::typed;
 
 /// Global flags that take a value.
-const GLOBAL: [&str; 2] = ["--run-dir", "--config"];
+const GLOBAL: [&str; 3] = ["--run-dir", "--config", "--on"];
 const JOIN: &str = "--join";
 
 /// Removes spaces, quotes and line ends from WEFT_ variables, which files of environment variables
@@ -43,6 +43,11 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
         let is_value = joined
             .last()
             .is_some_and(|last| GLOBAL.iter().any(|flag| last == flag));
+        // `weft join TOKEN`, as with Docker Swarm and kubeadm.
+        if word == "join" && !is_value {
+            joined.extend(["up".into(), JOIN.into()]);
+            break;
+        }
         let is_up = word == "up";
         joined.push(word);
         if is_flag || is_value {
@@ -60,6 +65,19 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
         append(&mut joined, word);
     }
     joined
+}
+
+/// Moves these commands in front of the global flags, because they define one of them differently.
+pub(super) fn move_command_first(words: &mut [OsString], commands: &[&str]) {
+    let command = (1..words.len()).find(|&at| {
+        let is_value = GLOBAL.iter().any(|flag| words[at - 1] == *flag);
+        !is_value && !words[at].as_encoded_bytes().starts_with(b"-")
+    });
+    if let Some(at) = command
+        && commands.iter().any(|name| words[at] == *name)
+    {
+        words[1..=at].rotate_right(1);
+    }
 }
 
 fn append(joined: &mut Vec<OsString>, word: OsString) {

@@ -4,6 +4,7 @@ use weft_host::config::UpConfig;
 use weft_host::publish::port_holder;
 use weft_host::warning::to_warning;
 use weft_kernel::Host;
+use weft_model::Proto;
 use weft_model::control::Warning;
 use weft_model::objects::Published;
 
@@ -30,10 +31,7 @@ pub(super) fn missing_fast_path() -> Option<Warning> {
 
 /// Reasons why `weft up` would fail, or other hosts couldn't reach this one.
 pub(super) fn obstacles(config: &UpConfig) -> Vec<Warning> {
-    let mut found: Vec<Warning> = taken_ports(config)
-        .iter()
-        .map(DoctorWarning::to_warning)
-        .collect();
+    let mut found = taken_ports(config.ports());
     found.extend(refusal(config).map(|finding| finding.to_warning()));
     let closed = Host::current().and_then(|host| host.blocked_ports(&config.ports()));
     found.extend(closed.unwrap_or_default().iter().map(to_warning));
@@ -54,13 +52,12 @@ fn refusal(config: &UpConfig) -> Option<DoctorWarning> {
     }
 }
 
-fn taken_ports(config: &UpConfig) -> Vec<DoctorWarning> {
-    config
-        .ports()
+pub(crate) fn taken_ports(ports: impl IntoIterator<Item = (Proto, u16)>) -> Vec<Warning> {
+    ports
         .into_iter()
         .filter_map(|(proto, port)| {
             let owner = port_holder(Published::one(proto, None, port))?.owner();
-            Some(DoctorWarning::PortTaken { port, proto, owner })
+            Some(DoctorWarning::PortTaken { port, proto, owner }.to_warning())
         })
         .collect()
 }

@@ -1,31 +1,33 @@
 //! A remote host: its system, its weft, and how commands run as root.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Output;
 
 use anyhow::{Context, bail};
 use serde::Deserialize;
 use weft_host::config::quoted;
+use weft_model::control::Readiness;
 
 use super::program::Program;
 use super::ssh::{Connection, Ssh, last_words};
 
-/// Path to which `weft install` copies the program.
-pub(super) const PROGRAM: &str = "/usr/local/bin/weft";
-/// Prints facts as `name=value`. Contains nothing that csh or fish would expand within quotes.
+/// Paths of an installed program, in the order in which they are tried.
+pub(crate) const PROGRAMS: &str = "/usr/local/bin/weft /usr/bin/weft /opt/bin/weft";
+/// Prefixes for an installation. The second one is for hosts with a read-only /usr.
+const PREFIXES: [&str; 2] = ["/usr/local", "/opt"];
+/// Prints facts as `name=value`. Its arguments are [`PROGRAMS`]. Contains nothing that csh or fish
+/// would expand within quotes.
 const FACTS: &str = concat!(
-    r#"
-echo "uid=$(id -u)"; echo "machine=$(uname -m)"; echo "system=$(uname -s)"
-if sudo -n true 2>/dev/null; then echo sudo=free; "#,
-    r#"elif command -v sudo >/dev/null; then echo sudo=asks; fi
-for weft in /usr/local/bin/weft /usr/bin/weft; do
-    if [ -x $weft ]; then echo "weft=$weft"; break; fi
-done
-"#
+    r#"echo "uid=$(id -u)"; echo "machine=$(uname -m)"; echo "system=$(uname -s)"; "#,
+    "if sudo -n true 2>/dev/null; then echo sudo=free; ",
+    "elif command -v sudo >/dev/null; then echo sudo=asks; fi; ",
+    r#"for weft in "$@" "$(command -v weft)"; do "#,
+    r#"if [ -x "$weft" ]; then echo "weft=$weft"; break; fi; done"#
 );
-/// Installs a program from standard input, if it can be executed on the host.
-const RECEIVE: &str =
-    r#"mkdir -p /usr/local/bin && cat > "$0.new" && chmod 755 "$0.new" && "$0.new" --version"#;
+/// Writes a program from standard input.
+const RECEIVE: &str = r#"cat > "$0" && chmod 755 "$0""#;
+const PREPARE_DIRECTORY: &str = r#"mkdir -p "$0" && test -w "$0""#;
 
 /// How commands run as root.
 enum Root {
@@ -33,15 +35,19 @@ enum Root {
     Itself,
     /// sudo without a password.
     Sudo,
+    /// sudo, which asks for the password on the host's terminal.
+    SudoAsks,
     /// sudo with this password, followed by a line end.
     SudoWith(String),
 }
 
 pub(super) struct Host<'a> {
     pub(super) name: String,
-    connection: Connection<'a>,
+    pub(super) connection: Connection<'a>,
     root: Root,
     machine: String,
+    /// Notes of weft on the host that the user has seen.
+    notes: RefCell<BTreeSet<String>>,
     /// Path of the installed program.
     pub(super) weft: Option<String>,
 }
@@ -61,8 +67,14 @@ pub(super) struct Status {
 
 impl<'a> Host<'a> {
     pub(super) fn connect(ssh: &'a Ssh, name: &str) -> anyhow::Result<Self> {
+        let mut host = Self::examine(ssh, name)?;
+        host.ask_for_password()?;
+        Ok(host)
+    }
+
+    pub(super) fn examine(ssh: &'a Ssh, name: &str) -> anyhow::Result<Self> {
         let connection = Connection::open(ssh, name)?;
-        let output = connection.run(&format!("sh -c {}", quoted(FACTS)), &[])?;
+        let output = connection.run(&format!("sh -c {} sh {PROGRAMS}", quoted(FACTS)), &[])?;
         let output = output_of(output).context("can't examine the host")?;
         let facts: BTreeMap<&str, &str> =
             output.lines().filter_map(|l| l.split_once('=')).collect();
@@ -74,44 +86,79 @@ impl<'a> Host<'a> {
         let root = match (fact("uid"), fact("sudo")) {
             ("0", _) => Root::Itself,
             (_, "free") => Root::Sudo,
-            (_, "asks") => {
-                let prompt = format!("Password for sudo on {name}: ");
-                Root::SudoWith(rpassword::prompt_password(prompt)? + "\n")
-            }
+            (_, "asks") => Root::SudoAsks,
             _ => bail!("weft needs root there: use another user, or install sudo"),
         };
 
-        let host = Self {
+        Ok(Self {
+            notes: RefCell::default(),
             name: name.to_owned(),
             connection,
             root,
             machine: fact("machine").to_owned(),
             weft: facts.get("weft").map(|path| (*path).to_owned()),
-        };
-        host.as_root("true", &[])
-            .context("can't run commands as root there")?;
-        Ok(host)
+        })
     }
 
-    /// Runs a shell command as root and returns its standard output.
-    pub(super) fn as_root(&self, text: &str, input: &[u8]) -> anyhow::Result<String> {
-        let output = match &self.root {
-            Root::Itself => self.connection.run(text, input),
-            Root::Sudo => self.connection.run(&format!("sudo -n {text}"), input),
-            Root::SudoWith(password) => {
-                // -k: sudo must ask for the password, or the command would read it.
-                let input = [password.as_bytes(), input].concat();
-                self.connection
-                    .run(&format!("sudo -k -S -p '' {text}"), &input)
-            }
+    /// Asks the user for sudo's password if the host needs one, and checks it.
+    pub(super) fn ask_for_password(&mut self) -> anyhow::Result<()> {
+        if !matches!(self.root, Root::SudoAsks) {
+            return Ok(());
+        }
+
+        let prompt = format!("Password for sudo on {}: ", self.name);
+        let password = match rpassword::prompt_password(prompt) {
+            Err(error) if error.raw_os_error() == Some(libc::ENXIO) => bail!(
+                "sudo needs a password there, and weft has no terminal to ask for it: use a \
+                 terminal, log in as root, or allow sudo without a password"
+            ),
+            typed => typed.context("can't read the password for sudo")?,
         };
-        output_of(output?)
+        self.root = Root::SudoWith(password + "\n");
+        self.as_root("true", &[])
+            .context("can't run commands as root there")?;
+        Ok(())
+    }
+
+    /// Returns the words that precede a command for root, and the text that precedes its input.
+    pub(super) fn sudo(&self) -> (&[&str], &str) {
+        match &self.root {
+            Root::Itself => (&[], ""),
+            Root::Sudo => (&["sudo", "-n"], ""),
+            Root::SudoAsks => (&["sudo"], ""),
+            // -k: sudo must ask for the password, or the command would read it.
+            Root::SudoWith(password) => (&["sudo", "-k", "-S", "-p", ""], password),
+        }
+    }
+
+    /// Runs a shell command as root and returns its standard output. Shows each of weft's notes
+    /// once.
+    pub(super) fn as_root(&self, text: &str, input: &[u8]) -> anyhow::Result<String> {
+        let (sudo, password) = self.sudo();
+        let sudo: String = sudo.iter().map(|word| quoted(word) + " ").collect();
+        let output = self
+            .connection
+            .run(&(sudo + text), &[password.as_bytes(), input].concat())?;
+
+        let errors = String::from_utf8_lossy(&output.stderr);
+        for note in errors
+            .lines()
+            .filter_map(|line| line.strip_prefix("weft: note: "))
+        {
+            if self.notes.borrow_mut().insert(note.to_owned()) {
+                super::report(&self.name, note);
+            }
+        }
+        output_of(output)
     }
 
     /// Runs weft with these arguments.
     pub(super) fn weft(&self, args: &str, input: &[u8]) -> anyhow::Result<String> {
-        let weft = self.weft.as_deref().unwrap_or(PROGRAM);
-        self.as_root(&format!("{weft} {args}"), input)
+        let weft = self
+            .weft
+            .as_deref()
+            .context("weft is not installed there")?;
+        self.as_root(&format!("{} {args}", quoted(weft)), input)
     }
 
     /// Returns `None` if weft is not running.
@@ -119,11 +166,37 @@ impl<'a> Host<'a> {
         if self.weft.is_none() {
             return Ok(None);
         }
-        match self.weft("status --json", &[]) {
-            Ok(text) => Ok(Some(serde_json::from_str(&text)?)),
-            Err(error) if error.to_string().contains("not running") => Ok(None),
-            Err(error) => Err(error),
+        let error = match self.weft("status --json", &[]) {
+            Ok(text) => return Ok(Some(serde_json::from_str(&text)?)),
+            Err(error) => error,
+        };
+
+        let readiness = self.weft("ready --json || true", &[])?;
+        let is_stopped = match serde_json::from_str::<Readiness>(&readiness) {
+            Ok(readiness) => readiness.code.as_deref() == Some("not-running"),
+            // Versions before 0.4.0 have only their message.
+            Err(_) => error.to_string().contains("not running"),
+        };
+        if is_stopped { Ok(None) } else { Err(error) }
+    }
+
+    /// Returns the prefix of a program that `weft install` has installed.
+    pub(super) fn prefix(&self) -> Option<&'static str> {
+        let installed = self.weft.as_deref()?.strip_suffix("/bin/weft")?;
+        PREFIXES.into_iter().find(|prefix| *prefix == installed)
+    }
+
+    fn writable_prefix(&self) -> anyhow::Result<&'static str> {
+        for prefix in PREFIXES {
+            let prepare = format!("sh -c {} {prefix}/bin", quoted(PREPARE_DIRECTORY));
+            if self.as_root(&prepare, &[]).is_ok() {
+                return Ok(prefix);
+            }
         }
+        bail!(
+            "can't write to /usr/local/bin or /opt/bin; copy weft to the host, and run there: \
+             weft install --prefix DIR"
+        )
     }
 
     /// Whether the host has been in a cluster.
@@ -135,15 +208,21 @@ impl<'a> Host<'a> {
     /// Installs the program with its units.
     pub(super) fn install(&mut self, program: &Program) -> anyhow::Result<()> {
         program.check(&self.machine)?;
-        let receive = format!("sh -c {} {PROGRAM}", quoted(RECEIVE));
-        self.as_root(&receive, &program.bytes).context(
-            "this program can't run there; build a static one with packaging/deb, and pass it \
-             with --program",
-        )?;
+        let prefix = self.prefix().map_or_else(|| self.writable_prefix(), Ok)?;
+        let path = format!("{prefix}/bin/weft");
 
-        self.as_root(&format!("{PROGRAM}.new install"), &[])?;
-        self.as_root(&format!("rm -f {PROGRAM}.new"), &[])?;
-        self.weft = Some(PROGRAM.to_owned());
+        let receive = format!("sh -c {} {path}.new", quoted(RECEIVE));
+        self.as_root(&receive, &program.bytes)
+            .context("can't copy the program")?;
+        self.as_root(&format!("{path}.new --version"), &[])
+            .context(
+                "this program can't run there; build a static one with packaging/deb, and pass it \
+             with --program",
+            )?;
+
+        self.as_root(&format!("{path}.new install --prefix {prefix}"), &[])?;
+        self.as_root(&format!("rm -f {path}.new"), &[])?;
+        self.weft = Some(path);
         Ok(())
     }
 

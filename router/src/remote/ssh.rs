@@ -50,7 +50,15 @@ impl<'a> Connection<'a> {
         };
 
         let log = ssh.directory.join("log");
-        let mut command = connection.command(&["-o", "ControlMaster=yes", "-f", "-N"]);
+        // The time limit ends an unused connection if this process is killed.
+        let mut command = connection.command(&[
+            "-o",
+            "ControlMaster=yes",
+            "-o",
+            "ControlPersist=30m",
+            "-f",
+            "-N",
+        ]);
         // Standard error is a file, because a pipe would stay open as long as the connection.
         command.stdout(Stdio::null()).stderr(File::create(&log)?);
         let status = command.status();
@@ -75,11 +83,22 @@ impl<'a> Connection<'a> {
         command
     }
 
+    /// Returns the ssh that runs a command in the remote login shell.
+    pub(super) fn session(&self, text: &str, has_terminal: bool) -> Command {
+        let mut options = vec!["-o", "ControlMaster=no"];
+        if has_terminal {
+            // -q: ssh would report the end of each session.
+            options.extend(["-tt", "-q"]);
+        }
+        let mut command = self.command(&options);
+        command.arg(text);
+        command
+    }
+
     /// Runs a command in the remote login shell, with `input` on its standard input.
     pub(super) fn run(&self, text: &str, input: &[u8]) -> anyhow::Result<Output> {
         let mut child = self
-            .command(&["-o", "ControlMaster=no"])
-            .arg(text)
+            .session(text, false)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -102,7 +121,7 @@ impl Drop for Connection<'_> {
 }
 
 /// Converts `[USER@]HOST[:PORT]` to arguments of ssh.
-fn destination(name: &str) -> anyhow::Result<Vec<String>> {
+pub(super) fn destination(name: &str) -> anyhow::Result<Vec<String>> {
     let (user, host) = match name.rsplit_once('@') {
         Some((user, host)) => (format!("{user}@"), host),
         None => (String::new(), name),

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use serde::Serialize;
+use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token, quoted};
 
 use super::host::{Host, Status};
@@ -50,6 +51,7 @@ pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
     let mut members: Vec<(usize, Status)> = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
         if let Some(status) = restart_member(host)? {
+            note_unapplied(host, &request.flags);
             rows.push(row(host, &status, "was up"));
             members.push((index, status));
         }
@@ -123,6 +125,52 @@ fn restart_member(host: &Host<'_>) -> anyhow::Result<Option<Status>> {
     report(&host.name, "starting weft");
     host.weft("up", &[]).with_context(|| host.name.clone())?;
     host.status()
+}
+
+/// Names the flags that a member does not get, because members keep their options.
+fn note_unapplied(host: &Host<'_>, flags: &Options) {
+    let given = Key::all().filter_map(|key| Some((key, key.given_in(flags)?)));
+    let given: Vec<_> = given.collect();
+    if given.is_empty() && flags.unset.is_empty() {
+        return;
+    }
+
+    // Versions before 0.6.0 can't list their options.
+    let listed = host.weft("config --json", &[]).unwrap_or_default();
+    let in_force: Vec<Setting> = serde_json::from_str(&listed).unwrap_or_default();
+    let note = |flag: String, change: String| {
+        let advice = match in_force.is_empty() {
+            true => "give it to weft up on that host".to_owned(),
+            false => format!("weft --on {} config {change}", quoted(&host.name)),
+        };
+        report(
+            &host.name,
+            &format!("is a member already, so --{flag} was not applied; to apply it: {advice}"),
+        );
+    };
+
+    for (key, value) in given {
+        let name = key.name();
+        if in_force
+            .iter()
+            .any(|setting| setting.key == name && setting.value == value)
+        {
+            continue;
+        }
+        match name {
+            "range" | "state-dir" | "run-dir" => report(
+                &host.name,
+                &format!("is a member already, and keeps its {name}"),
+            ),
+            _ => note(
+                key.flag(),
+                format!("set {name} {}", quoted(&settings::text(&value))),
+            ),
+        }
+    }
+    for flag in &flags.unset {
+        note(format!("unset {flag}"), format!("unset {flag}"));
+    }
 }
 
 fn check_same_cluster(hosts: &[Host<'_>], members: &[(usize, Status)]) -> anyhow::Result<()> {

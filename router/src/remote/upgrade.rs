@@ -9,7 +9,7 @@ use anyhow::{Context, bail};
 use clap::Args;
 use weft_host::config::quoted;
 
-use super::host::{DoctorWarnings, Host, PROGRAM, Status};
+use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;
 use super::ssh::Ssh;
 use super::up::Row;
@@ -17,8 +17,6 @@ use super::{connect, report};
 use crate::show;
 use crate::show::JsonFlag;
 
-/// Copy of the program before the upgrade.
-pub(crate) const BEFORE: &str = "/usr/local/bin/weft.before";
 /// How long the new daemon may take to see as many nodes as the old one.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Finding of `weft doctor` that is expected between installation and restart.
@@ -79,28 +77,34 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Path of the copy that an upgrade keeps of an installed program.
+pub(crate) fn previous_program(installed: &str) -> String {
+    format!("{installed}.before")
+}
+
 /// Upgrades one host. `None` restores the previous program.
 fn replace(
     host: &mut Host<'_>,
     program: Option<&Program>,
 ) -> anyhow::Result<(Status, &'static str)> {
-    match host.weft.as_deref() {
-        Some(PROGRAM) => {}
+    let installed = match host.weft.clone() {
+        Some(path) if host.prefix().is_some() => path,
         Some(path) => bail!("{path} belongs to a package: upgrade the package"),
         None => bail!(
             "weft is not installed there; to install it: weft up --on {}",
             host.name
         ),
-    }
+    };
+    let previous = previous_program(&installed);
 
     let before = host.status()?;
     let before = before.context("weft is not running there; start it with: weft up")?;
     let known = host.findings();
 
     let Some(program) = program else {
-        host.as_root(&format!("test -e {BEFORE}"), &[])
+        host.as_root(&format!("test -e {previous}"), &[])
             .context("there is no previous program")?;
-        copy(host, BEFORE, PROGRAM)?;
+        copy(host, &previous, &installed)?;
         return Ok((change_over(host, &before, &known)?, "went back"));
     };
     if runs(host, &before, &program.digest()) {
@@ -108,7 +112,7 @@ fn replace(
     }
 
     report(&host.name, "copying the program");
-    copy(host, PROGRAM, BEFORE)?;
+    copy(host, &installed, &previous)?;
     host.install(program)?;
 
     let changed = check_findings(host, &known).and_then(|()| change_over(host, &before, &known));
@@ -117,12 +121,13 @@ fn replace(
             &host.name,
             "problems with the new program; restoring the old one",
         );
-        copy(host, BEFORE, PROGRAM)?;
+        copy(host, &previous, &installed)?;
         let old_daemon_runs = host
             .status()?
             .is_some_and(|status| status.pid == before.pid);
         if !old_daemon_runs {
-            host.weft("restart || /usr/local/bin/weft up", &[])?;
+            host.weft("restart", &[])
+                .or_else(|_| host.weft("up", &[]))?;
         }
         return Err(error);
     }

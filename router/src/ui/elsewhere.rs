@@ -7,6 +7,8 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, bail};
 use weft_host::config::quoted;
 
+use crate::remote::PROGRAMS;
+
 /// Exit status of a shell if the program does not exist.
 const NOT_FOUND: i32 = 127;
 /// Exit status of an older weft that does not know the command.
@@ -15,7 +17,7 @@ const WRONG_USAGE: i32 = 2;
 const SSH_FAILED: i32 = 255;
 
 /// Runs weft as root. sudo may ask for a password, because there is a terminal.
-const THERE: &str = r#"for weft in /usr/local/bin/weft /usr/bin/weft; do [ -x $weft ] && break; done
+const THERE: &str = r#"for weft in "$@" $(command -v weft); do [ -x $weft ] && break; done
 if [ "$(id -u)" = 0 ]; then exec $weft ui --port $0; else exec sudo $weft ui --port $0; fi"#;
 
 pub(crate) fn serve_on(host: &str, port: Option<u16>) -> anyhow::Result<ExitCode> {
@@ -49,7 +51,7 @@ fn words(host: &str, port: u16) -> anyhow::Result<Vec<String>> {
     }
 
     let forward = format!("127.0.0.1:{port}:127.0.0.1:{port}");
-    let there = format!("sh -c {} {port}", quoted(THERE));
+    let there = format!("sh -c {} {port} {PROGRAMS}", quoted(THERE));
     let words = [
         "-o",
         "ExitOnForwardFailure=yes",
@@ -79,7 +81,7 @@ mod tests {
         let words = words("ops@h2:2222", 7000).unwrap();
         assert!(words.contains(&"127.0.0.1:7000:127.0.0.1:7000".to_owned()));
         assert!(words.contains(&"ssh://ops@h2:2222".to_owned()));
-        assert!(words.last().unwrap().ends_with("' 7000"));
+        assert!(words.last().unwrap().contains("' 7000 "));
         for host in ["", "-oProxyCommand=true", "h1 h2"] {
             assert!(super::words(host, 7000).is_err(), "{host}");
         }

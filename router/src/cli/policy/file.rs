@@ -8,18 +8,20 @@ use weft_host::config::typed;
 use weft_model::NetworkName;
 use weft_model::objects::{ModeSpec, PolicyMode, PolicyView, Rule, ServersByPort};
 
+use crate::cli::cluster_args::parse_network;
+
 /// Contents of a policy file.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct PolicyFile {
-    pub(super) rules: BTreeSet<Rule>,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::cli) struct PolicyFile {
+    pub(in crate::cli) rules: BTreeSet<Rule>,
     /// Networks with a mode other than `off`.
-    pub(super) modes: Vec<ModeSpec>,
+    pub(in crate::cli) modes: Vec<ModeSpec>,
     /// Contradictions in the file.
-    pub(super) notes: Vec<String>,
+    pub(in crate::cli) notes: Vec<String>,
 }
 
 impl PolicyFile {
-    pub(super) fn of(policy: PolicyView) -> Self {
+    pub(in crate::cli) fn of(policy: PolicyView) -> Self {
         let modes = policy.networks.into_iter();
         Self {
             rules: policy.rules.into_iter().map(|row| row.rule).collect(),
@@ -29,7 +31,7 @@ impl PolicyFile {
     }
 
     /// Parses a file's text. Errors name the line.
-    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(in crate::cli) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut file = Self::default();
         for (number, line) in (1..).zip(text.lines()) {
             let comment = line.match_indices('#').find(|(at, _)| {
@@ -52,7 +54,7 @@ impl PolicyFile {
         Ok(file)
     }
 
-    fn add(&mut self, line: &str) -> anyhow::Result<()> {
+    pub(in crate::cli) fn add(&mut self, line: &str) -> anyhow::Result<()> {
         let words: Vec<&str> = line.split_whitespace().collect();
         // Lines may be copied from a shell.
         let words = words.strip_prefix(&["weft", "policy"]).unwrap_or(&words);
@@ -61,8 +63,8 @@ impl PolicyFile {
                 let to: ServersByPort = unquoted(to).parse()?;
                 self.rules.extend(to.rules(&unquoted(from).parse()?));
             }
-            ["watch", network] => self.set(network.parse()?, PolicyMode::Watch),
-            ["enforce", network] => self.set(network.parse()?, PolicyMode::Enforce),
+            ["watch", network] => self.set(parse_network(network)?, PolicyMode::Watch),
+            ["enforce", network] => self.set(parse_network(network)?, PolicyMode::Enforce),
             _ => bail!("{line:?}: use \"allow FROM TO\", \"watch NETWORK\" or \"enforce NETWORK\""),
         }
         Ok(())
@@ -83,7 +85,7 @@ impl PolicyFile {
     }
 
     /// The file's text.
-    pub(super) fn write(&self) -> String {
+    pub(in crate::cli) fn write(&self) -> String {
         let mut text = String::new();
         for rule in &self.rules {
             let _ = writeln!(text, "allow {rule}");

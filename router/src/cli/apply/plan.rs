@@ -1,0 +1,342 @@
+//! Compares a file with the cluster, and orders the steps that make the cluster follow the file.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use anyhow::Result;
+use ipnet::Ipv4Net;
+use weft_host::services::objects::Objects;
+use weft_model::objects::{
+    MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service, ServiceSpec,
+    default_network,
+};
+use weft_model::{Label, NetworkName};
+
+use super::export::{addresses_by_name, service_fields};
+use super::file::{ClusterFile, Listed, Name, at};
+use super::step::Step;
+use crate::cli::policy::{self, file::PolicyFile};
+
+#[derive(Debug, thiserror::Error)]
+enum Conflict {
+    #[error(
+        "the {1} of network {0} can't change; correct the file, or first run: weft network rm {0}"
+    )]
+    Fixed(NetworkName, &'static str),
+    #[error("{0} overlaps network {1}; choose another subnet")]
+    Overlap(Ipv4Net, NetworkName),
+    #[error(
+        "--prune would delete network {0}, which has containers; detach them, or add [networks.{0}]"
+    )]
+    InUse(NetworkName),
+    #[error("there would be no network {0}; add [networks.{0}]")]
+    NoNetwork(NetworkName),
+    #[error("a service or container has the name {0}; choose another name")]
+    NameTaken(Label),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Plan {
+    pub(super) steps: Vec<Step>,
+    /// Objects that stay, although their section lacks them.
+    pub(super) surplus: Vec<String>,
+    pub(super) notes: Vec<String>,
+    prunes: bool,
+}
+
+impl Plan {
+    /// Removals come last, because undoing one would give a service another virtual IP.
+    pub(super) fn new(
+        file: &ClusterFile,
+        now: &Objects,
+        policy: &PolicyFile,
+        prunes: bool,
+    ) -> Result<Self> {
+        let mut plan = Self {
+            prunes,
+            ..Self::default()
+        };
+
+        let mut old_networks = Vec::new();
+        if let Some(wanted) = &file.networks {
+            plan.put_networks(wanted, now)?;
+            old_networks = plan.pruned_networks(wanted, now)?;
+        }
+        for (line, set) in &file.modes {
+            let is_listed = file
+                .networks
+                .iter()
+                .flatten()
+                .any(|(_, spec)| spec.name == set.network);
+            let is_pruned = old_networks.iter().any(|spec| spec.name == set.network);
+            if !is_listed && (is_pruned || now.network(&set.network).is_none()) {
+                return at(*line, Err(Conflict::NoNetwork(set.network.clone())));
+            }
+        }
+
+        let mut services: Vec<_> = now.services.iter().map(without_address).collect();
+        let mut old_services = Vec::new();
+        if let Some(wanted) = &file.services {
+            old_services = plan.pruned_services(wanted, now);
+            services = resulting_services(wanted, &old_services, now)?;
+            plan.put_services(wanted, &mut old_services, now, &services);
+        }
+
+        plan.put_policy(file, policy, &old_networks);
+        plan.steps
+            .extend(old_services.into_iter().map(Step::RemoveService));
+        // After the services, because a name can replace one.
+        if let Some(wanted) = &file.names {
+            plan.put_names(wanted, now, &services)?;
+        }
+        plan.steps
+            .extend(old_networks.into_iter().map(Step::RemoveNetwork));
+        Ok(plan)
+    }
+
+    /// Handles an object that the file lacks. Returns whether to delete it.
+    fn prune(&mut self, object: String) -> bool {
+        if !self.prunes {
+            self.surplus.push(object);
+        }
+        self.prunes
+    }
+
+    fn put_networks(&mut self, wanted: &Listed<NetworkSpec>, now: &Objects) -> Result<()> {
+        let present = now.networks.iter().map(|used| &used.network);
+        let mut taken: Vec<_> = present
+            .map(|network| (network.net, &network.name))
+            .collect();
+
+        // A network without a subnet could take the subnet of a later one.
+        let mut wanted: Vec<_> = wanted.iter().collect();
+        wanted.sort_by_key(|(_, spec)| spec.subnet.is_none());
+
+        for (line, spec) in wanted {
+            if let Some(present) = now.network(&spec.name) {
+                self.steps.extend(at(*line, network_update(spec, present))?);
+                continue;
+            }
+
+            at(*line, spec.block(&now.plan))?;
+            if let Some(net) = spec.subnet {
+                let other = taken
+                    .iter()
+                    .find(|(other, _)| other.contains(&net) || net.contains(other));
+                if let Some((_, other)) = other {
+                    return at(*line, Err(Conflict::Overlap(net, (*other).clone())));
+                }
+                taken.push((net, &spec.name));
+            }
+            self.steps.push(Step::CreateNetwork(spec.clone()));
+        }
+        Ok(())
+    }
+
+    fn pruned_networks(
+        &mut self,
+        wanted: &Listed<NetworkSpec>,
+        now: &Objects,
+    ) -> Result<Vec<NetworkSpec>, Conflict> {
+        let mut pruned = Vec::new();
+        for used in now.networks.iter().filter(|used| !used.is_of_project) {
+            let network = &used.network;
+            let name = network.name.clone();
+            let stays =
+                name == default_network() || wanted.iter().any(|(_, spec)| spec.name == name);
+            if stays || !self.prune(format!("network {name}")) {
+                continue;
+            }
+
+            if used.has_endpoints {
+                return Err(Conflict::InUse(name));
+            }
+            pruned.push(NetworkSpec {
+                name,
+                prefix_len: None,
+                subnet: Some(network.net),
+                internal: network.internal,
+                multicast: Some(network.multicast),
+            });
+        }
+        Ok(pruned)
+    }
+
+    fn pruned_services(&mut self, wanted: &Listed<ServiceSpec>, now: &Objects) -> Vec<ServiceSpec> {
+        let mut pruned = Vec::new();
+        for old in &now.services {
+            let is_listed = wanted.iter().any(|(_, spec)| spec.name == old.name);
+            if !is_listed && self.prune(format!("service {}", old.name)) {
+                pruned.push(old.clone());
+            }
+        }
+        pruned
+    }
+
+    fn put_services(
+        &mut self,
+        wanted: &Listed<ServiceSpec>,
+        pruned: &mut [ServiceSpec],
+        now: &Objects,
+        resulting: &[Arc<Service>],
+    ) {
+        for old in pruned {
+            *old = self.release_ports(old, resulting);
+        }
+
+        let mut steps = Vec::new();
+        for (_, new) in wanted {
+            match now.service(&new.name) {
+                Some(old) => steps.extend(service_update(&self.release_ports(old, resulting), new)),
+                None => steps.push(Step::CreateService(new.clone())),
+            }
+        }
+        self.steps.extend(steps);
+    }
+
+    /// Closes the published ports that move to another service. Returns the service without them.
+    fn release_ports(&mut self, old: &ServiceSpec, resulting: &[Arc<Service>]) -> ServiceSpec {
+        let mut released = old.clone();
+        for port in &mut released.ports {
+            let publications = std::mem::take(&mut port.publish);
+            let staying = publications.into_iter().filter(|at| {
+                let alone = port.clone().published(at.addr, at.port);
+                ServiceSpec::new(old.name.clone(), vec![alone])
+                    .check_published(resulting)
+                    .is_ok()
+            });
+            port.publish = staying.collect();
+        }
+
+        self.steps.extend(service_update(old, &released));
+        released
+    }
+
+    fn put_policy(&mut self, file: &ClusterFile, now: &PolicyFile, pruned: &[NetworkSpec]) {
+        let mut wanted = now.clone();
+        if let Some(rules) = &file.rules {
+            wanted.rules.extend(rules.iter().cloned());
+            for rule in now.rules.difference(rules) {
+                if self.prune(format!("rule {rule}")) {
+                    wanted.rules.remove(rule);
+                }
+            }
+        }
+
+        // A pruned network is empty. Its mode is a change here, so that an undo restores it.
+        wanted.modes.retain(|set| {
+            !file
+                .modes
+                .iter()
+                .any(|(_, listed)| listed.network == set.network)
+                && !pruned.iter().any(|spec| spec.name == set.network)
+        });
+        if file.rules.is_some() || !file.modes.is_empty() {
+            self.notes.extend(wanted.modes.iter().map(|set| {
+                format!(
+                    "network {0} keeps the mode {1}; to end it, add to [policy]: off = [\"{0}\"]",
+                    set.network, set.mode
+                )
+            }));
+        }
+        let listed = file.modes.iter().map(|(_, set)| set.clone());
+        wanted
+            .modes
+            .extend(listed.filter(|set| set.mode != PolicyMode::Off));
+
+        let changes = policy::changes(now.clone(), wanted.clone());
+        if !changes.is_empty() {
+            let undo = policy::changes(wanted, now.clone());
+            self.steps.push(Step::Policy { changes, undo });
+        }
+    }
+
+    fn put_names(
+        &mut self,
+        wanted: &Listed<Name>,
+        now: &Objects,
+        services: &[Arc<Service>],
+    ) -> Result<()> {
+        let mut present = addresses_by_name(now);
+        for (line, Name { name, ips }) in wanted {
+            let old = present.remove(name).unwrap_or_default();
+            if let Some(label) = name.label()
+                && !ips.is_subset(&old)
+                && (now.endpoint_names.contains(&label)
+                    || services.iter().any(|service| service.spec.name == label))
+            {
+                return at(*line, Err(Conflict::NameTaken(label)));
+            }
+
+            // Additions come first, so that the name always resolves.
+            let spec = |&ip| NameSpec {
+                name: name.clone(),
+                ip,
+            };
+            self.steps
+                .extend(ips.difference(&old).map(spec).map(Step::AddName));
+            self.steps
+                .extend(old.difference(ips).map(spec).map(Step::RemoveName));
+        }
+
+        for (name, ips) in present {
+            if self.prune(format!("name {name}")) {
+                let specs = ips.into_iter().map(|ip| NameSpec {
+                    name: name.clone(),
+                    ip,
+                });
+                self.steps.extend(specs.map(Step::RemoveName));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn network_update(spec: &NetworkSpec, present: &NetworkView) -> Result<Option<Step>, Conflict> {
+    let network = spec.name.clone();
+    if spec.subnet.is_some_and(|net| net != present.net) {
+        return Err(Conflict::Fixed(network, "subnet"));
+    }
+    if spec
+        .prefix_len
+        .is_some_and(|size| size != present.net.prefix_len())
+    {
+        return Err(Conflict::Fixed(network, "size"));
+    }
+    if spec.internal != present.internal {
+        return Err(Conflict::Fixed(network, "setting internal"));
+    }
+
+    let multicast = spec.multicast.unwrap_or(true);
+    Ok((multicast != present.multicast)
+        .then_some(Step::SetMulticast(MulticastSpec { network, multicast })))
+}
+
+fn service_update(old: &ServiceSpec, new: &ServiceSpec) -> Option<Step> {
+    (service_fields(old) != service_fields(new)).then(|| Step::UpdateService {
+        old: Box::new(old.clone()),
+        new: Box::new(new.clone()),
+    })
+}
+
+/// Returns all services after the change. Fails if two of them would publish one port.
+fn resulting_services(
+    wanted: &Listed<ServiceSpec>,
+    pruned: &[ServiceSpec],
+    now: &Objects,
+) -> Result<Vec<Arc<Service>>> {
+    let untouched = now.services.iter().filter(|old| {
+        !pruned.contains(old) && !wanted.iter().any(|(_, spec)| spec.name == old.name)
+    });
+    let mut all: Vec<_> = untouched.map(without_address).collect();
+
+    for (line, spec) in wanted {
+        at(*line, spec.check_published(&all))?;
+        all.push(without_address(spec));
+    }
+    Ok(all)
+}
+
+fn without_address(spec: &ServiceSpec) -> Arc<Service> {
+    Arc::new(spec.clone().at(Ipv4Addr::UNSPECIFIED))
+}
