@@ -57,7 +57,7 @@ jobs:
       matrix:
         steps:
           - units kernel seeds fuzz
-          - lab profiles released protocol large browser
+          - lab profiles released protocol large browser unattended
           - engines packages apps static
           - stacks workflows
           - overload

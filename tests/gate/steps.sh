@@ -25,7 +25,7 @@ declare -A app_packages=(
 )
 
 # Topics of scenarios that have a step of their own. All others belong to the step `lab`.
-separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page::)
+separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page:: unattended::)
 # Virtual environment with the Python packages of tests/protocol.
 venv=$target/tools/python
 # Number of scenarios that run in parallel.
@@ -156,6 +156,15 @@ step_stacks() {
     (cd "$work" && apt-get -qq -o APT::Sandbox::User=root download "$resolved") || return
     mv "$work"/systemd-resolved_*.deb "$target/tools/systemd-resolved.deb" || return
     WEFT_ENGINES=trixie scenarios stacks:: --nocapture --test-threads 2
+}
+
+step_unattended() {
+    needs_root && packaging/need "${host_packages[@]}" "${server_packages[@]}" || return
+    packaging/need ansible-playbook:ansible-core python3-jsonschema || return
+    # It is unpacked on a server of the lab. Installed, it would configure this machine at the next boot.
+    (cd "$work" && apt-get -qq -o APT::Sandbox::User=root download cloud-init) || return
+    install -D -m 644 "$work"/cloud-init_*.deb "$target/tools/cloud-init.deb" || return
+    scenarios unattended:: --test-threads 2
 }
 
 step_browser() {

@@ -1,6 +1,7 @@
 //! Container engines of several Debian releases. `tests/run` selects the release with
 //! `WEFT_ENGINES`.
 
+mod apply;
 mod beside;
 mod boots;
 mod compose;

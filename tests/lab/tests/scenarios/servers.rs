@@ -1,5 +1,7 @@
 //! Rented servers that are set up from a laptop by ssh, with real systemd and sshd.
 
+mod operation;
+
 use serde_json::Value;
 use weft_lab::{Host, Lab, Out, Server};
 
@@ -44,16 +46,16 @@ impl Laptop {
 
 /// A laptop that reaches `h1` by ssh, `h2` through `h1` as a user with sudo, and `h3` at home
 /// behind a router.
-struct Office {
-    laptop: Laptop,
-    servers: [Server; 3],
+pub(crate) struct Office {
+    pub(crate) laptop: Laptop,
+    pub(crate) servers: [Server; 3],
     lab: Lab,
 }
 
 const HOSTS: &str = "h1,ops@h2,root@h3:2222";
 
 impl Office {
-    fn new(name: &str) -> Self {
+    pub(crate) fn new(name: &str) -> Self {
         let lab = Lab::new(name);
         let (a, b) = (lab.subnet("a"), lab.subnet("b"));
         let home = lab.nat("home", &a);
@@ -85,7 +87,7 @@ impl Office {
         }
     }
 
-    fn wait_until_all_see_all(&self) {
+    pub(crate) fn wait_until_all_see_all(&self) {
         let all = |server: &Server| server.status()["nodes_alive"] == 3;
         self.lab
             .wait("all see all", 60, || self.servers.iter().all(all));
@@ -153,6 +155,8 @@ fn the_sudo_password_is_asked_for_on_the_laptop() {
         let argv = ["script", "-qec", &up, "/dev/null"];
         laptop.0.run_with(&argv, typed.as_bytes())
     };
+    let unattended = laptop.0.sh(&format!("setsid -w {up}")).fails_with(1);
+    assert!(unattended.contains("has no terminal"), "{unattended}");
     let refused = type_in("two word");
     assert!(!refused.is_ok(), "{refused}");
     assert!(
@@ -161,6 +165,18 @@ fn the_sudo_password_is_asked_for_on_the_laptop() {
     );
     let output = type_in("two words").ok();
     assert!(output.contains("Password for sudo on ops@"), "{output}");
+    let piped = format!(
+        "echo input | {} exec -- sed s/^/got-/",
+        up.replace(" up ", " ")
+    );
+    let output = laptop
+        .0
+        .run_with(&["script", "-qec", &piped, "/dev/null"], b"two words\n")
+        .ok();
+    assert!(
+        output.contains("got-input") && !output.contains("got-two"),
+        "{output}"
+    );
     let log = h1.run(&["journalctl", "--no-pager"]).ok();
     assert!(!log.contains("two words"), "it is in the log: {log}");
     assert_eq!(h1.status()["nodes_alive"], 1);

@@ -6,7 +6,7 @@ mod nomad;
 mod resolved;
 mod traefik;
 
-fn example(path: &str) -> String {
+pub(crate) fn example(path: &str) -> String {
     std::fs::read_to_string(format!(
         "{}/../../examples/{path}",
         env!("CARGO_MANIFEST_DIR")

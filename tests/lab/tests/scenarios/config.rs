@@ -1,0 +1,114 @@
+//! `weft config`, and the notes on options that are dropped or have no effect.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use weft_lab::{Host, Lab, Out};
+
+fn with_file(host: &Host, text: &str) -> PathBuf {
+    let path = host.dir().join("weft.toml");
+    fs::write(&path, text).unwrap();
+    host.set_env("WEFT_CONFIG", path.to_str().unwrap());
+    path
+}
+
+/// Returns the value and the source of a key in the output of `weft config --json`.
+pub(crate) fn setting_in(all: &Value, key: &str) -> Value {
+    let row = all
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|row| row["key"] == key)
+        .unwrap();
+    json!([row["value"], row["source"]])
+}
+
+fn setting(host: &Host, key: &str) -> Value {
+    setting_in(&host.paste("weft config --json").json(), key)
+}
+
+/// Returns the command at the end of the note with this text.
+pub(crate) fn advice<'a>(out: &'a Out, text: &str) -> &'a str {
+    let note = out.stderr.lines().find(|line| line.contains(text));
+    note.unwrap_or_else(|| panic!("no {text}: {out}"))
+        .rsplit(": ")
+        .next()
+        .unwrap()
+}
+
+#[test]
+fn set_replaces_a_flag_keeps_connections_and_changes_nothing_if_it_fails() {
+    let lab = Lab::new("config");
+    let hosts = lab.two();
+    let [h1, h2] = &hosts;
+    let file = with_file(h1, "# ours\r\n");
+    h1.set_env("WEFT_DSCP", "copy");
+    lab.cluster_with(&hosts, [&["--metrics", "127.0.0.1:9001"], &[]]);
+    let web = h1.serve("web", &[]);
+    let client = h2.serve("client", &[]);
+    lab.wait("a path", 20, || client.pings(&web.ip().to_string()));
+    let mut held = client.spawn_tool(h2, "held", &["hold", &format!("{}:80", web.ip())]);
+    held.wait_for("ok 3 ", Duration::from_secs(20));
+    assert_eq!(setting(h1, "metrics"), json!(["127.0.0.1:9001", "flag"]));
+    assert_eq!(setting(h1, "dscp"), json!(["copy", "variable"]));
+    assert_eq!(setting(h1, "relay"), json!([true, "default"]));
+
+    let set = "weft config set metrics 127.0.0.1:9002 --json";
+    assert_eq!(h1.paste(set).json()["source"], "file");
+    lab.wait("metrics", 20, || {
+        h1.paste("curl -fm 5 http://127.0.0.1:9002/metrics").is_ok()
+    });
+    let pid = h1.daemon_pid();
+    assert_eq!(h1.paste(set).json()["changed"], false);
+
+    let _program = crate::apply::program_on_port_9000(&lab, h1);
+    for (change, why) in [
+        ("metrics nonsense", "address with port"),
+        ("range 10.64.0.0/12", "keeps its range"),
+        ("dscp clear", "WEFT_DSCP"),
+        ("tcp-port 9000", "are as before"),
+    ] {
+        let error = h1.paste(&format!("weft config set {change}")).fails_with(1);
+        assert!(error.contains(why), "{error}");
+        assert_eq!(
+            fs::read_to_string(&file).unwrap(),
+            "# ours\r\nmetrics = \"127.0.0.1:9002\"\r\n"
+        );
+        assert_eq!(h1.daemon_pid(), pid);
+    }
+
+    h1.paste("weft config unset metrics").ok();
+    assert_eq!(setting(h1, "metrics"), json!([null, "default"]));
+    let answers = held.stdout().lines().count();
+    held.wait_for(&format!("ok {} ", answers + 3), Duration::from_secs(30));
+}
+
+#[test]
+fn dropped_and_overridden_options_are_named_with_a_command_that_works() {
+    let lab = Lab::new("dropped");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let file = with_file(&host, "");
+    host.up(&["--respect-firewall", "--allow-host", "81"]);
+    let follow = |command, note| host.paste(advice(&host.paste(command), note)).ok();
+
+    follow("weft down && weft up --esp never", "--respect-firewall");
+    assert_eq!(setting(&host, "respect-firewall"), json!([true, "flag"]));
+    follow("weft up --allow-host 82", "earlier --allow-host 81");
+    assert_eq!(setting(&host, "allow-host"), json!([["81", "82"], "flag"]));
+
+    fs::write(&file, "respect-firewall = false\nrelay = false\n").unwrap();
+    assert_eq!(
+        advice(&host.paste("weft up"), "relay has changed"),
+        "weft restart"
+    );
+    follow("weft restart", "overrides respect-firewall");
+    assert_eq!(setting(&host, "respect-firewall"), json!([false, "file"]));
+
+    let intended = host.paste("weft up --unset allow-host");
+    assert!(
+        intended.is_ok() && !intended.stderr.contains("note:"),
+        "{intended}"
+    );
+}

@@ -1,0 +1,138 @@
+//! Daily work on servers: commands over SSH, reloads, and unusual file systems.
+
+use serde_json::json;
+use weft_lab::{Host, Lab, Server};
+
+use super::{Laptop, TRACES, done};
+use crate::config::{advice, setting_in};
+
+/// A laptop that reaches one server by every name, as root and as `ops`.
+fn laptop_and_server(lab: &Lab) -> (Laptop, Server) {
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let server = Server::boot(&lab.host("h1", &subnet));
+    server
+        .sh("useradd -m ops; echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops")
+        .ok();
+    laptop.may_enter(&server, "/root");
+    laptop.may_enter(&server, "/home/ops");
+
+    let address = server.host().v4();
+    let weft = Host::binary("weft");
+    laptop
+        .0
+        .sh(&format!(
+            "echo HostName {address} >>/root/.ssh/config; ln -s {weft} /usr/local/bin"
+        ))
+        .ok();
+    (laptop, server)
+}
+
+#[test]
+fn any_command_runs_over_ssh_and_a_reload_is_safe() {
+    let lab = Lab::new("on");
+    let (laptop, server) = laptop_and_server(&lab);
+    let sh = |line: &str| laptop.0.sh(line);
+    let missing = sh("weft --on h1 status").fails_with(1);
+    assert!(missing.contains("weft up --on h1"), "{missing}");
+    sh("weft --on h1 up --esp never").ok();
+
+    let text = "a 'b' $(id) ; \\ \"ü\"\n*";
+    assert_eq!(
+        laptop
+            .weft(&["--on", "ops@h1", "exec", "--", "printf", "%s", text])
+            .ok(),
+        text
+    );
+    let out = sh("echo in | weft --on ops@h1 exec -- sh -c 'cat; echo err >&2; exit 7'");
+    assert_eq!(out.stdout, "in\n");
+    assert_eq!(out.fails_with(7).trim(), "err");
+    sh("script -qec 'weft --on h1 exec -- test -t 0 -a -t 1' /dev/null").ok();
+
+    let named = sh("weft --on h1,ops@h1 exec echo x").ok();
+    assert_eq!(named, "==> h1 <==\nx\n==> ops@h1 <==\nx");
+    let stopped = sh("weft --on a,b,c network create blue --json || test $? = 1");
+    assert!(stopped.stderr.contains("did not run on c"), "{stopped}");
+    let rows = stopped.json();
+    assert_eq!(
+        json!([rows[0]["output"]["name"], rows[1]["status"], rows[2]]),
+        json!(["blue", 1, null])
+    );
+    let applied = sh("echo '[networks]' >/tmp/f; weft --on h1 apply /tmp/f --prune").ok();
+    assert_eq!(applied, "network rm blue");
+
+    let again = "weft up --on h1 --metrics 127.0.0.1:9783";
+    sh(advice(&sh(again), "--metrics was not applied")).ok();
+    assert_eq!(sh(again).stderr, "");
+    assert_eq!(sh("find /tmp -name 'weft-ssh-*'").ok(), "");
+
+    reload_is_safe(&server);
+}
+
+fn reload_is_safe(server: &Server) {
+    let setting = |key| setting_in(&server.sh("weft config --json").json(), key);
+    let pid = server.status()["pid"].clone();
+    for mistake in ["prot = 1", "tcp-port = 22", "log = 'weft=loud'"] {
+        server.write("/etc/weft/weft.toml", mistake);
+        server.sh("systemctl reload weft").fails_with(1);
+        server.sh("weft restart").fails_with(1);
+        assert_eq!(server.status()["pid"], pid);
+    }
+
+    server.write("/etc/weft/weft.toml", "relay = false");
+    server.sh("systemctl reload weft").ok();
+    assert_eq!(setting("relay"), json!([false, "file"]));
+
+    // Imitates an option with which only the start itself fails.
+    let refusal = "[Service]\nExecStartPre=/bin/sh -c '! grep esp /etc/weft/weft.toml'\n";
+    server.write("/etc/systemd/system/weft.service.d/lab.conf", refusal);
+    let error = server
+        .sh("systemctl daemon-reload; weft config set esp auto")
+        .fails_with(1);
+    assert!(error.contains("are as before"), "{error}");
+    assert_eq!(server.sh("cat /etc/weft/weft.toml").ok(), "relay = false");
+    assert_eq!(setting("esp"), json!(["never", "flag"]));
+    assert_eq!(
+        advice(&server.sh("weft down; weft up"), "dropped"),
+        "weft up --esp never"
+    );
+}
+
+#[test]
+fn server_with_a_read_only_usr_is_installed_upgraded_and_cleaned() {
+    let lab = Lab::new("read-only");
+    let (laptop, server) = laptop_and_server(&lab);
+    server.sh("mount --bind -o ro /usr /usr").ok();
+    let refused = server
+        .run(&[&Host::binary("weft"), "install", "--prefix", "/usr"])
+        .fails_with(1);
+    assert!(
+        refused.contains("read-only file system; choose"),
+        "{refused}"
+    );
+
+    let up = laptop.0.sh("weft up --on ops@h1 --esp never");
+    let weft = advice(&up, "secure_path");
+    server
+        .sh(&format!("{weft} status && systemctl is-active weft"))
+        .ok();
+    let upgrade = [
+        "upgrade",
+        "--on",
+        "h1",
+        "--json",
+        "--program",
+        laptop.next_release(),
+    ];
+    assert_eq!(done(&laptop.weft(&upgrade).json()), ["upgraded"]);
+
+    laptop
+        .0
+        .sh("weft --on h1 reset; weft --on h1 install --remove")
+        .ok();
+    assert_eq!(server.sh(TRACES).ok(), "");
+    assert_eq!(
+        server.sh("find /opt/bin /etc/systemd -name 'weft*'").ok(),
+        ""
+    );
+}
