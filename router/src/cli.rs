@@ -30,6 +30,7 @@ mod report;
 mod run;
 pub(crate) mod service;
 mod service_args;
+mod status;
 mod tap;
 pub(crate) mod target;
 mod ui;
@@ -149,7 +150,7 @@ pub(crate) enum Command {
     /// Print an invitation for another host
     Token(TokenArgs),
     /// Show this host's status
-    Status(JsonFlag),
+    Status(status::StatusArgs),
     /// Tell a load balancer whether this host can serve clients
     Ready(ready::ReadyArgs),
     /// Show the cluster live in a browser
@@ -355,6 +356,9 @@ an explanation, and the command that fixes it, if there is one.
 
 Exit status: 0 if nothing was found, 1 otherwise.")]
 pub(crate) struct DoctorArgs {
+    /// Also report the warnings of all other hosts, and hosts that don't answer
+    #[arg(long)]
+    pub(crate) cluster: bool,
     #[command(flatten)]
     pub(crate) state: StateArgs,
     #[command(flatten)]

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_host::config::{FileConfig, Options, UpConfig, kernel_hostname};
 use weft_host::warning::to_warning;
-use weft_model::control::{PeerRow, Status, Warning};
+use weft_model::control::{PeerRow, Severity, Status, Warning};
 use weft_model::objects::ServiceSpec;
 use weft_model::ports::rows::PortList;
 use weft_model::warning::ClusterWarning;
@@ -78,6 +78,11 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
             findings.push(DoctorWarning::NoAnswer { why }.to_warning());
         }
         (None, _) => {}
+    }
+
+    // Some codes are a finding or a note, depending on the case.
+    for note in &mut notes {
+        note.severity = Some(Severity::Note);
     }
 
     Diagnosis {

@@ -18,7 +18,7 @@ use weft_model::view::View;
 use crate::core_thread::Core;
 
 /// Limit for concurrent queries of one request. The core accepts more, for other requests.
-const MAX_CONCURRENT: usize = 64;
+pub const MAX_CONCURRENT: usize = 64;
 /// Limit for queries to one member in one request. Each returns a single packet.
 const MAX_QUESTIONS: usize = 200;
 /// Time after which a query is sent again, because a packet may have been lost.

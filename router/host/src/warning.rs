@@ -1,5 +1,6 @@
 //! Warnings of this node, for people, programs and the log.
 
+mod class;
 pub mod policy;
 pub mod stack;
 
@@ -581,8 +582,11 @@ pub fn to_warning(warning: &(impl Serialize + Display + Remedy)) -> Warning {
     let mut fields = BTreeMap::new();
     flatten("", &value, &mut fields);
 
+    let code = fields.remove("code").expect("the enum is tagged by it");
     Warning {
-        code: fields.remove("code").expect("the enum is tagged by it"),
+        severity: Some(class::severity(&code)),
+        subject: class::subject(&fields),
+        code,
         text: warning.to_string(),
         remedy: warning.remedy(),
         fields,

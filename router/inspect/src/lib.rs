@@ -4,6 +4,7 @@
 pub mod bench;
 pub mod events;
 pub mod flows;
+pub mod hosts;
 mod loss;
 pub mod peers;
 pub mod uplinks;

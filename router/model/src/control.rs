@@ -182,6 +182,47 @@ pub struct Warning {
     /// values are strings.
     #[serde(default)]
     pub fields: BTreeMap<String, String>,
+    /// Absent in answers of versions before 0.6.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub severity: Option<Severity>,
+    /// Absent if the warning is about the reporting host or the whole cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Subject>,
+}
+
+/// Sorts the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// Traffic fails, data is at risk, or a protection has no effect.
+    Error,
+    Warning,
+    /// Needs no action. Also stands for the severities of later versions.
+    #[serde(other)]
+    Note,
+}
+
+/// The object that a warning is about.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subject {
+    pub kind: SubjectKind,
+    pub name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SubjectKind {
+    Container,
+    Project,
+    Service,
+    Network,
+    Rule,
+    Node,
+    File,
+    Port,
+    /// A kind of a later version.
+    #[serde(other)]
+    Other,
 }
 
 /// A row of `weft peers`.

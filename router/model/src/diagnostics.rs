@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
+use crate::control::Warning;
 use crate::objects::Rule;
 use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
@@ -129,6 +130,11 @@ pub enum Question {
         /// Bytes that the client has already.
         offset: usize,
     },
+    /// Version and warnings of that host. The answer is a [`StatusPart`].
+    Status {
+        /// Number of warnings that the client has already.
+        skip: usize,
+    },
     /// The answer is [`Readers`].
     Readers,
     /// State of that host's WireGuard devices. The answer is the next few
@@ -142,6 +148,15 @@ pub enum Question {
         /// Continue after this row.
         after: Option<Box<HostRow>>,
     },
+}
+
+/// A host's version, and as many of its warnings as fit one answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StatusPart {
+    pub version: String,
+    /// Number of all its warnings.
+    pub total: usize,
+    pub warnings: Vec<Warning>,
 }
 
 /// A part of the JSON text of a container's [`Details`](crate::objects::Details).

@@ -22,11 +22,11 @@ use super::cluster_args::Switch;
 use super::environment::{Environment, need_root};
 use super::target::{Found, usual_ifnames};
 use super::{
-    AttachArgs, Cli, Command, DetachArgs, DnsCommand, Inner, JsonFlag, NetworkCommand, NodeCommand,
-    PathArgs, PsArgs, ServiceCommand, backup, bench, drain, events, flows, lifecycle, members,
-    mesh, multicast, policy, port, ready, report, service, tap, ui, why,
+    AttachArgs, Cli, Command, DetachArgs, DnsCommand, DoctorArgs, Inner, NetworkCommand,
+    NodeCommand, PathArgs, PsArgs, ServiceCommand, backup, bench, drain, events, flows, lifecycle,
+    members, mesh, multicast, policy, port, ready, report, service, tap, ui, why,
 };
-use super::{apply, config, install, run};
+use super::{apply, config, install, run, status};
 use crate::client::Client;
 use crate::{compose, demo, doctor, remote, show};
 
@@ -55,7 +55,7 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
                 run_dir: cli.run_dir.clone(),
                 ..Options::default()
             };
-            return examine(cli.config.as_deref(), requested, args.json);
+            return examine(cli.config.as_deref(), requested, args);
         }
         Command::Report(args) => {
             return report::report(cli.config.as_deref(), cli.run_dir.clone(), args).map(done);
@@ -137,14 +137,7 @@ pub(crate) fn execute_inner(command: &Inner) -> anyhow::Result<ExitCode> {
 fn ask(command: Command, client: &Client) -> anyhow::Result<()> {
     match command {
         Command::Token(args) => members::invite(&args, client),
-        Command::Status(json) => {
-            show::data(
-                json.json,
-                &client.get::<Status>("/v1/status")?,
-                show::status,
-            );
-            Ok(())
-        }
+        Command::Status(args) => status::status(&args, client),
         Command::Peers(args) => {
             let rows: Vec<PeerRow> = client.get("/v1/peers")?;
             show::data(args.json.json, &rows, |rows| show::peers(rows, args.wide));
@@ -191,11 +184,27 @@ fn run_daemon() -> anyhow::Result<ExitCode> {
     }
 }
 
-fn examine(config: Option<&Path>, requested: Options, json: JsonFlag) -> anyhow::Result<ExitCode> {
+fn examine(
+    config: Option<&Path>,
+    requested: Options,
+    args: &DoctorArgs,
+) -> anyhow::Result<ExitCode> {
     need_root("weft doctor")?;
-    let diagnosis = doctor::examine(config, requested);
-    show::data(json.json, &diagnosis, doctor::words);
-    Ok(if diagnosis.well {
+    let is_well = if args.cluster {
+        let environment = Environment {
+            file: FileConfig::directories(config),
+            file_flag: None,
+            run_dir_flag: requested.run_dir.clone(),
+        };
+        let examine = || doctor::examine(config, requested);
+        status::diagnose_cluster(examine, &environment.client()?, args.json.json)
+    } else {
+        let diagnosis = doctor::examine(config, requested);
+        show::data(args.json.json, &diagnosis, doctor::words);
+        diagnosis.well
+    };
+
+    Ok(if is_well {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

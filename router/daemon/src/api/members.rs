@@ -63,6 +63,15 @@ impl Daemon {
                 let rows = self.publisher().rows_for_member(after.as_deref()).await;
                 Ok(rows.map_err(|error| error.0)?)
             }
+            Question::Status { skip } => {
+                let _slot = SLOTS.acquire().await?;
+                let own = self.status().await.map_err(|error| error.0)?;
+                Ok(weft_inspect::hosts::for_member(
+                    own.version,
+                    own.warning_details,
+                    skip,
+                ))
+            }
             Question::Readers => {
                 let readers = self.docker_api.readers().await?;
                 Ok(serde_json::to_vec(&readers)?)

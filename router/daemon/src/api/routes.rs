@@ -113,6 +113,7 @@ pub(super) async fn serve(listener: UnixListener, daemon: Arc<Daemon>) {
 fn router(daemon: Arc<Daemon>) -> Router {
     Router::new()
         .route("/v1/status", get(status))
+        .route("/v1/status/cluster", get(cluster_status))
         .route("/v1/ready", get(ready))
         .route("/v1/backup", post(backup))
         .route("/v1/peers", get(peers))
@@ -188,6 +189,12 @@ struct Empty {}
 
 async fn status(daemon: Shared) -> Answer {
     json(daemon.status().await?)
+}
+
+async fn cluster_status(daemon: Shared) -> Answer {
+    let view = daemon.core.current_view()?;
+    let own = daemon.status().await?;
+    json(weft_inspect::hosts::collect(&daemon.core, &view, &own).await)
 }
 
 async fn peers(daemon: Shared) -> Answer {

@@ -444,6 +444,8 @@ mod tests {
             code: "network-nearly-full".to_owned(),
             text: text.to_owned(),
             remedy: None,
+            severity: None,
+            subject: None,
             fields: BTreeMap::from([("network".to_owned(), "blue".to_owned())]),
         };
         let check = |warnings| Snapshot::at(&view, &[], warnings, BTreeMap::new(), None);

@@ -46,6 +46,8 @@ impl Abilities {
     /// Expects the [current order](crate::ports::Precedence) of claims to ports, keeps its records
     /// of closed ports up to date, and lists its ports.
     pub const PORT_TABLE: Abilities = Abilities(8192);
+    /// Reports its version and its warnings.
+    pub const STATUS: Abilities = Abilities(16384);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -61,7 +63,8 @@ impl Abilities {
             | Self::PROJECTS.0
             | Self::SITES.0
             | Self::CONTAINMENT.0
-            | Self::PORT_TABLE.0,
+            | Self::PORT_TABLE.0
+            | Self::STATUS.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

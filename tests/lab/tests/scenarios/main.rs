@@ -19,6 +19,7 @@ mod busy;
 mod carriers;
 mod choice;
 mod clocks;
+mod cluster_status;
 mod cni;
 mod comparison;
 mod config;

@@ -9,6 +9,7 @@ mod network_policy;
 mod outages;
 mod pods;
 mod ports;
+mod status;
 mod theft;
 
 use std::collections::BTreeSet;

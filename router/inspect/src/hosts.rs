@@ -1,0 +1,193 @@
+//! Version and warnings of every host, for `weft status --cluster`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use weft_host::core_thread::Core;
+use weft_host::members::{MAX_CONCURRENT, clean, plain};
+use weft_model::control::{Severity, Status, Warning};
+use weft_model::diagnostics::{MAX_DIAGNOSTICS, Question, StatusPart};
+use weft_model::objects::{Abilities, Liveness};
+use weft_model::view::View;
+use weft_model::{Label, NodeId};
+
+/// Time for all answers of one host. The command must end within 5 s.
+const TIMEOUT: Duration = Duration::from_secs(3);
+/// Number of warnings after which a host is not asked for more.
+const MAX_WARNINGS: usize = 100;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HostStatus {
+    pub name: Label,
+    /// Short id.
+    pub node: String,
+    pub me: bool,
+    pub state: HostState,
+    pub version: Option<String>,
+    /// The worst first.
+    pub warnings: Vec<Warning>,
+    /// Number of further warnings.
+    pub omitted: usize,
+}
+
+/// Sorts the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum HostState {
+    Down,
+    NoAnswer,
+    Error,
+    Warning,
+    TooOld,
+    Ok,
+}
+
+impl HostStatus {
+    pub fn set_warnings(&mut self, mut warnings: Vec<Warning>) {
+        warnings.sort_by_key(|warning| warning.severity);
+        self.state = match warnings.first().map(|worst| worst.severity) {
+            None | Some(Some(Severity::Note)) => HostState::Ok,
+            Some(Some(Severity::Error)) => HostState::Error,
+            Some(_) => HostState::Warning,
+        };
+        self.warnings = warnings;
+    }
+}
+
+/// Asks all members in parallel. `own` is this host's status.
+pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> {
+    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
+    let mut queries = JoinSet::new();
+    let mut hosts = Vec::new();
+
+    for member in &view.members {
+        let id = member.id;
+        let mut host = HostStatus {
+            name: member.name.clone(),
+            node: id.short(),
+            me: id == view.me,
+            state: HostState::NoAnswer,
+            version: None,
+            warnings: Vec::new(),
+            omitted: 0,
+        };
+
+        if host.me {
+            host.version = Some(own.version.clone());
+            host.set_warnings(own.warning_details.clone());
+        } else if member.liveness == Liveness::Down {
+            host.state = HostState::Down;
+        } else if !view.understands(&id, Abilities::STATUS) {
+            host.state = HostState::TooOld;
+        } else {
+            let core = core.clone();
+            let slots = slots.clone();
+            queries.spawn(async move {
+                let _slot = slots.acquire().await;
+                // The row keeps the parts that arrive in time.
+                let _ = tokio::time::timeout(TIMEOUT, ask(&core, id, &mut host)).await;
+                host
+            });
+            continue;
+        }
+        hosts.push(host);
+    }
+
+    hosts.extend(queries.join_all().await);
+    sort(&mut hosts);
+    hosts
+}
+
+pub fn sort(hosts: &mut [HostStatus]) {
+    hosts.sort_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
+}
+
+async fn ask(core: &Core, id: NodeId, host: &mut HostStatus) {
+    while host.warnings.len() < MAX_WARNINGS {
+        let skip = host.warnings.len();
+        let Ok(part) = core
+            .ask_with_retry::<StatusPart>(id, &Question::Status { skip })
+            .await
+        else {
+            return;
+        };
+
+        let mut warnings = std::mem::take(&mut host.warnings);
+        warnings.extend(part.warnings.into_iter().map(cleaned));
+        host.omitted = part.total.saturating_sub(warnings.len());
+        host.version = Some(plain(part.version));
+        host.set_warnings(warnings);
+        if host.omitted == 0 || host.warnings.len() == skip {
+            return;
+        }
+    }
+}
+
+fn cleaned(mut warning: Warning) -> Warning {
+    clean(&mut warning.code);
+    clean(&mut warning.text);
+    warning.remedy = warning.remedy.map(plain);
+    warning
+}
+
+/// Encodes as many warnings after the first `skip` as fit one answer.
+pub fn for_member(version: String, mut warnings: Vec<Warning>, skip: usize) -> Vec<u8> {
+    warnings.sort_by_key(|warning| warning.severity);
+    let mut part = StatusPart {
+        version,
+        total: warnings.len(),
+        // No more than these could fit.
+        warnings: warnings.into_iter().skip(skip).take(16).collect(),
+    };
+
+    loop {
+        let bytes = serde_json::to_vec(&part).expect("plain structs with string keys");
+        match &mut part.warnings[..] {
+            _ if bytes.len() <= MAX_DIAGNOSTICS => return bytes,
+            [only] => shorten(only),
+            _ => _ = part.warnings.pop(),
+        }
+    }
+}
+
+/// Drops the parts that repeat the text, and then the end of the text.
+fn shorten(warning: &mut Warning) {
+    if !warning.fields.is_empty() {
+        warning.fields.clear();
+    } else if warning.remedy.take().is_none() && warning.subject.take().is_none() {
+        let length = warning.text.chars().count() * 9 / 10;
+        warning.text = warning.text.chars().take(length).chain(['…']).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_host::warning::{DaemonWarning, to_warning};
+
+    use super::*;
+
+    #[test]
+    fn question_and_answer_keep_their_format() {
+        let golden = include_str!("../../../tests/vectors/host-status.json").trim();
+        let read: (Question, StatusPart) = serde_json::from_str(golden).unwrap();
+        assert_eq!(serde_json::to_string(&read).unwrap(), golden);
+    }
+
+    #[test]
+    fn long_warning_is_shortened_and_hides_no_other() {
+        let long = DaemonWarning::DiskStalled {
+            file: "ä".repeat(2000).into(),
+        };
+        let all = vec![to_warning(&DaemonWarning::NodeDrained), to_warning(&long)];
+
+        for (skip, code) in [(0, "disk-stalled"), (1, "node-drained")] {
+            let bytes = for_member("1.0.0".to_owned(), all.clone(), skip);
+            let part: StatusPart = serde_json::from_slice(&bytes).unwrap();
+            assert!(bytes.len() <= MAX_DIAGNOSTICS);
+            assert_eq!((part.total, part.warnings[0].code.as_str()), (2, code));
+        }
+    }
+}
