@@ -82,7 +82,9 @@ pub use linux::netlink::sock_diag::{
     tcp_listeners, tcp_listeners_here, tcp_served,
 };
 pub use linux::nftables::host_firewall::blocked_ports_in;
-pub use linux::system::netns::{NETNS_DIR, inside, netns_number, netns_of_socket, open_netns};
+pub use linux::system::netns::{
+    NETNS_DIR, inside, netns_number, netns_of_socket, open_netns, visible_netns_path,
+};
 pub use linux::system::sysctl::{boot_id, ipv6_available};
 pub use linux::system::unused::netns_unused;
 pub use linux::system::worker::NetnsWorker;

@@ -465,6 +465,7 @@ impl Inner {
 
 /// Returns the inode number of the network namespace at a path.
 pub(crate) fn netns_at(path: &str) -> Option<u64> {
+    let path = weft_kernel::visible_netns_path(path.as_ref());
     std::fs::metadata(path).ok().map(|found| found.ino())
 }
 

@@ -12,6 +12,7 @@ mod demo;
 mod docker;
 mod external;
 mod firewalls;
+mod platforms;
 mod podman;
 mod ports;
 pub(crate) mod projects;

@@ -68,7 +68,7 @@ pub fn preflight() -> Vec<Missing> {
     if !found_nft {
         missing.push(Missing {
             what: "the nft binary",
-            found: "not in /usr/sbin, /sbin or /usr/bin".into(),
+            found: "not in /usr/sbin, /sbin, /usr/bin, /usr/local/sbin or NixOS's profile".into(),
             remedy: "install the package nftables",
         });
     }

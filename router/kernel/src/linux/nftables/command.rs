@@ -11,11 +11,13 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use crate::error::NftError;
 
 /// Fixed paths, because the process that starts the daemon controls `PATH`.
-const BINARIES: [&str; 4] = [
+const BINARIES: [&str; 5] = [
     "/usr/sbin/nft",
     "/sbin/nft",
     "/usr/bin/nft",
     "/usr/local/sbin/nft",
+    // NixOS.
+    "/run/current-system/sw/bin/nft",
 ];
 
 /// In weft's container image, runs the host's nft. Older versions crash while they read sets that

@@ -5,14 +5,14 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, open};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{Mode, fstat};
-use nix::sys::statfs::{NSFS_MAGIC, PROC_SUPER_MAGIC, fstatfs};
+use nix::sys::statfs::{NSFS_MAGIC, PROC_SUPER_MAGIC, fstatfs, statfs};
 use weft_model::objects::Target;
 
 use crate::error::{KernelError, Refusal, Result};
@@ -66,6 +66,37 @@ pub fn open_netns(target: &Target) -> Result<OwnedFd> {
         .map_err(|why| KernelError::Target { target: shown, why })
 }
 
+/// Returns the path at which this process sees a namespace that Docker has mounted. If dockerd has
+/// its own mount namespace, as in Ubuntu's snap, others see only the empty file below the mount.
+pub fn visible_netns_path(path: &Path) -> PathBuf {
+    let is_namespace =
+        |path: &Path| statfs(path).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC);
+    let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
+    if !is_file || is_namespace(path) {
+        return path.to_owned();
+    }
+
+    // An absolute link such as /var/run would lead out of the other process's root.
+    let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    let relative = real.strip_prefix("/").unwrap_or(&real);
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes
+        .map(|process| process.path())
+        .filter(|process| is_dockerd(process))
+        .map(|process| process.join("root").join(relative))
+        .find(|path| is_namespace(path))
+        .unwrap_or_else(|| path.to_owned())
+}
+
+/// Any user can give a process this name, and mount files in a user namespace.
+fn is_dockerd(process: &Path) -> bool {
+    let namespace = |process: &Path| fs::read_link(process.join("ns/user")).ok();
+    let own = Path::new("/proc/self");
+    fs::read(process.join("comm")).is_ok_and(|name| name == b"dockerd\n")
+        && fs::metadata(process).is_ok_and(|found| found.uid() == 0)
+        && namespace(process) == namespace(own)
+}
+
 fn refused(error: impl Into<io::Error>) -> Refusal {
     let error = error.into();
     match error.raw_os_error() {
@@ -80,6 +111,8 @@ fn open_path(path: &str) -> Result<OwnedFd, Refusal> {
     if !path.is_absolute() || climbs {
         return Err(Refusal::Path);
     }
+
+    let path = &visible_netns_path(path);
 
     // O_PATH has no side effects, even if the path is a device or a pipe.
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW;
