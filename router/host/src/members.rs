@@ -242,6 +242,7 @@ mod tests {
     fn step(name: &str, ok: bool, length: usize) -> Step {
         Step {
             step: name.to_owned(),
+            subject: None,
             place: "h1".to_owned(),
             ok,
             text: "x".repeat(length),

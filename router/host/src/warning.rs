@@ -134,6 +134,8 @@ pub enum DaemonWarning {
     RelaysFull {
         /// Published port or container.
         of: String,
+        /// Absent for a range or a container.
+        port: Option<u16>,
         #[serde(rename = "most")]
         max: usize,
     },
@@ -141,6 +143,8 @@ pub enum DaemonWarning {
     UdpClientsFull {
         /// The published port.
         of: String,
+        /// Absent for a range or a container.
+        port: Option<u16>,
         #[serde(rename = "most")]
         max: usize,
     },
@@ -526,12 +530,12 @@ impl Display for DaemonWarning {
                 "can't resolve {name}, the name under which other hosts look for this one: {why}; \
                  weft keeps trying"
             ),
-            DaemonWarning::RelaysFull { of, max } => write!(
+            DaemonWarning::RelaysFull { of, max, .. } => write!(
                 f,
                 "the daemon relays {max} connections to {of}, which is the limit; further ones \
                  wait until another has ended"
             ),
-            DaemonWarning::UdpClientsFull { of, max } => write!(
+            DaemonWarning::UdpClientsFull { of, max, .. } => write!(
                 f,
                 "the daemon relays packets of {max} clients to {of}, which is the limit; packets \
                  of further clients are dropped \

@@ -288,8 +288,17 @@ fn concerns_port(step: &Step, traffic: Traffic) -> bool {
         return false;
     };
 
-    step.text
-        .contains(&called(Published::one(proto, None, port)))
+    let code = match proto {
+        Proto::Tcp => "relays-full",
+        Proto::Udp => "udp-clients-full",
+    };
+    match &step.subject {
+        Some(subject) => step.fault.as_deref() == Some(code) && subject.name.parse() == Ok(port),
+        // Hosts before 0.6.0 send only a text.
+        None => step
+            .text
+            .contains(&called(Published::one(proto, None, port))),
+    }
 }
 
 /// Has a host examine its end of the path. A host that can't is reported as a step.

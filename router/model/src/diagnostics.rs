@@ -10,7 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::control::Warning;
+use crate::control::{Subject, Warning};
 use crate::objects::Rule;
 use crate::ports::rows::HostRow;
 use crate::reach::Traffic;
@@ -78,6 +78,9 @@ pub struct Step {
     /// How to fix it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repair: Option<String>,
+    /// Subject of the warning that the step reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Subject>,
 }
 
 /// A question from one member's daemon to another's.

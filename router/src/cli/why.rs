@@ -176,6 +176,7 @@ mod tests {
     fn answer_ends_with_fault_and_remedy() {
         let step = |name: &str, ok| Step {
             step: name.to_owned(),
+            subject: None,
             place: "h1".to_owned(),
             ok,
             text: "text".to_owned(),

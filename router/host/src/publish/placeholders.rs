@@ -268,7 +268,7 @@ impl Placeholder {
         let mut task = JoinSet::new();
         match port.proto {
             Proto::Udp => {
-                let limit = site.relays.limit_for_udp(called(port));
+                let limit = site.relays.limit_for_port(called(port), port);
                 task.spawn(relay_datagrams(
                     served,
                     targets.subscribe(),
@@ -280,7 +280,7 @@ impl Placeholder {
                 served.listen(128)?;
                 let served = TcpListener::from_std(served.into())?;
                 let destination = Destination::ByAddress(targets.subscribe(), site.clients);
-                let limit = site.relays.limit_for(called(port));
+                let limit = site.relays.limit_for_port(called(port), port);
                 task.spawn(relay_all(served, destination, site.relays.clone(), limit));
             }
         }

@@ -15,6 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, info};
 use weft_model::Proto;
+use weft_model::objects::Published;
 use weft_model::waits::{Limit, Usage};
 
 use super::proxied::ProxyListeners;
@@ -54,6 +55,7 @@ pub struct Relays {
 struct LimitInUse {
     slots: Weak<Semaphore>,
     proto: Proto,
+    port: Option<u16>,
 }
 
 impl LimitInUse {
@@ -107,22 +109,27 @@ impl Relays {
         &self.proxy_listeners
     }
 
-    /// Returns the limit for a published port or container.
+    /// Returns the limit for a range of ports or a container.
     pub(super) fn limit_for(&self, name: String) -> PortLimit {
-        self.new_limit(name, Proto::Tcp, self.limit_of_one)
+        self.new_limit(name, Proto::Tcp, None, self.limit_of_one)
     }
 
-    /// Returns the limit for the UDP clients of a published port.
-    pub(super) fn limit_for_udp(&self, name: String) -> PortLimit {
-        self.new_limit(name, Proto::Udp, UDP_CLIENTS)
+    /// Returns the limit for the connections or UDP clients of a single published port.
+    pub(super) fn limit_for_port(&self, name: String, port: Published) -> PortLimit {
+        let max = match port.proto {
+            Proto::Tcp => self.limit_of_one,
+            Proto::Udp => UDP_CLIENTS,
+        };
+        self.new_limit(name, port.proto, Some(port.port), max)
     }
 
-    fn new_limit(&self, name: String, proto: Proto, max: usize) -> PortLimit {
+    fn new_limit(&self, name: String, proto: Proto, port: Option<u16>, max: usize) -> PortLimit {
         let slots = Arc::new(Semaphore::new(max));
         let mut port_limits = self.port_limits.lock();
         port_limits.retain(|_, limit| limit.slots.strong_count() > 0);
         let limit = LimitInUse {
             slots: Arc::downgrade(&slots),
+            port,
             proto,
         };
         port_limits.insert(name, limit);
@@ -138,10 +145,12 @@ impl Relays {
             .map(|(name, limit)| match limit.proto {
                 Proto::Tcp => DaemonWarning::RelaysFull {
                     of: name.clone(),
+                    port: limit.port,
                     max: self.limit_of_one,
                 },
                 Proto::Udp => DaemonWarning::UdpClientsFull {
                     of: name.clone(),
+                    port: limit.port,
                     max: UDP_CLIENTS,
                 },
             })

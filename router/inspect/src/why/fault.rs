@@ -300,6 +300,7 @@ impl Fault {
         let warning = to_warning(self);
         Step {
             step: stage.name().to_owned(),
+            subject: None,
             place: place.into(),
             ok: false,
             text: warning.text,

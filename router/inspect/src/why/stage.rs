@@ -95,6 +95,7 @@ impl Stage {
             ok: false,
             fault: Some(warning.code),
             repair: warning.remedy,
+            subject: warning.subject,
             ..self.fine(place, warning.text)
         }
     }
@@ -103,6 +104,7 @@ impl Stage {
     pub(crate) fn fine(self, place: impl Into<String>, text: impl Into<String>) -> Step {
         Step {
             step: self.name().to_owned(),
+            subject: None,
             place: place.into(),
             ok: true,
             text: text.into(),

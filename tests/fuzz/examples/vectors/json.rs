@@ -106,6 +106,7 @@ fn questions() -> Vec<Question> {
 fn answers() -> Vec<Json> {
     let step = |ok: bool| Step {
         step: "listener".to_owned(),
+        subject: None,
         place: "web-1 on host-1".to_owned(),
         ok,
         text: "nothing listens at port 8080".to_owned(),
