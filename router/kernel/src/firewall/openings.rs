@@ -14,6 +14,8 @@ use super::table::{Hook, Owner, Table, TableFamily};
 use super::{Base, Chains, Expression, Field, Packet, RULE_COMMENT, Rule, Verdict};
 
 pub(crate) const DOCKER_USER: &str = "DOCKER-USER";
+/// The table of Docker's nftables backend.
+pub(crate) const DOCKER_BRIDGES: &str = "docker-bridges";
 const FORWARD: &str = "FORWARD";
 
 /// A kind of rule that weft adds.
@@ -97,7 +99,7 @@ impl Openings {
         // With its nftables backend, Docker bypasses nothing in iptables.
         let is_docker_s = table.name == "filter"
             && table.family != TableFamily::Inet
-            && tables.iter().all(|other| other.name != "docker-bridges");
+            && tables.iter().all(|other| other.name != DOCKER_BRIDGES);
         let mut bases: Vec<Base> = table.bases(Hook::Forward).cloned().collect();
         if is_docker_s && !table.is_legacy {
             openings.link_docker_user(&rules, &mut bases);
@@ -111,28 +113,34 @@ impl Openings {
             };
             for base in &bases {
                 let fate = rules.fate(base, &packet, checks);
-                let Some(dropped) = fate.unconsidered_drop() else {
+                // A list of clients says nothing about the servers that containers contact.
+                let dropped = match opening {
+                    Opening::Replies => fate.default_drop(),
+                    _ => fate.unconsidered_drop(),
+                };
+                let Some(dropped) = dropped else {
                     continue;
                 };
 
                 let at = dropped.at.clone();
-                if dropped.is_specific {
-                    openings.deliberate.insert(at);
-                    continue;
-                }
-
                 let published = Packet {
                     is_translated: true,
                     ..Packet::to_cluster(None, packet.is_v6)
                 };
                 let published = rules.fate(base, &published, Checks::Passed);
+                // A drop that lets some clients pass belongs to a list of clients.
+                if dropped.is_specific && (opening == Opening::Outgoing || published.is_closed()) {
+                    openings.deliberate.insert(at);
+                    continue;
+                }
+
                 let is_bypassed = match opening {
                     Opening::Incoming => is_docker_s && is_after_docker(&rules, &at),
                     // firewalld has accepted published ports before, so this only adds the LANs.
                     _ => is_firewalld && published.default_drop().is_none(),
                 };
                 // An administrator's selection for one device would be void for all.
-                if is_bypassed && !published.has_specific_accept {
+                if is_bypassed && !dropped.is_specific && !published.has_specific_accept {
                     openings.wanted.insert((at.clone(), Opening::Incoming));
                 }
                 if opening != Opening::Incoming {

@@ -90,19 +90,38 @@ fn rules_that_drop_only_some_packets_are_left_alone() {
 }
 
 #[test]
-fn a_rule_that_names_weft0_is_deliberate() {
-    for selection in [
-        "FORWARD -o weft0 -j ACCEPT",
-        "FORWARD -i eth0 -o weft0 -s 192.0.2.0/24 -j ACCEPT",
-        "FORWARD -o weft0 -j mine; mine -p tcp -j ACCEPT; mine -j DROP",
+fn a_list_of_clients_for_weft0_stays_and_lets_replies_pass() {
+    for (policy, rules, expected) in [
+        ("DROP", "FORWARD -o weft0 -j ACCEPT", "Outgoing FORWARD 0"),
+        (
+            "DROP",
+            "FORWARD -i eth0 -o weft0 -s 192.0.2.0/24 -j ACCEPT",
+            "Outgoing FORWARD 0, Replies FORWARD 0",
+        ),
+        (
+            "DROP",
+            "FORWARD -o weft0 -j mine; mine -p tcp -j ACCEPT; mine -j DROP",
+            "Outgoing FORWARD 0, Replies mine 2",
+        ),
+        (
+            "ACCEPT",
+            "FORWARD -j mine; mine -i eth0 -o weft0 ! -s 192.0.2.0/24 -j DROP",
+            "Replies mine 1",
+        ),
+        (
+            "ACCEPT",
+            "FORWARD -s 192.0.2.0/24 -j ACCEPT; FORWARD -o weft0 -j DROP",
+            "Replies FORWARD 2",
+        ),
     ] {
-        assert_eq!(
-            wanted(&table("DROP", selection)),
-            "Outgoing FORWARD 0",
-            "{selection}"
-        );
+        let table = table(policy, rules);
+        assert_eq!(wanted(&table), expected, "{rules}");
+        assert!(Openings::of(&table, &[], &uplink()).deliberate.is_empty());
     }
+}
 
+#[test]
+fn a_drop_of_all_packets_to_weft0_is_deliberate() {
     let found = Openings::of(&table("ACCEPT", "FORWARD -o weft0 -j DROP"), &[], &uplink());
     assert!(found.wanted.is_empty());
     assert_eq!(found.deliberate.first().unwrap().rule, Some(1));
