@@ -102,6 +102,15 @@ pub(crate) enum Expression {
 }
 
 impl Expression {
+    /// Matches no ordinary packet, like a condition on a routing header.
+    pub(crate) fn never() -> Self {
+        Self::Among {
+            field: Field::Version,
+            values: Ranges::default(),
+            is_negated: false,
+        }
+    }
+
     /// Matches inclusive ranges of ports.
     pub(crate) fn ports(field: Field, ports: &[(u16, u16)], is_negated: bool) -> Self {
         let ranges = ports.iter().map(|(first, last)| {
@@ -197,6 +206,8 @@ pub(crate) enum Verdict {
     Accept,
     /// Includes packets that are rejected.
     Drop,
+    /// Translates the source address, and accepts the packet.
+    SourceNat,
     Jump(String),
     Goto(String),
     Return,

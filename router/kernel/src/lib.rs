@@ -96,4 +96,4 @@ pub use linux::tables::services::{ServiceMap, ServiceTable, Slots};
 pub use linux::watch::{KernelEvent, Watch, watch};
 pub use plan::container_routes::RoutedBy;
 pub use plan::{HostPlan, NetnsPlan, plan_host, plan_netns, veth_name};
-pub use warning::{KernelWarning, Part, Refused};
+pub use warning::{Advice, KernelWarning, Part, Refused};

@@ -8,10 +8,13 @@ use ipnet::IpNet;
 use serde::Serialize;
 use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
+use weft_model::objects::Span;
 use weft_model::warning::Remedy;
 
 use crate::address_overlap::AddressOverlap;
 use crate::error::KernelError;
+
+pub(crate) const RESPECT_FIREWALL: &str = "weft up --respect-firewall";
 
 /// A problem shown by `weft status` and `weft doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -38,41 +41,50 @@ pub enum KernelWarning {
     PortDropped {
         proto: Proto,
         port: u16,
-        /// Command that opens the port.
-        allow: String,
-        /// Whether the command also saves the rule for the next boot.
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
     /// The host's firewall blocks traffic from containers to a port opened by `--allow-host`.
     HostPortDropped {
         proto: Proto,
         port: u16,
-        /// Command that opens the port to containers only.
-        allow: String,
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
     /// The host's firewall drops the clients of a published port, except those that it lists.
     PublishedPortDropped {
         proto: Proto,
         port: u16,
+        last_port: u16,
         is_v6: bool,
         chain: String,
-        /// Command that admits an example network.
-        allow: String,
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
     /// The host's firewall drops connections from a LAN to the cluster.
     LanDropped {
         subnet: IpNet,
-        allow: String,
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
-    /// The host's firewall drops packets that the host itself sends.
+    /// weft can't apply a drop for incoming traffic to the IPv6 clients of published ports.
+    InputRuleSkipped { chain: String },
+    /// A drop names a port that forwarded packets don't have, and weft can't apply it either.
+    ForwardRuleSkipped {
+        proto: Proto,
+        port: u16,
+        chain: String,
+    },
+    /// The host's firewall drops the tunnels' packets to this UDP port of other nodes.
+    TunnelDropped {
+        port: u16,
+        #[serde(flatten)]
+        advice: Advice,
+    },
+    /// The host's firewall drops packets that the host itself sends to the cluster.
     OutputDropped {
-        /// UDP port of the tunnels. `None` for packets to the cluster.
-        port: Option<u16>,
-        allow: String,
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
     /// Rules of iptables-legacy drop outgoing traffic of containers or traffic to published ports.
     LegacyIptables {
@@ -80,8 +92,8 @@ pub enum KernelWarning {
         program: &'static str,
         /// Whether the rules could be read. If not, they may or may not drop the traffic.
         is_known: bool,
-        allow: String,
-        is_saved: bool,
+        #[serde(flatten)]
+        advice: Advice,
     },
     /// A container has reached the limit of open connections.
     TooManyConnections {
@@ -162,6 +174,44 @@ impl fmt::Display for Refused {
     }
 }
 
+/// The command that allows some traffic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Advice {
+    pub allow: String,
+    /// Whether the rule survives a reboot.
+    pub(crate) is_saved: bool,
+    /// The network in the command that stands for the clients.
+    #[serde(skip)]
+    pub(crate) example: Option<&'static str>,
+}
+
+impl Advice {
+    pub(crate) fn unsaved(allow: String) -> Self {
+        Self {
+            allow,
+            is_saved: false,
+            example: None,
+        }
+    }
+
+    pub(crate) fn saved(allow: String) -> Self {
+        Self {
+            is_saved: true,
+            ..Self::unsaved(allow)
+        }
+    }
+}
+
+impl fmt::Display for Advice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "to allow {}", self.example.unwrap_or("it"))?;
+        if !self.is_saved {
+            f.write_str(", run this and then save the firewall's rules")?;
+        }
+        write!(f, ": {}", self.allow)
+    }
+}
+
 impl Remedy for KernelWarning {
     fn remedy(&self) -> Option<String> {
         match self {
@@ -170,26 +220,9 @@ impl Remedy for KernelWarning {
             KernelWarning::ForwardsDropped { chain, rule } => {
                 rule.map(|handle| deleting(chain, handle))
             }
-            KernelWarning::PortDropped { allow, .. }
-            | KernelWarning::LegacyIptables { allow, .. }
-            | KernelWarning::PublishedPortDropped { allow, .. }
-            | KernelWarning::LanDropped { allow, .. }
-            | KernelWarning::OutputDropped { allow, .. }
-            | KernelWarning::HostPortDropped { allow, .. } => Some(allow.clone()),
-            KernelWarning::KernelRefuses(_)
-            | KernelWarning::PlainVxlanUnused { .. }
-            | KernelWarning::TooManyConnections { .. }
-            | KernelWarning::ContainerUnlimited { .. } => None,
+            KernelWarning::InputRuleSkipped { .. } => Some(RESPECT_FIREWALL.to_owned()),
+            _ => self.advice().map(|advice| advice.allow.clone()),
         }
-    }
-}
-
-/// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
-pub(crate) fn example_network(is_v6: bool) -> &'static str {
-    if is_v6 {
-        "2001:db8::/32"
-    } else {
-        "192.0.2.0/24"
     }
 }
 
@@ -207,45 +240,25 @@ fn deleting(chain: &str, handle: u64) -> String {
 impl fmt::Display for KernelWarning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.describe(f)?;
-
-        let (what, allow, is_saved) = match self {
-            Self::PublishedPortDropped {
-                is_v6,
-                allow,
-                is_saved,
-                ..
-            } if allow.contains(example_network(*is_v6)) => {
-                (example_network(*is_v6), allow, is_saved)
-            }
-            Self::PublishedPortDropped {
-                allow, is_saved, ..
-            }
-            | Self::PortDropped {
-                allow, is_saved, ..
-            }
-            | Self::HostPortDropped {
-                allow, is_saved, ..
-            }
-            | Self::LanDropped {
-                allow, is_saved, ..
-            }
-            | Self::OutputDropped {
-                allow, is_saved, ..
-            }
-            | Self::LegacyIptables {
-                allow, is_saved, ..
-            } => ("it", allow, is_saved),
-            _ => return Ok(()),
-        };
-        write!(f, "; to allow {what}")?;
-        if !is_saved {
-            f.write_str(", run this and add it to the rules that load at boot")?;
-        }
-        write!(f, ": {allow}")
+        self.advice()
+            .map_or(Ok(()), |advice| write!(f, "; {advice}"))
     }
 }
 
 impl KernelWarning {
+    fn advice(&self) -> Option<&Advice> {
+        match self {
+            Self::PortDropped { advice, .. }
+            | Self::HostPortDropped { advice, .. }
+            | Self::PublishedPortDropped { advice, .. }
+            | Self::LanDropped { advice, .. }
+            | Self::TunnelDropped { advice, .. }
+            | Self::LegacyIptables { advice, .. }
+            | Self::OutputDropped { advice } => Some(advice),
+            _ => None,
+        }
+    }
+
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KernelWarning::KernelRefuses(refused) => {
@@ -295,26 +308,41 @@ impl KernelWarning {
             KernelWarning::PublishedPortDropped {
                 proto,
                 port,
+                last_port,
                 is_v6,
                 chain,
                 ..
             } => write!(
                 f,
-                "the host's firewall drops IPv{} clients of the published port {port}/{proto} \
+                "the host's firewall drops IPv{} clients of the published port {} \
                  that chain {chain} does not list",
-                if *is_v6 { 6 } else { 4 }
+                if *is_v6 { 6 } else { 4 },
+                Span {
+                    proto: *proto,
+                    first: *port,
+                    last: *last_port
+                }
+            ),
+            KernelWarning::InputRuleSkipped { chain } => write!(
+                f,
+                "IPv6 clients of published ports bypass rules in chain {chain} that weft can't \
+                 evaluate; to apply all rules: {RESPECT_FIREWALL}"
+            ),
+            KernelWarning::ForwardRuleSkipped { proto, port, chain } => write!(
+                f,
+                "clients of the published port {port}/{proto} bypass a rule in chain {chain}, \
+                 because their packets have another port there; make the rule match \
+                 `--ctorigdstport {port}` or `ct original proto-dst {port}` instead"
             ),
             KernelWarning::LanDropped { subnet, .. } => write!(
                 f,
                 "the host's firewall drops traffic from the LAN {subnet} to the cluster"
             ),
-            KernelWarning::OutputDropped { port: None, .. } => f.write_str(
+            KernelWarning::OutputDropped { .. } => f.write_str(
                 "the host's firewall drops outgoing traffic to the cluster, so programs on this \
                  host reach neither containers nor weft's name server",
             ),
-            KernelWarning::OutputDropped {
-                port: Some(port), ..
-            } => write!(
+            KernelWarning::TunnelDropped { port, .. } => write!(
                 f,
                 "the host's firewall drops outgoing traffic to port {port}/udp of other nodes"
             ),

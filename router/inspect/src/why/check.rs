@@ -509,10 +509,10 @@ impl End {
 
         let closed = weft_kernel::blocked_ports_in(netns.as_fd(), &[(proto, port)].into()).ok()?;
         closed.into_iter().find_map(|warning| match warning {
-            KernelWarning::PortDropped { allow, .. } => Some(Fault::ContainerFirewall {
+            KernelWarning::PortDropped { advice, .. } => Some(Fault::ContainerFirewall {
                 port,
                 proto,
-                repair: format!("{enter} {allow}"),
+                repair: format!("{enter} {}", advice.allow),
             }),
             _ => None,
         })

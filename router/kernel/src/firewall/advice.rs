@@ -2,14 +2,16 @@
 //! also saves the rule for the next boot.
 
 use ipnet::IpNet;
+
 use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
+use weft_model::objects::Span;
 
-use super::Packet;
 use super::evaluate::Position;
 use super::openings::Opening;
 use super::table::{Owner, Table, TableFamily};
-use crate::warning::{example_network, trusting};
+use super::{Expression, Packet, Rule, Verdict};
+use crate::warning::{Advice, RESPECT_FIREWALL, trusting};
 
 /// Files from which Debian, Red Hat, Arch and Alpine load rules at boot.
 pub(crate) const IPTABLES_FILES: [&str; 4] = [
@@ -34,12 +36,6 @@ pub(crate) const NFTABLES_FILES: [&str; 3] = [
 #[derive(Default)]
 pub(crate) struct BootFiles(pub(crate) Vec<(&'static str, String)>);
 
-pub(super) struct Advice {
-    pub(super) allow: String,
-    /// Whether the rule survives a reboot.
-    pub(super) is_saved: bool,
-}
-
 /// Traffic to allow.
 #[derive(Clone, Copy)]
 pub(super) enum Traffic {
@@ -47,13 +43,13 @@ pub(super) enum Traffic {
     Port(Proto, u16),
     FromContainers(Proto, u16),
     /// From an example IPv6 network to a port of the host.
-    Ipv6Clients(Proto, u16),
-    /// From an example network through a published port. Rules see the port `seen`.
+    Ipv6Clients(Span),
+    /// From an example network through published ports to the cluster's range.
     Published {
-        is_v6: bool,
-        proto: Proto,
-        port: u16,
-        seen: u16,
+        range: IpNet,
+        ports: Span,
+        /// The translated ports, if a rule for them is sufficient.
+        seen: Option<Span>,
     },
     /// From a subnet to the cluster's range. A rule that named `weft0` would replace weft's own.
     Lan(IpNet, IpNet),
@@ -61,6 +57,20 @@ pub(super) enum Traffic {
     Tunnel(Proto, u16),
     /// From the host to the cluster's ranges.
     ToCluster([IpNet; 2]),
+}
+
+/// Returns the network that the administrator replaces by the clients' (RFC 5737, RFC 3849).
+fn example_network(is_v6: bool) -> &'static str {
+    if is_v6 {
+        "2001:db8::/32"
+    } else {
+        "192.0.2.0/24"
+    }
+}
+
+/// Returns ports as iptables and ufw expect them.
+fn with_colon(ports: Span) -> String {
+    ports.numbers().replace('-', ":")
 }
 
 impl Traffic {
@@ -72,14 +82,17 @@ impl Traffic {
             Self::FromContainers(proto, port) => {
                 format!("-i {HOST_VETH} -p {proto} --dport {port}")
             }
-            Self::Ipv6Clients(proto, port) => {
-                format!("-s {} -p {proto} --dport {port}", example_network(true))
-            }
-            Self::Published {
-                is_v6, proto, port, ..
-            } => format!(
-                "-s {} -p {proto} -m conntrack --ctstate DNAT --ctorigdstport {port}",
-                example_network(is_v6)
+            Self::Ipv6Clients(ports) => format!(
+                "-s {} -p {} --dport {}",
+                example_network(true),
+                ports.proto,
+                with_colon(ports)
+            ),
+            Self::Published { range, ports, .. } => format!(
+                "-s {} -d {range} -p {} -m conntrack --ctstate DNAT --ctorigdstport {}",
+                example_network(range.addr().is_ipv6()),
+                ports.proto,
+                with_colon(ports)
             ),
             Self::Lan(net, range) => format!("-s {net} -d {range}"),
             Self::ToCluster(_) => format!("-o {HOST_VETH}"),
@@ -93,15 +106,19 @@ impl Traffic {
             Self::FromContainers(proto, port) => {
                 format!("iifname {HOST_VETH} {proto} dport {port}")
             }
-            Self::Ipv6Clients(proto, port) => {
-                format!("ip6 saddr {} {proto} dport {port}", example_network(true))
-            }
-            Self::Published {
-                is_v6, proto, port, ..
-            } => format!(
-                "{} saddr {} ct status dnat meta l4proto {proto} ct original proto-dst {port}",
-                ip(is_v6),
-                example_network(is_v6)
+            Self::Ipv6Clients(ports) => format!(
+                "ip6 saddr {} {} dport {}",
+                example_network(true),
+                ports.proto,
+                ports.numbers()
+            ),
+            Self::Published { range, ports, .. } => format!(
+                "{0} saddr {1} {0} daddr {range} ct status dnat meta l4proto {2} \
+                 ct original proto-dst {3}",
+                ip(range.addr().is_ipv6()),
+                example_network(range.addr().is_ipv6()),
+                ports.proto,
+                ports.numbers()
             ),
             Self::Lan(net, range) => format!(
                 "{0} saddr {net} {0} daddr {range}",
@@ -111,26 +128,36 @@ impl Traffic {
         }
     }
 
-    fn ufw(self) -> String {
-        match self {
-            Self::Port(proto, port) => format!("ufw allow {port}/{proto}"),
-            Self::FromContainers(proto, port) => {
-                format!("ufw allow in on {HOST_VETH} to any port {port} proto {proto}")
-            }
-            Self::Ipv6Clients(proto, port) => format!(
-                "ufw prepend allow from {} to any port {port} proto {proto}",
-                example_network(true)
-            ),
-            Self::Published {
-                is_v6, proto, seen, ..
-            } => format!(
-                "ufw route prepend allow from {} to any port {seen} proto {proto}",
-                example_network(is_v6)
-            ),
-            Self::Lan(net, range) => format!("ufw route prepend allow from {net} to {range}"),
-            Self::Tunnel(proto, port) => format!("ufw allow out {port}/{proto}"),
-            Self::ToCluster(_) => format!("ufw allow out on {HOST_VETH}"),
+    /// Returns `None` if no rule of the command `ufw` admits the traffic before this chain's drop.
+    fn ufw(self, table: &Table, chain: &str) -> Option<String> {
+        if !follows_ufw(table, chain) {
+            return None;
         }
+
+        // The kernel's rules don't show the number that `ufw insert` needs.
+        let is_denied = chain.starts_with("ufw-user-") || chain.starts_with("ufw6-user-");
+        let allow = if is_denied { "prepend allow" } else { "allow" };
+        Some(match self {
+            Self::Port(proto, port) => format!("ufw {allow} {port}/{proto}"),
+            Self::FromContainers(proto, port) => {
+                format!("ufw {allow} in on {HOST_VETH} to any port {port} proto {proto}")
+            }
+            Self::Ipv6Clients(ports) => format!(
+                "ufw {allow} from {} to any port {} proto {}",
+                example_network(true),
+                with_colon(ports),
+                ports.proto
+            ),
+            Self::Published { range, ports, seen } => format!(
+                "ufw route {allow} from {} to {range} port {} proto {}",
+                example_network(range.addr().is_ipv6()),
+                with_colon(seen?),
+                ports.proto
+            ),
+            Self::Lan(net, range) => format!("ufw route {allow} from {net} to {range}"),
+            Self::Tunnel(proto, port) => format!("ufw {allow} out {port}/{proto}"),
+            Self::ToCluster(_) => format!("ufw {allow} out on {HOST_VETH}"),
+        })
     }
 
     fn firewalld(self) -> String {
@@ -169,13 +196,15 @@ impl Traffic {
         match self {
             Self::Port(proto, port) => permanent(&[format!("--add-port={port}/{proto}")]),
             Self::FromContainers(..) => trusting(),
-            Self::Ipv6Clients(proto, port) => permanent(&[format!(
-                "--add-rich-rule='rule family=ipv6 source address={} port port={port} \
-                 protocol={proto} accept'",
-                example_network(true)
+            Self::Ipv6Clients(ports) => permanent(&[format!(
+                "--add-rich-rule='rule family=ipv6 source address={} port port={} \
+                 protocol={} accept'",
+                example_network(true),
+                ports.numbers(),
+                ports.proto
             )]),
             // With `StrictForwardPorts`, no rule admits ports that other programs translate.
-            Self::Published { .. } => "weft up --respect-firewall".to_owned(),
+            Self::Published { .. } => RESPECT_FIREWALL.to_owned(),
             Self::Lan(net, range) => policy(
                 "ANY",
                 &[to_cluster(&format!("source address={net} "), range)],
@@ -187,116 +216,161 @@ impl Traffic {
 }
 
 impl BootFiles {
-    /// Returns the command that accepts the traffic before `chain` drops it.
-    pub(super) fn allow(&self, table: &Table, chain: &str, traffic: Traffic) -> Advice {
-        let saved = |allow| Advice {
-            allow,
-            is_saved: true,
+    /// Returns the command that accepts the traffic directly before its drop, so that earlier
+    /// rules, such as bans, remain in force.
+    pub(super) fn allow(&self, table: &Table, at: &Position, traffic: Traffic) -> Advice {
+        let owner = table.owner();
+        let iptables =
+            || self.iptables(table, &[(at, format!("{} -j ACCEPT", traffic.iptables()))]);
+        let advice = match owner {
+            Owner::Firewalld => Advice::saved(traffic.firewalld()),
+            Owner::Ufw => traffic
+                .ufw(table, &at.chain)
+                .map_or_else(iptables, Advice::saved),
+            Owner::Iptables => iptables(),
+            Owner::Nftables => self.nft(table, at, &traffic.nft()),
         };
-        match table.owner() {
-            Owner::Firewalld => saved(traffic.firewalld()),
-            Owner::Ufw if follows_ufw(table, chain) => saved(traffic.ufw()),
-            Owner::Ufw | Owner::Iptables => self.iptables(
-                table,
-                &[(
-                    chain,
-                    format!("-I {chain} {} -j ACCEPT", traffic.iptables()),
-                )],
-            ),
-            Owner::Nftables => {
-                let rule = format!(
-                    "insert rule {} {} accept",
-                    table.full_name(chain),
-                    traffic.nft()
-                );
-                let declarations = [
-                    format!("table {} {} ", table.family.word(), table.name),
-                    format!("chain {chain} "),
-                ];
-                match self.declaring(&NFTABLES_FILES, &declarations) {
-                    Some(path) => saved(format!("nft {rule} && sed -i '$a {rule}' {path}")),
-                    None => Advice {
-                        allow: format!("nft {rule}"),
-                        is_saved: false,
-                    },
-                }
+
+        let example = match traffic {
+            Traffic::Ipv6Clients(_) => Some(example_network(true)),
+            Traffic::Published { range, .. } if owner != Owner::Firewalld => {
+                Some(example_network(range.addr().is_ipv6()))
             }
+            _ => None,
+        };
+        Advice { example, ..advice }
+    }
+
+    fn nft(&self, table: &Table, at: &Position, condition: &str) -> Advice {
+        let chain = table.full_name(&at.chain);
+        if let Some(handle) = at.rule {
+            // A file has no handles.
+            return Advice::unsaved(format!(
+                "nft insert rule {chain} position {handle} {condition} accept"
+            ));
+        }
+
+        let rule = format!("add rule {chain} {condition} accept");
+        let declarations = [
+            format!("table {} {} ", table.family.word(), table.name),
+            format!("chain {} ", at.chain),
+        ];
+        match self.declaring(&NFTABLES_FILES, &declarations) {
+            Some((path, _)) => Advice::saved(format!("nft {rule} && sed -i '$a {rule}' {path}")),
+            None => Advice::unsaved(format!("nft {rule}")),
         }
     }
 
     /// Returns the commands that add weft's rules to iptables-legacy.
     pub(super) fn open(&self, table: &Table, wanted: &[(Position, Opening)]) -> Advice {
         // Later rules come first, because each insertion shifts the numbers after it.
-        let rules = wanted
-            .iter()
-            .rev()
-            .map(|(Position { chain, rule }, opening)| {
-                let place = match rule {
-                    Some(number) => format!("-I {chain} {number}"),
-                    None => format!("-A {chain}"),
-                };
-                let rule = match opening {
-                    Opening::DockerUser => format!("-o {HOST_VETH} -j DOCKER-USER"),
-                    Opening::Outgoing => format!("-i {HOST_VETH} -j ACCEPT"),
-                    Opening::Replies => {
-                        format!("-o {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT")
-                    }
-                    Opening::Incoming => format!("-o {HOST_VETH} -j ACCEPT"),
-                };
-                (chain.as_str(), format!("{place} {rule}"))
-            });
-        let rules: Vec<_> = rules.collect();
-
-        // The file's rules have other numbers than the running ones.
-        if wanted.iter().any(|(at, _)| at.rule.is_some()) {
-            return Self::default().iptables(table, &rules);
-        }
-        self.iptables(table, &rules)
+        let rules = wanted.iter().rev().map(|(at, opening)| {
+            let rule = match opening {
+                Opening::DockerUser => format!("-o {HOST_VETH} -j DOCKER-USER"),
+                Opening::Outgoing => format!("-i {HOST_VETH} -j ACCEPT"),
+                Opening::Replies => format!("-o {HOST_VETH} -m conntrack --ctdir REPLY -j ACCEPT"),
+                Opening::Incoming => format!("-o {HOST_VETH} -j ACCEPT"),
+            };
+            (at, rule)
+        });
+        self.iptables(table, &rules.collect::<Vec<_>>())
     }
 
-    /// Adds lines to the saved file. `iptables-save` would replace its comments, and add the
-    /// temporary rules of Docker and fail2ban.
-    fn iptables(&self, table: &Table, rules: &[(&str, String)]) -> Advice {
-        let name = &table.name;
-        let program = match name.as_str() {
+    fn iptables(&self, table: &Table, rules: &[(&Position, String)]) -> Advice {
+        let program = match table.name.as_str() {
             "filter" => table.iptables().to_owned(),
-            _ => format!("{} -t {name}", table.iptables()),
+            name => format!("{} -t {name}", table.iptables()),
         };
-        let mut commands: Vec<_> = rules
-            .iter()
-            .map(|(_, rule)| format!("{program} {rule}"))
-            .collect();
+        let commands = rules.iter().map(|(at, rule)| {
+            let mut chain = table.rules.chains.get(&at.chain).into_iter().flatten();
+            match chain.position(|other| Some(other.handle) == at.rule) {
+                Some(index) => format!("{program} -I {} {} {rule}", at.chain, index + 1),
+                None => format!("{program} -A {} {rule}", at.chain),
+            }
+        });
+        let commands = commands.collect::<Vec<_>>().join(" && ");
 
+        match self.save_iptables(table, rules) {
+            Some(save) => Advice::saved(format!("{commands} && {save}")),
+            None => Advice::unsaved(commands),
+        }
+    }
+
+    /// Returns the command that adds lines to the saved file. `iptables-save` would replace its
+    /// comments, and add the temporary rules of Docker and fail2ban.
+    fn save_iptables(&self, table: &Table, rules: &[(&Position, String)]) -> Option<String> {
+        let name = &table.name;
         let paths = match table.family {
             TableFamily::Ip6 => IP6TABLES_FILES,
             _ => IPTABLES_FILES,
         };
-        let chains = rules.iter().map(|(chain, _)| format!(":{chain} "));
+        let chains = rules.iter().map(|(at, _)| format!(":{} ", at.chain));
         let declarations: Vec<_> = chains.chain([format!("*{name}")]).collect();
-        let path = self.declaring(&paths, &declarations);
-        if let Some(path) = path {
-            let lines: String = rules.iter().map(|(_, rule)| format!("{rule}\\n")).collect();
+        let (path, text) = self.declaring(&paths, &declarations)?;
+
+        let mut commands = Vec::new();
+        for (at, rule) in rules {
+            let next = saved_line(text, table, at)?;
             commands.push(format!(
-                "sed -i '/^[*]{name}/,/^COMMIT/s|^COMMIT|{lines}&|' {path}"
+                "sed -i '/^[*]{name}/,/^COMMIT/s|^{next}|-A {} {rule}\\n&|' {path}",
+                at.chain
             ));
         }
-        Advice {
-            allow: commands.join(" && "),
-            is_saved: path.is_some(),
-        }
+        Some(commands.join(" && "))
     }
 
     /// Finds the file with these declarations. In any other, the rule would make the loading fail.
-    fn declaring(&self, paths: &[&str], declarations: &[String]) -> Option<&'static str> {
+    fn declaring(
+        &self,
+        paths: &[&str],
+        declarations: &[String],
+    ) -> Option<&(&'static str, String)> {
         let declares = |text: &str, start: &str| {
             text.lines()
                 .any(|line| line.trim_start().starts_with(start))
         };
-        let found = self.0.iter().find(|(path, text)| {
+        self.0.iter().find(|(path, text)| {
             paths.contains(path) && declarations.iter().all(|start| declares(text, start))
-        });
-        found.map(|(path, _)| *path)
+        })
     }
+}
+
+/// Returns a pattern of sed for the line of a drop in a saved file. The file lacks the rules that
+/// programs add, so only the order of the drops identifies the line.
+fn saved_line(text: &str, table: &Table, at: &Position) -> Option<String> {
+    let Some(handle) = at.rule else {
+        return Some("COMMIT".to_owned());
+    };
+    let is_drop = |rule: &&Rule| {
+        rule.expressions
+            .contains(&Expression::Verdict(Verdict::Drop))
+    };
+    let running: Vec<_> = table
+        .rules
+        .chains
+        .get(&at.chain)?
+        .iter()
+        .filter(is_drop)
+        .collect();
+
+    let start = format!("-A {} ", at.chain);
+    let saved: Vec<_> = text
+        .lines()
+        .skip_while(|line| line.trim().strip_prefix('*') != Some(&table.name))
+        .take_while(|line| !line.starts_with("COMMIT"))
+        .filter(|line| line.contains(&start) && !line.starts_with('#'))
+        .filter(|line| {
+            line.split(' ')
+                .any(|word| matches!(word, "DROP" | "REJECT"))
+        })
+        .collect();
+    if saved.len() != running.len() {
+        return None;
+    }
+
+    let line = saved[running.iter().position(|rule| rule.handle == handle)?];
+    let is_special = |c: char| !c.is_alphanumeric() && !" -_,:/!".contains(c);
+    Some(line.replace(is_special, ".") + "$")
 }
 
 /// Whether the rules of the command `ufw` come before a drop in this chain.

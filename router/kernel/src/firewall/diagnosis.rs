@@ -1,21 +1,28 @@
 //! Reports the traffic that the host's firewall drops, each with the command that allows it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
-use weft_model::objects::HostPorts;
+use weft_model::objects::{HostPorts, Span};
 
-use super::advice::{Advice, BootFiles, Traffic};
-use super::evaluate::Checks;
+use super::advice::{BootFiles, Traffic};
+use super::evaluate::{Checks, Position};
 use super::needs::{Device, Forwarded, Needs, uplinks};
-use super::openings::Openings;
-use super::published::{NamedPorts, Protection, to_socket};
+use super::openings::{Opening, Openings};
+use super::published::{Forms, Named, to_socket};
 use super::ranges::Ranges;
-use super::table::{Hook, Owner, Table, fates};
-use super::{Packet, RULE_COMMENT};
-use crate::warning::KernelWarning;
+use super::table::{Hook, Owner, Table, TableFamily, fates};
+use super::{Packet, RULE_COMMENT, saved};
+use crate::warning::{Advice, KernelWarning};
+
+/// Kubernetes' default range.
+const NODE_PORTS: Span = Span {
+    proto: Proto::Tcp,
+    first: 30000,
+    last: 32767,
+};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FirewallReport {
@@ -44,17 +51,14 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Checks everything except weft's own ports, after weft has added its rules.
-    pub(crate) fn check(&mut self, needs: &Needs, protection: &Protection) {
+    pub(crate) fn check(&mut self, needs: &Needs) {
         for &(proto, port) in &needs.open {
             let traffic = Traffic::FromContainers(proto, port);
-            for Advice { allow, is_saved } in
-                self.closed_port(Some(HOST_VETH), proto, port, traffic)
-            {
+            for advice in self.closed_port(Some(HOST_VETH), proto, port, traffic) {
                 self.warn(KernelWarning::HostPortDropped {
                     proto,
                     port,
-                    allow,
-                    is_saved,
+                    advice,
                 });
             }
         }
@@ -63,6 +67,9 @@ impl<'a> Diagnosis<'a> {
             return;
         }
 
+        self.check_skipped_input(needs);
+        self.check_skipped_forward(needs);
+
         let mut is_opened = true;
         for table in self.tables {
             // firewalld accepts published ports without weft's rules.
@@ -70,7 +77,8 @@ impl<'a> Diagnosis<'a> {
         }
         // Otherwise the following drops are consequences of a reported one.
         if is_opened {
-            self.check_published(needs, protection);
+            self.check_published(needs);
+            self.check_node_ports(needs);
             self.check_lans(needs);
         }
     }
@@ -78,14 +86,11 @@ impl<'a> Diagnosis<'a> {
     /// Checks ports of the host that other machines must reach.
     pub(crate) fn check_ports(&mut self, ports: &HostPorts) {
         for &(proto, port) in ports {
-            for Advice { allow, is_saved } in
-                self.closed_port(None, proto, port, Traffic::Port(proto, port))
-            {
+            for advice in self.closed_port(None, proto, port, Traffic::Port(proto, port)) {
                 self.warn(KernelWarning::PortDropped {
                     proto,
                     port,
-                    allow,
-                    is_saved,
+                    advice,
                 });
             }
         }
@@ -108,22 +113,22 @@ impl<'a> Diagnosis<'a> {
     ) -> Vec<Advice> {
         let mut found = Vec::new();
         for table in self.tables {
-            let closed = table.bases(Hook::Input).filter(|base| {
-                table.family.versions().iter().all(|&is_v6| {
+            for base in table.bases(Hook::Input) {
+                let commands = table.family.versions().iter().map(|&is_v6| {
                     let packet = Packet {
                         from: from.map(str::to_owned),
                         is_v6,
                         port: Some((proto.number(), port)),
                         ..Packet::default()
                     };
-                    table
-                        .rules
-                        .fate(base, &packet, Checks::Passed)
-                        .unconsidered_drop()
-                        .is_some()
-                })
-            });
-            found.extend(closed.map(|base| self.files.allow(table, &base.name, traffic)));
+                    let fate = table.rules.fate(base, &packet, Checks::Passed);
+                    Some(
+                        self.files
+                            .allow(table, &fate.unconsidered_drop()?.at, traffic),
+                    )
+                });
+                found.extend(commands.collect::<Option<Vec<_>>>().unwrap_or_default());
+            }
         }
         found
     }
@@ -149,12 +154,10 @@ impl<'a> Diagnosis<'a> {
                 // Exceptions, such as for one user, don't make the cluster reachable for the host.
                 let is_closed = fate.is_closed() || (port.is_none() && fate.admitted().is_empty());
                 if let Some(dropped) = fate.unconsidered_drop().filter(|_| is_closed) {
-                    let Advice { allow, is_saved } =
-                        self.files.allow(table, &dropped.at.chain, traffic);
-                    self.warn(KernelWarning::OutputDropped {
-                        port,
-                        allow,
-                        is_saved,
+                    let advice = self.files.allow(table, &dropped.at, traffic);
+                    self.warn(match port {
+                        Some(port) => KernelWarning::TunnelDropped { port, advice },
+                        None => KernelWarning::OutputDropped { advice },
                     });
                 }
             }
@@ -167,19 +170,18 @@ impl<'a> Diagnosis<'a> {
         let is_complete = openings.wanted.is_empty() || openings.are_in(table);
         let wanted: Vec<_> = openings.wanted.into_iter().collect();
         let program = table.iptables();
-        let legacy = |Advice { allow, is_saved }| KernelWarning::LegacyIptables {
+        let legacy = |advice| KernelWarning::LegacyIptables {
             program,
             is_known: true,
-            allow,
-            is_saved,
+            advice,
         };
 
         for at in &openings.deliberate {
             self.warn(match at.rule.filter(|_| table.is_legacy) {
-                Some(number) => legacy(Advice {
-                    allow: format!("{program} -D {} {number}", at.chain),
-                    is_saved: false,
-                }),
+                Some(number) => legacy(Advice::unsaved(format!(
+                    "{program} -D {} {number}",
+                    at.chain
+                ))),
                 None => KernelWarning::ForwardsDropped {
                     chain: table.full_name(&at.chain),
                     rule: at.rule,
@@ -206,101 +208,222 @@ impl<'a> Diagnosis<'a> {
         is_complete && openings.deliberate.is_empty()
     }
 
-    fn check_published(&mut self, needs: &Needs, protection: &Protection) {
-        let forward = NamedPorts::at(self.tables, Hook::Forward);
-        let input = NamedPorts::at(self.tables, Hook::Input);
+    /// Reports a table of iptables-legacy whose rules can't be read.
+    pub(crate) fn check_unreadable(&mut self, family: TableFamily, needs: &Needs) {
+        if !needs.forwards {
+            return;
+        }
+
+        let table = saved::parse(family, "");
+        let program = table.iptables();
+        let end = Position {
+            chain: "FORWARD".to_owned(),
+            rule: None,
+        };
+        let wanted = [Opening::Incoming, Opening::Outgoing].map(|opening| (end.clone(), opening));
+        self.warn(KernelWarning::LegacyIptables {
+            program,
+            is_known: false,
+            advice: self.files.open(&table, &wanted),
+        });
+
+        if family == TableFamily::Ip6 && needs.published.iter().any(|port| port.vip.is_ipv6()) {
+            let chain = format!("{program} INPUT");
+            self.report
+                .notes
+                .push(KernelWarning::InputRuleSkipped { chain });
+        }
+    }
+
+    /// Reports the drops for incoming traffic that weft can't apply to IPv6 clients.
+    fn check_skipped_input(&mut self, needs: &Needs) {
+        let named = Named::at(self.tables, Hook::Input);
+        let addresses = named.address_groups(self.devices);
+        let mut packets = Vec::new();
+        for (port, _) in named.groups(needs.published.iter().filter(|port| port.vip.is_ipv6())) {
+            for device in self.devices {
+                let addresses = addresses.iter().map(|group| group.first().copied());
+                packets.extend(addresses.map(|ip| to_socket(Some(device), ip, port.published)));
+            }
+        }
+
+        let mut chains = BTreeSet::new();
+        for (table, fate) in packets
+            .iter()
+            .flat_map(|packet| fates(self.tables, Hook::Input, packet))
+        {
+            if !fate.admitted().is_empty() {
+                chains.extend(fate.skipped.iter().map(|at| table.full_name(&at.chain)));
+            }
+        }
+        let notes = chains
+            .into_iter()
+            .map(|chain| KernelWarning::InputRuleSkipped { chain });
+        self.report.notes.extend(notes);
+    }
+
+    /// Reports the drops for a port's other number that neither the kernel nor weft applies.
+    fn check_skipped_forward(&mut self, needs: &Needs) {
+        let moved = needs
+            .published
+            .iter()
+            .filter(|port| port.vip_port != port.target);
+        for (port, _) in Named::at(self.tables, Hook::Forward).groups(moved) {
+            for uplink in uplinks(self.devices) {
+                let Forms { seen, applied } = port.forms(uplink, needs);
+                let seen = fates(self.tables, Hook::Forward, &seen);
+                let applied = fates(self.tables, Hook::Forward, &applied);
+                for ((table, seen), (_, applied)) in seen.iter().zip(&applied) {
+                    let skipped = applied.skipped.difference(&seen.skipped);
+                    for at in skipped.filter(|_| !seen.is_closed()) {
+                        self.warn(KernelWarning::ForwardRuleSkipped {
+                            proto: port.published.proto,
+                            port: port.published.first,
+                            chain: table.full_name(&at.chain),
+                        });
+                    }
+                }
+            }
+        }
+    }
+
+    fn check_published(&mut self, needs: &Needs) {
+        let forward = Named::at(self.tables, Hook::Forward);
+        let input = Named::at(self.tables, Hook::Input);
+        let is_v6_only = uplinks(self.devices)
+            .into_iter()
+            .all(|uplink| uplink.is_some_and(|device| device.ips().all(|ip| ip.is_ipv6())));
         let mut by_class = BTreeMap::new();
         let mut are_all_closed = true;
+        let mut first_note = None;
 
-        for forwarded in &needs.published {
-            let is_v6 = forwarded.vip.is_ipv6();
-            let proto = forwarded.published.proto;
-            let port = forwarded.published.first;
-            let seen = protection.seen_port(forwarded);
-            let class = (
-                is_v6,
-                proto,
-                forward.class(seen),
-                forward.class(port),
-                input.class(port),
-            );
+        let parts = needs.published.iter().flat_map(|port| forward.split(port));
+        let parts = parts.flat_map(|port| {
+            if port.vip.is_ipv6() {
+                input.split(&port)
+            } else {
+                vec![port]
+            }
+        });
+        for port in parts {
+            let is_v6 = port.vip.is_ipv6();
+            let ports = port.published;
             let drops = by_class
-                .entry(class)
-                .or_insert_with(|| self.default_drops(forwarded, seen));
-            are_all_closed &= is_v6 || drops.iter().any(|found| found.is_closed);
+                .entry((forward.class(&port), input.class(&port)))
+                .or_insert_with(|| self.default_drops(self.probes(&port, needs)));
+            if is_v6 == is_v6_only {
+                are_all_closed &= drops.iter().any(|found| found.is_closed);
+                first_note.get_or_insert(self.report.notes.len());
+            }
 
-            for DefaultDrop {
-                table, hook, chain, ..
-            } in drops
-            {
-                let traffic = match hook {
-                    Hook::Input => Traffic::Ipv6Clients(proto, port),
-                    _ => Traffic::Published {
-                        is_v6,
-                        proto,
-                        port,
-                        seen,
-                    },
+            // A rule for the containers' port turns renumbering on.
+            let targets = Span::new(ports.proto, port.target, ports.last - ports.first + 1);
+            let seen = (needs.changes_packets || port.vip_port == port.target).then_some(targets);
+            let range = needs.ranges[usize::from(is_v6)];
+            for found in drops {
+                let traffic = match found.hook {
+                    Hook::Input => Traffic::Ipv6Clients(ports),
+                    _ => Traffic::Published { range, ports, seen },
                 };
-                let Advice { allow, is_saved } = self.files.allow(table, chain, traffic);
-                let chain = table.full_name(chain);
-                self.report.notes.push(KernelWarning::PublishedPortDropped {
-                    proto,
-                    port,
-                    is_v6,
-                    chain,
-                    allow,
-                    is_saved,
-                });
+                self.note_dropped(found, ports, is_v6, traffic);
             }
         }
 
         // A firewall that admits nobody to any port was not written with these ports in mind.
-        let has_ipv4 = needs.published.iter().any(|port| port.vip.is_ipv4());
-        if has_ipv4 && are_all_closed && !self.report.notes.is_empty() {
-            let first = self.report.notes.remove(0);
-            self.warn(first);
+        if let Some(first) = first_note.filter(|_| are_all_closed) {
+            let note = self.report.notes.remove(first);
+            self.warn(note);
         }
     }
 
-    /// Returns the chains that drop the clients of a port, unless a rule lists them.
-    fn default_drops(&self, port: &Forwarded, seen: u16) -> Vec<DefaultDrop<'a>> {
+    /// Checks the whole range, because only kube-proxy knows the ports and their pods.
+    fn check_node_ports(&mut self, needs: &Needs) {
+        if !needs.has_node_ports {
+            return;
+        }
+
+        let range = needs.ranges[0];
+        let port = Forwarded {
+            published: NODE_PORTS,
+            vip: range.addr(),
+            vip_port: NODE_PORTS.first,
+            target: NODE_PORTS.first,
+        };
+        let traffic = Traffic::Published {
+            range,
+            ports: NODE_PORTS,
+            seen: None,
+        };
+        for found in self.default_drops(self.probes(&port, needs)) {
+            // No command makes a strict firewalld admit kube-proxy's translations.
+            if found.table.owner() != Owner::Firewalld {
+                self.note_dropped(&found, NODE_PORTS, false, traffic);
+            }
+        }
+    }
+
+    fn note_dropped(
+        &mut self,
+        found: &DefaultDrop<'_>,
+        ports: Span,
+        is_v6: bool,
+        traffic: Traffic,
+    ) {
+        self.report.notes.push(KernelWarning::PublishedPortDropped {
+            proto: ports.proto,
+            port: ports.first,
+            last_port: ports.last,
+            is_v6,
+            chain: found.table.full_name(&found.at.chain),
+            advice: self.files.allow(found.table, &found.at, traffic),
+        });
+    }
+
+    /// Returns the packets of a port's outside clients.
+    fn probes(&self, port: &Forwarded, needs: &Needs) -> Vec<(Hook, Packet)> {
         let mut probes = Vec::new();
         for uplink in uplinks(self.devices) {
-            let addresses = uplink.into_iter().flat_map(|device| &device.addresses);
-            let address = addresses.map(|net| net.addr()).find(IpAddr::is_ipv6);
             if port.vip.is_ipv6() {
+                let others = self
+                    .devices
+                    .iter()
+                    .filter(|device| uplink.is_none() || device.is_loopback);
+                let address = uplink
+                    .into_iter()
+                    .chain(others)
+                    .flat_map(Device::ips)
+                    .find(IpAddr::is_ipv6);
                 // An uplink without an IPv6 address has no such clients.
                 if address.is_none() {
                     continue;
                 }
-                probes.push((
-                    Hook::Input,
-                    to_socket(uplink, address, port.published.proto, port.published.first),
-                ));
+                probes.push((Hook::Input, to_socket(uplink, address, port.published)));
             }
-            probes.push((Hook::Forward, port.packet(uplink, seen)));
+            let Forms { seen, applied } = port.forms(uplink, needs);
+            probes.extend([(Hook::Forward, applied), (Hook::Forward, seen)]);
         }
+        probes
+    }
 
+    /// Returns the chains that drop these packets, unless a rule lists the client.
+    fn default_drops(&self, probes: Vec<(Hook, Packet)>) -> Vec<DefaultDrop<'a>> {
         let mut found = BTreeMap::new();
         for (hook, packet) in probes {
             for (table, fate) in fates(self.tables, hook, &packet) {
                 if let Some(dropped) = fate.default_drop() {
-                    let chain = dropped.at.chain.clone();
+                    let at = dropped.at.clone();
                     let key = (
                         table.is_legacy,
-                        table.full_name(&chain),
+                        table.full_name(&at.chain),
                         hook == Hook::Input,
                     );
-                    found.insert(
-                        key,
-                        DefaultDrop {
-                            table,
-                            hook,
-                            chain,
-                            is_closed: fate.is_closed(),
-                        },
-                    );
+                    let first = found.entry(key).or_insert(DefaultDrop {
+                        table,
+                        hook,
+                        at,
+                        is_closed: false,
+                    });
+                    first.is_closed |= fate.is_closed();
                 }
             }
         }
@@ -309,7 +432,8 @@ impl<'a> Diagnosis<'a> {
 
     fn check_lans(&mut self, needs: &Needs) {
         for &subnet in &needs.lans {
-            let device = self.devices.iter().find(|device| {
+            let mut cards = self.devices.iter().filter(|device| !device.is_loopback);
+            let device = cards.find(|device| {
                 device
                     .addresses
                     .iter()
@@ -326,14 +450,10 @@ impl<'a> Diagnosis<'a> {
             for (table, fate) in fates(self.tables, Hook::Forward, &packet) {
                 let is_closed = fate.admitted().intersection(&machines).is_empty();
                 if let Some(dropped) = fate.unconsidered_drop().filter(|_| is_closed) {
-                    let Advice { allow, is_saved } =
-                        self.files
-                            .allow(table, &dropped.at.chain, Traffic::Lan(subnet, range));
-                    self.warn(KernelWarning::LanDropped {
-                        subnet,
-                        allow,
-                        is_saved,
-                    });
+                    let advice = self
+                        .files
+                        .allow(table, &dropped.at, Traffic::Lan(subnet, range));
+                    self.warn(KernelWarning::LanDropped { subnet, advice });
                 }
             }
         }
@@ -343,7 +463,7 @@ impl<'a> Diagnosis<'a> {
 struct DefaultDrop<'a> {
     table: &'a Table,
     hook: Hook,
-    chain: String,
+    at: Position,
     /// Whether no client passes.
     is_closed: bool,
 }

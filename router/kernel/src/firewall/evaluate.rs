@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::matching::Match;
 use super::ranges::Ranges;
-use super::{Base, Chains, Packet, Verdict};
+use super::{Base, Chains, Packet, Rule, Verdict};
 
 /// Maximum depth of jumps, as in the kernel.
 const MAX_DEPTH: usize = 16;
@@ -29,6 +29,8 @@ pub(super) struct Dropped {
 #[derive(Debug, Default)]
 pub(super) struct Fate {
     drops: Vec<(Dropped, Ranges)>,
+    /// Rules with an unknown condition that can lead to a drop.
+    pub(super) skipped: BTreeSet<Position>,
     /// Whether a rule with an unknown condition lets some of the dropped packets pass.
     pub(super) has_exceptions: bool,
     /// Whether a rule that names `weft0` or the packet's port accepts some packets.
@@ -56,10 +58,6 @@ impl Fate {
         self.default_drop().filter(|_| !self.has_specific_accept)
     }
 
-    pub(super) fn has_specific_drop(&self) -> bool {
-        self.drops.iter().any(|(dropped, _)| dropped.is_specific)
-    }
-
     /// Whether no packet passes, whatever its unknown properties are.
     pub(super) fn is_closed(&self) -> bool {
         !self.has_exceptions && self.admitted().is_empty()
@@ -78,6 +76,8 @@ pub(super) enum Checks {
 struct Walk<'a> {
     chains: &'a Chains,
     packet: &'a Packet,
+    /// The same packet with its second port.
+    alias: Option<Packet>,
     checks: Checks,
     fate: Fate,
 }
@@ -98,7 +98,7 @@ impl Walk<'_> {
         let mut returned = Vec::new();
         let mut is_check = false;
         for rule in self.chains.chains.get(chain).into_iter().flatten() {
-            let Some(found) = self.chains.matches(rule, self.packet) else {
+            let Some(found) = self.matches(rule) else {
                 continue;
             };
             let matched = clients.intersection(&found.clients);
@@ -109,7 +109,15 @@ impl Walk<'_> {
             let is_specific = is_specific || found.is_specific;
             self.fate.has_specific_accept |= is_specific && *verdict == Verdict::Accept;
             self.fate.has_exceptions |= found.has_exemptions;
+            let position = || Position {
+                chain: chain.to_owned(),
+                rule: Some(rule.handle),
+            };
             if is_check || !self.applies(&found) {
+                if found.is_uncertain && self.chains.can_end_in(&found, &Verdict::Drop, self.packet)
+                {
+                    self.fate.skipped.insert(position());
+                }
                 self.fate.has_exceptions |= found.verdicts != [Verdict::Drop];
                 // A return from a base chain ends at its policy.
                 is_check |=
@@ -119,7 +127,7 @@ impl Walk<'_> {
 
             clients = clients.without(&matched);
             match verdict {
-                Verdict::Accept => {}
+                Verdict::Accept | Verdict::SourceNat => {}
                 Verdict::Return => returned.push(matched),
                 Verdict::Goto(to) => returned.push(self.chain(to, matched, is_specific, depth + 1)),
                 Verdict::Jump(to) => {
@@ -129,11 +137,13 @@ impl Walk<'_> {
                     }
                 }
                 Verdict::Drop => {
-                    let at = Position {
-                        chain: chain.to_owned(),
-                        rule: Some(rule.handle),
-                    };
-                    self.fate.drops.push((Dropped { at, is_specific }, matched));
+                    self.fate.drops.push((
+                        Dropped {
+                            at: position(),
+                            is_specific,
+                        },
+                        matched,
+                    ));
                 }
             }
         }
@@ -142,6 +152,13 @@ impl Walk<'_> {
             .flat_map(Ranges::iter)
             .chain(clients.iter())
             .collect()
+    }
+
+    fn matches(&self, rule: &Rule) -> Option<Match> {
+        self.chains.matches(rule, self.packet).or_else(|| {
+            let found = self.chains.matches(rule, self.alias.as_ref()?)?;
+            found.is_specific.then_some(found)
+        })
     }
 
     fn applies(&self, found: &Match) -> bool {
@@ -155,6 +172,13 @@ impl Chains {
         let mut walk = Walk {
             chains: self,
             packet,
+            alias: packet
+                .port
+                .zip(packet.alias)
+                .map(|((proto, _), alias)| Packet {
+                    port: Some((proto, alias)),
+                    ..packet.clone()
+                }),
             checks,
             fate: Fate::default(),
         };
@@ -202,14 +226,26 @@ impl Chains {
         verdicts.any(|verdict| verdict.target() == Some(to))
     }
 
-    /// Whether a rule that follows from this chain selects the addresses of an IPv6 network.
-    pub(crate) fn selects_sources(&self, chain: &str, net: &Ranges) -> bool {
+    /// Whether a rule has this verdict, or jumps to a rule with it.
+    fn can_end_in(&self, rule: &Match, verdict: &Verdict, packet: &Packet) -> bool {
+        let targets = rule.verdicts.iter().filter_map(Verdict::target);
+        let mut later = targets.flat_map(|to| self.reachable(to, packet));
+        rule.verdicts.contains(verdict) || later.any(|found| found.verdicts.contains(verdict))
+    }
+
+    /// Returns the IPv6 networks that this chain selects for source NAT.
+    pub(crate) fn masqueraded(&self, chain: &str) -> Ranges {
         let packet = Packet {
             is_v6: true,
             ..Packet::default()
         };
-        self.reachable(chain, &packet).iter().any(|found| {
-            !found.clients.is_majority() && !found.clients.intersection(net).is_empty()
-        })
+        let mut rules = self.reachable(chain, &packet);
+        rules.retain(|found| {
+            !found.clients.is_majority() && self.can_end_in(found, &Verdict::SourceNat, &packet)
+        });
+        rules
+            .iter()
+            .flat_map(|found| found.clients.iter())
+            .collect()
     }
 }

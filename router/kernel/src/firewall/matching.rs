@@ -21,6 +21,8 @@ pub(super) struct Match {
     pub(super) is_specific: bool,
     /// Ports that the rule names, if the packet's port is unknown.
     pub(super) ports: Vec<Ranges>,
+    /// Destinations that the rule names, if the packet's destination is unknown.
+    pub(super) destinations: Vec<Ranges>,
 }
 
 #[derive(Clone, Default)]
@@ -80,7 +82,7 @@ impl Register {
     fn spans<'a>(&self, set: &'a [Element]) -> Option<Vec<((u128, u128), &'a Element)>> {
         let length = match (&self.value, self.field) {
             (Some(value), _) => value.len(),
-            (None, Field::Source) => 16,
+            (None, Field::Source | Field::Destination) => 16,
             (None, _) => 2,
         };
         if set.iter().any(|element| element.key.len() != length) {
@@ -122,6 +124,10 @@ impl Match {
                     .iter()
                     .map(|(first, last)| (first >> 112, last >> 112));
                 self.ports.push(ports.collect());
+            }
+            (None, Field::Destination) => {
+                self.is_uncertain = true;
+                self.destinations.push(values);
             }
             (None, _) => self.is_uncertain = true,
         }
@@ -174,6 +180,7 @@ impl Chains {
             has_exemptions: false,
             is_specific: false,
             ports: Vec::new(),
+            destinations: Vec::new(),
         };
         let load = |field| Register {
             field,
@@ -228,7 +235,13 @@ impl Chains {
                     is_verdict_map: true,
                     ..
                 } => {
-                    found.look_up_verdict(&read(register), self.sets.get(set)?);
+                    if let Some(map) = self.sets.get(set) {
+                        found.look_up_verdict(&read(register), map);
+                    } else {
+                        // A map that was not read can drop any packet.
+                        found.is_uncertain = true;
+                        found.verdicts.push(Verdict::Drop);
+                    }
                 }
                 Expression::LookUp {
                     register,

@@ -12,6 +12,8 @@ pub(crate) struct Needs {
     /// Whether rules can change packets. In a user namespace they can't.
     pub(crate) changes_packets: bool,
     pub(crate) published: Vec<Forwarded>,
+    /// Whether kube-proxy forwards NodePorts to the cluster.
+    pub(crate) has_node_ports: bool,
     /// The cluster's IPv4 and IPv6 range.
     pub(crate) ranges: [IpNet; 2],
     /// Subnets of the LANs that this host serves.
@@ -23,7 +25,7 @@ pub(crate) struct Needs {
     pub(crate) name_server: Option<IpAddr>,
 }
 
-/// A published port or range in one IP version.
+/// A published port or range in one IP version. A range has the same numbers on all sides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
     pub published: Span,
@@ -40,7 +42,14 @@ pub(crate) struct Device {
     pub(crate) name: String,
     pub(crate) index: u32,
     pub(crate) is_uplink: bool,
+    pub(crate) is_loopback: bool,
     pub(crate) addresses: Vec<IpNet>,
+}
+
+impl Device {
+    pub(super) fn ips(&self) -> impl Iterator<Item = IpAddr> + '_ {
+        self.addresses.iter().map(IpNet::addr)
+    }
 }
 
 /// Returns the uplinks, or one unknown device if there are none.

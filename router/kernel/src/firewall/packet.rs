@@ -27,6 +27,8 @@ pub(crate) struct Packet {
     pub(crate) destination: Option<IpAddr>,
     /// Transport protocol and destination port.
     pub(crate) port: Option<(u8, u16)>,
+    /// A second destination port. Rules that name it match, too.
+    pub(crate) alias: Option<u16>,
     /// Destination port before the translation.
     pub(crate) original_port: Option<u16>,
     /// Whether the packet was translated (DNAT), as for published ports.

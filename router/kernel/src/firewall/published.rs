@@ -9,25 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use weft_model::Proto;
+use weft_model::objects::Span;
 
 use super::Packet;
-use super::needs::{Device, Forwarded, Needs, uplinks};
+use super::needs::{Device, Forwarded, Needs};
 use super::packet::OTHER_DEVICE;
-use super::ranges::Ranges;
+use super::ranges::{Ranges, aligned, bytes_of};
 use super::table::{Hook, Table, bases, fates};
 
 /// The rules that weft's own table needs because of the host's firewall.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Protection {
-    /// The first entrance that matches a packet decides.
-    pub(crate) entrances: Vec<Entrance>,
-    /// Limits for all devices, where packets can't be renumbered.
-    pub(crate) limits: Vec<Limit>,
+    /// Limits from the rules for incoming IPv6 traffic. The first matching entrance decides.
+    pub(crate) input: Vec<Entrance>,
+    /// Limits from rules for forwarded traffic that name the port that the kernel does not show.
+    pub(crate) forward: Vec<Entrance>,
     /// The containers' port for a port of a virtual IP.
     pub(crate) renumbered: BTreeMap<(Proto, IpAddr, u16), u16>,
 }
 
-/// The limits for IPv6 clients that arrive at a device and address. `None` matches all.
+/// The limits for clients that arrive at a device and address. `None` matches all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entrance {
     pub(crate) device: Option<Device>,
@@ -44,15 +45,39 @@ pub(crate) struct Limit {
     pub(crate) clients: Ranges,
 }
 
-/// The ports that rules name. Ports between the same bounds are evaluated only once.
-pub(super) struct NamedPorts {
-    named: BTreeSet<Ranges>,
-    bounds: BTreeSet<u128>,
+/// The ports and destinations that rules name. Packets that no rule distinguishes are evaluated
+/// only once.
+pub(super) struct Named {
+    ports: BTreeSet<Ranges>,
+    port_bounds: BTreeSet<u128>,
+    address_bounds: BTreeSet<u128>,
 }
 
-impl NamedPorts {
+/// Equal for published ports that all rules treat alike.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Class {
+    is_v6: bool,
+    proto: Proto,
+    vip: u128,
+    ports: [u128; 3],
+}
+
+/// Returns the values at which one of the ranges begins or has ended.
+fn bounds(named: &BTreeSet<Ranges>) -> BTreeSet<u128> {
+    let ranges = named.iter().flat_map(Ranges::iter);
+    ranges
+        .flat_map(|(first, last)| [first, last.saturating_add(1)])
+        .collect()
+}
+
+fn lower_bound(bounds: &BTreeSet<u128>, value: u128) -> u128 {
+    bounds.range(..=value).next_back().copied().unwrap_or(0)
+}
+
+impl Named {
     pub(super) fn at(tables: &[Table], hook: Hook) -> Self {
-        let mut named = BTreeSet::new();
+        let mut ports = BTreeSet::new();
+        let mut destinations = BTreeSet::new();
         for is_v6 in [false, true] {
             let packet = match hook {
                 Hook::Forward => Packet {
@@ -65,50 +90,126 @@ impl NamedPorts {
                 },
             };
             for (table, base) in bases(tables, hook, is_v6) {
-                let rules = table.rules.reachable(&base.name, &packet);
-                named.extend(rules.into_iter().flat_map(|found| found.ports));
+                for found in table.rules.reachable(&base.name, &packet) {
+                    ports.extend(found.ports);
+                    destinations.extend(found.destinations);
+                }
             }
         }
-
-        let ranges = named.iter().flat_map(Ranges::iter);
-        let bounds = ranges
-            .flat_map(|(first, last)| [first, last + 1])
-            .chain([0, 1 << 16])
-            .collect();
-        Self { named, bounds }
+        Self {
+            port_bounds: bounds(&ports),
+            address_bounds: bounds(&destinations),
+            ports,
+        }
     }
 
-    /// Returns the lowest port of the range that all rules treat like this port.
-    pub(super) fn class(&self, port: u16) -> u128 {
-        self.bounds
-            .range(..=u128::from(port))
-            .next_back()
-            .copied()
-            .unwrap_or(0)
+    pub(super) fn class(&self, port: &Forwarded) -> Class {
+        let ports = [port.published.first, port.vip_port, port.target];
+        Class {
+            is_v6: port.vip.is_ipv6(),
+            proto: port.published.proto,
+            vip: self.address_class(port.vip),
+            ports: ports.map(|port| lower_bound(&self.port_bounds, port.into())),
+        }
     }
 
-    fn classes(&self) -> impl Iterator<Item = Ranges> + '_ {
-        let pairs = self.bounds.iter().zip(self.bounds.iter().skip(1));
-        pairs.map(|(first, next)| Ranges::between(*first, next - 1))
+    fn address_class(&self, address: IpAddr) -> u128 {
+        lower_bound(&self.address_bounds, aligned(&bytes_of(address)))
+    }
+
+    /// Returns the host's IPv6 addresses, in groups that all rules treat alike. A client can use
+    /// each of them through any device.
+    pub(super) fn address_groups(&self, devices: &[Device]) -> Vec<Vec<IpAddr>> {
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for ip in devices.iter().flat_map(Device::ips).filter(IpAddr::is_ipv6) {
+            groups.entry(self.address_class(ip)).or_default().push(ip);
+        }
+        groups.into_values().collect()
+    }
+
+    /// Splits a range into the parts that rules distinguish.
+    pub(super) fn split(&self, port: &Forwarded) -> Vec<Forwarded> {
+        let (first, last) = port.ports();
+        let mut parts = Vec::new();
+        let mut rest = port.clone();
+        for bound in self.port_bounds.range(first + 1..last + 1) {
+            let first = *bound as u16;
+            let next = Forwarded {
+                published: Span {
+                    first,
+                    ..port.published
+                },
+                vip: port.vip,
+                vip_port: first,
+                target: first,
+            };
+            rest.published.last = first - 1;
+            parts.push(rest);
+            rest = next;
+        }
+        parts.push(rest);
+        parts
+    }
+
+    /// Groups ports by their class. Returns one port of each class, and the numbers of all.
+    pub(super) fn groups<'a>(
+        &self,
+        ports: impl Iterator<Item = &'a Forwarded>,
+    ) -> Vec<(Forwarded, Ranges)> {
+        let mut groups = BTreeMap::new();
+        for part in ports.flat_map(|port| self.split(port)) {
+            let numbers = part.ports();
+            let (_, all) = groups
+                .entry(self.class(&part))
+                .or_insert((part, Vec::new()));
+            all.push(numbers);
+        }
+        groups
+            .into_values()
+            .map(|(port, all)| (port, all.into_iter().collect()))
+            .collect()
     }
 
     fn distinguish(&self, one: u16, other: u16) -> bool {
-        self.named
+        self.ports
             .iter()
             .any(|ports| ports.contains(one.into()) != ports.contains(other.into()))
     }
 }
 
+/// A client's first packet after the translation. The client must pass in both forms.
+pub(super) struct Forms {
+    /// The packet that the kernel shows to the rules.
+    pub(super) seen: Packet,
+    /// The packet for which weft applies the rules itself.
+    pub(super) applied: Packet,
+}
+
 impl Forwarded {
-    /// Returns a client's first packet after the translation, with this destination port.
-    pub(super) fn packet(&self, from: Option<&Device>, port: u16) -> Packet {
-        Packet {
-            from_index: from.map(|device| device.index),
+    pub(super) fn forms(&self, from: Option<&Device>, needs: &Needs) -> Forms {
+        let packet = |port, alias| Packet {
+            from_index: Some(from.map_or(0, |device| device.index)),
             destination: Some(self.vip),
             port: Some((self.published.proto.number(), port)),
+            alias,
             original_port: Some(self.published.first),
             is_translated: true,
-            ..Packet::to_cluster(from.map(|device| &*device.name), self.vip.is_ipv6())
+            ..Packet::to_cluster(
+                Some(from.map_or(OTHER_DEVICE, |device| &device.name)),
+                self.vip.is_ipv6(),
+            )
+        };
+        if needs.changes_packets {
+            // Renumbering must not void a rule against the virtual IP's own port.
+            Forms {
+                seen: packet(self.target, None),
+                applied: packet(self.target, Some(self.vip_port)),
+            }
+        } else {
+            Forms {
+                seen: packet(self.vip_port, None),
+                applied: packet(self.target, None),
+            }
         }
     }
 
@@ -122,12 +223,7 @@ impl Forwarded {
 }
 
 /// Returns the packet of an IPv6 client to a socket of the host.
-pub(super) fn to_socket(
-    device: Option<&Device>,
-    address: Option<IpAddr>,
-    proto: Proto,
-    port: u16,
-) -> Packet {
+pub(super) fn to_socket(device: Option<&Device>, address: Option<IpAddr>, ports: Span) -> Packet {
     Packet {
         from: Some(
             device
@@ -137,8 +233,8 @@ pub(super) fn to_socket(
         from_index: Some(device.map_or(0, |device| device.index)),
         is_v6: true,
         destination: address,
-        port: Some((proto.number(), port)),
-        original_port: Some(port),
+        port: Some((ports.proto.number(), ports.first)),
+        original_port: Some(ports.first),
         ..Packet::default()
     }
 }
@@ -152,102 +248,109 @@ fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges {
 
 impl Protection {
     pub(crate) fn of(tables: &[Table], needs: &Needs, devices: &[Device]) -> Self {
-        let mut protection = Self {
-            entrances: entrances(tables, needs, devices),
-            ..Self::default()
-        };
+        if tables.is_empty() {
+            return Self::default();
+        }
 
-        let named = NamedPorts::at(tables, Hook::Forward);
-        let uplink = uplinks(devices)[0];
+        let named = Named::at(tables, Hook::Forward);
+        let mut by_class = BTreeMap::new();
+        let mut moved = Vec::new();
         for port in &needs.published {
-            if !named.distinguish(port.vip_port, port.target) {
-                continue;
-            }
-
-            let as_translated = port.packet(uplink, port.vip_port);
-            let clients = admitted(tables, Hook::Forward, &port.packet(uplink, port.target));
-            let strangers = admitted(tables, Hook::Forward, &as_translated).without(&clients);
-            let is_denied = fates(tables, Hook::Forward, &as_translated)
-                .iter()
-                .any(|(_, fate)| fate.has_specific_drop());
-
-            // A stricter rule against the virtual IP's own port stays in force.
-            if needs.changes_packets && !(is_denied && strangers.is_empty()) {
-                protection.renumbered.insert(port.key(), port.target);
-            } else if !strangers.is_empty() {
-                protection.limits.push(Limit {
-                    is_v6: port.vip.is_ipv6(),
-                    proto: port.published.proto,
-                    ports: [port.ports()].into_iter().collect(),
-                    clients,
-                });
+            let is_distinguished = by_class
+                .entry(named.class(port))
+                .or_insert_with(|| named.distinguish(port.vip_port, port.target));
+            if *is_distinguished {
+                moved.push(port);
             }
         }
-        protection
-    }
 
-    /// Returns the destination port that rules for forwarded traffic see.
-    pub(super) fn seen_port(&self, port: &Forwarded) -> u16 {
-        *self.renumbered.get(&port.key()).unwrap_or(&port.vip_port)
+        let groups = named.groups(moved.iter().copied());
+        let forward = entrances(devices, &[], |device, _| {
+            limits(&groups, |port| {
+                let Forms { seen, applied } = port.forms(device, needs);
+                let clients = admitted(tables, Hook::Forward, &applied);
+                let strangers = admitted(tables, Hook::Forward, &seen).without(&clients);
+                strangers.complement()
+            })
+        });
+        let renumbered = moved.iter().filter(|_| needs.changes_packets);
+        Self {
+            input: input_entrances(tables, needs, devices),
+            forward,
+            renumbered: renumbered.map(|port| (port.key(), port.target)).collect(),
+        }
     }
 }
 
-/// Returns the entrances whose limits differ from those of the more general entrance after them.
-fn entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<Entrance> {
-    let named = NamedPorts::at(tables, Hook::Input);
-    let mut groups = Vec::new();
-    for proto in [Proto::Tcp, Proto::Udp] {
-        let ports = needs
-            .published
-            .iter()
-            .filter(|port| port.vip.is_ipv6() && port.published.proto == proto);
-        let ports: Ranges = ports.map(Forwarded::ports).collect();
-        groups.extend(
-            named
-                .classes()
-                .map(|class| (proto, class.intersection(&ports))),
-        );
+fn input_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<Entrance> {
+    let named = Named::at(tables, Hook::Input);
+    let groups = named.groups(needs.published.iter().filter(|port| port.vip.is_ipv6()));
+    entrances(
+        devices,
+        &named.address_groups(devices),
+        |device, address| {
+            limits(&groups, |port| {
+                let packet = to_socket(device, address, port.published);
+                admitted(tables, Hook::Input, &packet)
+            })
+        },
+    )
+}
+
+/// Returns one limit for all ports that admit the same clients.
+fn limits(groups: &[(Forwarded, Ranges)], clients: impl Fn(&Forwarded) -> Ranges) -> Vec<Limit> {
+    let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (port, numbers) in groups {
+        let key = (port.vip.is_ipv6(), port.published.proto, clients(port));
+        found.entry(key).or_default().extend(numbers.iter());
     }
 
-    let entrance = |device: Option<&Device>, address| {
-        let limits = groups.iter().filter_map(|(proto, ports)| {
-            let (port, _) = ports.iter().next()?;
-            let clients = admitted(
-                tables,
-                Hook::Input,
-                &to_socket(device, address, *proto, port as u16),
-            );
-            (clients != Ranges::all()).then(|| Limit {
-                is_v6: true,
-                proto: *proto,
-                ports: ports.clone(),
-                clients,
-            })
+    let limits = found
+        .into_iter()
+        .map(|((is_v6, proto, clients), ports)| Limit {
+            is_v6,
+            proto,
+            ports: ports.into_iter().collect(),
+            clients,
         });
-        Entrance {
-            device: device.cloned(),
-            address,
-            limits: limits.collect(),
+    limits
+        .filter(|limit| limit.clients != Ranges::all())
+        .collect()
+}
+
+/// Returns the entrances whose limits differ from those of the more general entrances after them.
+fn entrances(
+    devices: &[Device],
+    address_groups: &[Vec<IpAddr>],
+    limits: impl Fn(Option<&Device>, Option<IpAddr>) -> Vec<Limit>,
+) -> Vec<Entrance> {
+    let by_address = |device| {
+        let elsewhere = limits(device, None);
+        let mut found = Vec::new();
+        for group in address_groups {
+            let here = limits(device, group.first().copied());
+            if here != elsewhere {
+                found.extend(group.iter().map(|ip| (Some(*ip), here.clone())));
+            }
         }
+        found.push((None, elsewhere));
+        found
     };
 
+    let general = by_address(None);
+    let cards = devices.iter().filter(|device| !device.is_loopback);
+    let special = cards
+        .map(|device| (Some(device), by_address(Some(device))))
+        .filter(|(_, own)| *own != general);
+
     let mut found = Vec::new();
-    let general = entrance(None, None);
-    for device in devices {
-        let of_device = entrance(Some(device), None);
-        let addresses = device
-            .addresses
-            .iter()
-            .map(|net| net.addr())
-            .filter(IpAddr::is_ipv6);
-        let at_addresses = addresses.map(|address| entrance(Some(device), Some(address)));
-        found.extend(at_addresses.filter(|entrance| entrance.limits != of_device.limits));
-        if of_device.limits != general.limits {
-            found.push(of_device);
-        }
+    for (device, own) in special.chain([(None, general.clone())]) {
+        found.extend(own.into_iter().map(|(address, limits)| Entrance {
+            device: device.cloned(),
+            address,
+            limits,
+        }));
     }
-    if !general.limits.is_empty() {
-        found.push(general);
-    }
+    found.pop_if(|last| last.limits.is_empty());
     found
 }

@@ -105,6 +105,7 @@ fn expressions(words: &[&str], known: &Chains) -> Vec<Expression> {
                 vec![0],
                 value() == "REPLY",
             )),
+            "--rt-type" => expressions.push(Expression::never()),
             "--match-set" if is_not => expressions.push(Expression::NotListed),
             "-j" | "-g" => {
                 // The target's own options follow.

@@ -1,5 +1,6 @@
 use weft_model::Proto;
 use weft_model::objects::Span;
+use weft_model::warning::Remedy;
 
 use super::advice::BootFiles;
 use super::diagnosis::{Diagnosis, FirewallReport};
@@ -9,6 +10,7 @@ use super::openings::Openings;
 use super::published::Protection;
 use super::table::{Table, TableFamily};
 use super::*;
+use crate::warning::KernelWarning;
 
 /// Parses iptables rules that are separated by semicolons. `policy` is that of `FORWARD`.
 fn table(policy: &str, rules: &str) -> Table {
@@ -25,7 +27,11 @@ fn uplink() -> [Device; 1] {
         name: "eth0".to_owned(),
         index: 2,
         is_uplink: true,
-        addresses: vec!["2001:db8::1/64".parse().unwrap()],
+        is_loopback: false,
+        addresses: vec![
+            "198.51.100.1/24".parse().unwrap(),
+            "2001:db8::1/64".parse().unwrap(),
+        ],
     }]
 }
 
@@ -217,6 +223,7 @@ fn publishing(vip: &str) -> Needs {
         forwards: true,
         changes_packets: true,
         published: vec![port],
+        ranges: ["10.32.0.0/12", "fd00::/64"].map(|net| net.parse().unwrap()),
         ..Needs::default()
     }
 }
@@ -251,7 +258,7 @@ fn ipv6_clients_are_those_that_input_admits() {
         };
         let protection = Protection::of(&[table], &publishing("fd00::1"), &uplink());
         let clients = protection
-            .entrances
+            .input
             .first()
             .map(|first| first.limits[0].clients.clone());
         assert_eq!(clients, expected, "{rules}");
@@ -263,7 +270,7 @@ fn packets_are_renumbered_only_for_rules_that_need_it() {
     for (rule, expected) in [
         ("--dport 80 -j DROP", true),
         ("--dport 8080 -j ACCEPT", true),
-        ("--dport 8080 -j DROP", false),
+        ("--dport 8080 -j DROP", true),
         ("--dport 443 -j DROP", false),
         ("-o docker0 --dport 80 -j ACCEPT", false),
     ] {
@@ -274,11 +281,15 @@ fn packets_are_renumbered_only_for_rules_that_need_it() {
 }
 
 fn report(table: Table) -> FirewallReport {
+    diagnose(table, &publishing("10.47.0.2"), &uplink(), "")
+}
+
+/// `saved` is the text of `/etc/iptables/rules.v4`.
+fn diagnose(table: Table, needs: &Needs, devices: &[Device], saved: &str) -> FirewallReport {
     let tables = [table];
-    let devices = uplink();
-    let files = BootFiles::default();
-    let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
-    diagnosis.check(&publishing("10.47.0.2"), &Protection::default());
+    let files = BootFiles(vec![("/etc/iptables/rules.v4", saved.to_owned())]);
+    let mut diagnosis = Diagnosis::new(&tables, devices, &files);
+    diagnosis.check(needs);
     diagnosis.report
 }
 
@@ -290,7 +301,7 @@ fn a_list_of_clients_is_a_note_and_a_closed_host_a_warning() {
     assert!(
         found.warnings[0]
             .to_string()
-            .contains("add it to the rules that load at boot")
+            .contains("then save the firewall's rules")
     );
 
     let found = report(table(
@@ -315,5 +326,175 @@ fn advice_for_iptables_legacy_keeps_docker_user_in_force() {
     assert!(
         text.contains("-A FORWARD -o weft0") && !text.contains("-I"),
         "{text}"
+    );
+}
+
+#[test]
+fn advice_for_ufw_names_the_cluster_and_the_container_s_port() {
+    let rules = "ufw-user-forward -s 192.0.2.7/32 -j DROP; FORWARD -i eth0 --ctstate NEW -j DROP";
+    assert_eq!(
+        report(table("ACCEPT", rules)).warnings[0].remedy().unwrap(),
+        "ufw route allow from 192.0.2.0/24 to 10.32.0.0/12 port 80 proto tcp"
+    );
+}
+
+#[test]
+fn advice_follows_the_bans_and_saves_no_rule_number() {
+    let table = Table {
+        is_legacy: true,
+        ..table("ACCEPT", "FORWARD -j mine; FORWARD -i eth+ -j DROP")
+    };
+    let saved = "*filter\n:FORWARD ACCEPT\n-A FORWARD -i eth+ -j DROP\nCOMMIT\n";
+    let found = diagnose(table, &publishing("10.47.0.2"), &uplink(), saved);
+    let rule = "-o weft0 -m conntrack --ctdir REPLY -j ACCEPT";
+    assert_eq!(
+        found.warnings[0].remedy().unwrap(),
+        format!(
+            "iptables-legacy -I FORWARD 2 {rule} && sed -i '/^[*]filter/,/^COMMIT/\
+             s|^-A FORWARD -i eth. -j DROP$|-A FORWARD {rule}\\n&|' /etc/iptables/rules.v4"
+        )
+    );
+}
+
+#[test]
+fn drops_for_both_numbers_of_a_port_apply() {
+    let others = Ranges::of_net("192.0.2.7/32".parse().unwrap()).complement();
+    let ban = "FORWARD -s 192.0.2.7/32 --dport 8080 -j DROP";
+    let accept = "FORWARD --dport 80 -j ACCEPT";
+    for (rules, expected) in [
+        (format!("{accept}; FORWARD --dport 0:32767 -j DROP"), None),
+        (format!("{ban}; {accept}; FORWARD -j DROP"), Some(&others)),
+        (
+            format!("FORWARD --match-set bans src --dport 80 -j DROP; {ban}"),
+            Some(&others),
+        ),
+        (
+            "FORWARD -i eth0 --dport 8080 -j DROP".to_owned(),
+            Some(&Ranges::default()),
+        ),
+    ] {
+        let found = Protection::of(
+            &[table("ACCEPT", &rules)],
+            &publishing("10.47.0.2"),
+            &uplink(),
+        );
+        assert_eq!(found.renumbered.len(), 1, "{rules}");
+        let clients = found.forward.first().map(|first| &first.limits[0].clients);
+        assert_eq!(clients, expected, "{rules}");
+    }
+}
+
+#[test]
+fn a_ban_that_renumbering_voids_is_a_warning() {
+    for (ports, count) in [("8080", 1), ("80,8080", 0), ("80", 0)] {
+        let rule = format!("FORWARD --match-set bans src --dports {ports} -j DROP");
+        assert_eq!(
+            report(table("ACCEPT", &rule)).warnings.len(),
+            count,
+            "{ports}"
+        );
+    }
+}
+
+fn table6(rules: &str) -> Table {
+    Table {
+        family: TableFamily::Ip6,
+        ..table("ACCEPT", rules)
+    }
+}
+
+#[test]
+fn a_drop_for_another_device_s_address_applies() {
+    let [uplink] = uplink();
+    let lo = Device {
+        is_loopback: true,
+        addresses: vec!["fd07::1/128".parse().unwrap()],
+        ..Device::default()
+    };
+    let tables = [table6("INPUT -d fd07::1/128 -j DROP")];
+    let found = Protection::of(&tables, &publishing("fd00::1"), &[uplink, lo]).input;
+    assert_eq!(found.len(), 1);
+    assert_eq!(found[0].device, None);
+    assert_eq!(found[0].address, "fd07::1".parse().ok());
+}
+
+#[test]
+fn a_skipped_drop_for_ipv6_clients_is_a_note() {
+    for (rules, is_noted) in [
+        ("INPUT --match-set bans src -j DROP", true),
+        ("INPUT --match-set bans src -j mine; mine -j DROP", true),
+        ("INPUT --match-set bans src --dport 22 -j DROP", false),
+        ("INPUT -m rt --rt-type 0 -j DROP", false),
+    ] {
+        let notes = diagnose(table6(rules), &publishing("fd00::1"), &uplink(), "").notes;
+        assert_eq!(
+            matches!(notes[..], [KernelWarning::InputRuleSkipped { .. }]),
+            is_noted,
+            "{rules}"
+        );
+    }
+}
+
+#[test]
+fn closed_ipv6_is_a_warning_on_a_host_without_ipv4() {
+    let warnings = |devices: &[Device]| {
+        diagnose(table6("INPUT -j DROP"), &publishing("fd00::1"), devices, "").warnings
+    };
+    let mut devices = uplink();
+    assert_eq!(warnings(&devices), []);
+    devices[0].addresses.remove(0);
+    assert_eq!(warnings(&devices).len(), 1);
+}
+
+#[test]
+fn advice_covers_the_closed_part_of_a_range() {
+    let mut needs = publishing("fd00::1");
+    needs.published[0].published.last = 8089;
+    needs.published[0].target = 8080;
+    let notes = diagnose(
+        table6("INPUT --dport 8080 -j ACCEPT; INPUT -j DROP"),
+        &needs,
+        &uplink(),
+        "",
+    )
+    .notes;
+    assert_eq!(
+        notes[0].remedy().unwrap(),
+        "ip6tables -I INPUT 2 -s 2001:db8::/32 -p tcp --dport 8081:8089 -j ACCEPT"
+    );
+}
+
+#[test]
+fn closed_node_ports_are_a_note() {
+    let needs = Needs {
+        has_node_ports: true,
+        published: Vec::new(),
+        ..publishing("10.47.0.2")
+    };
+    let table = Table {
+        family: TableFamily::Inet,
+        ..table(
+            "DROP",
+            "FORWARD -i weft0 -j ACCEPT; FORWARD --ctdir REPLY -j ACCEPT",
+        )
+    };
+    let allow = diagnose(table, &needs, &uplink(), "").notes[0]
+        .remedy()
+        .unwrap();
+    assert!(
+        allow.starts_with("nft add rule") && allow.contains("30000-32767"),
+        "{allow}"
+    );
+}
+
+#[test]
+fn only_source_nat_makes_a_network_masqueraded() {
+    let mut rules = table6("FORWARD -s fd07::/64 -j mine; mine -j ACCEPT").rules;
+    assert!(rules.masqueraded("FORWARD").is_empty());
+    rules.chains.get_mut("mine").unwrap()[0].expressions =
+        vec![Expression::Verdict(Verdict::SourceNat)];
+    assert_eq!(
+        rules.masqueraded("FORWARD"),
+        Ranges::of_net("fd07::/64".parse().unwrap())
     );
 }

@@ -72,6 +72,7 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     let lans = view.own_externals().filter(|endpoint| endpoint.is_lan());
     let needs = Needs {
         forwards: forward,
+        has_node_ports: local.kube_proxy,
         changes_packets: !local.in_user_namespace,
         ranges: [view.plan.range.into(), range6.into()],
         lans: lans.flat_map(|lan| lan.subnets()).copied().collect(),

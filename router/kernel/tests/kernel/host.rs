@@ -195,7 +195,7 @@ E");
             output.contains("nft delete rule inet filter forward handle"),
             "{output}"
         );
-        let allow = "nft insert rule inet filter input udp dport 6783 accept";
+        let allow = "nft add rule inet filter input udp dport 6783 accept";
         assert!(output.contains(allow), "{output}");
         sh(allow);
         sh("nft flush chain inet filter forward");
@@ -251,6 +251,7 @@ fn only_a_masqueraded_bridge_shows_that_an_engine_needs_ipv6_forwarding() {
                 "nft 'table ip6 engine { chain pass { type filter hook forward priority 0; }; \
                 chain out { type nat hook postrouting priority 100; }; }'",
             );
+            sh("nft add rule ip6 engine out ip6 saddr fd07::/64 ip6 daddr fd08::/64 accept");
             if is_masqueraded {
                 sh("nft add rule ip6 engine out ip6 saddr fd07::/64 masquerade");
             }

@@ -100,6 +100,8 @@ fn weft_works_beside_ufw_and_after_its_reload() {
     h1.publish_web();
     scene.all_ways_are_open(&web);
     let connection = scene.hold();
+    let output = h1.weft(&["doctor"]).stdout;
+    assert!(!output.contains("rule-skipped"), "{output}");
     ufw.run("ufw reload");
     scene.all_ways_are_open(&web);
     wait_for_answers(&scene.lab, &connection);
@@ -239,6 +241,34 @@ fn one_rule_for_the_container_s_port_applies_to_remote_backends() {
 }
 
 #[test]
+fn bans_for_a_set_of_destinations_and_for_the_published_port_apply() {
+    let lab = Lab::new("destinations");
+    let subnet = lab.subnet("a");
+    let [h1, h2, banned] = ["h1", "h2", "banned"].map(|name| lab.host(name, &subnet));
+    h1.netns().nft(&format!(
+        "table inet bans {{
+            chain in {{ type filter hook input priority 0; meta mark 7 drop;
+                ip6 saddr {} ip6 daddr {{ {}, fd07::1 }} tcp dport 8080 drop; }}
+            chain routed {{ type filter hook forward priority 0;
+                ip saddr {} tcp dport 8080 drop; }}
+        }}",
+        banned.v6(),
+        h1.v6(),
+        banned.v4()
+    ));
+    lab.cluster(&[h1.clone(), h2.clone()]);
+    let _far = h2.serve_with("far", &["-p", "8080:80"]);
+
+    for to in [format!("{}:8080", h1.v4()), format!("[{}]:8080", h1.v6())] {
+        let ask = ["ask", "tcp", &to, "--wait", "1"];
+        lab.wait(&format!("{to} answers"), 20, || h2.tool(&ask).is_ok());
+        assert!(!banned.tool(&ask).is_ok(), "{to}");
+    }
+    let output = h1.weft(&["doctor", "--json"]).stdout;
+    assert!(output.contains("input-rule-skipped"), "{output}");
+}
+
+#[test]
 fn listed_rules_load_while_weft_runs_and_before_any_device_exists() {
     let lab = Lab::new("listed");
     let trusted: &[&str] = &["--trusted-subnet", "192.0.2.0/24"];
@@ -312,9 +342,12 @@ fn output_is_opened_as_told(scene: &Scene, firewall: &Firewall) {
     h1.up(&[]);
 
     let output = h1.weft(&["doctor"]).stdout;
-    assert_eq!(output.matches("output-dropped").count(), 2, "{output}");
+    assert!(output.contains("output-dropped"), "{output}");
     assert!(!output.contains("names-silent"), "{output}");
-    assert_eq!(scene.opened_as_told(firewall), ["output-dropped"]);
+    assert_eq!(
+        scene.opened_as_told(firewall),
+        ["output-dropped", "tunnel-dropped"]
+    );
     h1.weft(&["doctor"]).ok();
 }
 

@@ -177,7 +177,11 @@ fn is_on(name: &str) -> io::Result<bool> {
 }
 
 /// Whether other programs want this host to forward.
-fn others_forward(family: Family, state: &HostState) -> io::Result<bool> {
+fn others_forward(
+    family: Family,
+    state: &HostState,
+    masqueraded: &mut Masqueraded,
+) -> io::Result<bool> {
     let Some(switched) = state.of(family) else {
         return is_on(switch(family));
     };
@@ -193,13 +197,47 @@ fn others_forward(family: Family, state: &HostState) -> io::Result<bool> {
                     return Ok(true);
                 }
             }
-            Ok(!masqueraded_bridges()?.is_subset(&switched.forwarders))
+            Ok(!masqueraded_bridges(masqueraded)?.is_subset(&switched.forwarders))
         }
     }
 }
 
+/// The IPv6 networks for which other programs have source NAT rules.
+#[derive(Debug, Default)]
+pub(crate) struct Masqueraded {
+    /// Generation of the ruleset that was read.
+    generation: Option<u32>,
+    sources: Ranges,
+}
+
+impl Masqueraded {
+    fn sources(&mut self) -> io::Result<&Ranges> {
+        let generation = Some(nfnetlink::generation()?);
+        if generation == self.generation {
+            return Ok(&self.sources);
+        }
+
+        let mut sources = Vec::new();
+        for chain in nfnetlink::chains()? {
+            let is_of_v6 = chain.family.versions().contains(&true);
+            if is_of_v6 && chain.hook == Some(Hook::NatPostrouting) && chain.table != NFT_TABLE {
+                let rules = ruleset::read(chain.family, &chain.table)?;
+                sources.extend(rules.masqueraded(&chain.name).iter());
+            }
+        }
+        self.sources = sources.into_iter().collect();
+        self.generation = generation;
+        Ok(&self.sources)
+    }
+}
+
 /// Returns the IPv6 networks of bridges for which another program has a source NAT rule.
-fn masqueraded_bridges() -> io::Result<BTreeSet<String>> {
+fn masqueraded_bridges(masqueraded: &mut Masqueraded) -> io::Result<BTreeSet<String>> {
+    let sources = masqueraded.sources()?;
+    if sources.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+
     let rtnl = Rtnl::open()?;
     let mut bridges = rtnl.links()?;
     bridges.retain(|link| link.kind == Some(InfoKind::Bridge));
@@ -209,20 +247,9 @@ fn masqueraded_bridges() -> io::Result<BTreeSet<String>> {
             && bridges.iter().any(|link| link.index == address.device)
     });
 
-    let mut found = BTreeSet::new();
-    if addresses.is_empty() {
-        return Ok(found);
-    }
-    for chain in nfnetlink::chains()? {
-        let is_of_v6 = chain.family.versions().contains(&true);
-        if is_of_v6 && chain.hook == Some(Hook::NatPostrouting) && chain.table != NFT_TABLE {
-            let rules = ruleset::read(chain.family, &chain.table)?;
-            let nets = addresses.iter().map(|address| address.net.trunc());
-            let nets = nets.filter(|net| rules.selects_sources(&chain.name, &Ranges::of_net(*net)));
-            found.extend(nets.map(|net| net.to_string()));
-        }
-    }
-    Ok(found)
+    let nets = addresses.iter().map(|address| address.net.trunc());
+    let nets = nets.filter(|net| !sources.intersection(&Ranges::of_net(*net)).is_empty());
+    Ok(nets.map(|net| net.to_string()).collect())
 }
 
 /// Saves the state before a change that can only be undone with it.
@@ -356,7 +383,7 @@ fn open_all(links: &[Link], state: &mut HostState, save: Save<'_>) -> Result<boo
     let mut switched = EnabledForwarding {
         before,
         // Released versions read the chains after a downgrade.
-        forwarders: &forwarders(Family::V6)? | &masqueraded_bridges()?,
+        forwarders: &forwarders(Family::V6)? | &masqueraded_bridges(&mut Masqueraded::default())?,
         ..EnabledForwarding::default()
     };
     switched.find_devices(links);
@@ -408,19 +435,25 @@ fn forwarders(family: Family) -> io::Result<BTreeSet<String>> {
 }
 
 /// Returns the devices whose packets are forwarded only because weft enabled it, or will enable it.
-pub(crate) fn guard(rtnl: &Rtnl, wanted: bool, ipv6: bool, state: &HostState) -> io::Result<Guard> {
+pub(crate) fn guard(
+    rtnl: &Rtnl,
+    wanted: bool,
+    ipv6: bool,
+    state: &HostState,
+    masqueraded: &mut Masqueraded,
+) -> io::Result<Guard> {
     let mut state = state.clone();
     state.update(&rtnl.links()?);
 
     let mut guard = Guard::default();
-    if (wanted || state.v4.is_some()) && !others_forward(Family::V4, &state)? {
+    if (wanted || state.v4.is_some()) && !others_forward(Family::V4, &state, masqueraded)? {
         let devices = match &state.v4 {
             Some(switched) if !switched.minimal => sysctl::devices("ipv4")?,
             _ => reply_devices(rtnl)?.into_iter().collect(),
         };
         guard.v4 = guarded_devices(rtnl, Family::V4, devices, &state)?;
     }
-    if ipv6 && (wanted || state.v6.is_some()) && !others_forward(Family::V6, &state)? {
+    if ipv6 && (wanted || state.v6.is_some()) && !others_forward(Family::V6, &state, masqueraded)? {
         let devices = sysctl::devices("ipv6")?;
         guard.v6 = guarded_devices(rtnl, Family::V6, devices, &state)?;
     }
@@ -460,7 +493,7 @@ pub(crate) fn switch_off(family: Family, state: &mut HostState) -> io::Result<()
         return Ok(());
     };
 
-    if others_forward(family, state)? {
+    if others_forward(family, state, &mut Masqueraded::default())? {
         tracing::info!(
             ?family,
             "forwarding stays on, because other programs use it"

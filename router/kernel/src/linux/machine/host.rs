@@ -20,7 +20,7 @@ use crate::error::{Doing, KernelError, Result};
 use crate::esp::EspPlan;
 use crate::filter::Guard;
 use crate::firewall::diagnosis::FirewallReport;
-use crate::linux::machine::forwarding::{self, HostState, SwitchError};
+use crate::linux::machine::forwarding::{self, HostState, Masqueraded, SwitchError};
 use crate::linux::machine::in_use;
 use crate::linux::namespace::apply::{Namespace, NetnsKind, Report};
 use crate::linux::namespace::prefer_ipv4::deprecate;
@@ -50,6 +50,7 @@ pub struct Host {
     namespace: OwnedFd,
     vxlan_filters: Mutex<VxlanFilters>,
     firewall: Mutex<HostFirewall>,
+    masqueraded: Mutex<Masqueraded>,
     /// Exists while the host forwards for weft.
     nat_keepalive: Mutex<Option<NatKeepalive>>,
 }
@@ -84,6 +85,7 @@ impl Host {
             namespace,
             vxlan_filters: Mutex::default(),
             firewall: Mutex::default(),
+            masqueraded: Mutex::default(),
             nat_keepalive: Mutex::default(),
         })
     }
@@ -185,7 +187,8 @@ impl Host {
     /// [`Self::reconcile`] enables forwarding, so that the host never forwards unrelated traffic.
     pub fn guard(&self, plan: &HostPlan, state: &HostState) -> Result<Guard> {
         self.with(|ns| {
-            let guard = forwarding::guard(&ns.rtnl, plan.forward, plan.ipv6, state)
+            let masqueraded = &mut self.masqueraded.lock();
+            let guard = forwarding::guard(&ns.rtnl, plan.forward, plan.ipv6, state, masqueraded)
                 .doing(|| "check whether other programs use forwarding".into())?;
             let rules = other_rules(ns, plan.ipv6).doing(|| "read the host's ip rules".into())?;
             Ok(Guard {

@@ -57,31 +57,40 @@ pub(crate) fn read(rtnl: &Rtnl, routes: &[KernelRoute]) -> io::Result<Vec<Uplink
 
 /// Returns the indices of the devices with a default route.
 pub(crate) fn uplinks(rtnl: &Rtnl) -> io::Result<BTreeSet<u32>> {
-    let mut found = BTreeSet::new();
+    let routes = default_routes(rtnl)?;
+    Ok(routes.iter().filter_map(|route| route.device).collect())
+}
+
+fn default_routes(rtnl: &Rtnl) -> io::Result<Vec<KernelRoute>> {
+    let mut found = Vec::new();
     for family in Family::available(ipv6_available()) {
-        let defaults = rtnl.routes(*family)?.into_iter().filter(is_default);
-        found.extend(defaults.filter_map(|route| route.device));
+        found.extend(rtnl.routes(*family)?.into_iter().filter(is_default));
     }
     Ok(found)
 }
 
-/// Returns the devices at which outside clients can arrive.
+/// Returns the devices at which outside clients can arrive, or whose addresses they can use.
 pub(crate) fn devices(rtnl: &Rtnl) -> io::Result<Vec<Device>> {
-    let uplinks = uplinks(rtnl)?;
+    let routes = default_routes(rtnl)?.into_iter();
+    let uplinks: BTreeSet<u32> = routes
+        .flat_map(|route| route.paths.into_iter().chain(route.device))
+        .collect();
     let mut addresses = rtnl.addresses()?;
-    addresses.retain(|address| !is_link_local(address.net.addr()));
+    addresses
+        .retain(|address| !is_link_local(address.net.addr()) && !address.net.addr().is_loopback());
 
     let links = rtnl
         .links()?
         .into_iter()
-        .filter(|link| !link.loopback && link.name != HOST_VETH);
+        .filter(|link| link.name != HOST_VETH);
     let devices = links.map(|link| {
         let own = addresses
             .iter()
             .filter(|address| address.device == link.index);
         Device {
             addresses: own.map(|address| address.net).collect(),
-            is_uplink: uplinks.contains(&link.index),
+            is_uplink: !link.loopback && uplinks.contains(&link.index),
+            is_loopback: link.loopback,
             index: link.index,
             name: link.name,
         }

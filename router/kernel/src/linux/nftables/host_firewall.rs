@@ -9,12 +9,13 @@ use weft_model::layout::NFT_TABLE;
 use weft_model::objects::HostPorts;
 
 use crate::error::{Doing, Result};
+use crate::firewall::Chains;
 use crate::firewall::advice::{BootFiles, IP6TABLES_FILES, IPTABLES_FILES, NFTABLES_FILES};
 use crate::firewall::diagnosis::{Diagnosis, FirewallReport};
 use crate::firewall::needs::{Device, Needs};
-use crate::firewall::openings::{DOCKER_USER, Openings};
+use crate::firewall::openings::{DOCKER_BRIDGES, DOCKER_USER, Openings};
 use crate::firewall::published::Protection;
-use crate::firewall::table::{Base, Hook, Table};
+use crate::firewall::table::{Base, Hook, Table, TableFamily};
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::rtnl::Rtnl;
 use crate::linux::netlink::uplinks;
@@ -43,7 +44,7 @@ pub(crate) struct HostFirewall {
 }
 
 impl HostFirewall {
-    /// Returns the rules that weft's own table needs.
+    /// Reads the firewall at the start of a pass, and returns the rules that weft's table needs.
     pub(crate) fn protection(&mut self, rtnl: &Rtnl, needs: &Needs) -> Result<Protection> {
         self.refresh(rtnl, needs).doing(reading)?;
         Ok(self.protection.clone())
@@ -57,32 +58,33 @@ impl HostFirewall {
         needs: &Needs,
         ports: &HostPorts,
     ) -> Result<FirewallReport> {
-        self.refresh(rtnl, needs).doing(reading)?;
-        let mut report = match &self.report {
-            Some((last, report)) if last == ports => report.clone(),
-            _ => {
-                self.write(rtnl, needs)
-                    .doing(|| "change weft's rules in the host's firewall".into())?;
-
-                let files = boot_files();
-                let mut diagnosis = Diagnosis::new(&self.tables, &self.devices, &files);
-                diagnosis.check_ports(ports);
-                diagnosis.check(needs, &self.protection);
-                self.report = Some((ports.clone(), diagnosis.report.clone()));
-                diagnosis.report
-            }
-        };
-
-        if needs.forwards {
-            report.warnings.extend(self.legacy.unreadable());
+        if self.read_at.is_none() || *needs != self.needs {
+            self.refresh(rtnl, needs).doing(reading)?;
         }
-        Ok(report)
+        if let Some((_, report)) = self.report.as_ref().filter(|(last, _)| last == ports) {
+            return Ok(report.clone());
+        }
+
+        self.write(rtnl, needs)
+            .doing(|| "change weft's rules in the host's firewall".into())?;
+
+        let files = boot_files();
+        let mut diagnosis = Diagnosis::new(&self.tables, &self.devices, &files);
+        if !self.tables.is_empty() {
+            diagnosis.check_ports(ports);
+            diagnosis.check(needs);
+        }
+        for family in self.legacy.unreadable() {
+            diagnosis.check_unreadable(*family, needs);
+        }
+        self.report = Some((ports.clone(), diagnosis.report.clone()));
+        Ok(diagnosis.report)
     }
 
     fn refresh(&mut self, rtnl: &Rtnl, needs: &Needs) -> io::Result<()> {
         let generation = nfnetlink::generation()?;
-        let devices = uplinks::devices(rtnl)?;
-        let mut has_changed = devices != self.devices || *needs != self.needs;
+        let unreadable = self.legacy.unreadable().to_vec();
+        let mut has_changed = *needs != self.needs;
 
         let legacy = self.legacy.tables();
         let is_current = generation == self.generation
@@ -100,7 +102,13 @@ impl HostFirewall {
             self.read_at = Some(Instant::now());
         }
 
-        if has_changed {
+        // A host can have very many routes, and only rules make its devices matter.
+        let devices = if self.tables.is_empty() {
+            Vec::new()
+        } else {
+            uplinks::devices(rtnl)?
+        };
+        if has_changed || devices != self.devices || unreadable != self.legacy.unreadable() {
             self.protection = Protection::of(&self.tables, needs, &devices);
             self.devices = devices;
             self.needs.clone_from(needs);
@@ -128,7 +136,8 @@ impl HostFirewall {
                 Ok(()) => {}
                 Err(error) if error.raw_os_error() == Some(libc::ERESTART) => {}
                 // Some programs don't allow others to change their tables. The diagnosis says so.
-                Err(_) if Openings::default().are_in(table) => {
+                Err(error) if Openings::default().are_in(table) => {
+                    tracing::info!(table = table.name, %error, "can't add rules to the firewall");
                     refused.insert((table.family, table.name.clone()));
                 }
                 Err(error) => return Err(error),
@@ -211,5 +220,22 @@ fn read_tables(legacy: &[Table]) -> io::Result<Vec<Table>> {
             bases,
         });
     }
+
+    // At boot, Docker has not created its table yet.
+    if !tables.is_empty() && docker_uses_nftables() {
+        tables.push(Table {
+            family: TableFamily::Ip,
+            name: DOCKER_BRIDGES.to_owned(),
+            is_legacy: false,
+            rules: Chains::default(),
+            bases: Vec::new(),
+        });
+    }
     Ok(tables)
+}
+
+fn docker_uses_nftables() -> bool {
+    let text = fs::read("/etc/docker/daemon.json").unwrap_or_default();
+    serde_json::from_slice::<serde_json::Value>(&text)
+        .is_ok_and(|config| config["firewall-backend"] == "nftables")
 }

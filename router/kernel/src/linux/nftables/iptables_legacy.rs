@@ -5,11 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use weft_model::layout::HOST_VETH;
-
 use crate::firewall::saved;
 use crate::firewall::table::{Table, TableFamily};
-use crate::warning::KernelWarning;
 
 const DIRECTORIES: [&str; 4] = ["/usr/sbin", "/sbin", "/usr/bin", "/usr/local/sbin"];
 /// How long rules that were read remain valid. The kernel does not report changes, and reading the
@@ -26,8 +23,8 @@ const KINDS: [(TableFamily, &str, &str); 2] = [
 pub(crate) struct IptablesLegacy {
     read_at: Option<Instant>,
     tables: Vec<Table>,
-    /// Programs that are missing although their table exists: a container may have created it.
-    missing: Vec<&'static str>,
+    /// Tables whose program is missing: a container may have created them.
+    unreadable: Vec<TableFamily>,
 }
 
 impl IptablesLegacy {
@@ -38,19 +35,8 @@ impl IptablesLegacy {
         &self.tables
     }
 
-    /// Returns a warning for each table that could not be read.
-    pub(crate) fn unreadable(&self) -> impl Iterator<Item = KernelWarning> + '_ {
-        self.missing
-            .iter()
-            .map(|program| KernelWarning::LegacyIptables {
-                program,
-                is_known: false,
-                allow: format!(
-                    "{program} -A FORWARD -i {HOST_VETH} -j ACCEPT && \
-                 {program} -A FORWARD -o {HOST_VETH} -j ACCEPT"
-                ),
-                is_saved: false,
-            })
+    pub(crate) fn unreadable(&self) -> &[TableFamily] {
+        &self.unreadable
     }
 
     fn read() -> Self {
@@ -67,7 +53,7 @@ impl IptablesLegacy {
             {
                 match save(program) {
                     Some(text) => found.tables.push(saved::parse(family, &text)),
-                    None => found.missing.push(program),
+                    None => found.unreadable.push(family),
                 }
             }
         }

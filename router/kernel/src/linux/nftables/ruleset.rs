@@ -22,11 +22,7 @@ const NFTA_SET_ELEM_DATA: u16 = 2;
 const NFTA_SET_ELEM_FLAGS: u16 = 3;
 const NFT_SET_ELEM_INTERVAL_END: u32 = 1;
 const NFT_REG_VERDICT: u32 = 0;
-/// Source address of an IPv6 packet.
-const SOURCE6: Field = Field::Header {
-    offset: 8,
-    length: 16,
-};
+const NFT_NAT_SNAT: u32 = 0;
 
 /// Reads all chains of a table, and those sets and maps that may be looked up with a known value.
 pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
@@ -56,7 +52,7 @@ pub(crate) fn read(family: TableFamily, table: &str) -> io::Result<Chains> {
 }
 
 /// Returns the sets that rules look up with a known packet property. Sets of addresses can be
-/// long, so only those of IPv6 clients are read, whose rules weft applies itself.
+/// long, so only those of IPv6 are read, whose rules weft applies itself.
 fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '_ {
     expressions
         .iter()
@@ -73,7 +69,7 @@ fn relevant_sets(expressions: &[Expression]) -> impl Iterator<Item = String> + '
                     _ => None,
                 });
             let is_relevant = match loaded? {
-                SOURCE6 | Field::Header { length: 1, .. } => true,
+                Field::Header { length: 1 | 16, .. } => true,
                 Field::Header { .. } | Field::Unknown => false,
                 _ => true,
             };
@@ -120,6 +116,10 @@ fn parse_expression(name: &str, data: &[u8]) -> Option<Expression> {
         "counter" | "log" | "notrack" | "last" => None,
         "immediate" => decision(data),
         "reject" => Some(Expression::Verdict(Verdict::Drop)),
+        "masq" => Some(Expression::Verdict(Verdict::SourceNat)),
+        "nat" if number(data, 1) == Some(NFT_NAT_SNAT) => {
+            Some(Expression::Verdict(Verdict::SourceNat))
+        }
         "queue" => Some(Expression::Verdict(Verdict::Accept)),
         "meta" | "ct" | "payload" => load(name, data),
         "bitwise" => mask(data).or(Some(Expression::Unknown)),

@@ -43,6 +43,7 @@ pub(super) fn add_match(rule: &mut Rule, data: &[u8]) {
             return;
         }
         ("limit", _) => return,
+        ("rt", _) => Some(vec![Expression::never()]),
         ("conntrack", CONNTRACK_REVISION) => xt_conntrack(info),
         ("tcp", _) => xt_tcp(info).map(|ports| vec![ports]),
         ("udp", _) => xt_port_range(info, 8).map(|ports| vec![ports]),
@@ -148,6 +149,7 @@ fn u16_at(info: &[u8], offset: usize) -> Option<u16> {
 pub(super) fn xt_target(data: &[u8]) -> Option<Expression> {
     match attribute(data, 1).map(text)?.as_str() {
         "REJECT" | "DROP" => Some(Expression::Verdict(Verdict::Drop)),
+        "MASQUERADE" | "SNAT" => Some(Expression::Verdict(Verdict::SourceNat)),
         "NFQUEUE" => Some(Expression::Verdict(Verdict::Accept)),
         _ => None,
     }

@@ -23,6 +23,8 @@ pub(crate) struct KernelRoute {
     pub(crate) kind: RouteType,
     pub(crate) gateway: Option<IpAddr>,
     pub(crate) device: Option<u32>,
+    /// Devices of a multipath route.
+    pub(crate) paths: Vec<u32>,
     next_hop: Option<u32>,
     mtu: Option<u32>,
     source: Option<IpAddr>,
@@ -101,6 +103,7 @@ pub(super) fn read_route(message: RouteMessage) -> Option<KernelRoute> {
         kind: message.header.kind,
         gateway: None,
         device: None,
+        paths: Vec::new(),
         next_hop: None,
         mtu: None,
         source: None,
@@ -116,6 +119,9 @@ pub(super) fn read_route(message: RouteMessage) -> Option<KernelRoute> {
             RouteAttribute::Priority(metric) => route.metric = metric,
             RouteAttribute::Gateway(address) => route.gateway = address_of(&address),
             RouteAttribute::Oif(index) => route.device = Some(index),
+            RouteAttribute::MultiPath(hops) => {
+                route.paths = hops.iter().map(|hop| hop.interface_index).collect();
+            }
             RouteAttribute::NhId(id) => route.next_hop = Some(id),
             RouteAttribute::PrefSource(address) => route.source = address_of(&address),
             RouteAttribute::Metrics(metrics) => {
