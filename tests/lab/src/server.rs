@@ -47,7 +47,7 @@ impl Server {
         server
     }
 
-    fn switch_on(&mut self) {
+    pub fn switch_on(&mut self) {
         // The built programs may be in a directory that the server has its own of, such as `/tmp`.
         let target = above_the_test(3);
         self.first = Some(start(&self.host, &self.release, &[&target]));

@@ -45,6 +45,7 @@ FLAGS=--noflush {PERSISTENT}"
         reload: "systemctl restart rules",
         closed: &[V4, V6],
         advised: &[],
+        loads_before_weft: true,
     });
 }
 
@@ -68,6 +69,7 @@ fn ufw_without_rules_for_forwarded_traffic() {
         reload: "ufw reload",
         closed: &[V6],
         advised: &[V6],
+        loads_before_weft: true,
     });
 }
 
@@ -97,6 +99,7 @@ fn ufw_with_a_rule_for_the_container_s_port() {
         reload: "ufw reload",
         closed: &[V4, V6],
         advised: &[],
+        loads_before_weft: true,
     });
 }
 
@@ -108,6 +111,7 @@ fn ufw_with_a_rule_for_the_container_s_address() {
         reload: "ufw reload",
         closed: &[V4, V6],
         advised: &[V4],
+        loads_before_weft: true,
     });
 }
 
@@ -119,6 +123,7 @@ fn firewalld() {
         reload: "firewall-cmd --reload",
         closed: &[V6],
         advised: &[V6],
+        loads_before_weft: true,
     });
 }
 
@@ -144,6 +149,7 @@ fn saved_iptables_rules() {
         reload: "systemctl restart rules docker",
         closed: &[V6],
         advised: &[V6],
+        loads_before_weft: true,
     });
 }
 
@@ -175,6 +181,7 @@ fn saved_nftables_rules() {
         reload: "systemctl reload nftables; systemctl restart docker",
         closed: &[V4, V6],
         advised: &[V4, V6],
+        loads_before_weft: true,
     });
 }
 
@@ -183,10 +190,11 @@ fn saved_nftables_rules_that_include_weft_s() {
     compare(&Setup {
         name: "listed-nftables",
         install: NFTABLES,
-        reload: "(echo flush ruleset; nft list ruleset inet) >/etc/nftables.conf
+        reload: "(echo flush ruleset; nft list ruleset) >/etc/nftables.conf
             systemctl reload nftables; systemctl restart docker",
         closed: &[V4, V6],
         advised: &[V4, V6],
+        loads_before_weft: true,
     });
 }
 
@@ -216,5 +224,6 @@ fail2ban-client set nginx-http-auth banip $STRANGER4";
         reload: "fail2ban-client reload --restart",
         closed: &[V4],
         advised: &[],
+        loads_before_weft: false,
     });
 }

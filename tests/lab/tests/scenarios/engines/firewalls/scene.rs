@@ -1,6 +1,7 @@
 //! A server with a firewall, three published ports and a private network, and two outside clients.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -46,6 +47,8 @@ pub(super) struct Setup<'a> {
     pub(super) closed: &'a [Version],
     /// Versions in which the allowed client needs the rules that `weft doctor` prints.
     pub(super) advised: &'a [Version],
+    /// Whether the rules exist at boot by the time that weft starts.
+    pub(super) loads_before_weft: bool,
 }
 
 struct Scene<'a> {
@@ -76,14 +79,24 @@ pub(super) fn compare(setup: &Setup<'_>) {
 
     h2.up(&[]);
     let _far = h2.serve_with("far", &["-p", "8082:80"]);
-    scene.install_weft();
+    scene.stranger_stays_out_during("the installation", setup.closed, |scene| {
+        scene.install_weft()
+    });
     scene.follow_doctor();
     scene.check("at first");
 
     scene.server.sh(setup.reload).ok();
     scene.check("after a reload");
-    scene.server.reboot();
-    scene.check("after a reboot");
+    scene.server.switch_off();
+    let closed = if setup.loads_before_weft {
+        setup.closed
+    } else {
+        &[]
+    };
+    scene.stranger_stays_out_during("the boot", closed, |scene| {
+        scene.server.switch_on();
+        scene.check("after a reboot");
+    });
 
     scene.server.sh("weft down --yes").ok();
     scene.stranger_stays_out("after weft down");
@@ -232,6 +245,35 @@ impl Scene<'_> {
         // iptables refuses a table with rules that it does not understand.
         self.server.sh("iptables -S; ip6tables -S").ok();
         self.stranger_stays_out(when);
+    }
+
+    /// Lets the stranger try weft's ports in these versions again and again while `work` runs.
+    fn stranger_stays_out_during(
+        &mut self,
+        what: &str,
+        versions: &[Version],
+        work: impl FnOnce(&mut Self),
+    ) {
+        let stranger = &self.stranger.clone();
+        std::thread::scope(|scope| {
+            // Dropping the senders ends the probes, also after a panic.
+            let mut senders = Vec::new();
+            for to in versions
+                .iter()
+                .flat_map(|version| PORTS.map(|port| self.at(*version, port)))
+            {
+                let (sender, done) = channel::<()>();
+                senders.push(sender);
+                scope.spawn(move || {
+                    while done.recv_timeout(Duration::from_millis(200))
+                        == Err(RecvTimeoutError::Timeout)
+                    {
+                        assert!(!reaches(stranger, to), "{to} is open during {what}");
+                    }
+                });
+            }
+            work(self);
+        });
     }
 
     fn stranger_stays_out(&self, when: &str) {
