@@ -165,7 +165,13 @@ impl Tracer {
         let now = self.addresses(&view).await;
         // A changed address explains packets that were lost during the test.
         steps.splice(0..0, before.changes(&now, &others));
-        Ok(verdict::verdict(&question, steps, rtt))
+        let mut why = verdict::verdict(&question, steps, rtt);
+        if let Ok(Sender::Outside(ip)) = parties::sender(&view, &request.from)
+            && view.lan_at(ip).is_none()
+        {
+            verdict::note_stand_in(&mut why, ip);
+        }
+        Ok(why)
     }
 
     /// Returns the port of the receiver's service, unless the name means something else to the sender.

@@ -1,5 +1,6 @@
 //! Sums up all steps in one sentence. No I/O.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_model::diagnostics::{Step, Why};
@@ -14,6 +15,20 @@ pub(super) struct Question {
     pub(crate) from: String,
     /// `web:80`
     pub(crate) to: String,
+}
+
+/// Says what a test proves that another host made in place of an outside client.
+pub(super) fn note_stand_in(why: &mut Why, client: IpAddr) {
+    if why
+        .steps
+        .iter()
+        .any(|step| step.step == Stage::Probe.name())
+    {
+        why.text += &format!(
+            "; another host made the test, so how firewalls treat {client} is unknown: run weft \
+             doctor on the host with the port"
+        );
+    }
 }
 
 /// Finds the first fault among the steps. `rtt_micros`: round-trip time of the test packet, if it

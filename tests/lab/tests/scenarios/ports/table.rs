@@ -41,6 +41,11 @@ fn each_host_serves_its_own_application_beside_a_declared_service() {
 
     h2.weft(&words("port release 8080")).ok();
     assert_eq!(server(&h1, "tcp", &at_h2), "shop");
+    let why = h1.weft(&words("why 192.0.2.99 h2:8080 --json")).stdout;
+    assert!(
+        why.contains("how firewalls treat 192.0.2.99 is unknown"),
+        "{why}"
+    );
 }
 
 #[test]
