@@ -1,5 +1,5 @@
-//! Finds published ports that the host's firewall blocks in vain: traffic to them is forwarded, so
-//! it bypasses the INPUT rules. Users who rely on these rules have to know.
+//! Finds published ports that the host's INPUT rules block. Without `--respect-firewall`, IPv4 traffic
+//! bypasses these rules, and users who rely on them have to know.
 
 use std::collections::BTreeSet;
 
@@ -39,31 +39,40 @@ pub(super) fn past_firewall(ports: Vec<Publication>) -> Vec<DoctorWarning> {
         return Vec::new();
     }
 
-    let closed = Host::current().and_then(|host| {
-        if host.relays_published()? {
-            // These ports are really blocked.
-            Ok(Vec::new())
-        } else {
-            host.blocked_ports(&requested)
-        }
-    });
-    let closed: BTreeSet<(Proto, u16)> = closed
-        .unwrap_or_default()
-        .iter()
-        .filter_map(|problem| match problem {
-            KernelWarning::PortDropped { proto, port, .. } => Some((*proto, *port)),
-            _ => None,
-        })
-        .collect();
+    let read = Host::current()
+        .and_then(|host| Ok((host.relays_published()?, host.blocked_ports(&requested)?)));
+    let Ok((is_relayed, blocked)) = read else {
+        return Vec::new();
+    };
 
-    ports
-        .into_iter()
-        .filter(|of| closed.contains(&first(of)))
-        .map(|of| DoctorWarning::PublishedPastFirewall {
-            service: of.leads_to,
-            is_container: of.service.is_none(),
-            proto: of.ports.proto,
-            port: of.ports.first,
-        })
-        .collect()
+    let mut notes = Vec::new();
+    for problem in blocked {
+        let KernelWarning::PortDropped {
+            proto,
+            port,
+            advice,
+        } = problem
+        else {
+            continue;
+        };
+        for of in ports.iter().filter(|of| first(of) == (proto, port)) {
+            let note = if is_relayed {
+                DoctorWarning::RelayedPortDropped {
+                    ports: of.ports,
+                    allow: advice.allow.clone(),
+                }
+            } else {
+                DoctorWarning::PublishedPastFirewall {
+                    service: of.leads_to.clone(),
+                    is_container: of.service.is_none(),
+                    proto,
+                    port,
+                }
+            };
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        }
+    }
+    notes
 }

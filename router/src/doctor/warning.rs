@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 use weft_host::warning::to_warning;
 use weft_model::control::Warning;
+use weft_model::objects::Span;
 use weft_model::warning::Remedy;
 use weft_model::{Label, Proto};
 
@@ -44,6 +45,11 @@ pub(super) enum DoctorWarning {
         is_container: bool,
         proto: Proto,
         port: u16,
+    },
+    /// Note: with `--respect-firewall`, the INPUT rules block a published port.
+    RelayedPortDropped {
+        ports: Span,
+        allow: String,
     },
     /// Note: the kernel refuses BPF programs, as in an unprivileged container, where nothing can be
     /// done about it.
@@ -119,6 +125,12 @@ impl fmt::Display for DoctorWarning {
                  --respect-firewall. To allow only one network: weft service update {service} \
                  --publish-from 192.0.2.0/24"
             ),
+            DoctorWarning::RelayedPortDropped { ports, allow } => write!(
+                f,
+                "the firewall's INPUT rules block the published port {ports}; to open {} for all \
+                 clients: {allow}",
+                ports.first
+            ),
             DoctorWarning::NoFastPath { why } => write!(
                 f,
                 "BPF programs can't be loaded ({why}), so traffic between containers takes more \
@@ -171,6 +183,7 @@ impl Remedy for DoctorWarning {
             | DoctorWarning::PortTaken { .. }
             | DoctorWarning::StateUnusable { .. }
             | DoctorWarning::RangeInUse { .. }
+            | DoctorWarning::RelayedPortDropped { .. }
             | DoctorWarning::PublishedPastFirewall { .. }
             | DoctorWarning::NoFastPath { .. }
             | DoctorWarning::Starting { .. }
