@@ -137,7 +137,12 @@ pub(crate) fn status(status: &Status) -> String {
     }
     for (index, reserved) in status.reserved_ports.iter().enumerate() {
         let label = if index == 0 { "reserved" } else { "" };
-        let PortReservation { ports, holder, .. } = reserved;
+        let PortReservation {
+            ports,
+            addr,
+            holder,
+        } = reserved;
+        let ports = ports.at(*addr);
         text += &format!(
             "{label:<14}port {ports} for {holder}; to end that: weft port release {ports}\n"
         );

@@ -23,7 +23,7 @@ use tracing::info;
 use weft_core::node::Command;
 use weft_model::ErrorKind;
 use weft_model::host::Publishing;
-use weft_model::objects::{Announcement, PortReservation, Span};
+use weft_model::objects::{Announcement, PortReservation, ReleaseRequest};
 
 use crate::containers::Containers;
 use crate::core_thread::Core;
@@ -91,14 +91,12 @@ impl Publisher {
     }
 
     /// Ends this host's reservations of these ports, and returns them.
-    pub async fn release(&self, ports: Span) -> Result<Vec<PortReservation>, ApiError> {
+    pub async fn release(&self, request: ReleaseRequest) -> Result<Vec<PortReservation>, ApiError> {
         let view = self.core.current_view()?;
         let own = view.reservations_of(view.me);
-        let ended: Vec<_> = own
-            .filter(|r| r.ports.meets(&ports).is_some())
-            .cloned()
-            .collect();
+        let ended: Vec<_> = own.filter(|r| request.ends(r)).cloned().collect();
         if ended.is_empty() {
+            let ports = request.ports.at(request.addr);
             let text =
                 format!("this host has not reserved {ports}; to list its ports: weft status");
             return Err(ApiError::new(ErrorKind::NotFound, text));

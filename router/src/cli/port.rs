@@ -1,7 +1,7 @@
 //! `weft port`.
 
 use clap::{Args, Subcommand};
-use weft_model::objects::{PortError, PortReservation, ReleaseRequest, Span, parse_ports};
+use weft_model::objects::{PortReservation, Published, ReleaseRequest};
 
 use super::JsonFlag;
 use crate::client::Client;
@@ -40,21 +40,20 @@ Examples:
   weft port release 5432
   weft port release 53/udp")]
 pub(crate) struct ReleaseArgs {
-    /// The port, with /udp for UDP
-    #[arg(value_parser = parse_span)]
-    port: Span,
+    /// The port, with /udp for UDP. With ADDRESS: before it, only the reservation at that address
+    port: Published,
     #[command(flatten)]
     json: JsonFlag,
-}
-
-fn parse_span(text: &str) -> Result<Span, PortError> {
-    Ok(parse_ports(text)?.span())
 }
 
 pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
     match command {
         PortCommand::Ls(args) => {
-            show::data(args.json.json, &client.get("/v1/ports")?, show::ports);
+            show::data(
+                args.json.json,
+                &client.get_recent("/v1/ports")?,
+                show::ports,
+            );
             Ok(())
         }
         PortCommand::Release(args) => release(&args, client),
@@ -62,13 +61,17 @@ pub(super) fn run(command: PortCommand, client: &Client) -> anyhow::Result<()> {
 }
 
 fn release(args: &ReleaseArgs, client: &Client) -> anyhow::Result<()> {
-    let request = ReleaseRequest { ports: args.port };
+    let request = ReleaseRequest {
+        ports: args.port.span(),
+        addr: args.port.addr,
+    };
     let ended: Vec<PortReservation> = client.post("/v1/ports/release", &request)?;
     show::data(args.json.json, &ended, |ended| {
         let lines = ended.iter().map(|r| {
             format!(
                 "released {}, which was reserved for {}\n",
-                r.ports, r.holder
+                r.ports.at(r.addr),
+                r.holder
             )
         });
         lines.collect()

@@ -24,12 +24,8 @@ pub(crate) fn ports(list: &PortList) -> String {
 }
 
 fn cells(row: &PortRow) -> Vec<String> {
-    let ports = row.publication.ports;
-    let port = match row.publication.address.filter(|ip| !ip.is_loopback()) {
-        Some(IpAddr::V4(ip)) => format!("{ip}:{ports}"),
-        Some(IpAddr::V6(ip)) => format!("[{ip}]:{ports}"),
-        None => ports.to_string(),
-    };
+    let address = row.publication.address.filter(|ip| !ip.is_loopback());
+    let port = row.publication.ports.at(address).to_string();
 
     let hosts: Vec<String> = row.open_on.iter().map(open_host).collect();
     let clients = row.clients.iter().flatten().map(|net| {

@@ -418,7 +418,7 @@ async fn exposure(daemon: Shared, Body(request): Body<ExposureRequest>) -> Answe
 }
 
 async fn release_port(daemon: Shared, Body(request): Body<ReleaseRequest>) -> Answer {
-    json(daemon.publisher().release(request.ports).await?)
+    json(daemon.publisher().release(request).await?)
 }
 
 async fn compose_engine(daemon: Shared) -> Answer {

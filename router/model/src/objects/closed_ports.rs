@@ -165,7 +165,7 @@ impl fmt::Display for ClosedPorts {
                 f,
                 "it is reserved for {:.36}; to end that there: weft port release {}",
                 holder.to_string(),
-                self.ports
+                self.ports.at(self.at.addr())
             ),
             Obstacle::TooLong => write!(
                 f,

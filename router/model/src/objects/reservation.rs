@@ -83,4 +83,14 @@ impl PortReservation {
 #[serde(deny_unknown_fields)]
 pub struct ReleaseRequest {
     pub ports: Span,
+    /// Ends only the reservation at this address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub addr: Option<IpAddr>,
+}
+
+impl ReleaseRequest {
+    pub fn ends(&self, reservation: &PortReservation) -> bool {
+        reservation.ports.meets(&self.ports).is_some()
+            && (self.addr.is_none() || self.addr == reservation.addr)
+    }
 }

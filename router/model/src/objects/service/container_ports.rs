@@ -118,12 +118,7 @@ impl FromStr for ContainerPorts {
 
 impl fmt::Display for ContainerPorts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.addr {
-            Some(IpAddr::V6(ip)) => write!(f, "[{ip}]:")?,
-            Some(IpAddr::V4(ip)) => write!(f, "{ip}:")?,
-            None => {}
-        }
-
+        f.write_str(&ports::address_prefix(self.addr))?;
         let host = Span::new(self.proto, self.port, self.count);
         let container = Span::new(self.proto, self.target, self.count);
         write!(f, "{}:{}", host.numbers(), container.numbers())?;

@@ -1,5 +1,6 @@
 //! Ports of services, on their virtual addresses and on the hosts.
 
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
@@ -189,6 +190,36 @@ impl Published {
 
     pub fn span(&self) -> Span {
         Span::new(self.proto, self.port, self.count)
+    }
+}
+
+/// Text such as `80/tcp` or `[2001:db8::1]:80/tcp`.
+impl fmt::Display for Published {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", address_prefix(self.addr), self.span())
+    }
+}
+
+/// Parses `[ADDR:]PORT[-LAST][/udp]`.
+impl std::str::FromStr for Published {
+    type Err = PortError;
+
+    fn from_str(text: &str) -> Result<Self, PortError> {
+        if let Some((addr, ports)) = text.rsplit_once(':')
+            && let Ok(addr) = parse_addr(addr)
+        {
+            return Ok(parse_ports(ports)?.span().at(Some(addr)));
+        }
+        Ok(parse_ports(text)?.span().at(None))
+    }
+}
+
+/// Returns the text before a port at this address.
+pub(super) fn address_prefix(addr: Option<IpAddr>) -> String {
+    match addr {
+        Some(IpAddr::V6(ip)) => format!("[{ip}]:"),
+        Some(IpAddr::V4(ip)) => format!("{ip}:"),
+        None => String::new(),
     }
 }
 

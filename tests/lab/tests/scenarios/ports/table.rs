@@ -176,3 +176,18 @@ fn doctor_names_the_rule_that_a_relayed_port_needs() {
     );
     assert_eq!(server(&h2, "tcp", &format!("{}:8080", h1.v4())), "");
 }
+
+#[test]
+fn reservation_is_released_at_one_address() {
+    let lab = Lab::new("port-release-one");
+    let [h1, h2] = lab.pair();
+    let _far = h2.serve_with("far", &words("-p 8080:80"));
+    leads_to(&lab, &h1, "127.0.0.1:8080", "far");
+    h1.serve_with("near", &words("-p 127.0.0.1:8080:80 -p [::1]:8080:80"))
+        .stop();
+
+    warns(&lab, &h1, "weft port release [::1]:8080/tcp");
+    h1.weft(&words("port release [::1]:8080/tcp")).ok();
+    leads_to(&lab, &h1, "[::1]:8080", "far");
+    assert_eq!(server(&h1, "tcp", "127.0.0.1:8080"), "");
+}
