@@ -32,7 +32,10 @@ fn loss(view: &View, refused: &Refused<'_>) -> Option<StackWarning> {
         claim,
         reason,
     } = refused;
-    let Refusal::LostTo { winner, is_barred } = reason else {
+    let Refusal::LostTo {
+        winner, is_barred, ..
+    } = reason
+    else {
         return None;
     };
 

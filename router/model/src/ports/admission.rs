@@ -80,7 +80,10 @@ fn trial(
 
     let mut verdict = Ok(());
     for refused in table.refused.iter().filter(|r| matters(r.place.addr)) {
-        let Refusal::LostTo { winner, is_barred } = &refused.reason else {
+        let Refusal::LostTo {
+            winner, is_barred, ..
+        } = &refused.reason
+        else {
             continue;
         };
         let loser = &refused.claim;

@@ -201,6 +201,7 @@ impl<'a> Builder<'a> {
                 Some(winner) if std::ptr::eq(winner, claim) => closed.clone().map(Refusal::Closed),
                 Some(winner) => Some(Refusal::LostTo {
                     winner: winner.clone(),
+                    closed: closed.clone(),
                     is_barred: contest.bar(claim).is_some(),
                 }),
                 None => barred(piece, &contest, claim).map(Refusal::Closed),

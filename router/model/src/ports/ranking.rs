@@ -54,7 +54,7 @@ impl<'c, 'a> Contest<'c, 'a> {
     /// Returns why a claim can't win, whatever its rank.
     pub(super) fn bar(&self, claim: &Claim<'a>) -> Option<Obstacle> {
         if self.host.precedence == Precedence::Released {
-            return released::bar(claim, self.ranges, self.host);
+            return released::bar(claim, self.reservation, self.ranges, self.host);
         }
 
         let reservation = self.reservation?;

@@ -5,7 +5,10 @@ use std::cell::LazyCell;
 use std::net::IpAddr;
 
 use super::{Claim, HostFacts, Precedence, forbidden};
-use crate::objects::{MAX_MOVED, Obstacle, Published, seniority};
+use crate::objects::{MAX_MOVED, Obstacle, PortReservation, Published, seniority};
+
+const BESIDE_CONTEST: &str =
+    "it overlaps another application's port; to open the rest, upgrade all hosts to 0.6.0";
 
 /// Services by name, also those from labels, then local containers, then the oldest ones.
 pub(super) fn rank<'a>(claim: &Claim<'a>, host: &HostFacts) -> impl Ord + use<'a> {
@@ -25,15 +28,20 @@ pub(super) fn can_reserve_at(addr: Option<IpAddr>, host: &HostFacts) -> bool {
     host.precedence == Precedence::Current || host.has_address(addr)
 }
 
-/// Returns why a claim loses all its ports because of some of them. `ranges` has all claims to
-/// ranges.
+/// Returns why a claim loses all its ports because of some of them. `reservation` is that of the
+/// cell, and `ranges` has all claims to ranges.
 pub(super) fn bar<'a>(
     claim: &Claim<'a>,
+    reservation: Option<&PortReservation>,
     ranges: &[&Claim<'a>],
     host: &HostFacts,
 ) -> Option<Obstacle> {
-    if let Some(obstacle) = bar_of_host(claim, host) {
-        return Some(obstacle);
+    let beside = || Obstacle::Other(BESIDE_CONTEST.to_owned());
+    match bar_of_host(claim, host) {
+        // Other ports or addresses are reserved, so there is nothing to release here.
+        Some(Obstacle::Reserved(_)) if reservation.is_none() => return Some(beside()),
+        Some(obstacle) => return Some(obstacle),
+        None => {}
     }
 
     let precedes = |range: &&Claim<'a>| {
@@ -42,8 +50,7 @@ pub(super) fn bar<'a>(
             && rank(range, host) < rank(claim, host)
             && bar_of_host(range, host).is_none()
     };
-    let why = "its range overlaps another one, and a host runs weft 0.5.0 or older";
-    (claim.place.is_range() && ranges.iter().any(precedes)).then(|| Obstacle::Other(why.to_owned()))
+    (claim.place.is_range() && ranges.iter().any(precedes)).then(beside)
 }
 
 fn bar_of_host(claim: &Claim<'_>, host: &HostFacts) -> Option<Obstacle> {

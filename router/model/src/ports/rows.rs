@@ -164,7 +164,11 @@ fn opening(claim: &Claim<'_>, addresses: Option<Vec<IpAddr>>, is_public_host: bo
 /// Returns `None` if the port leads to the same containers anyway.
 fn closure<'a>(claim: &Claim<'a>, refusal: &Refusal<'a>) -> Option<Closure> {
     let closed = match refusal {
-        Refusal::Closed(closed) => closed,
+        Refusal::Closed(closed)
+        | Refusal::LostTo {
+            closed: Some(closed),
+            ..
+        } => closed,
         Refusal::LostTo { winner, .. } => {
             let closure = Closure::new("taken", format!("leads to {}", winner.by.title()));
             return claim.by.is_rival_of(&winner.by).then_some(closure);

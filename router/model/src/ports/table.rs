@@ -32,6 +32,8 @@ pub enum Refusal<'a> {
     Closed(ClosedPorts),
     LostTo {
         winner: Claim<'a>,
+        /// Why the host does not serve the winner either.
+        closed: Option<ClosedPorts>,
         /// The claim would not get the port without the winner either.
         is_barred: bool,
     },

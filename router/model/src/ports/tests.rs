@@ -192,6 +192,24 @@ fn long_range_stays_closed_while_an_old_member_enforces_no_policy_for_it() {
     cluster.start(&app("one", Container, HERE, "11502:11502"));
     cluster.start(&app("wide", Container, 2, "11500-11799:11500-11799"));
     assert_eq!(cluster.server(OTHER, 11600), "");
+    let table = cluster.table();
+    let (_, closed) = table.closed().next().unwrap();
+    assert!(closed.to_string().contains("upgrade all hosts"), "{closed}");
+}
+
+#[test]
+fn excluded_port_leads_to_nobody_in_the_list() {
+    let mut cluster = Cluster::new();
+    cluster.closed.push(ClosedPorts::new(
+        port(80),
+        ClosedAt::All,
+        Obstacle::PortNotAllowed,
+    ));
+    cluster.start(&app("one", Container, 2, "80:80"));
+    cluster.start(&app("two", Container, 3, "80:80"));
+    let rows = rows::of_host(&cluster.view, &cluster.table(), None, |_| true);
+    let is_excluded = |row: &&rows::HostRow| matches!(&row.state, rows::PortState::Closed(why) if why.code == "allow-ports");
+    assert_eq!(rows.iter().filter(is_excluded).count(), 2);
 }
 
 #[test]
