@@ -98,7 +98,7 @@ pub enum Closed {
         service: ServiceName,
         node: NodeId,
         #[serde(serialize_with = "ClosedPorts::serialize_owner")]
-        owner: ClosedPorts,
+        owner: Box<ClosedPorts>,
     },
     /// Hosts accept connections from the cluster only to published ports and to those that they
     /// open to containers.
@@ -438,7 +438,7 @@ fn check_entrance(
         Some(closed) => Err(Closed::PortTaken {
             service: claim.by.service.spec.name.clone(),
             node: host.id,
-            owner: closed.clone(),
+            owner: Box::new(closed.clone()),
         }),
         None => Ok(()),
     }

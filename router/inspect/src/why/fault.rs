@@ -88,7 +88,7 @@ pub(crate) enum Fault {
         service: ServiceName,
         host: String,
         #[serde(serialize_with = "ClosedPorts::serialize_owner")]
-        owner: ClosedPorts,
+        owner: Box<ClosedPorts>,
     },
     /// The host does not accept connections to this port. Ports are written as `--allow-host` takes
     /// them.
@@ -326,10 +326,6 @@ impl Fault {
 }
 
 impl Remedy for Fault {
-    #[expect(
-        clippy::too_many_lines,
-        reason = "a table with one remedy for each fault"
-    )]
     fn remedy(&self) -> Option<String> {
         match self {
             Fault::NameUnknown { name, nearest } => {

@@ -288,11 +288,8 @@ fn exposure_names_the_public_hosts_that_would_serve_a_new_port() {
     let mut cluster = Cluster::new();
     let db = app("db", Project("shop"), HERE, "5432:5432");
     let hosts = |view: &View| {
-        Vec::from_iter(
-            exposures(view, &db.container(view))
-                .into_iter()
-                .map(|e| e.host),
-        )
+        let all = exposures(view, &db.container(view)).into_iter();
+        all.map(|e| e.host).collect::<Vec<_>>()
     };
     assert_eq!(hosts(&cluster.view), ["h2", "h3"]);
 

@@ -189,8 +189,11 @@ impl Cluster {
             self.view.derive_ports();
             let table = assign(&claims(&self.view), &self.facts());
             self.starts.settle(&self.view, &table);
-            let reserved =
-                Vec::from_iter(table.reservations.iter().map(|r| (node(HERE), r.clone())));
+            let reserved: Vec<_> = table
+                .reservations
+                .iter()
+                .map(|r| (node(HERE), r.clone()))
+                .collect();
             drop(table);
             if reserved == self.view.reservations {
                 return;
