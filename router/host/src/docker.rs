@@ -8,7 +8,7 @@
 //! | `containers.rs`, `inspected.rs` | names and labels of containers, which requests lack |
 //! | `default_route.rs` | finds out through which of its networks a container reaches other hosts |
 //! | `scopes.rs`, `default_address.rs` | the addresses and hosts at which a container's ports open |
-//! | `stopped.rs`, `successors.rs` | addresses of stopped and recreated containers |
+//! | `stopped.rs` | addresses of stopped containers |
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
@@ -34,7 +34,6 @@ mod scopes;
 mod sidecars;
 mod state;
 mod stopped;
-mod successors;
 mod summarize;
 mod watch;
 

@@ -15,11 +15,10 @@ use std::time::{Duration, Instant};
 
 use tracing::{debug, info, warn};
 use weft_kernel::{ResolverAccess, complete_engine_veth};
-use weft_model::objects::{Endpoint, Engine, PROJECT_LABEL, Target, Which};
-use weft_model::{Backoff, EndpointId, NetworkName};
+use weft_model::objects::{Endpoint, Target, Which};
+use weft_model::{Backoff, EndpointId};
 
 use crate::attach::Attacher;
-use crate::attach::stopped::stopped_id;
 use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER};
 use crate::error::ApiError;
 
@@ -267,26 +266,6 @@ impl Attacher {
             self.remove_names(id).await;
         }
         self.remove_veth(id).await
-    }
-
-    /// Keeps a stopped container's addresses in these networks for another container.
-    pub(crate) fn pass_stopped(&self, from: &str, to: &str, networks: &[NetworkName]) {
-        let mut attachments = self.containers.lock();
-        let own = attachments.started_by(Engine::Docker, &stopped_id(to));
-
-        for mut attachment in attachments.started_by(Engine::Docker, &stopped_id(from)) {
-            let network = &attachment.attached.network;
-            if !networks.contains(network) || own.iter().any(|a| a.attached.network == *network) {
-                continue;
-            }
-
-            // The old container's labels must not open ports of the new one, or admit clients.
-            if let Some(again) = &mut attachment.again {
-                again.labels.retain(|key, _| key == PROJECT_LABEL);
-            }
-            attachment.container_id = Some(stopped_id(to));
-            self.store(attachments.insert(attachment));
-        }
     }
 
     /// Removes the attachment of a stopped container, whose endpoint a new attachment takes over.

@@ -230,8 +230,7 @@ impl Driver {
         let networks = {
             let state = self.state.lock();
             let joined = inspected.network_settings.networks.iter().flatten();
-            let ours =
-                joined.filter_map(|(name, joined)| state.joined_network(name, &joined.network));
+            let ours = joined.filter_map(|(_, joined)| state.networks.get(&joined.network));
             ours.map(|ours| ours.network.clone()).collect()
         };
 

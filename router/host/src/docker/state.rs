@@ -228,14 +228,6 @@ impl Inner {
         self.networks.contains_key(id) || role == Some(Role::Weft)
     }
 
-    /// Returns a container's network. Its id is empty until the container's first start.
-    pub(super) fn joined_network(&self, name: &str, id: &str) -> Option<&EngineNetwork> {
-        match id {
-            "" => self.networks.get(&self.roles.get(name)?.id),
-            id => self.networks.get(id),
-        }
-    }
-
     /// Returns the networks of all held projects by name. The project that defines a shared one
     /// decides about its settings.
     pub(super) fn held_networks(&self) -> BTreeMap<String, HeldNetwork> {

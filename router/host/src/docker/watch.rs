@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 
 use super::engine::{Engine, Event, Info};
 use super::plugin::{DriverSocket, router};
-use super::{Driver, default_address, successors};
+use super::{Driver, default_address};
 use crate::config::DockerUse;
 use crate::engine::presence;
 
@@ -135,7 +135,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
                     // `docker system prune` removes networks that no container uses.
                     driver.sync_networks().await?;
                 } else {
-                    handle_event(driver, engine, &mut inspections, &event).await;
+                    handle_event(driver, engine, &mut inspections, &event);
                 }
             }
             changed = views.changed() => {
@@ -163,7 +163,7 @@ struct Inspections {
 }
 
 /// Handles an event of a container.
-async fn handle_event(
+fn handle_event(
     driver: &Arc<Driver>,
     engine: &Engine,
     inspections: &mut Inspections,
@@ -180,9 +180,6 @@ async fn handle_event(
             driver.state.lock().ignored.remove(&container);
             driver.private.remove(&container);
             driver.forget_scopes(|removed| removed == container);
-            if let Err(error) = successors::pass_addresses(&driver, engine, &event.actor).await {
-                warn!(container, %error, "can't pass its addresses to the container that replaces it");
-            }
             tokio::spawn(async move { driver.free_kept(|removed| removed == container).await });
             return;
         }

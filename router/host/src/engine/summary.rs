@@ -10,7 +10,7 @@ use weft_model::objects::{
 };
 
 /// Label of the containers of `docker compose run`.
-pub(crate) const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
+const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
 pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.

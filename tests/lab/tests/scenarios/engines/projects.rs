@@ -1,6 +1,5 @@
 //! Compose projects that span hosts, and projects beside each other.
 
-mod addresses;
 mod commands;
 mod comparison;
 mod dependencies;
