@@ -22,7 +22,7 @@ use super::inspected::{Inspected, Listed};
 use super::networks::engine_name;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
-use super::summarize::summarize;
+use super::summarize::{port_bindings, summarize};
 use super::{DRIVER, Driver, ports};
 use crate::containers::DriverEndpoints;
 use crate::containers::private_names::Inspection;
@@ -70,7 +70,7 @@ impl Driver {
             self.attacher.save_container(endpoint, &container);
             self.state.lock().containers.insert(endpoint, container);
             attached = self.containers.namespace_of(endpoint);
-            self.correct_ports(endpoint, &scope).await;
+            self.correct_ports(endpoint, &inspected, &scope).await;
 
             let names = inspected.names(joined);
             let labels = inspected.labels(joined);
@@ -138,15 +138,40 @@ impl Driver {
     }
 
     /// Moves the ports that were published before their container was known to its own address.
-    async fn correct_ports(&self, endpoint: EndpointId, scope: &Scope) {
-        let Some(ports) = self.state.lock().scopes.take_correction(&endpoint, scope) else {
+    async fn correct_ports(&self, endpoint: EndpointId, container: &Inspected, scope: &Scope) {
+        let bindings = port_bindings(container);
+        let correction =
+            |endpoint: &Endpoint| scope.correction(endpoint.published_ports(), &bindings);
+        let present = self.state.endpoint(&self.core, &endpoint);
+        if !present.is_ok_and(|present| correction(&present).is_some()) {
             return;
-        };
+        }
 
-        let described = self.describe(&endpoint, |endpoint| scope.publish(&ports, endpoint));
+        // The engine can withdraw the ports while this waits for the core.
+        let described = self.describe(&endpoint, |endpoint| {
+            if let Some(ports) = correction(endpoint) {
+                scope.publish(&ports, endpoint);
+            }
+        });
         if let Err(error) = described.await {
             warn!(%endpoint, error = %error.0, "can't correct the address of published ports");
         }
+    }
+
+    /// Notes which containers ran under earlier daemons. Must precede the engine's requests, which
+    /// replace their attachments.
+    pub(super) fn note_inherited(&self) {
+        let inherited = {
+            let attachments = self.containers.lock();
+            let ids = attachments.all().filter_map(|attachment| {
+                let stopped = attachment
+                    .docker_id()
+                    .filter(|_| attachment.is_stopped_in_docker());
+                stopped.or(attachment.kept_for.as_deref())
+            });
+            ids.map(str::to_owned).collect()
+        };
+        self.state.lock().scopes.set_inherited(inherited);
     }
 
     /// Removes the scopes of the containers whose ids `is_selected` accepts.

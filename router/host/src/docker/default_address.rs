@@ -12,7 +12,7 @@ use weft_model::objects::Span;
 use weft_model::view::View;
 
 use super::engine::Engine;
-use super::scopes::Scope;
+use super::scopes::{Scope, Scopes};
 use super::state::DockerState;
 use super::{inspected, networks};
 
@@ -35,17 +35,16 @@ pub(super) async fn update(engine: &Engine, state: &DockerState, view: &View) ->
     let address = of_new_bridges.or(of_docker0);
     let address = address.filter(|address| !address.is_unspecified());
 
+    let containers: Vec<inspected::Listed> = engine.get("/containers/json?all=true").await?;
+    let scopes = &mut state.lock().scopes;
     let mut batch = Batch::new();
-    let knows_engine = state.lock().scopes.knows_engine();
-    if !knows_engine {
-        let containers: Vec<inspected::Listed> = engine.get("/containers/json?all=true").await?;
-        for container in containers {
-            if let Some(scope) = present_scope(&container, &listed, view) {
-                batch.append(state.lock().scopes.insert(&container.id, &scope));
-            }
+    for container in containers {
+        if let Some(scope) = present_scope(&container, &listed, view, scopes) {
+            batch.append(scopes.insert(&container.id, &scope));
         }
     }
-    batch.append(state.lock().scopes.set_default_address(address));
+    scopes.set_inherited(BTreeSet::new());
+    batch.append(scopes.set_default_address(address));
     Ok(batch)
 }
 
@@ -69,12 +68,13 @@ async fn of_new_bridges(engine: &Engine, listed: &[networks::Listed]) -> Result<
     Ok(probe?.host_binding())
 }
 
-/// Returns the scope of a container that is on weft without a stored one. Its clients rely on the
-/// ports as they are.
+/// Returns the scope of a container that a version without scopes has put on weft. Its clients rely
+/// on the ports as they are.
 fn present_scope(
     container: &inspected::Listed,
     listed: &[networks::Listed],
     view: &View,
+    scopes: &Scopes,
 ) -> Option<Scope> {
     let joined = container.network_settings.networks.as_ref()?;
     let ours = listed
@@ -86,7 +86,14 @@ fn present_scope(
     on_weft.peek()?;
 
     let endpoints = on_weft.filter_map(|joined| view.endpoint_at(joined.ip.parse().ok()?));
-    let local: BTreeSet<Span> = endpoints
+    let mut named = endpoints
+        .filter(|endpoint| !endpoint.names.is_empty())
+        .peekable();
+    if !scopes.predates_scopes(&container.id, named.peek().is_some()) {
+        return None;
+    }
+
+    let local: BTreeSet<Span> = named
         .flat_map(|endpoint| endpoint.local_ports())
         .map(|ports| Span::new(ports.proto, ports.target, ports.count))
         .collect();

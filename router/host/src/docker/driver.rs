@@ -317,7 +317,6 @@ impl Driver {
 
         self.describe(&id, |endpoint| scope.publish(&ports, endpoint))
             .await?;
-        self.state.lock().scopes.on_published(id, requested, &scope);
         Ok(true)
     }
 
@@ -365,7 +364,6 @@ impl Driver {
     }
 
     async fn withdraw_ports(&self, id: &EndpointId) {
-        self.state.lock().scopes.on_withdrawn(id);
         let endpoint = self.state.endpoint(&self.core, id);
         if !endpoint.is_ok_and(|endpoint| endpoint.requests_ports()) {
             return;

@@ -16,7 +16,7 @@ use super::messages::{Options, PORTMAP, PortBinding};
 use crate::engine::summary::RequestedPort;
 
 /// Range for ports that the user leaves to the engine. Linux assigns lower ones to clients.
-const DYNAMIC: RangeInclusive<u16> = 61_000..=65_535;
+pub(super) const DYNAMIC: RangeInclusive<u16> = 61_000..=65_535;
 
 /// Reason why the ports that an engine requests can't be published.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +145,14 @@ pub(super) fn local(published: &[ContainerPorts], targets: &BTreeSet<Span>) -> V
         return Vec::new();
     }
 
-    let single = published.iter().flat_map(|ports| {
+    single(published)
+        .filter(|port| targets.iter().any(|span| span.has(port.proto, port.target)))
+        .collect()
+}
+
+/// Splits ranges into single ports.
+pub(super) fn single(published: &[ContainerPorts]) -> impl Iterator<Item = ContainerPorts> {
+    published.iter().flat_map(|ports| {
         let ContainerPorts {
             proto,
             addr,
@@ -154,10 +161,7 @@ pub(super) fn local(published: &[ContainerPorts], targets: &BTreeSet<Span>) -> V
             count,
         } = *ports;
         (0..count).map(move |nth| ContainerPorts::one(proto, addr, port + nth, target + nth))
-    });
-    single
-        .filter(|port| targets.iter().any(|span| span.has(port.proto, port.target)))
-        .collect()
+    })
 }
 
 fn protocol(binding: &PortBinding) -> Result<Proto, BindingError> {

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use weft_core::store::{Batch, Stored, Table};
 use weft_model::objects::{ContainerPorts, Endpoint, Span};
-use weft_model::{EndpointId, Label};
+use weft_model::{Label, Proto};
 
 use super::messages::PortBinding;
 use super::ports;
@@ -44,6 +45,53 @@ impl Scope {
     pub(super) fn publish(&self, ports: &[ContainerPorts], endpoint: &mut Endpoint) {
         endpoint.set_published_ports(ports);
         endpoint.set_local_ports(&ports::local(ports, &self.local));
+    }
+
+    /// Gives this scope's address to the published ports whose bindings name none. Returns `None`
+    /// if they have it already.
+    pub(super) fn correction(
+        &self,
+        published: &[ContainerPorts],
+        bindings: &[Binding],
+    ) -> Option<Vec<ContainerPorts>> {
+        // A port can fit several bindings, so the most specific binding selects first.
+        let mut bindings: Vec<&Binding> = bindings.iter().collect();
+        bindings.sort_by_key(|binding| (binding.host_ports.len(), binding.address.is_none()));
+
+        let mut corrected: Vec<ContainerPorts> = ports::single(published).collect();
+        let mut unmatched: Vec<&mut ContainerPorts> = corrected.iter_mut().collect();
+        for binding in bindings {
+            let Some(index) = unmatched.iter().position(|port| binding.fits(port)) else {
+                continue;
+            };
+            let port = unmatched.remove(index);
+            if binding.address.is_none() {
+                port.addr = self.address;
+            }
+        }
+
+        let has_changed = ports::single(published).ne(corrected.iter().copied());
+        has_changed.then_some(corrected)
+    }
+}
+
+/// A port to publish, from a container's settings.
+#[derive(Debug)]
+pub(super) struct Binding {
+    pub(super) proto: Proto,
+    pub(super) target: u16,
+    /// The container gets one of these ports.
+    pub(super) host_ports: RangeInclusive<u16>,
+    /// `None` if the user left it out.
+    pub(super) address: Option<IpAddr>,
+}
+
+impl Binding {
+    fn fits(&self, port: &ContainerPorts) -> bool {
+        let has_address = |own: IpAddr| port.addr.map_or(own.is_unspecified(), |addr| addr == own);
+        (self.proto, self.target) == (port.proto, port.target)
+            && self.host_ports.contains(&port.port)
+            && self.address.is_none_or(has_address)
     }
 }
 
@@ -85,8 +133,8 @@ pub(super) struct Scopes {
     engine: Option<Scope>,
     /// By the container's id.
     containers: BTreeMap<String, Scope>,
-    /// Ports whose container is not inspected yet, with the address that they have until then.
-    provisional: BTreeMap<EndpointId, (RequestedPorts, Option<IpAddr>)>,
+    /// Ids of the containers that ran on weft under an earlier daemon, until the engine answers.
+    inherited: BTreeSet<String>,
     /// By the container's id.
     warnings: BTreeMap<String, StackWarning>,
 }
@@ -101,8 +149,15 @@ impl Scopes {
         }
     }
 
-    pub(super) fn knows_engine(&self) -> bool {
-        self.engine.is_some()
+    pub(super) fn set_inherited(&mut self, containers: BTreeSet<String>) {
+        self.inherited = containers;
+    }
+
+    /// Whether a container on weft has its ports from a version without scopes. A daemon with scopes
+    /// stores one before it names a container or keeps its address.
+    pub(super) fn predates_scopes(&self, container: &str, is_named: bool) -> bool {
+        let has_run = is_named || self.inherited.contains(container);
+        !self.containers.contains_key(container) && (has_run || self.engine.is_none())
     }
 
     pub(super) fn default_address(&self) -> Option<IpAddr> {
@@ -171,25 +226,6 @@ impl Scopes {
         batch
     }
 
-    pub(super) fn on_published(&mut self, id: EndpointId, ports: RequestedPorts, scope: &Scope) {
-        self.provisional.insert(id, (ports, scope.address));
-    }
-
-    pub(super) fn on_withdrawn(&mut self, id: &EndpointId) {
-        self.provisional.remove(id);
-    }
-
-    /// Returns an endpoint's ports if they were published with another address than that of its
-    /// container's scope.
-    pub(super) fn take_correction(
-        &mut self,
-        id: &EndpointId,
-        scope: &Scope,
-    ) -> Option<Vec<ContainerPorts>> {
-        let (ports, address) = self.provisional.remove(id)?;
-        (address != scope.address).then(|| ports.within(scope))
-    }
-
     pub(super) fn warnings(&self) -> impl Iterator<Item = &StackWarning> {
         self.warnings.values()
     }
@@ -209,9 +245,11 @@ fn row_if_changed(id: &str, before: Option<Scope>, scope: &Scope) -> Batch {
 
 #[cfg(test)]
 mod tests {
-    use weft_model::objects::ServiceState;
+    use serde_json::json;
+    use weft_model::objects::{ServiceState, read_container_ports, write_container_ports};
 
     use super::*;
+    use crate::docker::summarize::port_bindings;
 
     const ROW: &str = include_str!("../../../../tests/vectors/port-scope.json");
 
@@ -246,5 +284,41 @@ mod tests {
             ..Scope::default()
         };
         assert!(narrow().intersection(other).address.unwrap().is_loopback());
+    }
+
+    #[test]
+    fn correction_needs_only_the_container_s_settings() {
+        let bindings = json!({"80/tcp": [
+            {"HostIp": "127.0.0.1", "HostPort": ""},
+            {"HostIp": "", "HostPort": "8080"},
+        ]});
+        let inspected = json!({
+            "Config": {"ExposedPorts": {"80/tcp": {}, "81/tcp": {}}},
+            "HostConfig": {"PortBindings": bindings, "PublishAllPorts": true},
+        });
+        let bindings = port_bindings(&serde_json::from_value(inspected).unwrap());
+        let provisional = "127.0.0.1:8080:80,127.0.0.1:61000-61001:80-81,127.0.0.1:9000:90";
+        let provisional = read_container_ports(provisional).unwrap();
+
+        let scope = Scope::default();
+        let corrected = scope.correction(&provisional, &bindings).unwrap();
+        assert_eq!(
+            write_container_ports(&corrected),
+            "8080:80,127.0.0.1:61000:80,61001:81,127.0.0.1:9000:90"
+        );
+        assert_eq!(scope.correction(&corrected, &bindings), None);
+    }
+
+    #[test]
+    fn containers_from_the_time_of_a_downgrade_keep_their_ports() {
+        let mut scopes = Scopes::default();
+        scopes.set_default_address(narrow().address);
+        scopes.insert("limited", &narrow());
+        scopes.set_inherited(["limited", "stopped"].map(str::to_owned).into());
+
+        assert!(scopes.predates_scopes("running", true));
+        assert!(scopes.predates_scopes("stopped", false));
+        assert!(!scopes.predates_scopes("limited", true));
+        assert!(!scopes.predates_scopes("new", false));
     }
 }

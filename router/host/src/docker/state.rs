@@ -194,7 +194,6 @@ impl DriverEndpoints for DockerState {
         inner.endpoints.retain(|_, known| known != id);
         inner.described.remove(id);
         inner.containers.remove(id);
-        inner.scopes.on_withdrawn(id);
     }
 
     fn forget_descriptions(&self, ids: &[EndpointId]) {
@@ -293,9 +292,9 @@ impl Inner {
         let held = self.held.values().flat_map(|project| &project.networks);
         let of_bridge = held
             .filter(|network| is_selected(network))
-            .filter_map(|network| host_binding(&network.bridge.as_ref()?.options))
-            .find(|address| !address.is_unspecified());
-        of_bridge.or(self.scopes.default_address())
+            .find_map(|network| host_binding(&network.bridge.as_ref()?.options));
+        let selected = of_bridge.or(self.scopes.default_address());
+        selected.filter(|address| !address.is_unspecified())
     }
 
     /// Returns the scope of an inspected container. The batch stores it.
@@ -375,6 +374,7 @@ fn key(id: &str) -> Vec<u8> {
 mod tests {
     use super::*;
     use weft_model::Label;
+    use weft_model::compose::{BridgeSpec, HOST_BINDING_OPTION};
 
     #[test]
     fn rows_of_older_daemons_are_read() {
@@ -398,5 +398,28 @@ mod tests {
         assert_eq!(restored.lock().networks.get("7114"), Some(&blue));
         stored.apply(&restored.lock().remove_network("7114"));
         assert_eq!(stored, Stored::default());
+    }
+
+    #[test]
+    fn bridge_that_binds_all_addresses_overrides_the_engine() {
+        let bridge = BridgeSpec {
+            options: [(HOST_BINDING_OPTION.to_owned(), "0.0.0.0".to_owned())].into(),
+            ..BridgeSpec::default()
+        };
+        let network = HeldNetwork {
+            bridge: Some(bridge),
+            ..HeldNetwork::default()
+        };
+        let project = HeldProject {
+            networks: vec![network],
+            ..HeldProject::default()
+        };
+        let loopback = Some(Ipv4Addr::LOCALHOST.into());
+        let mut state = Inner::default();
+        state.set_held("shop", Some(project));
+        state.scopes.set_default_address(loopback);
+
+        assert_eq!(state.default_address_in(|_| true), None);
+        assert_eq!(state.default_address_in(|_| false), loopback);
     }
 }

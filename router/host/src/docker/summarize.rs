@@ -1,12 +1,15 @@
 //! Derives a container's [`Summary`] from the engine's details of it. No requests.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
 
 use super::inspected::{HostPort, Inspected, Mount, PortMap};
+use super::ports::DYNAMIC;
+use super::scopes::Binding;
 use crate::engine::summary::{Membership, RequestedPort, Summary};
 
 /// Directories of the host that containers mount for other purposes than to store data.
@@ -42,9 +45,7 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
         networks: networks.collect(),
         requested_ports: (!host_config.publish_all_ports)
             .then(|| requested(host_config.port_bindings.as_ref())),
-        has_port_without_address: host_config.publish_all_ports
-            || bindings(host_config.port_bindings.as_ref())
-                .any(|(.., port)| port.host_ip.is_empty()),
+        has_port_without_address: port_bindings(container).iter().any(|b| b.address.is_none()),
         published: published(settings.ports.as_ref()),
         has_volume: container.mounts.iter().flatten().any(stores_data),
         lasting_data: lasting.map(|mount| mount.source.clone()).collect(),
@@ -85,13 +86,8 @@ fn stores_data(mount: &Mount) -> bool {
 /// Returns protocol and port of the container with each binding. Skips SCTP.
 fn bindings(ports: Option<&PortMap>) -> impl Iterator<Item = (Proto, u16, &HostPort)> {
     let ports = ports.into_iter().flatten().filter_map(|(key, bindings)| {
-        let (target, proto) = match key.split_once('/') {
-            None => (key.as_str(), Proto::Tcp),
-            Some((target, "tcp")) => (target, Proto::Tcp),
-            Some((target, "udp")) => (target, Proto::Udp),
-            Some(_) => return None,
-        };
-        Some((proto, target.parse().ok()?, bindings))
+        let (proto, target) = container_port(key)?;
+        Some((proto, target, bindings))
     });
     ports.flat_map(|(proto, target, bindings)| {
         let bindings = bindings.iter().flatten();
@@ -99,14 +95,57 @@ fn bindings(ports: Option<&PortMap>) -> impl Iterator<Item = (Proto, u16, &HostP
     })
 }
 
-fn requested(ports: Option<&PortMap>) -> BTreeSet<RequestedPort> {
-    let requested = bindings(ports).map(|(proto, target, binding)| {
-        let first = binding.host_port.split('-').next().unwrap_or_default();
-        RequestedPort {
-            proto,
-            target,
-            port: first.parse().unwrap_or(0),
+/// Parses a key such as `80/tcp`.
+fn container_port(key: &str) -> Option<(Proto, u16)> {
+    let (target, proto) = match key.split_once('/') {
+        None => (key, Proto::Tcp),
+        Some((target, "tcp")) => (target, Proto::Tcp),
+        Some((target, "udp")) => (target, Proto::Udp),
+        Some(_) => return None,
+    };
+    Some((proto, target.parse().ok()?))
+}
+
+/// Parses a port or a range. `None` if the user leaves the choice to the engine.
+fn host_ports(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let first = first.parse().ok().filter(|port| *port != 0)?;
+    Some(first..=last.parse().ok()?)
+}
+
+/// Returns the bindings of `-p` and `-P`.
+pub(super) fn port_bindings(container: &Inspected) -> Vec<Binding> {
+    let listed = bindings(container.host_config.port_bindings.as_ref());
+    let listed = listed.map(|(proto, target, binding)| Binding {
+        proto,
+        target,
+        host_ports: host_ports(&binding.host_port).unwrap_or(DYNAMIC),
+        address: binding.host_ip.parse().ok(),
+    });
+    let mut all: Vec<Binding> = listed.collect();
+    if !container.host_config.publish_all_ports {
+        return all;
+    }
+
+    let exposed = container.config.exposed_ports.iter().flatten();
+    for (proto, target) in exposed.filter_map(|(key, _)| container_port(key)) {
+        if !all.iter().any(|b| (b.proto, b.target) == (proto, target)) {
+            all.push(Binding {
+                proto,
+                target,
+                host_ports: DYNAMIC,
+                address: None,
+            });
         }
+    }
+    all
+}
+
+fn requested(ports: Option<&PortMap>) -> BTreeSet<RequestedPort> {
+    let requested = bindings(ports).map(|(proto, target, binding)| RequestedPort {
+        proto,
+        target,
+        port: host_ports(&binding.host_port).map_or(0, |ports| *ports.start()),
     });
     requested.collect()
 }

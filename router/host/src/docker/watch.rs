@@ -48,6 +48,7 @@ pub async fn watch(driver: Driver, wanted: DockerUse, socket: Result<Option<Driv
 }
 
 async fn serve(driver: &Arc<Driver>, wanted: DockerUse, mut socket: Result<Option<DriverSocket>>) {
+    driver.note_inherited();
     driver.attacher.resume_for_docker();
     let mut logged = None;
     loop {
