@@ -78,13 +78,16 @@ impl Summary {
         self.label(COMPOSE_SERVICE_LABEL)
     }
 
-    /// Returns the services of its project that it depends on.
-    pub(crate) fn dependencies(&self) -> impl Iterator<Item = &str> {
+    /// Returns the services of its project that it depends on, each with the condition.
+    pub(crate) fn dependencies(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let entries = self
             .label(DEPENDS_ON_LABEL)
             .unwrap_or_default()
             .split_terminator(',');
-        entries.filter_map(|entry| entry.split(':').next())
+        entries.filter_map(|entry| {
+            let mut fields = entry.split(':');
+            Some((fields.next()?, fields.next()))
+        })
     }
 
     /// Whether Compose recreates it. `hashes` are those of its project's file, by service.

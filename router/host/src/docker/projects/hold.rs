@@ -139,11 +139,7 @@ impl Driver {
             .check_ports_beside(&project.name, &self.publisher)
             .await?;
 
-        for network in &project.networks {
-            let bridge = listed.iter().filter(|found| found.name == network.name);
-            let leaving: Vec<IpNet> = bridge.flat_map(Listed::subnets).collect();
-            self.ensure_network(services, network, &leaving).await?;
-        }
+        let requested = project.networks.clone();
         self.add_what_is_stored(&mut project, &replaced);
         // A container that comes from a bridge counts as new, even if it was on weft before.
         let from_bridges = all.iter().filter(|c| {
@@ -158,22 +154,32 @@ impl Driver {
         };
         let networks = project.networks.iter().map(|held| held.name.clone());
         let changed = networks.filter(|network| !stays(network)).collect();
-        let before = Snapshot::take(self, &engine, &name, changed, listed).await?;
-        let networks = project.networks.iter().map(HeldNetwork::cluster_name);
-        let created: Vec<NetworkName> = networks
+        let before = Snapshot::take(self, &engine, &name, changed, &listed).await?;
+        let created: Vec<NetworkName> = requested
+            .iter()
+            .map(HeldNetwork::cluster_name)
             .filter(|network| view.network(network.as_str()).is_none())
             .collect();
 
         let is_outdated = |c: &Summary| c.project() == Some(&name) && c.is_outdated(&config_hashes);
-        let replacing = self.replace_by_weft(&engine, &replaced, project);
-        let moved = self
-            .while_stopped(&engine, &containers, &before, is_outdated, replacing)
-            .await;
+        let moving = async {
+            for network in &requested {
+                let bridge = listed.iter().filter(|found| found.name == network.name);
+                let leaving: Vec<IpNet> = bridge.flat_map(Listed::subnets).collect();
+                self.ensure_network(services, network, &leaving).await?;
+            }
+            let replacing = self.replace_by_weft(&engine, &replaced, project);
+            self.while_stopped(&engine, &containers, &before, is_outdated, replacing)
+                .await
+        };
+        let moved = moving.await;
         let announced = self.announce_projects().await;
 
         if moved.is_err() {
             for network in created {
-                if let Err(error) = self.free(network).await {
+                if let Err(error) = self.free(network).await
+                    && error.0.kind != ErrorKind::NotFound
+                {
                     warn!(error = %error.0, "a network of the failed move stays in the cluster");
                 }
             }
@@ -265,7 +271,7 @@ impl Driver {
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
         let containers = Move::of(&names, &all, &request.project, &request.dependencies)?;
         let changed = replaced.iter().map(|found| found.name.clone()).collect();
-        let before = Snapshot::take(self, &engine, &request.project, changed, listed).await?;
+        let before = Snapshot::take(self, &engine, &request.project, changed, &listed).await?;
         let replacing = self.replace_by_bridges(&engine, remaining, &replaced, &bridges);
         left.moved = self
             .while_stopped(&engine, &containers, &before, |_| false, replacing)

@@ -4,16 +4,18 @@
 use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::Value;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 use weft_model::Label;
 use weft_model::compose::{Dependencies, Moved};
 use weft_model::objects::{PUBLISH_LABEL, write_container_ports};
 
-use super::order::stages;
+use super::order::{needs_healthy, stages};
 use super::snapshot::Snapshot;
 use crate::docker::Driver;
 use crate::docker::engine::Engine;
@@ -22,6 +24,18 @@ use crate::engine::summary::Summary;
 use crate::error::ApiError;
 use crate::publish::Publisher;
 use crate::publish::admission::Starter;
+
+/// How long the containers of a move wait for the health of their dependencies, in total.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(120);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The step at which a move has failed.
+#[derive(Clone, Copy)]
+enum Step {
+    Stop,
+    Replace,
+    Start,
+}
 
 /// Containers that have to start again, in groups that can start or stop together.
 pub(super) struct Move(Vec<Vec<Arc<Summary>>>);
@@ -128,40 +142,89 @@ impl Move {
         stops.join_all().await.into_iter().collect()
     }
 
-    async fn start(&self, engine: &Engine) -> Moved {
-        let mut moved = Moved::default();
-        for container in self.containers() {
-            if let Err(error) = start_in_its_networks(engine, container).await {
-                let name = container.details.name.clone();
-                moved.failed.insert(name, format!("{error:#}"));
+    async fn start_one(
+        &self,
+        engine: &Engine,
+        container: &Summary,
+        deadline: Instant,
+    ) -> anyhow::Result<()> {
+        for needed in self.containers().filter(|c| needs_healthy(container, c)) {
+            while Instant::now() < deadline && is_health_pending(engine, needed).await {
+                sleep(HEALTH_INTERVAL).await;
             }
         }
-        moved
+        start_in_its_networks(engine, container).await
     }
 
-    /// Fails if a container did not start, unless `is_replaced` accepts it or its parent.
-    fn check(
+    /// Ends at the first container that does not start, unless it or its parent is outdated.
+    async fn start(
         &self,
-        moved: Moved,
-        is_replaced: impl Fn(&Summary) -> bool,
+        engine: &Engine,
+        is_outdated: impl Fn(&Summary) -> bool,
     ) -> Result<Moved, ApiError> {
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
+        let mut moved = Moved::default();
         for container in self.containers() {
+            let Err(error) = self.start_one(engine, container, deadline).await else {
+                continue;
+            };
+
             let name = &container.details.name;
             let parent = container
                 .parent()
                 .and_then(|id| self.containers().find(|c| c.is(id)));
-            if let Some(why) = moved.failed.get(name)
-                && !is_replaced(container)
-                && !parent.is_some_and(|parent| is_replaced(parent))
-            {
+            if !is_outdated(container) && !parent.is_some_and(|parent| is_outdated(parent)) {
                 return Err(ApiError::conflict(format!(
-                    "can't start {name} in its new network: {why}; correct that, or stop the \
+                    "can't start {name} in its new network: {error:#}; correct that, or stop the \
                      container before the move"
                 )));
             }
+            moved.failed.insert(name.clone(), format!("{error:#}"));
         }
         Ok(moved)
     }
+
+    /// Undoes the steps up to the one that has failed. Returns the outcome as text for the user.
+    async fn undo(
+        &self,
+        driver: &Driver,
+        engine: &Engine,
+        before: &Snapshot,
+        failed: Step,
+    ) -> String {
+        let restoring = async {
+            match failed {
+                Step::Stop => Ok(()),
+                Step::Replace => before.restore(driver, engine).await,
+                Step::Start => {
+                    self.stop(engine).await?;
+                    before.restore(driver, engine).await
+                }
+            }
+        };
+        let mut outcome = match restoring.await {
+            Ok(()) => "the project is on its previous networks".to_owned(),
+            Err(cause) => format!("can't undo the move: {}", cause.0.text),
+        };
+
+        let deadline = Instant::now() + HEALTH_TIMEOUT;
+        for container in self.containers() {
+            if let Err(error) = self.start_one(engine, container, deadline).await {
+                let name = &container.details.name;
+                outcome += &format!("; can't start {name} again: {error:#}");
+            }
+        }
+        outcome
+    }
+}
+
+/// Whether a container runs, and its health check has no result yet.
+async fn is_health_pending(engine: &Engine, container: &Summary) -> bool {
+    let path = format!("/containers/{}/json", container.details.id);
+    engine.get::<Value>(&path).await.is_ok_and(|inspected| {
+        let state = &inspected["State"];
+        state["Running"] == true && state["Health"]["Status"] == "starting"
+    })
 }
 
 /// Whether a container could not start after one of these networks was replaced. Compose 2.26
@@ -196,13 +259,13 @@ async fn start_in_its_networks(engine: &Engine, container: &Summary) -> anyhow::
 
 impl Driver {
     /// Runs `replacing` while the containers are stopped. Goes back to `before` if it fails, or if
-    /// a container does not start. `is_replaced` selects those that Compose is about to recreate.
+    /// a container does not start. `is_outdated` selects those that Compose is about to recreate.
     pub(super) async fn while_stopped(
         &self,
         engine: &Engine,
         containers: &Move,
         before: &Snapshot,
-        is_replaced: impl Fn(&Summary) -> bool,
+        is_outdated: impl Fn(&Summary) -> bool,
         replacing: impl Future<Output = Result<(), ApiError>>,
     ) -> Result<Moved, ApiError> {
         if !containers.0.is_empty() {
@@ -219,22 +282,21 @@ impl Driver {
         }
 
         let moving = async {
-            containers.stop(engine).await?;
-            replacing.await?;
-            containers.check(containers.start(engine).await, is_replaced)
-        };
-        let mut result = moving.await;
-
-        if let Err(ApiError(error)) = &mut result {
             let stopped = containers.stop(engine).await;
-            match stopped.and(before.restore(self, engine).await) {
-                Ok(()) => error.text += "; the project is on its previous networks again",
-                Err(cause) => error.text += &format!("; can't undo the move: {}", cause.0.text),
+            stopped.map_err(|error| (Step::Stop, error))?;
+            replacing.await.map_err(|error| (Step::Replace, error))?;
+            let started = containers.start(engine, is_outdated).await;
+            started.map_err(|error| (Step::Start, error))
+        };
+        let result = match moving.await {
+            Ok(moved) => Ok(moved),
+            Err((step, mut error)) => {
+                let outcome = containers.undo(self, engine, before, step).await;
+                error.0.text += &format!("; {outcome}");
+                Err(error)
             }
-            for (name, why) in containers.start(engine).await.failed {
-                error.text += &format!("; can't start {name} again: {why}");
-            }
-        }
+        };
+
         if !containers.0.is_empty() {
             self.store_interrupted(Vec::new());
         }

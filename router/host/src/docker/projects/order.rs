@@ -39,10 +39,19 @@ fn needs(container: &Summary, other: &Summary, project: &str, in_file: &Dependen
         .service()
         .filter(|_| container.project() == Some(project));
     let listed = own.and_then(|name| in_file.get(name)).into_iter().flatten();
-    let mut needed = listed.map(String::as_str).chain(container.dependencies());
+    let labelled = container.dependencies().map(|(name, _)| name);
+    let mut needed = listed.map(String::as_str).chain(labelled);
     let is_dependency =
         container.project() == other.project() && needed.any(|name| other.service() == Some(name));
     is_dependency || container.parent().is_some_and(|parent| other.is(parent))
+}
+
+/// Whether Compose starts `container` only when `other` is healthy.
+pub(super) fn needs_healthy(container: &Summary, other: &Summary) -> bool {
+    container.project() == other.project()
+        && container.dependencies().any(|(name, condition)| {
+            other.service() == Some(name) && condition == Some("service_healthy")
+        })
 }
 
 #[cfg(test)]

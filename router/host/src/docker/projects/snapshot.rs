@@ -1,6 +1,6 @@
 //! A project's networks before a move, to go back to if the move fails.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use weft_model::compose::HeldProject;
@@ -11,6 +11,19 @@ use crate::docker::engine::Engine;
 use crate::docker::networks::{self, Listed};
 use crate::error::ApiError;
 
+/// Fields of an inspected network that a request to create it has too.
+const SETTINGS: [&str; 9] = [
+    "Name",
+    "Driver",
+    "Internal",
+    "Attachable",
+    "EnableIPv4",
+    "EnableIPv6",
+    "IPAM",
+    "Options",
+    "Labels",
+];
+
 pub(super) struct Snapshot {
     project: String,
     held: Option<HeldProject>,
@@ -18,6 +31,8 @@ pub(super) struct Snapshot {
     names: BTreeSet<String>,
     /// All networks of the engine.
     listed: Vec<Listed>,
+    /// Requests that create the replaced networks of other drivers again, by name.
+    requests: BTreeMap<String, Value>,
     /// A move drops fixed addresses that the new network lacks.
     fixed: Vec<FixedAddress>,
 }
@@ -35,8 +50,16 @@ impl Snapshot {
         engine: &Engine,
         project: &str,
         names: BTreeSet<String>,
-        listed: Vec<Listed>,
+        listed: &[Listed],
     ) -> Result<Self, ApiError> {
+        let mut requests = BTreeMap::new();
+        for network in listed {
+            if names.contains(&network.name) && network.cluster_name().is_none() {
+                let inspected: Value = engine.get(&format!("/networks/{}", network.id)).await?;
+                requests.insert(network.name.clone(), creation_request(&inspected));
+            }
+        }
+
         let mut fixed = Vec::new();
         for container in driver.private.summaries() {
             let id = &container.details.id;
@@ -63,7 +86,8 @@ impl Snapshot {
             project: project.to_owned(),
             held: driver.state.lock().held.get(project).cloned(),
             names,
-            listed,
+            listed: listed.to_vec(),
+            requests,
             fixed,
         })
     }
@@ -85,16 +109,17 @@ impl Snapshot {
             if let Some(now) = now {
                 result = result.and(driver.remove_from_engine(engine, now).await);
             }
-            if let Some(bridge) = before.and_then(Listed::as_bridge) {
-                result = result.and(create_bridge(engine, name, &bridge).await);
+            if let Some(before) = before {
+                result = result.and(self.create_again(engine, before).await);
             }
         }
         // This creates the networks that were on weft.
         driver.sync_networks_of(engine).await?;
 
-        let restored: Vec<Listed> = engine.get("/networks").await?;
+        let mut recreated: Vec<Listed> = engine.get("/networks").await?;
+        recreated.retain(|network| self.listed.iter().all(|before| before.id != network.id));
         for fixed in &self.fixed {
-            if let Some(network) = called(&restored, &fixed.network) {
+            if let Some(network) = called(&recreated, &fixed.network) {
                 let connected =
                     networks::connect_with(engine, &fixed.container, network, &fixed.settings);
                 result = result.and(connected.await.map_err(ApiError::from));
@@ -102,6 +127,33 @@ impl Snapshot {
         }
         result
     }
+
+    async fn create_again(&self, engine: &Engine, network: &Listed) -> Result<(), ApiError> {
+        let name = &network.name;
+        let Some(request) = self.requests.get(name) else {
+            return Ok(());
+        };
+        let Err(error) = networks::create(engine, name, request).await else {
+            return Ok(());
+        };
+
+        // The containers can at least start on a bridge with other addresses.
+        if let Some(bridge) = network.as_bridge() {
+            create_bridge(engine, name, &bridge).await?;
+        }
+        Err(ApiError::conflict(format!(
+            "Docker refuses the previous settings of network {name}: {error:#}"
+        )))
+    }
+}
+
+fn creation_request(inspected: &Value) -> Value {
+    let settings = SETTINGS
+        .into_iter()
+        .filter_map(|key| Some((key, inspected.get(key)?.clone())));
+    settings
+        .chain([("CheckDuplicate", Value::Bool(true))])
+        .collect()
 }
 
 fn called<'a>(networks: &'a [Listed], name: &str) -> Option<&'a Listed> {
