@@ -79,6 +79,13 @@ impl ClientError {
         matches!(self, Self::Remote(error) if error.kind == ErrorKind::NotFound)
     }
 
+    /// Whether the daemon doesn't know a field of the request, because it is older than this
+    /// program. Released daemons say so only in the text.
+    pub(crate) fn is_unknown_field(&self) -> bool {
+        matches!(self, Self::Remote(body)
+            if body.kind == ErrorKind::Invalid && body.error.contains("unknown field"))
+    }
+
     pub(crate) fn is_not_running(&self) -> bool {
         matches!(self, Self::NotRunning(_))
     }

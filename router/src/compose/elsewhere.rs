@@ -1,21 +1,37 @@
 //! Says what a command leaves undone, because the containers are on other hosts.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
 use super::arguments::Arguments;
-use super::list::on_weft;
+use super::list::{project_name, project_path};
 use super::model::Model;
-use super::placement::rows_of;
-use super::program::Compose;
+use super::placement::{local_row, rows_of};
+use super::program::{Compose, is_pipe};
 use crate::client::Client;
+
+/// The commands must also work while the daemon is down or hangs.
+const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Prints the notes for a command that acts on existing containers.
 pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) {
-    // These commands must also work while the daemon is down.
-    let Ok(Some(state)) = on_weft(arguments, compose, client) else {
+    // Reading the project would leave an empty pipe for the user's command.
+    let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
+    if arguments
+        .env_files()
+        .chain(inherited.split(','))
+        .any(is_pipe)
+    {
+        return;
+    }
+    let Ok(Some(project)) = project_name(arguments, compose) else {
+        return;
+    };
+    let Ok(state) = client.get_within::<ProjectState>(DAEMON_TIMEOUT, &project_path(&project))
+    else {
         return;
     };
 
@@ -38,7 +54,7 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
 }
 
 fn is_here(state: &ProjectState, service: &str) -> bool {
-    rows_of(state, service).any(|row| row.local && row.state != ServiceState::Removed)
+    local_row(state, service).is_some()
 }
 
 /// Returns the other hosts with containers of a service, such as `h1 and h3`.
@@ -60,6 +76,11 @@ fn unaffected(arguments: &Arguments, state: &ProjectState) -> Vec<String> {
     let absent = services.into_iter().filter(|name| !is_here(state, name));
     let notes = absent.filter_map(|name| {
         let hosts = other_hosts(state, name)?;
+        // The user may be clearing leftovers here. There, the command would delete live data.
+        if matches!(arguments.command[0].to_str(), Some("down" | "rm")) {
+            return Some(format!("{name} on {hosts} is not affected"));
+        }
+
         let command = arguments.for_service(name);
         Some(format!(
             "{name} is on {hosts}; run there: weft compose {command}"

@@ -14,23 +14,31 @@ use super::program::Compose;
 use crate::client::Client;
 use crate::show;
 
-pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectState> {
+pub(super) fn project_path(project: &str) -> String {
     let escaped: String = project.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    Ok(client.get(&format!("/v1/compose/projects/{escaped}"))?)
+    format!("/v1/compose/projects/{escaped}")
+}
+
+pub(super) fn project_state(client: &Client, project: &str) -> Result<ProjectState> {
+    Ok(client.get(&project_path(project))?)
+}
+
+/// Returns `None` if Compose can't read the project.
+pub(super) fn project_name(arguments: &Arguments, compose: &Compose) -> Result<Option<String>> {
+    match arguments.project_name() {
+        Some(name) => Ok(Some(name.to_owned())),
+        None => Ok(compose.model(&[])?.ok().map(|model| model.name)),
+    }
 }
 
 /// Returns the project on all hosts. `None` if Compose can't read it, or no host has it on weft.
-pub(super) fn on_weft(
+fn on_weft(
     arguments: &Arguments,
     compose: &Compose,
     client: &Client,
 ) -> Result<Option<ProjectState>> {
-    let name = match arguments.project_name() {
-        Some(name) => name.to_owned(),
-        None => match compose.model(&[])? {
-            Ok(model) => model.name,
-            Err(_) => return Ok(None),
-        },
+    let Some(name) = project_name(arguments, compose)? else {
+        return Ok(None);
     };
     let state = project_state(client, &name)?;
     Ok(

@@ -99,12 +99,6 @@ pub(super) enum Condition {
     Healthy,
     #[serde(rename = "service_completed_successfully")]
     Completed,
-    /// What `up --wait` demands: running, and healthy if it has a check.
-    #[serde(skip)]
-    Ready,
-    /// [`Self::Started`] for a service that can be a job, and so can have ended already.
-    #[serde(skip)]
-    Ran,
     #[default]
     #[serde(other)]
     Started,
@@ -238,7 +232,15 @@ impl Service {
     /// whether they have finished or were stopped.
     pub(super) fn is_server(&self) -> bool {
         let restart = self.rest.get("restart").and_then(Value::as_str);
-        matches!(restart, Some("always" | "unless-stopped")) || !self.ports.is_empty()
+        let policy = self.source["deploy"]["restart_policy"].as_object();
+        let always_restarts = matches!(restart, Some("always" | "unless-stopped"))
+            || policy
+                .is_some_and(|policy| policy.get("condition").is_none_or(|when| when == "any"));
+        let has_check = self
+            .rest
+            .get("healthcheck")
+            .is_some_and(|check| check["disable"] != true);
+        always_restarts || has_check || !self.ports.is_empty() || self.rest.contains_key("expose")
     }
 
     /// Whether the file asks for no container.

@@ -123,6 +123,12 @@ impl<'a> Planner<'a> {
         // weft does the job of Swarm's overlay, unless Swarm does it already.
         let is_in_swarm = in_docker.is_some_and(|found| found.driver == "overlay");
         let driver = if driver == "overlay" && !is_in_swarm {
+            if in_docker.is_none() {
+                self.findings.notes.insert(format!(
+                    "overlay network {name} is created on weft, not in Swarm; published ports open \
+                     on all of weft's hosts"
+                ));
+            }
             "bridge"
         } else {
             driver

@@ -24,6 +24,24 @@ pub(super) struct Placement<'a> {
     pub(super) elsewhere: BTreeSet<&'a String>,
 }
 
+/// The state in which a command needs a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    Running,
+    Healthy,
+    /// For `up --wait`: as [`Self::Healthy`], but a service that has ended has failed.
+    Ready,
+    Completed,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Awaited {
+    pub(super) goal: Goal,
+    pub(super) required: bool,
+    /// A successful end can stand in for the goal.
+    pub(super) may_be_job: bool,
+}
+
 /// A service shares a namespace or volumes with one that another host has.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -46,6 +64,11 @@ pub(super) fn rows_of<'a>(
     let rows = rows.filter(move |row| row.service == service || row.service == query_name(service));
     let exists = rows.clone().any(|row| row.state != ServiceState::Removed);
     rows.filter(move |row| !exists || row.state != ServiceState::Removed)
+}
+
+/// Returns the row of a service's containers on this host.
+pub(super) fn local_row<'a>(state: &'a ProjectState, service: &str) -> Option<&'a ServiceOnHost> {
+    rows_of(state, service).find(|row| row.local && row.state != ServiceState::Removed)
 }
 
 impl<'a> Request<'a> {
@@ -122,7 +145,7 @@ impl<'a> Placement<'a> {
 
 /// Returns what these services wait for outside of their own group, by service. Compose waits for
 /// the rest. Of several conditions for one service, the strictest counts.
-pub(super) fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, Dependency> {
+pub(super) fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a String, Awaited> {
     let mut awaited: BTreeMap<&String, Dependency> = BTreeMap::new();
     for (name, dependency) in group.iter().flat_map(|name| model.dependencies(name)) {
         if group.contains(&name) || model.services[name].is_scaled_to_zero() {
@@ -133,47 +156,52 @@ pub(super) fn awaited<'a>(model: &'a Model, group: &[&String]) -> BTreeMap<&'a S
         strictest.required |= dependency.required;
     }
 
-    for (name, dependency) in &mut awaited {
-        if dependency.condition == Condition::Started && !model.services[*name].is_server() {
-            dependency.condition = Condition::Ran;
-        }
-    }
-    awaited
+    let awaited = awaited.into_iter().map(|(name, dependency)| {
+        let goal = match dependency.condition {
+            Condition::Started => Goal::Running,
+            Condition::Healthy => Goal::Healthy,
+            Condition::Completed => Goal::Completed,
+        };
+        let wanted = Awaited {
+            goal,
+            required: dependency.required,
+            may_be_job: goal == Goal::Running && !model.services[name].is_server(),
+        };
+        (name, wanted)
+    });
+    awaited.collect()
 }
 
-/// Returns what `up --wait` demands of the services on other hosts.
+/// Returns what `up --wait` demands of the services on other hosts. It leaves out optional
+/// dependencies, which can't fail the command.
 pub(super) fn awaited_at_end<'a>(
     model: &'a Model,
     placement: &Placement<'a>,
     state: &ProjectState,
-) -> BTreeMap<&'a String, Dependency> {
-    let used = model.closure(placement.elsewhere.iter().copied(), &|_| false);
-    let all = used.iter().chain(&placement.here);
-    let jobs: BTreeSet<&String> = all
-        .flat_map(|name| model.dependencies(name))
-        .filter(|(_, dependency)| dependency.condition == Condition::Completed)
-        .map(|(name, _)| name)
-        .collect();
-
+) -> BTreeMap<&'a String, Awaited> {
     let mut awaited = BTreeMap::new();
-    for name in used {
-        let exists = rows_of(state, name).any(|row| row.state != ServiceState::Removed);
-        if exists && !placement.here.contains(&name) {
-            let condition = if jobs.contains(name) {
-                Condition::Completed
-            } else {
-                Condition::Ready
-            };
-            awaited.insert(
-                name,
-                Dependency {
-                    condition,
-                    required: true,
-                    restart: false,
-                },
-            );
+    let mut unvisited = placement.here.clone();
+    while let Some(service) = unvisited.pop() {
+        for (name, dependency) in model.dependencies(service) {
+            if !dependency.required || placement.here.contains(&name) {
+                continue;
+            }
+            if !awaited.contains_key(name) {
+                unvisited.push(name);
+            }
+
+            let wanted = awaited.entry(name).or_insert(Awaited {
+                goal: Goal::Ready,
+                required: true,
+                may_be_job: !model.services[name].is_server(),
+            });
+            if dependency.condition == Condition::Completed {
+                wanted.goal = Goal::Completed;
+            }
         }
     }
+
+    awaited.retain(|name, _| rows_of(state, name).any(|row| row.state != ServiceState::Removed));
     awaited
 }
 
@@ -182,6 +210,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::compose::waiting::{Verdict, verdict};
 
     /// proxy needs web, which needs db and cache. vpn shares the namespace of db.
     fn model() -> Model {
@@ -258,5 +287,50 @@ mod tests {
             Vec::from_iter(awaited(&model, &placement.here).into_keys()),
             ["web"]
         );
+    }
+
+    #[test]
+    fn stopped_or_crashed_database_is_no_finished_job() {
+        for (db, status, has_volume, wanted) in [
+            (json!({}), 0, false, Verdict::Met),
+            (json!({}), 1, false, Verdict::Pending),
+            (json!({}), 0, true, Verdict::Pending),
+            (json!({"expose": ["5432"]}), 0, false, Verdict::Pending),
+            (json!({"healthcheck": {}}), 0, false, Verdict::Pending),
+            (
+                json!({"deploy": {"restart_policy": {}}}),
+                0,
+                false,
+                Verdict::Pending,
+            ),
+        ] {
+            let file = json!({"services": {"db": db, "web": {"depends_on": {"db": {}}}}});
+            let model = Model::parse(file.to_string().as_bytes()).unwrap();
+            let mut state = state("db");
+            state.services[0].state = ServiceState::Exited(status);
+            state.services[0].has_volume = has_volume;
+
+            let (name, db) = awaited(&model, &[&"web".to_owned()]).pop_first().unwrap();
+            assert_eq!(verdict(&state, name, db), wanted, "{file} {status}");
+        }
+    }
+
+    #[test]
+    fn final_wait_accepts_ended_jobs_and_skips_optional_dependencies() {
+        let file = json!({"services": {
+            "web": {"depends_on": {"seed": {}, "cache": {"required": false}}},
+            "seed": {"depends_on": {"migrate": {}}},
+            "migrate": {},
+            "cache": {},
+        }});
+        let model = Model::parse(file.to_string().as_bytes()).unwrap();
+        let rows = "seed migrate cache";
+        let placement = placed(&model, "web", rows).unwrap();
+
+        let awaited = awaited_at_end(&model, &placement, &state(rows));
+        assert_eq!(Vec::from_iter(awaited.keys().copied()), ["migrate", "seed"]);
+        for (name, wanted) in awaited {
+            assert_eq!(verdict(&state(rows), name, wanted), Verdict::Met);
+        }
     }
 }

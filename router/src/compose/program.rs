@@ -1,5 +1,6 @@
 //! Runs the real Compose.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -34,6 +35,8 @@ pub(super) struct Compose {
     global: Vec<OsString>,
     /// Copy of standard input if the file is read from there, because Compose runs several times.
     input: Option<File>,
+    /// The project with all profiles, once Compose has read it.
+    complete_model: OnceCell<Model>,
 }
 
 /// Compose has refused a command, and has said why.
@@ -61,6 +64,10 @@ fn failure_of(command: &mut Command) -> Result<Option<ExitCode>> {
 fn docker_config() -> PathBuf {
     let home = || Path::new(&std::env::var_os("HOME").unwrap_or_default()).join(".docker");
     std::env::var_os("DOCKER_CONFIG").map_or_else(home, PathBuf::from)
+}
+
+pub(super) fn is_pipe(file: &str) -> bool {
+    fs::metadata(file).is_ok_and(|found| found.file_type().is_fifo())
 }
 
 fn is_in_path(program: &str) -> bool {
@@ -96,8 +103,7 @@ impl Compose {
             bail!("Docker Compose is not installed; {INSTALL}");
         };
 
-        let is_pipe = |file: &&str| fs::metadata(file).is_ok_and(|f| f.file_type().is_fifo());
-        if let Some(pipe) = arguments.files().find(is_pipe) {
+        if let Some(pipe) = arguments.files().find(|file| is_pipe(file)) {
             bail!("{pipe} is a pipe, which Compose can't read twice; use a file, or: -f -");
         }
         let mut input = None;
@@ -111,6 +117,7 @@ impl Compose {
             program,
             global: arguments.global.clone(),
             input,
+            complete_model: OnceCell::new(),
         })
     }
 
@@ -167,9 +174,14 @@ impl Compose {
     /// Returns the project with the services of all profiles. If one that is not enabled has an
     /// error, returns the enabled ones and `named`.
     pub(super) fn model(&self, named: &[String]) -> Result<Result<Model, Refused>> {
+        if let Some(model) = self.complete_model.get() {
+            return Ok(Ok(model.clone()));
+        }
+
         let config = ["config", "--format", "json"];
         if let Ok(json) = self.output(&[&["--profile", "*"], &config[..]].concat())? {
-            return Model::parse(&json).map(Ok);
+            let model = Model::parse(&json)?;
+            return Ok(Ok(self.complete_model.get_or_init(|| model).clone()));
         }
 
         let mut model = match self.output(&config)? {
@@ -210,8 +222,12 @@ impl Compose {
     /// services. Empty if Compose refuses, so that all containers count as current.
     pub(super) fn config_hashes(&self, services: &[&String]) -> Result<BTreeMap<String, String>> {
         let names: Vec<&str> = services.iter().map(|name| name.as_str()).collect();
-        let output = self.output(&["--profile", "*", "config", "--hash", &names.join(",")])?;
-        let output = output.unwrap_or_default();
+        let config = ["config", "--hash", &names.join(",")];
+        let output = match self.output(&[&["--profile", "*"], &config[..]].concat())? {
+            Ok(output) => output,
+            // A profile that is not enabled can have an error.
+            Err(_) => self.output(&config)?.unwrap_or_default(),
+        };
 
         let text = String::from_utf8_lossy(&output);
         let pairs = text.lines().filter_map(|line| line.split_once(' '));

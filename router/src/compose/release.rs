@@ -10,7 +10,7 @@ use super::arguments::Arguments;
 use super::list::project_state;
 use super::networks::bridge;
 use super::program::Compose;
-use super::start::MOVE_TIMEOUT;
+use super::start::request_move;
 use crate::client::Client;
 use crate::show;
 
@@ -81,7 +81,11 @@ pub(super) fn release(
             "weft: warning: the project's other hosts lose this host's services, and `up` there starts new ones"
         );
     }
-    let left: Left = client.post_for(MOVE_TIMEOUT, "/v1/compose/release", &request)?;
+    let basic = LeaveRequest {
+        dependencies: BTreeMap::new(),
+        ..request.clone()
+    };
+    let left: Left = request_move(client, "/v1/compose/release", &request, &basic)?;
 
     show::data(arguments.has(&["--json"]), &left, |left| {
         let mut text = if is_held {
@@ -98,6 +102,7 @@ pub(super) fn release(
         text
     });
 
+    // Only a daemon of 0.5.0 reports these, instead of undoing the move.
     for (container, why) in &left.moved.failed {
         eprintln!("weft: can't start {container} again: {why}");
     }

@@ -3,12 +3,11 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use weft_model::objects::ServiceState;
 
 use super::ComposeArgs;
 use super::arguments::Arguments;
 use super::list::project_state;
-use super::placement::{awaited, rows_of};
+use super::placement::{awaited, local_row, rows_of};
 use super::program::Compose;
 use super::waiting::Waiter;
 use crate::client::Client;
@@ -33,9 +32,7 @@ pub(super) fn resume(
     }
 
     let state = project_state(client, &model.name)?;
-    let here = |name: &str| {
-        rows_of(&state, name).find(|row| row.local && row.state != ServiceState::Removed)
-    };
+    let here = |name: &str| local_row(&state, name);
     let Ok(enabled) = compose.enabled_services(&model)? else {
         return Ok(None);
     };

@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use weft_model::compose::{
     ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, PlanRequest, ProjectState,
 };
@@ -29,7 +31,7 @@ use crate::show;
 /// How long a command that another host runs at the same moment may take to announce its services.
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(400);
 /// Time that containers may take to stop when they move, besides the usual timeout.
-pub(super) const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
+const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Containers by name.
 type Owners<'a> = BTreeMap<&'a str, &'a ContainerOwner>;
@@ -138,7 +140,7 @@ impl<'a> Start<'a> {
             if self.kind != StartKind::Run {
                 self.plan(&request.wanted)?;
             }
-            self.hold(project, &moved, &candidates)?;
+            self.hold(project, &moved, request)?;
         }
 
         let (placement, state) = self.place(request, announced)?;
@@ -165,14 +167,43 @@ impl<'a> Start<'a> {
                 .is_some_and(|name| services.contains(&name))
     }
 
-    /// `services` are those that Compose is about to start, and to recreate if necessary.
-    fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &[&String]) -> Result<()> {
-        let mut request = HoldRequest {
+    /// Returns the hashes that containers need for this command not to recreate them, by service.
+    fn config_hashes(&self, request: &Request<'a>) -> Result<BTreeMap<String, String>> {
+        let selected = [&request.wanted[..], &request.optional[..]].concat();
+        let mut services = if self.arguments.has(&["--no-deps"]) {
+            selected.clone()
+        } else {
+            request.candidates(self.model)
+        };
+        services.retain(|name| !self.is_one_off(request, name));
+        if services.is_empty() || self.arguments.has(&["--no-recreate"]) {
+            return Ok(BTreeMap::new());
+        }
+
+        let mut hashes = self.compose.config_hashes(&services)?;
+        if self.arguments.has(&["--force-recreate"]) {
+            // No container has an empty hash.
+            hashes.extend(
+                selected
+                    .into_iter()
+                    .map(|name| (name.clone(), String::new())),
+            );
+        }
+        Ok(hashes)
+    }
+
+    fn is_one_off(&self, request: &Request<'a>, service: &String) -> bool {
+        self.kind == StartKind::Run && request.wanted.contains(&service)
+    }
+
+    fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &Request<'a>) -> Result<()> {
+        let basic = HoldRequest {
             project,
             config_hashes: BTreeMap::new(),
             dependencies: BTreeMap::new(),
             move_all: self.args.move_all,
         };
+        let mut request = basic.clone();
         if !moved.is_empty() {
             let names: Vec<&str> = moved.keys().copied().collect();
             eprintln!(
@@ -180,14 +211,10 @@ impl<'a> Start<'a> {
                 names.join(", ")
             );
             request.dependencies = self.model.all_dependencies();
-            if !self.arguments.has(&["--no-recreate"]) {
-                request.config_hashes = self.compose.config_hashes(services)?;
-            }
+            request.config_hashes = self.config_hashes(services)?;
         }
 
-        let answer: Moved = self
-            .client
-            .post_for(MOVE_TIMEOUT, "/v1/compose/hold", &request)?;
+        let answer: Moved = request_move(self.client, "/v1/compose/hold", &request, &basic)?;
         for (container, why) in &answer.failed {
             eprintln!("weft: note: {container} can't start until it is recreated: {why}");
         }
@@ -249,13 +276,11 @@ impl<'a> Start<'a> {
 
     /// Returns the services that get containers here, without the one of `run`.
     fn lasting(&self, request: &Request<'a>, placement: &Placement<'a>) -> Vec<&'a String> {
-        let is_one_off =
-            |name: &&String| self.kind == StartKind::Run && request.wanted.contains(name);
         placement
             .here
             .iter()
             .copied()
-            .filter(|name| !is_one_off(name))
+            .filter(|name| !self.is_one_off(request, name))
             .collect()
     }
 
@@ -348,6 +373,7 @@ impl<'a> Start<'a> {
         placement: &Placement<'a>,
         state: &ProjectState,
     ) -> Result<ExitCode> {
+        let began = Instant::now();
         if let Some(code) = self.compose.run(words)? {
             return Ok(code);
         }
@@ -361,7 +387,9 @@ impl<'a> Start<'a> {
             project: &self.model.name,
             timeout: seconds.map_or(self.args.dependency_timeout, Duration::from_secs),
         };
-        waiter.wait(awaited_at_end(self.model, placement, state))?;
+        // Compose has used a part of `--wait-timeout`.
+        let since = seconds.map_or_else(Instant::now, |_| began);
+        waiter.wait_at_end(awaited_at_end(self.model, placement, state), since)?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -393,7 +421,7 @@ impl<'a> Start<'a> {
     ) -> Vec<&'a String> {
         let pending = awaited(self.model, &placement.here).into_iter();
         let pending =
-            pending.filter(|(name, wanted)| verdict(state, name, wanted.condition) != Verdict::Met);
+            pending.filter(|(name, wanted)| verdict(state, name, *wanted) != Verdict::Met);
         let needed = placement.needed_by(self.model, pending.map(|(name, _)| name));
 
         // Compose applies these to all services that it is given, but the user has not named all.
@@ -440,6 +468,19 @@ impl<'a> Start<'a> {
             words.extend(added.into_iter().map(OsString::from));
         }
         words
+    }
+}
+
+/// Asks the daemon for a move. `basic` is the request without the fields that 0.5.0 refuses.
+pub(super) fn request_move<R: Serialize, T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    request: &R,
+    basic: &R,
+) -> Result<T> {
+    match client.post_for(MOVE_TIMEOUT, path, request) {
+        Err(error) if error.is_unknown_field() => Ok(client.post_for(MOVE_TIMEOUT, path, basic)?),
+        answer => Ok(answer?),
     }
 }
 

@@ -9,8 +9,7 @@ use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
 use super::list::project_state;
-use super::model::{Condition, Dependency};
-use super::placement::rows_of;
+use super::placement::{Awaited, Goal, rows_of};
 use crate::client::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,27 +25,28 @@ pub(super) enum Verdict {
 }
 
 /// One replica that is ready is enough for a client. A job must have succeeded on all hosts.
-pub(super) fn verdict(state: &ProjectState, service: &str, condition: Condition) -> Verdict {
+pub(super) fn verdict(state: &ProjectState, service: &str, awaited: Awaited) -> Verdict {
     let states: Vec<ServiceState> = rows_of(state, service).map(|row| row.state).collect();
     let all = |wanted| !states.is_empty() && states.iter().all(|state| *state == wanted);
     let any = |is_wanted: fn(&ServiceState) -> bool| states.iter().any(is_wanted);
 
-    let (is_met, has_failed) = match condition {
-        Condition::Started => (any(|state| state.is_running()), false),
-        // A higher status means that a signal has stopped it.
-        Condition::Ran => (
-            any(|state| state.is_running() || matches!(state, ServiceState::Exited(0..128))),
-            false,
-        ),
-        Condition::Ready => (
+    // A database that was stopped has the status 0 too.
+    let has_volume = rows_of(state, service).any(|row| row.has_volume);
+    if awaited.may_be_job && !has_volume && all(ServiceState::Exited(0)) {
+        return Verdict::Met;
+    }
+
+    let (is_met, has_failed) = match awaited.goal {
+        Goal::Running => (any(|state| state.is_running()), false),
+        Goal::Ready => (
             any(|state| matches!(state, ServiceState::Healthy | ServiceState::Running)),
             !any(|state| !matches!(state, ServiceState::Unhealthy | ServiceState::Exited(_))),
         ),
-        Condition::Healthy => (
+        Goal::Healthy => (
             any(|state| matches!(state, ServiceState::Healthy | ServiceState::Running)),
             all(ServiceState::Unhealthy),
         ),
-        Condition::Completed => (
+        Goal::Completed => (
             all(ServiceState::Exited(0)),
             any(|state| matches!(state, ServiceState::Exited(status) if *status != 0)),
         ),
@@ -67,11 +67,11 @@ pub(super) fn whereabouts(state: &ProjectState, service: &str) -> String {
     }
 }
 
-fn goal(condition: Condition) -> &'static str {
-    match condition {
-        Condition::Started | Condition::Ran => "run",
-        Condition::Healthy | Condition::Ready => "be healthy",
-        Condition::Completed => "complete successfully",
+fn goal_text(goal: Goal) -> &'static str {
+    match goal {
+        Goal::Running => "run",
+        Goal::Healthy | Goal::Ready => "be healthy",
+        Goal::Completed => "complete successfully",
     }
 }
 
@@ -82,8 +82,33 @@ pub(super) struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    pub(super) fn wait(&self, mut awaited: BTreeMap<&String, Dependency>) -> Result<()> {
-        let start = Instant::now();
+    /// Waits before the services here start.
+    pub(super) fn wait(&self, awaited: BTreeMap<&String, Awaited>) -> Result<()> {
+        self.poll(awaited, Instant::now(), |service| {
+            format!(
+                "start it there, or go on without it by --no-deps. A service that you name always \
+                 starts here, with its own data: weft compose up -d {service}"
+            )
+        })
+    }
+
+    /// Waits after the services here have started. The timeout counts from `start`.
+    pub(super) fn wait_at_end(
+        &self,
+        awaited: BTreeMap<&String, Awaited>,
+        start: Instant,
+    ) -> Result<()> {
+        self.poll(awaited, start, |service| {
+            format!("to see why, run there: weft compose logs {service}")
+        })
+    }
+
+    fn poll(
+        &self,
+        mut awaited: BTreeMap<&String, Awaited>,
+        start: Instant,
+        advice: fn(&str) -> String,
+    ) -> Result<()> {
         let mut reported: BTreeMap<&String, (String, Instant)> = BTreeMap::new();
         while !awaited.is_empty() {
             let state = project_state(self.client, self.project)?;
@@ -91,9 +116,9 @@ impl Waiter<'_> {
                 let text = format!(
                     "{} to {}",
                     whereabouts(&state, service),
-                    goal(dependency.condition)
+                    goal_text(dependency.goal)
                 );
-                let cause = match verdict(&state, service, dependency.condition) {
+                let cause = match verdict(&state, service, dependency) {
                     Verdict::Met => {
                         awaited.remove(service);
                         continue;
@@ -118,10 +143,7 @@ impl Waiter<'_> {
                 };
 
                 if dependency.required {
-                    bail!(
-                        "{cause}; start it there, or go on without it by --no-deps. A service that \
-                         you name always starts here, with its own data: weft compose up -d {service}"
-                    );
+                    bail!("{cause}; {}", advice(service));
                 }
                 eprintln!("weft: {cause}; going on, because it is not required");
                 awaited.remove(service);
@@ -144,27 +166,21 @@ mod tests {
     #[test]
     fn conditions_are_those_of_compose() {
         use ServiceState::{Exited, Healthy, Planned, Starting, Unhealthy, Unknown};
-        for (condition, states, wanted) in [
-            (Condition::Started, &[Starting][..], Verdict::Met),
+        for (goal, states, wanted) in [
+            (Goal::Running, &[Starting][..], Verdict::Met),
             (
-                Condition::Started,
+                Goal::Running,
                 &[Exited(0), Planned, Unknown],
                 Verdict::Pending,
             ),
-            (Condition::Healthy, &[Unhealthy, Healthy], Verdict::Met),
-            (Condition::Ran, &[Exited(0)], Verdict::Met),
-            (Condition::Ran, &[Exited(137)], Verdict::Pending),
-            (Condition::Ready, &[Starting], Verdict::Pending),
-            (Condition::Ready, &[Exited(0), Unhealthy], Verdict::Failed),
-            (Condition::Healthy, &[Starting], Verdict::Pending),
-            (Condition::Healthy, &[Unhealthy], Verdict::Failed),
-            (Condition::Completed, &[Exited(0)], Verdict::Met),
-            (Condition::Completed, &[], Verdict::Pending),
-            (
-                Condition::Completed,
-                &[Exited(0), Exited(1)],
-                Verdict::Failed,
-            ),
+            (Goal::Healthy, &[Unhealthy, Healthy], Verdict::Met),
+            (Goal::Ready, &[Starting], Verdict::Pending),
+            (Goal::Ready, &[Exited(0), Unhealthy], Verdict::Failed),
+            (Goal::Healthy, &[Starting], Verdict::Pending),
+            (Goal::Healthy, &[Unhealthy], Verdict::Failed),
+            (Goal::Completed, &[Exited(0)], Verdict::Met),
+            (Goal::Completed, &[], Verdict::Pending),
+            (Goal::Completed, &[Exited(0), Exited(1)], Verdict::Failed),
         ] {
             let rows = states.iter().map(|state| ServiceOnHost {
                 service: "db".to_owned(),
@@ -178,10 +194,15 @@ mod tests {
                 services: rows.collect(),
                 ..ProjectState::default()
             };
+            let awaited = Awaited {
+                goal,
+                required: true,
+                may_be_job: false,
+            };
             assert_eq!(
-                verdict(&state, "db", condition),
+                verdict(&state, "db", awaited),
                 wanted,
-                "{condition:?} {states:?}"
+                "{goal:?} {states:?}"
             );
         }
     }

@@ -55,7 +55,10 @@ fn dependencies_on_another_host_count_as_on_one_host() {
         let error = project
             .run(&format!("{tool} compose up --wait web"))
             .fails_with(1);
-        assert!(error.contains("unhealthy"), "{error}");
+        assert!(
+            error.contains("unhealthy") && !error.contains("up -d db"),
+            "{error}"
+        );
     }
 
     for (project, command, note) in [
@@ -69,6 +72,7 @@ fn dependencies_on_another_host_count_as_on_one_host() {
             "logs -t db",
             "db is on h1; run there: weft compose logs -t db",
         ),
+        (two, "rm -fv db", "db on h1 is not affected\n"),
         (two, "up -d web", "web does not restart with db on h1"),
         (one, "restart db", "web on h2 does not restart with db"),
     ] {
@@ -78,4 +82,12 @@ fn dependencies_on_another_host_count_as_on_one_host() {
 
     two.run("weft compose --profile debug up -d web").ok();
     assert_eq!(two.services(), "debug web worker");
+
+    let piped = "echo COMPOSE_PROJECT_NAME=other | weft compose --env-file /dev/fd/3 down 3<&0";
+    let plain = piped.replace("weft", "docker");
+    let running = |project: &Project, command: &str| {
+        project.run(command).ok();
+        project.services().contains("web")
+    };
+    assert_eq!(running(two, piped), running(reference, &plain));
 }
