@@ -116,3 +116,34 @@ fn upgrade_neither_closes_nor_widens_the_ports_of_existing_containers() {
         });
     }
 }
+
+#[test]
+fn container_from_the_time_of_a_downgrade_keeps_its_port() {
+    let lab = Lab::new("older-between");
+    let hosts = lab.two();
+    let [own, other] = &hosts;
+    let engine = Engine::docker(own, &["--ip=127.0.0.1"]);
+    lab.cluster(&hosts);
+    add_server_image(&[&engine]);
+    let project = Project::new(own, "shop", &file(""));
+    project.run("weft compose up -d").ok();
+
+    own.install(Release::Fifth);
+    own.weft(&["restart"]).ok();
+    // The new command moves the project in both directions with the old daemon.
+    own.install(Release::Current);
+    project.run("weft compose release").ok();
+    project.run("weft compose up -d --force-recreate").ok();
+    lab.wait("the old daemon names the container", 20, || {
+        own.weft(&["ps"]).ok().contains("shop-web-1")
+    });
+
+    own.weft(&["restart"]).ok();
+    lab.wait("the open port is reported", 20, || {
+        own.weft(&["status"]).ok().contains("shop-web-1")
+    });
+    project.run("docker restart shop-web-1").ok();
+    lab.wait("the port stays open", 20, || {
+        server_at(other, &own.v4().to_string(), 8080) == "web"
+    });
+}

@@ -90,3 +90,44 @@ fn move_that_fails_is_undone() {
         .ok();
     works_on("weft");
 }
+
+#[test]
+fn undo_restores_a_network_of_any_driver_with_its_settings() {
+    let engines = two_hosts("project-macvlan");
+    let file = "services: { web: { image: server, command: web, ports: ['22:80'] } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    project
+        .run(
+            "ip link add lan0 up type veth peer name lan1; ip link set lan1 up
+             docker network create -d macvlan -o parent=lan0 --subnet 172.28.0.0/24 \
+             --aux-address printer=172.28.0.9 --label com.docker.compose.project=shop \
+             --label com.docker.compose.network=default shop_default
+             docker compose up -d; sed -i s/22:80/2222:80/ compose.yaml",
+        )
+        .ok();
+
+    // `run` does not recreate the outdated container.
+    let error = project
+        .run("weft compose run --rm --entrypoint true web")
+        .fails_with(1);
+    assert!(error.contains("previous networks"), "{error}");
+    assert_eq!(project.driver("default"), "macvlan");
+    let settings = project.run("docker network inspect shop_default").ok();
+    assert!(
+        settings.contains("printer") && settings.contains("shop-web-1"),
+        "{settings}"
+    );
+}
+
+#[test]
+fn move_waits_for_the_health_of_a_dependency() {
+    let engines = two_hosts("project-health");
+    let file = "services:
+      db: { image: server, command: db, healthcheck: { test: 'true', interval: 3s } }
+      web: { image: server, command: web, depends_on: { db: { condition: service_healthy } } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    project.run("weft compose up -d; weft compose release").ok();
+
+    let listed = project.run("docker ps").ok();
+    assert!(listed.contains("(healthy)"), "{listed}");
+}
