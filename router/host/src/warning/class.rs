@@ -45,7 +45,12 @@ const ERRORS: &[&str] = &[
     "state-deleted",
     "state-unusable",
 ];
-const NOTES: &[&str] = &["no-fast-path", "node-drained", "published-past-firewall"];
+const NOTES: &[&str] = &[
+    "no-fast-path",
+    "node-drained",
+    "published-past-firewall",
+    "relayed-port-dropped",
+];
 
 /// Fields that name an object, the most specific one first.
 const SUBJECTS: [(&str, SubjectKind); 13] = [
