@@ -259,6 +259,10 @@ impl KernelWarning {
         }
     }
 
+    #[expect(
+        clippy::too_many_lines,
+        reason = "a table with the text of each warning"
+    )]
     fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             KernelWarning::KernelRefuses(refused) => {
