@@ -84,6 +84,8 @@ pub(super) fn compare(setup: &Setup<'_>) {
     });
     scene.follow_doctor();
     scene.check("at first");
+    // iptables must understand weft's rules. After a reload by nft, it can refuse even Docker's.
+    scene.server.sh("iptables -S; ip6tables -S").ok();
 
     scene.server.sh(setup.reload).ok();
     scene.check("after a reload");
@@ -242,8 +244,6 @@ impl Scene<'_> {
         self.wait(&format!("{when}, nothing warns"), || {
             self.server.status()["warnings"] == serde_json::json!([])
         });
-        // iptables refuses a table with rules that it does not understand.
-        self.server.sh("iptables -S; ip6tables -S").ok();
         self.stranger_stays_out(when);
     }
 
