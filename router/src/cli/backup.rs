@@ -24,7 +24,7 @@ Examples:
   weft backup - | age -r RECIPIENT > weft.tar.age")]
 pub(crate) struct BackupArgs {
     /// File to create or replace, or - for standard output
-    file: PathBuf,
+    pub(super) file: PathBuf,
     #[command(flatten)]
     json: JsonFlag,
 }

@@ -3,12 +3,12 @@
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Parser;
 
-use super::environment::read_input;
+use super::environment::{confirm, read_input};
 use super::policy::PolicyCommand;
-use super::{Cli, Command, commands};
+use super::{Cli, Command, NodeCommand, commands};
 use crate::remote;
 
 /// `words` is the command line that `cli` was read from.
@@ -23,6 +23,9 @@ pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<Exit
 
     let hosts = take_hosts(&mut words)?;
     words.remove(0);
+    if hosts.len() > 1 && has_binary_output(&cli.command) {
+        bail!("the binary outputs of several hosts can't be joined; give --on one host");
+    }
 
     // A file to apply is on this machine.
     let file = match &cli.command {
@@ -40,12 +43,43 @@ pub(crate) fn execute(cli: Cli, mut words: Vec<OsString>) -> anyhow::Result<Exit
     // The arguments of another program may have a --json too.
     let runs_program = matches!(cli.command, Command::Run(_) | Command::Exec(_));
     let json = !runs_program && words.iter().any(|word| word == "--json");
-    remote::run(&remote::RunRequest {
+    let request = remote::RunRequest {
         hosts,
         words,
         input,
         json,
-    })
+    };
+
+    // Without a terminal, the host takes the user for a program and does not ask.
+    if !request.has_terminal()
+        && let Some(question) = question(&cli.command, &request.hosts.join(", "))
+    {
+        confirm(&question, false)?;
+    }
+    remote::run(&request)
+}
+
+fn has_binary_output(command: &Command) -> bool {
+    let file = match command {
+        Command::Backup(args) => Some(&args.file),
+        Command::Tap(args) => args.pcap.as_ref(),
+        _ => None,
+    };
+    file.is_some_and(|file| file.as_os_str() == "-")
+}
+
+/// Returns the question for a command that needs a confirmation.
+fn question(command: &Command, hosts: &str) -> Option<String> {
+    let effect = match command {
+        Command::Down(args) | Command::Reset(args) if args.yes => return None,
+        Command::Down(_) => format!("The containers on {hosts} lose their network"),
+        Command::Reset(_) => format!("This removes {hosts} from the cluster permanently"),
+        Command::Node(NodeCommand::Rm(args)) if !args.yes && !args.cancel => {
+            format!("This removes {} from the cluster permanently", args.node)
+        }
+        _ => return None,
+    };
+    Some(format!("{effect}. Continue?"))
 }
 
 /// Removes weft's own `--on` flags. They precede any that belong to a program that weft runs.

@@ -40,7 +40,7 @@ pub(crate) struct TapArgs {
     of: String,
     /// Write pcap to a file, or to standard output (-)
     #[arg(long, value_name = "FILE|-")]
-    pcap: Option<PathBuf>,
+    pub(super) pcap: Option<PathBuf>,
     /// Stop after this many packets
     #[arg(long, value_name = "N")]
     count: Option<u64>,

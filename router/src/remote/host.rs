@@ -20,7 +20,7 @@ const PREFIXES: [&str; 2] = ["/usr/local", "/opt"];
 /// would expand within quotes.
 const FACTS: &str = concat!(
     r#"echo "uid=$(id -u)"; echo "machine=$(uname -m)"; echo "system=$(uname -s)"; "#,
-    "if sudo -n true 2>/dev/null; then echo sudo=free; ",
+    "if sudo -n env true 2>/dev/null; then echo sudo=free; ",
     "elif command -v sudo >/dev/null; then echo sudo=asks; fi; ",
     r#"for weft in "$@" "$(command -v weft)"; do "#,
     r#"if [ -x "$weft" ]; then echo "weft=$weft"; break; fi; done"#
@@ -120,14 +120,16 @@ impl<'a> Host<'a> {
         Ok(())
     }
 
-    /// Returns the words that precede a command for root, and the text that precedes its input.
-    pub(super) fn sudo(&self) -> (&[&str], &str) {
+    /// Returns the shell text that precedes a command for root, and the text before its input.
+    ///
+    /// sudo must ask for the password, or the command would read it. So `-k` ignores an earlier
+    /// authentication, and `env` gives all commands the rule of sudoers that [`FACTS`] has tried.
+    pub(super) fn sudo(&self) -> (&str, &str) {
         match &self.root {
-            Root::Itself => (&[], ""),
-            Root::Sudo => (&["sudo", "-n"], ""),
-            Root::SudoAsks => (&["sudo"], ""),
-            // -k: sudo must ask for the password, or the command would read it.
-            Root::SudoWith(password) => (&["sudo", "-k", "-S", "-p", ""], password),
+            Root::Itself => ("", ""),
+            Root::Sudo => ("sudo -n env ", ""),
+            Root::SudoAsks => ("sudo env ", ""),
+            Root::SudoWith(password) => ("sudo -k -S -p '' env ", password),
         }
     }
 
@@ -135,10 +137,10 @@ impl<'a> Host<'a> {
     /// once.
     pub(super) fn as_root(&self, text: &str, input: &[u8]) -> anyhow::Result<String> {
         let (sudo, password) = self.sudo();
-        let sudo: String = sudo.iter().map(|word| quoted(word) + " ").collect();
-        let output = self
-            .connection
-            .run(&(sudo + text), &[password.as_bytes(), input].concat())?;
+        let output = self.connection.run(
+            &format!("{sudo}{text}"),
+            &[password.as_bytes(), input].concat(),
+        )?;
 
         let errors = String::from_utf8_lossy(&output.stderr);
         for note in errors
@@ -146,7 +148,10 @@ impl<'a> Host<'a> {
             .filter_map(|line| line.strip_prefix("weft: note: "))
         {
             if self.notes.borrow_mut().insert(note.to_owned()) {
-                super::report(&self.name, note);
+                super::report(
+                    &self.name,
+                    &note.replace(": weft ", " (on that host): weft "),
+                );
             }
         }
         output_of(output)

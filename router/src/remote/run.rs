@@ -1,13 +1,15 @@
 //! `weft --on HOSTS COMMAND`: runs any command with the weft of other hosts.
 
 use std::ffi::OsString;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Read};
 use std::process::{ExitCode, Output, Stdio};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, Result};
 use nix::sys::signal::{SigSet, Signal};
 use serde::Serialize;
 use serde_json::Value;
+use weft_host::config::quoted;
 
 use super::host::Host;
 use super::ssh::Ssh;
@@ -16,6 +18,13 @@ use crate::show;
 /// Decodes the arguments that [`encoded`] has written, and executes them. The `x` keeps line ends.
 const DECODE: &str =
     r#"for a do shift; a=$(printf %bx "$a"); set -- "$@" "${a%x}"; done; exec "$@""#;
+/// Executes its arguments, and terminates them when the process `$0` ends. The loop is not their
+/// child, because a program may wait for all its children.
+const WATCH: &str = concat!(
+    "(test -d /proc/$0 && while sleep 1 && test -d /proc/$$; do ",
+    "test -d /proc/$0 || { kill $$; break; }; done &) </dev/null >/dev/null 2>&1; ",
+    r#"exec "$@""#
+);
 
 pub(crate) struct RunRequest {
     pub(crate) hosts: Vec<String>,
@@ -24,6 +33,53 @@ pub(crate) struct RunRequest {
     /// Standard input for each host.
     pub(crate) input: Option<String>,
     pub(crate) json: bool,
+}
+
+impl RunRequest {
+    /// Whether the command gets a terminal on the host, which merges its two outputs and changes
+    /// their line ends.
+    pub(crate) fn has_terminal(&self) -> bool {
+        io::stdin().is_terminal()
+            && io::stdout().is_terminal()
+            && io::stderr().is_terminal()
+            && self.input.is_none()
+            && !self.collects()
+    }
+
+    fn collects(&self) -> bool {
+        self.json && self.hosts.len() > 1
+    }
+}
+
+/// Reader of standard input whose clones all read the same bytes. It reads on demand, because the
+/// input may never end.
+#[derive(Clone, Default)]
+struct Replay {
+    recorded: Arc<Mutex<Vec<u8>>>,
+    position: usize,
+}
+
+impl Replay {
+    fn recorded(&self) -> MutexGuard<'_, Vec<u8>> {
+        self.recorded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Read for Replay {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.recorded().len() == self.position {
+            let mut input = io::stdin().lock();
+            // The reader of an earlier host may have held the lock, and recorded more.
+            if self.recorded().len() == self.position {
+                let count = input.read(buffer)?;
+                self.recorded().extend_from_slice(&buffer[..count]);
+            }
+        }
+
+        let count = (&self.recorded()[self.position..]).read(buffer)?;
+        self.position += count;
+        Ok(count)
+    }
 }
 
 /// Result for one of several hosts.
@@ -39,8 +95,9 @@ struct Row<'a> {
 
 pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     super::check_names(&request.hosts)?;
+    let replay = Replay::default();
     if let [host] = &request.hosts[..] {
-        let output = run_on(host, request).with_context(|| host.clone())?;
+        let output = run_on(host, request, &replay).with_context(|| host.clone())?;
         return Ok(status_of(&output).into());
     }
 
@@ -50,7 +107,7 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
         if !request.json {
             show::line(&format!("==> {host} <=="));
         }
-        let result = run_on(host, request);
+        let result = run_on(host, request, &replay);
         status = result.as_ref().map_or(1, status_of);
         let error = result.as_ref().err().map(|error| format!("{error:#}"));
         let output = result.map_or(Value::Null, |output| json_of(&output.stdout));
@@ -77,23 +134,15 @@ pub(crate) fn run(request: &RunRequest) -> Result<ExitCode> {
     Ok(status.into())
 }
 
-fn run_on(name: &str, request: &RunRequest) -> Result<Output> {
-    let output = run_connected(name, request);
+fn run_on(name: &str, request: &RunRequest, replay: &Replay) -> Result<Output> {
+    let output = run_connected(name, request, replay);
     // The connection is closed now, so a pending ctrl-C can end this process.
     SigSet::from(Signal::SIGINT).thread_unblock()?;
     output
 }
 
-fn run_connected(name: &str, request: &RunRequest) -> Result<Output> {
-    let is_alone = request.hosts.len() == 1;
-    let collects = request.json && !is_alone;
-    // A terminal on the host would merge the two outputs, and change their line ends.
-    let has_terminal = io::stdin().is_terminal()
-        && io::stdout().is_terminal()
-        && io::stderr().is_terminal()
-        && request.input.is_none()
-        && !collects;
-
+fn run_connected(name: &str, request: &RunRequest, replay: &Replay) -> Result<Output> {
+    let has_terminal = request.has_terminal();
     let ssh = Ssh::new()?;
     let mut host = Host::examine(&ssh, name)?;
     let weft = host.weft.clone().with_context(|| {
@@ -104,34 +153,54 @@ fn run_connected(name: &str, request: &RunRequest) -> Result<Output> {
     }
 
     let (sudo, password) = host.sudo();
-    let mut words: Vec<OsString> = sudo.iter().map(Into::into).collect();
+    let script = if has_terminal {
+        format!(r#"exec {sudo}"$@""#)
+    } else {
+        // sshd signals the end of a connection only through a terminal.
+        format!(r#"exec {sudo}sh -c {} "$PPID" "$@""#, quoted(WATCH))
+    };
+    let mut words = ["sh", "-c", &script, "sh"].map(OsString::from).to_vec();
     if has_terminal && !show::has_colours() {
         words.extend(["env".into(), "NO_COLOR=1".into()]);
     }
     words.push(weft.into());
     words.extend(request.words.iter().cloned());
 
-    let first_input = [password, request.input.as_deref().unwrap_or_default()].concat();
-    let passes_input = has_terminal || (is_alone && request.input.is_none());
+    let input = piped_input(request, password, replay);
     let mut command = host.connection.session(&encoded(&words), has_terminal);
-    if !passes_input || !first_input.is_empty() {
+    if input.is_some() {
         command.stdin(Stdio::piped());
     }
-    if collects {
+    if request.collects() {
         command.stdout(Stdio::piped());
     }
 
     let mut child = command.spawn().context("can't run ssh")?;
     SigSet::from(Signal::SIGINT).thread_block()?;
-    if let Some(mut pipe) = child.stdin.take() {
+    if let Some((mut input, mut pipe)) = input.zip(child.stdin.take()) {
         // Nothing waits for this thread, because the command can end before its input.
-        std::thread::spawn(move || {
-            if pipe.write_all(first_input.as_bytes()).is_ok() && passes_input {
-                let _ = io::copy(&mut io::stdin(), &mut pipe);
-            }
-        });
+        std::thread::spawn(move || io::copy(&mut input, &mut pipe));
     }
     Ok(child.wait_with_output()?)
+}
+
+/// Returns the input of one host, or `None` if ssh reads standard input itself.
+fn piped_input(
+    request: &RunRequest,
+    password: &str,
+    replay: &Replay,
+) -> Option<impl Read + Send + use<>> {
+    let is_alone = request.hosts.len() == 1;
+    let is_typed = io::stdin().is_terminal();
+    let input: Box<dyn Read + Send> = match &request.input {
+        Some(text) => Box::new(io::Cursor::new(text.clone())),
+        None if password.is_empty() && (is_alone || is_typed) => return None,
+        None if is_alone => Box::new(io::stdin()),
+        // A reader that outlives this command would take the password for the next host.
+        None if is_typed => Box::new(io::empty()),
+        None => Box::new(replay.clone()),
+    };
+    Some(io::Cursor::new(password.to_owned()).chain(input))
 }
 
 /// Formats a command for any login shell. sh, csh and fish differ in their quoting, so all bytes

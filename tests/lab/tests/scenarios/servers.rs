@@ -165,6 +165,8 @@ fn the_sudo_password_is_asked_for_on_the_laptop() {
     );
     let output = type_in("two words").ok();
     assert!(output.contains("Password for sudo on ops@"), "{output}");
+    h1.sh("echo 'ops ALL=NOPASSWD: /usr/local/bin/weft, /usr/bin/sh' >>/etc/sudoers.d/ops")
+        .ok();
     let piped = format!(
         "echo input | {} exec -- sed s/^/got-/",
         up.replace(" up ", " ")
