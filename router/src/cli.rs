@@ -20,6 +20,7 @@ mod lifecycle;
 mod members;
 mod mesh;
 pub(crate) mod multicast;
+mod next_start;
 pub(crate) mod on;
 mod option_notes;
 mod placement;

@@ -161,9 +161,9 @@ fn store_flags(config: &UpConfig) -> anyhow::Result<()> {
     .write(&config.state_dir)
 }
 
-/// Content of [`FLAGS`].
+/// Content of `flags.json`.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct FlagsFile {
+pub struct FlagsFile {
     #[serde(flatten)]
     of_service: Options,
     /// Flags of a later daemon that systemd did not start. No start applies them.
@@ -172,9 +172,17 @@ struct FlagsFile {
 }
 
 impl FlagsFile {
-    fn read(state_dir: &Path) -> Self {
+    pub fn read(state_dir: &Path) -> Self {
         let bytes = fs::read(state_dir.join(FLAGS)).unwrap_or_default();
         serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    /// Undoes all changes of the file since it was read.
+    pub fn restore(&self, state_dir: &Path) -> anyhow::Result<()> {
+        if Self::read(state_dir) == *self {
+            return Ok(());
+        }
+        self.write(state_dir)
     }
 
     fn write(&self, state_dir: &Path) -> anyhow::Result<()> {
@@ -194,12 +202,27 @@ pub fn last_flags(state_dir: &Path) -> Options {
     file.last.unwrap_or(file.of_service)
 }
 
-/// Starts a daemon in the background, and records its flags for [`last_flags`].
-pub fn start_in_background(config: &UpConfig) -> anyhow::Result<background::Summary> {
-    // The daemon would inherit blocked signals, and one that blocks SIGTERM can't be stopped.
+/// Returns the flags for the next boot, if the service starts a daemon with these directories.
+pub fn boot_flags(run_dir: &Path, state_dir: &Path) -> Option<Options> {
+    let read = if systemd::runs_here() {
+        stored_flags
+    } else {
+        last_flags
+    };
+    (is_usual(run_dir, state_dir) && is_enabled()).then(|| read(state_dir))
+}
+
+/// Unblocks all signals. Blocked ones are inherited, and a daemon that blocks SIGTERM can't be
+/// stopped.
+pub fn unblock_signals() -> anyhow::Result<()> {
     SigSet::all()
         .thread_unblock()
-        .context("can't unblock signals")?;
+        .context("can't unblock signals")
+}
+
+/// Starts a daemon in the background, and records its flags for [`last_flags`].
+pub fn start_in_background(config: &UpConfig) -> anyhow::Result<background::Summary> {
+    unblock_signals()?;
     let summary = background::start(config, |step| eprintln!("{step}"))?;
 
     let flags = Options {
@@ -219,22 +242,25 @@ pub fn start_in_background(config: &UpConfig) -> anyhow::Result<background::Summ
     Ok(summary)
 }
 
-/// Removes a flag from the saved ones, while no daemon runs.
-pub fn forget_flag(config: &UpConfig, key: Key) -> anyhow::Result<()> {
+/// Removes a flag from the saved ones. Returns whether they had it.
+pub fn forget_flag(config: &UpConfig, key: Key) -> anyhow::Result<bool> {
     let before = FlagsFile::read(&config.state_dir);
     let after = FlagsFile {
         of_service: key.removed_from(&before.of_service),
         last: before.last.as_ref().map(|last| key.removed_from(last)),
     };
     if after == before {
-        return Ok(());
+        return Ok(false);
     }
 
     after.write(&config.state_dir)?;
-    match &after.last {
-        Some(last) if openrc::runs_here() && is_for(config) => openrc::store_flags(last),
-        _ => Ok(()),
+    if let Some(last) = &after.last
+        && openrc::runs_here()
+        && is_for(config)
+    {
+        openrc::store_flags(last)?;
     }
+    Ok(true)
 }
 
 /// Whether a service manager waits for notifications of this process (sd_notify(3)).
@@ -259,5 +285,19 @@ mod tests {
                 assert_eq!(read.get(flag), Some(value), "{flag}");
             }
         }
+    }
+
+    #[test]
+    fn last_flags_keep_their_format() {
+        let golden = include_str!("../../../tests/vectors/last-flags.json");
+        let dir = tempfile::tempdir().unwrap();
+        let file: FlagsFile = serde_json::from_str(golden).unwrap();
+        file.write(dir.path()).unwrap();
+
+        assert_eq!(stored_flags(dir.path()).flags(), ["--port 6800"]);
+        assert_eq!(
+            last_flags(dir.path()).flags(),
+            ["--port 6801", "--respect-firewall"]
+        );
     }
 }

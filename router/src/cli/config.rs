@@ -5,18 +5,19 @@ use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use weft_daemon::service;
+use weft_daemon::service::{self, FlagsFile};
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{DEFAULT_FILE, FileConfig, Options, UpConfig, edit, kernel_hostname};
 use weft_host::system::{saved_text, whole_file};
 use weft_model::control::Status;
 
 use super::environment::{Environment, need_root};
-use super::lifecycle::{check_restart, daemon_status, replace_daemon};
-use super::option_notes;
+use super::lifecycle::{check_replaceable, check_restart, daemon_status, replace_daemon};
+use super::next_start::{self, FIXED_DIRECTORIES};
+use super::{StateArgs, option_notes};
 use crate::client::Client;
 use crate::show;
 
@@ -66,16 +67,18 @@ struct Outcome {
     changed: bool,
 }
 
-/// The running daemon, or the one that `weft up` would start.
+/// The running daemon, or the one that starts next.
 struct Target {
     client: Client,
     status: Option<Status>,
     flags: Options,
+    /// Whether the stored flags belong to a daemon that reads the same file.
+    owns_stored_flags: bool,
 }
 
 pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
     need_root("weft config")?;
-    let target = Target::find(environment)?;
+    let mut target = Target::find(environment)?;
 
     let (name, value) = match &args.command {
         None | Some(ConfigCommand::Ls) => {
@@ -88,7 +91,9 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
             if let Some(status) = &target.status {
                 check_restart(&config, status)?;
             }
-            option_notes::overridden(&settings::in_force(&config, &Options::default(), &[]));
+            if let Ok(all) = target.settings() {
+                option_notes::overridden(&all, &config.in_file);
+            }
             let valid = serde_json::json!({"valid": true});
             show::data(args.json, &valid, |_| {
                 "the configuration is valid".to_owned()
@@ -100,7 +105,7 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
     };
 
     let name = name.trim_start_matches("publish.");
-    let outcome = change(&target, name, value.as_deref())
+    let outcome = change(&mut target, name, value.as_deref())
         .with_context(|| format!("can't change {name} in {}", target.path().display()))?;
     show::data(args.json, &outcome, |Outcome { setting, changed }| {
         let verb = if *changed { "is now" } else { "is already" };
@@ -113,22 +118,18 @@ impl Target {
     fn find(environment: &Environment) -> Result<Self> {
         let client = environment.client()?;
         let status = daemon_status(&client)?;
-        let flags = if status.is_some() {
-            client.get("/v1/asked")?
-        } else {
-            eprintln!("weft: note: weft is not running; the options apply to the next: weft up");
-            Options {
-                file: environment.file_flag.clone(),
-                run_dir: environment.run_dir_flag.clone(),
-                ..settings::variables()
-            }
+        let target = match status {
+            Some(_) => Self {
+                flags: client.get("/v1/asked")?,
+                client,
+                status,
+                owns_stored_flags: true,
+            },
+            // The unit's daemon runs, but with another run directory.
+            None if next_start::is_reload() => bail!(FIXED_DIRECTORIES),
+            None => Self::stopped(client, environment)?,
         };
 
-        let target = Self {
-            client,
-            status,
-            flags,
-        };
         if let Some(named) = &environment.file_flag
             && named != target.path()
         {
@@ -141,16 +142,42 @@ impl Target {
         Ok(target)
     }
 
+    fn stopped(client: Client, environment: &Environment) -> Result<Self> {
+        eprintln!("weft: note: weft is not running; the options apply to its next start");
+        let given = Options {
+            file: environment.file_flag.clone(),
+            run_dir: environment.run_dir_flag.clone(),
+            ..settings::variables()?
+        };
+        let state_dir = environment.state_dir(&StateArgs {
+            state_dir: given.state_dir.clone(),
+        })?;
+
+        let (flags, stored) = match service::boot_flags(&environment.run_dir()?, &state_dir) {
+            Some(stored) => (given.over(&stored), stored),
+            None => (given, service::last_flags(&state_dir)),
+        };
+        Ok(Self {
+            client,
+            status: None,
+            owns_stored_flags: file_of(&stored) == file_of(&flags),
+            flags,
+        })
+    }
+
     fn path(&self) -> &Path {
-        self.flags
-            .file
-            .as_deref()
-            .unwrap_or(Path::new(DEFAULT_FILE))
+        file_of(&self.flags)
+    }
+
+    fn next_flags(&self) -> Result<Options> {
+        match &self.status {
+            Some(status) => next_start::flags(&self.client, &self.flags, status),
+            None => Ok(self.flags.clone()),
+        }
     }
 
     fn next_config(&self) -> Result<UpConfig> {
-        let file = FileConfig::load(self.flags.file.as_deref())?;
-        self.flags.clone().check(file, &kernel_hostname())
+        with_file(self.next_flags()?)
     }
 
     fn settings(&self) -> Result<Vec<Setting>> {
@@ -158,7 +185,7 @@ impl Target {
             Some(_) => self.client.get_recent("/v1/config"),
             None => Ok(settings::in_force(
                 &self.next_config()?,
-                &settings::variables(),
+                &settings::variables()?,
                 &[],
             )),
         }
@@ -173,7 +200,16 @@ impl Target {
     }
 }
 
-fn change(target: &Target, name: &str, value: Option<&str>) -> Result<Outcome> {
+fn file_of(flags: &Options) -> &Path {
+    flags.file.as_deref().unwrap_or(Path::new(DEFAULT_FILE))
+}
+
+fn with_file(flags: Options) -> Result<UpConfig> {
+    let file = FileConfig::load(flags.file.as_deref())?;
+    flags.check(file, &kernel_hostname())
+}
+
+fn change(target: &mut Target, name: &str, value: Option<&str>) -> Result<Outcome> {
     let key = Key::parse(name)?;
     let running = target
         .status
@@ -189,52 +225,70 @@ fn change(target: &Target, name: &str, value: Option<&str>) -> Result<Outcome> {
     let is_in_file = FileConfig::parse(&text).is_ok_and(|before| before == file);
 
     let next = key
-        .removed_from(&target.flags)
+        .removed_from(&target.next_flags()?)
         .check(file, &kernel_hostname())?;
     weft_daemon::logfile::parse_filter(&next.log)?;
-    let needs_restart = running.is_some_and(|setting| {
+    let needs_restart = running.as_ref().is_some_and(|setting| {
         key.given_in(&target.flags).is_some()
             || setting.in_file.as_ref() != next.in_file.get(key.name())
     });
     let replaced = target.status.as_ref().filter(|_| needs_restart);
     if let Some(status) = replaced {
+        check_replaceable(&target.flags, status)?;
+        check_only_change(key, &target.settings()?, &next)?;
         check_restart(&next, status)?;
     }
 
+    let stored = FlagsFile::read(&next.state_dir);
     if !is_in_file {
         saved.replace(&edited)?;
     }
     let applied = match replaced {
-        Some(status) => restart(target, next, status),
-        None if target.status.is_none() => service::forget_flag(&next, key),
-        None => Ok(()),
+        Some(status) => restart(target, key, &next, status).map(|()| true),
+        None if target.status.is_none() && target.owns_stored_flags => {
+            service::forget_flag(&next, key)
+        }
+        None => Ok(false),
     };
-    if let Err(error) = applied {
-        return match go_back(target, &saved) {
-            Ok(()) => Err(error.context("the file and the daemon are as before")),
-            Err(second) => bail!("{error:#}; going back failed too: {second:#}"),
-        };
-    }
+    let has_effect = applied.map_err(|error| {
+        let flags = stored.restore(&next.state_dir);
+        let daemon = running.map_or(Ok(()), |setting| restore_daemon(target, &saved, &setting));
+        let file = saved.restore().context("can't restore the file");
+        match flags.and(daemon).and(file) {
+            Ok(()) => error.context("the file and the daemon are as before"),
+            Err(second) => anyhow!("{error:#}; going back failed too: {second:#}"),
+        }
+    })?;
 
+    target.flags = key.removed_from(&target.flags);
     Ok(Outcome {
         setting: target.setting(key)?,
-        changed: !is_in_file || needs_restart,
+        changed: !is_in_file || has_effect,
     })
 }
 
+/// Fails if a restart would also apply edits of other keys.
+fn check_only_change(key: Key, in_force: &[Setting], next: &UpConfig) -> Result<()> {
+    let mut others = option_notes::pending(in_force, &next.in_file);
+    others.retain(|other| *other != key.name());
+    if !others.is_empty() {
+        bail!(
+            "the file has unapplied changes of {}; undo them, or first apply them: weft restart",
+            others.join(", ")
+        );
+    }
+    Ok(())
+}
+
 fn check_changeable(key: Key, source: Option<Source>) -> Result<()> {
-    match key.name() {
-        "range" => bail!("a cluster keeps its range; for a new cluster: weft up --range CIDR"),
-        "state-dir" | "run-dir" => {
-            bail!(
-                "weft's directories can't change while it uses them: run weft down, move the \
-                   directory, and edit the file"
-            )
-        }
-        _ => {}
+    if key.name() == "range" {
+        bail!("a cluster keeps its range; for a new cluster: weft up --range CIDR");
+    }
+    if key.is_fixed() {
+        bail!(FIXED_DIRECTORIES);
     }
 
-    if source == Some(Source::Variable) || key.given_in(&settings::variables()).is_some() {
+    if source == Some(Source::Variable) || key.given_in(&settings::variables()?).is_some() {
         bail!(
             "the variable {} overrides the file; remove it from the shell or service that starts \
              weft, and run: weft restart",
@@ -251,10 +305,17 @@ fn check_changeable(key: Key, source: Option<Source>) -> Result<()> {
 }
 
 /// Replaces the daemon, and prints the warnings that are new.
-fn restart(target: &Target, next: UpConfig, status: &Status) -> Result<()> {
-    let summary = replace_daemon(&target.client, next, status)?;
-    for warning in summary
-        .warnings
+fn restart(target: &Target, key: Key, next: &UpConfig, status: &Status) -> Result<()> {
+    let warnings = if target.flags.foreground {
+        // `next` has the unit's variables, which must not become stored flags.
+        service::forget_flag(next, key)?;
+        service::restart(None)?;
+        target.client.get::<Status>("/v1/status")?.warnings
+    } else {
+        replace_daemon(&target.client, next.clone(), status)?.warnings
+    };
+
+    for warning in warnings
         .iter()
         .filter(|text| !status.warnings.contains(text))
     {
@@ -263,16 +324,21 @@ fn restart(target: &Target, next: UpConfig, status: &Status) -> Result<()> {
     Ok(())
 }
 
-fn go_back(target: &Target, saved: &SavedFile) -> Result<()> {
-    saved.restore()?;
-
+/// Starts a daemon with the setting as it was `before`, unless the old daemon still runs.
+fn restore_daemon(target: &Target, saved: &SavedFile, before: &Setting) -> Result<()> {
     // systemd stops the old daemon before it starts the new one. In a handover it continues.
-    if target.flags.foreground {
-        service::restart(Some(&target.next_config()?))?;
-    } else if target.status.is_some() && daemon_status(&target.client)?.is_none() {
-        service::start_in_background(&target.next_config()?)?;
+    if !target.flags.foreground && daemon_status(&target.client)?.is_some() {
+        return Ok(());
     }
-    Ok(())
+
+    // The saved file may have an unapplied value for this key, with which no daemon starts.
+    let value = before.in_file.as_ref().map(settings::text);
+    saved.replace(&edit::with(&saved.text()?, &before.key, value.as_deref())?)?;
+    if target.flags.foreground {
+        service::restart(None)
+    } else {
+        service::start_in_background(&with_file(target.flags.clone())?).map(drop)
+    }
 }
 
 /// The configuration file before a change.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::Signal;
 use nix::unistd::Pid;
 use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
@@ -16,7 +16,7 @@ use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 use weft_model::{ErrorKind, Proto};
 
 use super::environment::{Environment, confirm, need_root};
-use super::{DownArgs, RestartArgs, UpArgs, hidden_token, option_notes};
+use super::{DownArgs, RestartArgs, UpArgs, hidden_token, next_start, option_notes};
 use crate::client::{Client, ClientError};
 use crate::{doctor, remote, show};
 
@@ -91,25 +91,16 @@ pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitC
     if config.options.foreground {
         return run_in_foreground(config, json);
     }
-    let before = still_wanted(&service::last_flags(&config.state_dir), &options);
+    let before = service::last_flags(&config.state_dir).without(&options.unset);
     start_daemon(&config, &client, json)?;
     option_notes::dropped(&before, &client);
     option_notes::unapplied(&client);
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the earlier flags, except those that `--unset` names.
-fn still_wanted(before: &Options, given: &Options) -> Options {
-    let removal = Options {
-        unset: given.unset.clone(),
-        ..Options::default()
-    };
-    removal.over(before)
-}
-
 /// `weft up` while a daemon runs.
 fn change_flags(given: Options, status: Status, client: &Client, json: bool) -> anyhow::Result<()> {
-    let before = still_wanted(&client.get("/v1/asked")?, &given);
+    let before = client.get::<Options>("/v1/asked")?.without(&given.unset);
     match with_new_flags(given, &status, client)? {
         Some(config) => {
             check_restart(&config, &status)?;
@@ -158,7 +149,7 @@ fn up_on_hosts(
 }
 
 fn run_in_foreground(config: UpConfig, json: bool) -> anyhow::Result<ExitCode> {
-    unblock_signals()?;
+    service::unblock_signals()?;
     background::prepare_run_dir(&config.run_dir)?;
     logfile::init(None, &config.log, config.options.log_json)?;
 
@@ -172,14 +163,6 @@ fn run_in_foreground(config: UpConfig, json: bool) -> anyhow::Result<ExitCode> {
 
 fn is_in_foreground(client: &Client) -> anyhow::Result<bool> {
     Ok(client.get::<Options>("/v1/asked")?.foreground)
-}
-
-/// Unblocks all signals. Blocked ones are inherited, and a daemon that blocks SIGTERM can't be
-/// stopped.
-fn unblock_signals() -> anyhow::Result<()> {
-    SigSet::all()
-        .thread_unblock()
-        .context("can't unblock signals")
 }
 
 /// Has the running daemon look for the other members at the addresses in this invitation:
@@ -304,7 +287,7 @@ fn with_new_flags(
         bail!(
             "weft runs in the foreground on this host, under a service manager or in a terminal, \
              so flags can't be changed from here: set them there or in /etc/weft/weft.toml, and \
-             restart it there, for example with systemctl restart weft"
+             restart it there"
         );
     }
     Ok(Some(wanted))
@@ -317,17 +300,30 @@ pub(super) fn restart(args: &RestartArgs, environment: &Environment) -> anyhow::
     let mut current: Options = client.get("/v1/asked")?;
     current.run_dir = Some(environment.run_dir()?);
     let file = FileConfig::load(environment.file_flag.as_deref().or(current.file.as_deref()))?;
-    let config = current.check(file, &kernel_hostname())?;
 
-    let summary = if config.options.foreground {
-        check_restart(&config, &client.get("/v1/status")?)?;
+    let summary = if current.foreground {
+        let status = client.get("/v1/status")?;
+        check_replaceable(&current, &status)?;
+        let next = next_start::flags(&client, &current, &status)?;
+        check_restart(&next.check(file, &kernel_hostname())?, &status)?;
         service::restart(None)?;
         already_up(client.get("/v1/status")?)
     } else {
-        hand_over(&client, config)?
+        hand_over(&client, current.check(file, &kernel_hostname())?)?
     };
     show::up(&summary, args.json.json);
     option_notes::unapplied(&client);
+    Ok(())
+}
+
+/// Fails if only the program or user that started the daemon can restart it.
+pub(super) fn check_replaceable(current: &Options, status: &Status) -> anyhow::Result<()> {
+    if current.foreground && !service::runs(status.pid) {
+        bail!(
+            "weft runs in the foreground on this host, under a service manager or in a terminal: \
+             restart it there"
+        );
+    }
     Ok(())
 }
 
@@ -337,12 +333,6 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
     logfile::parse_filter(&next.log)?;
     if !next.options.foreground {
         return Ok(());
-    }
-    if !service::runs(status.pid) {
-        bail!(
-            "weft runs in the foreground on this host, under a service manager or in a terminal: \
-             restart it there, for example with systemctl restart weft"
-        );
     }
 
     // The daemon could neither end nor start.

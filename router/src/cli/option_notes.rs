@@ -1,6 +1,9 @@
 //! Notes on options that a start has dropped, or that have no effect. They accompany a command that
 //! has succeeded, so a daemon that can't be asked is no error.
 
+use std::collections::BTreeMap;
+
+use serde_json::Value;
 use weft_host::config::settings::{self, Key, Setting, Source};
 use weft_host::config::{FileConfig, Options, quoted};
 
@@ -24,39 +27,44 @@ pub(super) fn dropped(before: &Options, client: &Client) {
 
 /// Names the keys of the configuration file that the running daemon does not follow.
 pub(super) fn unapplied(client: &Client) {
-    let (Some((_, file)), Ok(mut all)) =
-        (options_of(client), client.get::<Vec<Setting>>("/v1/config"))
+    let (Some((_, file)), Ok(all)) = (options_of(client), client.get::<Vec<Setting>>("/v1/config"))
     else {
         return;
     };
 
-    let mut in_file = settings::of_file(&file);
-    for setting in &mut all {
-        let now = in_file.remove(&setting.key);
-        if now != setting.in_file && !overrides_file(setting) {
-            eprintln!(
-                "weft: note: {} has changed in the configuration file; to apply it: weft restart",
-                setting.key
-            );
-        }
-        setting.in_file = now;
+    let in_file = settings::of_file(&file);
+    for key in pending(&all, &in_file) {
+        eprintln!(
+            "weft: note: {key} has changed in the configuration file; to apply it: weft restart"
+        );
     }
-    overridden(&all);
+    overridden(&all, &in_file);
 }
 
-pub(super) fn overridden(all: &[Setting]) {
+/// Returns the keys that a restart with these values of the file would change.
+pub(super) fn pending<'a>(all: &'a [Setting], in_file: &BTreeMap<String, Value>) -> Vec<&'a str> {
+    let changed = all.iter().filter(|setting| {
+        in_file.get(&setting.key) != setting.in_file.as_ref() && !overrides_file(setting)
+    });
+    changed.map(|setting| setting.key.as_str()).collect()
+}
+
+pub(super) fn overridden(all: &[Setting], in_file: &BTreeMap<String, Value>) {
     for setting in all.iter().filter(|setting| overrides_file(setting)) {
-        if let Some(value) = &setting.in_file
-            && *value != setting.value
-        {
-            eprintln!(
-                "weft: note: the {} overrides {key} in the configuration file; to use the file's \
-                 value: weft config set {key} {}",
-                source_text(setting),
-                quoted(&settings::text(value)),
-                key = setting.key,
-            );
-        }
+        let key = &setting.key;
+        let Some(value) = in_file.get(key).filter(|value| **value != setting.value) else {
+            continue;
+        };
+
+        let source = source_text(setting);
+        let advice = match setting.source {
+            Source::Flag => format!("weft config set {key} {}", quoted(&settings::text(value))),
+            _ => format!("start weft without the {source}"),
+        };
+        eprintln!(
+            "weft: note: the {source} overrides {key} in the configuration file; to use the \
+             file's value: {advice}"
+        );
     }
 }
 

@@ -157,12 +157,12 @@ fn note_unapplied(host: &Host<'_>, flags: &Options) {
         {
             continue;
         }
-        match name {
-            "range" | "state-dir" | "run-dir" => report(
+        match key.is_fixed() {
+            true => report(
                 &host.name,
                 &format!("is a member already, and keeps its {name}"),
             ),
-            _ => note(
+            false => note(
                 key.flag(),
                 format!("set {name} {}", quoted(&settings::text(&value))),
             ),

@@ -26,6 +26,15 @@ impl Options {
         }
     }
 
+    /// Returns these options without the flags of these names.
+    pub fn without(&self, flags: &[String]) -> Self {
+        let removal = Self {
+            unset: flags.to_vec(),
+            ..Self::default()
+        };
+        removal.over(self)
+    }
+
     /// Formats the flags for a shell, without those that the next start doesn't need.
     pub fn flags(&self) -> Vec<String> {
         let mut requested = self.clone();

@@ -55,6 +55,11 @@ impl Key {
         self.0
     }
 
+    /// Whether a member of a cluster can't change it.
+    pub fn is_fixed(self) -> bool {
+        matches!(self.0, "range" | "state-dir" | "run-dir")
+    }
+
     /// Name of its flag, without hyphens in front.
     pub fn flag(self) -> String {
         merged::name(&self.field())
@@ -74,11 +79,7 @@ impl Key {
 
     /// Returns the options without its flag.
     pub fn removed_from(self, options: &Options) -> Options {
-        let removal = Options {
-            unset: vec![self.flag()],
-            ..Options::default()
-        };
-        removal.over(options)
+        options.without(&[self.flag()])
     }
 
     fn has_negated_flag(self) -> bool {
@@ -133,13 +134,22 @@ pub fn text(value: &Value) -> String {
 }
 
 /// Returns the options that this process's environment gives.
-pub fn variables() -> Options {
+pub fn variables() -> anyhow::Result<Options> {
     let matches = Options::augment_args(Command::new("up")).try_get_matches_from(["up"]);
     let options = matches.and_then(|matches| Options::from_arg_matches(&matches));
-    Options {
+    let options = options.map_err(|error| {
+        let text = error.to_string();
+        let cause = text.lines().next().unwrap_or_default();
+        anyhow::anyhow!(
+            "a WEFT_ variable is wrong: {}",
+            cause.trim_start_matches("error: ")
+        )
+    })?;
+
+    Ok(Options {
         run_dir: std::env::var_os("WEFT_RUN_DIR").map(PathBuf::from),
-        ..options.unwrap_or_default()
-    }
+        ..options
+    })
 }
 
 /// Lists the options of a daemon with this configuration, environment and command line.

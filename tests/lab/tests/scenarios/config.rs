@@ -106,6 +106,13 @@ fn dropped_and_overridden_options_are_named_with_a_command_that_works() {
     follow("weft restart", "overrides respect-firewall");
     assert_eq!(setting(&host, "respect-firewall"), json!([false, "file"]));
 
+    fs::write(&file, "dscp = 'clear'\n").unwrap();
+    assert_eq!(
+        advice(&host.paste("WEFT_DSCP=copy weft up"), "overrides dscp"),
+        "start weft without the variable WEFT_DSCP"
+    );
+    fs::write(&file, "").unwrap();
+
     let intended = host.paste("weft up --unset allow-host");
     assert!(
         intended.is_ok() && !intended.stderr.contains("note:"),

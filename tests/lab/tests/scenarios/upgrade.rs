@@ -507,7 +507,8 @@ fn a_service_manager_keeps_the_descriptors_from_one_daemon_to_the_next() {
     }
     let traffic = Traffic::between(&lab, (&h1, &a), (&h2, &b));
     let refused = h1.weft(&["restart"]).fails_with(1);
-    assert!(refused.contains("systemctl restart weft"), "{refused}");
+    assert!(refused.contains("restart it there"), "{refused}");
+    h1.weft(&["config", "check"]).ok();
 
     let restart = || {
         let line = std::os::unix::net::UnixDatagram::unbound().unwrap();

@@ -329,7 +329,7 @@ fn setup(config: &UpConfig, facts: &Facts, vxlan_warning: Option<DaemonWarning>)
         state_dir: config.state_dir.clone(),
         original: Original::read(&config.state_dir),
         requested: config.requested.clone(),
-        settings: settings::in_force(config, &settings::variables(), &words),
+        settings: settings::in_force(config, &settings::variables().unwrap_or_default(), &words),
     }
 }
 

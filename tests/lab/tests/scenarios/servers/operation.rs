@@ -64,18 +64,59 @@ fn any_command_runs_over_ssh_and_a_reload_is_safe() {
     let again = "weft up --on h1 --metrics 127.0.0.1:9783";
     sh(advice(&sh(again), "--metrics was not applied")).ok();
     assert_eq!(sh(again).stderr, "");
+    let relayed = sh("weft --on h1 down; weft up --on h1");
+    assert!(
+        relayed
+            .stderr
+            .contains("(on that host): weft up --esp never"),
+        "{relayed}"
+    );
+    server.sh(advice(&relayed, "dropped")).ok();
     assert_eq!(sh("find /tmp -name 'weft-ssh-*'").ok(), "");
 
+    redirected_commands_are_safe(&lab, &laptop, &server);
     reload_is_safe(&server);
+}
+
+fn redirected_commands_are_safe(lab: &Lab, laptop: &Laptop, server: &Server) {
+    let sh = |line: &str| laptop.0.sh(line);
+    let replayed = sh("seq 99999 | weft --on a,ops@b exec -- wc -l").ok();
+    assert_eq!(replayed, "==> a <==\n99999\n==> ops@b <==\n99999");
+    for command in ["backup -", "tap web --pcap -"] {
+        let error = sh(&format!("weft --on a,b {command}")).fails_with(1);
+        assert!(error.contains("binary outputs"), "{error}");
+    }
+
+    for command in ["down", "reset", "node rm h2"] {
+        let out = sh(&format!(
+            "echo n | script -qec 'weft --on h1 {command} >/dev/null' /dev/null"
+        ));
+        assert!(out.stdout.contains("nothing was changed"), "{out}");
+    }
+
+    // timeout passes the signal to its process group, as a terminal does for ctrl-C.
+    let run = "timeout 300 weft --on ops@h1 run --name sleeper -- sleep 300";
+    let pid = sh(&format!("{run} >/dev/null 2>&1 & echo $!")).ok();
+    let is_running = || server.sh("weft ps").ok().contains("sleeper");
+    lab.wait("the command runs", 60, is_running);
+    sh(&format!("kill -INT {pid}")).ok();
+    lab.wait("the command has ended", 60, || !is_running());
 }
 
 fn reload_is_safe(server: &Server) {
     let setting = |key| setting_in(&server.sh("weft config --json").json(), key);
     let pid = server.status()["pid"].clone();
-    for mistake in ["prot = 1", "tcp-port = 22", "log = 'weft=loud'"] {
+    for mistake in [
+        "state-dir = '/srv/w'",
+        "run-dir = '/run/w'",
+        "prot = 1",
+        "tcp-port = 22",
+        "log = 'weft=loud'",
+    ] {
         server.write("/etc/weft/weft.toml", mistake);
         server.sh("systemctl reload weft").fails_with(1);
         server.sh("weft restart").fails_with(1);
+        server.write("/etc/weft/weft.toml", "");
         assert_eq!(server.status()["pid"], pid);
     }
 
@@ -92,10 +133,58 @@ fn reload_is_safe(server: &Server) {
     assert!(error.contains("are as before"), "{error}");
     assert_eq!(server.sh("cat /etc/weft/weft.toml").ok(), "relay = false");
     assert_eq!(setting("esp"), json!(["never", "flag"]));
+    let by_hand = "echo 'dscp = \"copy\"' >/etc/weft/weft.toml; weft config set log debug";
+    let error = server.sh(by_hand).fails_with(1);
+    assert!(error.contains("unapplied changes"), "{error}");
+
+    server.write("/etc/weft/weft.toml", "relay = false\nesp = 'auto'");
+    let error = server.sh("weft config set esp auto").fails_with(1);
+    assert!(error.contains("are as before"), "{error}");
+    server.write("/etc/weft/weft.toml", "");
     assert_eq!(
         advice(&server.sh("weft down; weft up"), "dropped"),
         "weft up --esp never"
     );
+}
+
+#[test]
+fn config_follows_the_variables_and_stored_flags_of_the_unit() {
+    let lab = Lab::new("unit-options");
+    let server = Server::boot(&lab.host("h1", &lab.subnet("a")));
+    let setting = |key| setting_in(&server.sh("weft config --json").json(), key);
+    let drop_in = "[Service]\nEnvironmentFile=/etc/weft.env\n";
+    server.write("/etc/systemd/system/weft.service.d/lab.conf", drop_in);
+    server.write("/etc/weft.env", "WEFT_ALLOW_HOST=5432\n");
+    server.write("/etc/other.toml", "");
+    server.run(&[&Host::binary("weft"), "install"]).ok();
+    server
+        .sh("weft up --config /etc/other.toml --esp never --dscp copy --no-relay --queues 2")
+        .ok();
+
+    server.sh("weft config set dscp clear").ok();
+    assert_eq!(setting("dscp"), json!(["clear", "file"]));
+    let pid = server.status()["pid"].clone();
+    for mistake in ["WEFT_PORT=67x3\n", "WEFT_TCP_PORT=22\n"] {
+        server.write("/etc/weft.env", mistake);
+        server.sh("systemctl reload weft").fails_with(1);
+        assert_eq!(server.status()["pid"], pid);
+    }
+    server.write("/etc/weft.env", "");
+    server.sh("systemctl reload weft").ok();
+    assert_eq!(setting("allow-host"), json!([[], "default"]));
+
+    server.sh("systemctl stop weft").ok();
+    assert_eq!(setting("relay"), json!([false, "flag"]));
+    assert_eq!(
+        server.sh("weft config unset queues --json").json()["changed"],
+        true
+    );
+    server
+        .sh("weft config set relay false && weft config set allow-ports ''")
+        .ok();
+    server.sh("systemctl start weft").ok();
+    assert_eq!(setting("relay"), json!([false, "file"]));
+    assert_eq!(setting("allow-ports"), json!([[], "file"]));
 }
 
 #[test]
