@@ -70,7 +70,11 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
         eprintln!("weft: note: {note}");
     }
     if !args.dry_run {
-        execute(&plan.steps, client)?;
+        let is_done = |step: &Step| {
+            let policy = PolicyFile::of(client.get("/v1/policy")?);
+            Ok(step.is_done(&client.get("/v1/objects")?, &policy))
+        };
+        execute(&plan.steps, |step| step.execute(client), is_done)?;
     }
 
     let report = Report {
@@ -115,15 +119,30 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
 }
 
 /// Only a write shows some obstacles, such as a program on a port of another host.
-fn execute(steps: &[Step], client: &Client) -> Result<()> {
+///
+/// A request can fail after the daemon has stored its change, so `is_done` reads the result.
+fn execute(
+    steps: &[Step],
+    send: impl Fn(&Step) -> Result<()>,
+    is_done: impl Fn(&Step) -> Result<bool>,
+) -> Result<()> {
     for (index, step) in steps.iter().enumerate() {
-        let Err(error) = step.execute(client) else {
+        let Err(error) = send(step) else {
             continue;
         };
 
+        let may_be_done = is_done(step).unwrap_or(true);
         let mut remaining = Vec::new();
-        for done in steps[..index].iter().rev() {
-            if let Err(error) = done.reversed().execute(client) {
+        for done in steps[..index]
+            .iter()
+            .chain(may_be_done.then_some(step))
+            .rev()
+        {
+            let undo = done.reversed();
+            let Err(error) = send(&undo) else {
+                continue;
+            };
+            if !is_done(&undo).unwrap_or(false) {
                 remaining.push(format!("{} ({error:#})", done.describe().join(", ")));
             }
         }

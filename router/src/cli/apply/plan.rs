@@ -29,7 +29,9 @@ enum Conflict {
         "--prune would delete network {0}, which has containers; detach them, or add [networks.{0}]"
     )]
     InUse(NetworkName),
-    #[error("there would be no network {0}; add [networks.{0}]")]
+    #[error(
+        "there would be no network {0}; start its Compose project first, or add [networks.{0}]"
+    )]
     NoNetwork(NetworkName),
     #[error("a service or container has the name {0}; choose another name")]
     NameTaken(Label),
@@ -94,12 +96,17 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Handles an object that the file lacks. Returns whether to delete it.
-    fn prune(&mut self, object: String) -> bool {
-        if !self.prunes {
-            self.surplus.push(object);
+    /// Takes the objects that the file lacks. Returns them with `--prune`, and else lists them.
+    fn prune<T>(
+        &mut self,
+        absent: impl IntoIterator<Item = T>,
+        describe: impl Fn(T) -> String,
+    ) -> Vec<T> {
+        if self.prunes {
+            return absent.into_iter().collect();
         }
-        self.prunes
+        self.surplus.extend(absent.into_iter().map(describe));
+        Vec::new()
     }
 
     fn put_networks(&mut self, wanted: &Listed<NetworkSpec>, now: &Objects) -> Result<()> {
@@ -138,16 +145,17 @@ impl Plan {
         wanted: &Listed<NetworkSpec>,
         now: &Objects,
     ) -> Result<Vec<NetworkSpec>, Conflict> {
+        let absent = now.networks.iter().filter(|used| {
+            let name = &used.network.name;
+            !used.is_of_project
+                && *name != default_network()
+                && !wanted.iter().any(|(_, spec)| spec.name == *name)
+        });
+
         let mut pruned = Vec::new();
-        for used in now.networks.iter().filter(|used| !used.is_of_project) {
+        for used in self.prune(absent, |used| format!("network {}", used.network.name)) {
             let network = &used.network;
             let name = network.name.clone();
-            let stays =
-                name == default_network() || wanted.iter().any(|(_, spec)| spec.name == name);
-            if stays || !self.prune(format!("network {name}")) {
-                continue;
-            }
-
             if used.has_endpoints {
                 return Err(Conflict::InUse(name));
             }
@@ -163,14 +171,11 @@ impl Plan {
     }
 
     fn pruned_services(&mut self, wanted: &Listed<ServiceSpec>, now: &Objects) -> Vec<ServiceSpec> {
-        let mut pruned = Vec::new();
-        for old in &now.services {
-            let is_listed = wanted.iter().any(|(_, spec)| spec.name == old.name);
-            if !is_listed && self.prune(format!("service {}", old.name)) {
-                pruned.push(old.clone());
-            }
-        }
-        pruned
+        let absent = now
+            .services
+            .iter()
+            .filter(|old| !wanted.iter().any(|(_, spec)| spec.name == old.name));
+        self.prune(absent.cloned(), |old| format!("service {}", old.name))
     }
 
     fn put_services(
@@ -216,10 +221,8 @@ impl Plan {
         let mut wanted = now.clone();
         if let Some(rules) = &file.rules {
             wanted.rules.extend(rules.iter().cloned());
-            for rule in now.rules.difference(rules) {
-                if self.prune(format!("rule {rule}")) {
-                    wanted.rules.remove(rule);
-                }
+            for rule in self.prune(now.rules.difference(rules), |rule| format!("rule {rule}")) {
+                wanted.rules.remove(rule);
             }
         }
 
@@ -279,14 +282,12 @@ impl Plan {
                 .extend(old.difference(ips).map(spec).map(Step::RemoveName));
         }
 
-        for (name, ips) in present {
-            if self.prune(format!("name {name}")) {
-                let specs = ips.into_iter().map(|ip| NameSpec {
-                    name: name.clone(),
-                    ip,
-                });
-                self.steps.extend(specs.map(Step::RemoveName));
-            }
+        for (name, ips) in self.prune(present, |(name, _)| format!("name {name}")) {
+            let specs = ips.into_iter().map(|ip| NameSpec {
+                name: name.clone(),
+                ip,
+            });
+            self.steps.extend(specs.map(Step::RemoveName));
         }
         Ok(())
     }

@@ -1,12 +1,13 @@
 //! One request to the daemon, with enough data to describe it and to undo it.
 
 use serde_json::Value;
+use weft_host::services::objects::Objects;
 use weft_model::objects::{
-    Check, HealthCheck, MulticastSpec, NameSpec, NetworkSpec, PolicyChange, ServiceSpec,
+    Check, HealthCheck, MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyMode, ServiceSpec,
 };
 
 use super::export::service_fields;
-use crate::cli::policy;
+use crate::cli::policy::{self, file::PolicyFile};
 use crate::client::Client;
 
 #[derive(Clone, Debug)]
@@ -50,6 +51,36 @@ impl Step {
         Ok(())
     }
 
+    /// Whether the cluster shows the result of this step.
+    pub(super) fn is_done(&self, now: &Objects, policy: &PolicyFile) -> bool {
+        let has_service = |spec: &ServiceSpec| {
+            now.service(&spec.name).map(service_fields) == Some(service_fields(spec))
+        };
+        match self {
+            Self::CreateNetwork(spec) => now.network(&spec.name).is_some(),
+            Self::RemoveNetwork(spec) => now.network(&spec.name).is_none(),
+            Self::SetMulticast(spec) => now
+                .network(&spec.network)
+                .is_some_and(|network| network.multicast == spec.multicast),
+            Self::CreateService(spec) => has_service(spec),
+            Self::UpdateService { new, .. } => has_service(new),
+            Self::RemoveService(spec) => now.service(&spec.name).is_none(),
+            Self::AddName(spec) => now.names.contains(spec),
+            Self::RemoveName(spec) => !now.names.contains(spec),
+            Self::Policy { changes, .. } => changes.iter().all(|change| match change {
+                PolicyChange::Allow(rule) => policy.rules.contains(rule),
+                PolicyChange::Remove(rule) => !policy.rules.contains(rule),
+                PolicyChange::Mode(wanted) => {
+                    let set = policy
+                        .modes
+                        .iter()
+                        .find(|set| set.network == wanted.network);
+                    set.map_or(PolicyMode::Off, |set| set.mode) == wanted.mode
+                }
+            }),
+        }
+    }
+
     pub(super) fn reversed(&self) -> Self {
         match self.clone() {
             Self::CreateNetwork(spec) => Self::RemoveNetwork(spec),
@@ -81,7 +112,13 @@ impl Step {
                     !multicast
                 )
             }
-            Self::CreateService(spec) => format!("service create {}", spec.name),
+            Self::CreateService(spec) => {
+                let fields = service_fields(spec).into_iter();
+                let fields: Vec<_> = fields
+                    .map(|(key, value)| format!("{key} {value}"))
+                    .collect();
+                format!("service create {}: {}", spec.name, fields.join(", "))
+            }
             Self::UpdateService { old, new } => return differences(old, new),
             Self::RemoveService(spec) => format!("service rm {}", spec.name),
             Self::AddName(NameSpec { name, ip }) => format!("dns add {name} {ip}"),

@@ -1,3 +1,5 @@
+use std::cell::RefCell;
+
 use weft_host::services::objects::NetworkUse;
 use weft_host::system::saved_text;
 use weft_model::objects::NetworkView;
@@ -7,8 +9,8 @@ use super::*;
 
 const EXAMPLE: &str = include_str!("../../../../examples/cluster.toml");
 
-/// Plans for a cluster with a Compose project, and an enforced network `default` with one rule.
-fn changes(text: &str) -> Result<Vec<String>> {
+/// A cluster with a Compose project, and an enforced network `default` with one rule.
+fn cluster() -> Result<(Objects, PolicyFile)> {
     let network = |name: &str, net: &str, is_of_project| NetworkUse {
         network: NetworkView::new(name.parse().unwrap(), net.parse().unwrap()),
         has_endpoints: false,
@@ -25,7 +27,11 @@ fn changes(text: &str) -> Result<Vec<String>> {
         endpoint_names: ["box".parse()?].into(),
     };
     let policy = PolicyFile::parse("allow a b\nenforce default")?;
+    Ok((objects, policy))
+}
 
+fn changes(text: &str) -> Result<Vec<String>> {
+    let (objects, policy) = cluster()?;
     let plan = Plan::new(&ClusterFile::parse(text)?, &objects, &policy, true)?;
     Ok(plan.steps.iter().flat_map(Step::describe).collect())
 }
@@ -54,7 +60,8 @@ fn file_is_read_as_people_save_it() {
     assert!(
         changes(EXAMPLE)
             .unwrap()
-            .contains(&"service create web".to_owned())
+            .iter()
+            .any(|line| line.starts_with("service create web") && line.contains("publish ["))
     );
     for variant in [
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
@@ -106,10 +113,52 @@ fn mistake_names_its_line() {
         ("[policy]\nallow = [\n'web',\n]", "line 3: write a rule"),
         (
             "[policy]\nenforce = 'blue'",
-            "line 2: there would be no network",
+            "line 2: there would be no network blue; start its Compose project",
         ),
     ] {
         let error = format!("{:#}", changes(text).unwrap_err());
         assert!(error.starts_with(wanted), "{text}: {error}");
+    }
+}
+
+#[test]
+fn step_that_fails_after_its_change_is_undone() {
+    let (objects, policy) = cluster().unwrap();
+    let file = ClusterFile::parse("[services.db]\npublish = '1:1'").unwrap();
+    let plan = Plan::new(&file, &objects, &policy, true).unwrap();
+    let objects = RefCell::new(objects);
+    let send = |step: &Step| {
+        objects.borrow_mut().services = match step {
+            Step::CreateService(spec) => vec![spec.clone()],
+            _ => Vec::new(),
+        };
+        Err(anyhow!("nft failed"))
+    };
+
+    let error = execute(&plan.steps, send, |step| {
+        Ok(step.is_done(&objects.borrow(), &policy))
+    });
+    assert!(error.unwrap_err().to_string().ends_with("were undone"));
+    assert!(objects.borrow().services.is_empty());
+
+    let error = execute(&plan.steps, send, |_| Err(anyhow!("no answer")));
+    assert!(
+        error
+            .unwrap_err()
+            .to_string()
+            .contains("not be undone: service create db")
+    );
+}
+
+#[test]
+fn reversed_steps_lead_to_the_state_before() {
+    let (objects, policy) = cluster().unwrap();
+    let text = "[networks.a]\n[names]\nnas = '192.0.2.1'\n[policy]\nallow = ['c d']\noff = 'weft'";
+    let plan = Plan::new(&ClusterFile::parse(text).unwrap(), &objects, &policy, true).unwrap();
+
+    assert_eq!(plan.steps.len(), 3);
+    for step in plan.steps {
+        assert!(!step.is_done(&objects, &policy), "{step:?}");
+        assert!(step.reversed().is_done(&objects, &policy), "{step:?}");
     }
 }
