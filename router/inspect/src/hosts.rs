@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 use weft_host::core_thread::Core;
 use weft_host::members::{MAX_CONCURRENT, clean, plain};
 use weft_model::control::{Severity, Status, Warning};
@@ -14,8 +15,10 @@ use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 
-/// Time for all answers of one host. The command must end within 5 s.
+/// Time for all answers of one host.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for all hosts, including those that wait for a slot. The command must end within 5 s.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of warnings after which a host is not asked for more.
 const MAX_WARNINGS: usize = 100;
 
@@ -59,6 +62,7 @@ impl HostStatus {
 
 /// Asks all members in parallel. `own` is this host's status.
 pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> {
+    let end = Instant::now() + TOTAL_TIMEOUT;
     let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
     let mut queries = JoinSet::new();
     let mut hosts = Vec::new();
@@ -87,8 +91,9 @@ pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> 
             let slots = slots.clone();
             queries.spawn(async move {
                 let _slot = slots.acquire().await;
+                let deadline = end.min(Instant::now() + TIMEOUT);
                 // The row keeps the parts that arrive in time.
-                let _ = tokio::time::timeout(TIMEOUT, ask(&core, id, &mut host)).await;
+                let _ = timeout_at(deadline, ask(&core, id, &mut host)).await;
                 host
             });
             continue;

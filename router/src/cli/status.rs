@@ -64,7 +64,7 @@ pub(super) fn diagnose_cluster(
     for host in &mut hosts {
         if host.me {
             host.set_warnings([own.findings.clone(), own.notes.clone()].concat());
-        } else if host.state != HostState::Ok || !host.warnings.is_empty() {
+        } else if host.state != HostState::Ok {
             own.well = false;
         }
     }

@@ -52,3 +52,14 @@ fn one_host_shows_the_warnings_of_all_and_the_worst_first() {
         "{first}"
     );
 }
+
+#[test]
+fn note_of_another_host_is_no_failure() {
+    let lab = Lab::new("cluster-note");
+    let [h1, h2] = lab.pair();
+    h2.paste("weft node drain").ok();
+    lab.wait("the note is the only finding", 40, || {
+        let found = h1.paste("weft doctor --cluster");
+        found.is_ok() && found.stdout.contains("note on h2")
+    });
+}
