@@ -45,8 +45,9 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
             .is_some_and(|last| GLOBAL.iter().any(|flag| last == flag));
         // `weft join TOKEN`, as with Docker Swarm and kubeadm.
         if word == "join" && !is_value {
-            joined.extend(["up".into(), JOIN.into()]);
-            break;
+            joined.push("up".into());
+            joined.extend(with_join_flag(words.collect()));
+            return join_split_words(joined);
         }
         let is_up = word == "up";
         joined.push(word);
@@ -65,6 +66,20 @@ pub(crate) fn join_split_words(words: impl IntoIterator<Item = OsString>) -> Vec
         append(&mut joined, word);
     }
     joined
+}
+
+/// Puts `--join` before the invitation. Without one, the flag lacks its value, so that the command
+/// fails instead of creating a cluster.
+fn with_join_flag(mut words: Vec<OsString>) -> Vec<OsString> {
+    let invitation = words.iter().enumerate().position(|(at, word)| {
+        let word = word.to_string_lossy();
+        word == "-"
+            || word.starts_with('@')
+            || word.contains(PREFIX)
+            || (at == 0 && !word.starts_with('-'))
+    });
+    words.insert(invitation.unwrap_or(words.len()), JOIN.into());
+    words
 }
 
 /// Moves these commands in front of the global flags, because they define one of them differently.
@@ -123,6 +138,12 @@ mod tests {
                 "weft up --join weft1_ab_cd_ef --port 7",
             ),
             ("weft up --join=weft1_ab cd", "weft up --join=weft1_ab_cd"),
+            (
+                "weft join --name x weft1_ab cd",
+                "weft up --name x --join weft1_ab_cd",
+            ),
+            ("weft join --name x -", "weft up --name x --join -"),
+            ("weft join --help", "weft up --help --join"),
             ("weft up weft1_ab cd", "weft up --join weft1_ab_cd"),
             (
                 "weft --run-dir up up --advertise 192.0.2.1, 192.0.2.2 --json",
