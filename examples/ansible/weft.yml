@@ -22,7 +22,21 @@
         src: "{{ weft_program }}"
         dest: "{{ weft }}"
         mode: "0755"
-      register: weft_copy
+
+    - name: Look for a daemon
+      ansible.builtin.command: "{{ weft }} status --json"
+      register: weft_status
+      changed_when: false
+      failed_when: false
+
+    # An earlier run may have stopped after the copy.
+    - name: Check whether the daemon runs this program
+      vars:
+        pid: "{{ (weft_status.stdout | from_json).pid if weft_status.rc == 0 else 0 }}"
+      ansible.builtin.command: "test /proc/{{ pid }}/exe -ef {{ weft }}"
+      register: weft_current
+      changed_when: false
+      failed_when: false
 
     - name: Look for an earlier membership
       ansible.builtin.stat:
@@ -32,7 +46,7 @@
 
     - name: Install the service
       ansible.builtin.command: "{{ weft }} install --prefix {{ weft | dirname | dirname }}"
-      when: weft_copy.changed or not weft_key.stat.exists
+      when: weft_current.rc != 0
 
     - name: Start the members
       ansible.builtin.service:
@@ -42,12 +56,12 @@
 
     - name: Switch to the new program
       ansible.builtin.command: "{{ weft }} restart"
-      when: weft_copy.changed and weft_key.stat.exists
+      when: weft_current.rc != 0 and weft_key.stat.exists
       throttle: 1
 
     - name: Set the options
       ansible.builtin.command:
-        argv: "{{ [weft, 'config', 'set', '--json', item.key] + ([item.value] | flatten | map('string') | list) }}"
+        argv: "{{ [weft, 'config', 'set', '--json', item.key, [item.value] | flatten | join(',')] }}"
       loop: "{{ weft_options | default({}) | dict2items }}"
       register: weft_option
       changed_when: weft_option.rc == 0 and (weft_option.stdout | from_json).changed

@@ -14,7 +14,7 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
     let inventory = format!(
         "[weft]\nh1\nh2 ansible_user=ops\nh3 ansible_port=2222\n[weft_workers]\nh3\n[weft:vars]\n\
          weft_program={}\nweft_cluster_file=cluster.toml\n\
-         weft_options={{'esp': 'never', 'allow-host': [5432, '53/udp']}}\n",
+         weft_options={{'esp': 'never', 'advertise': [], 'allow-host': [5432, '53/udp']}}\n",
         Host::binary("weft")
     );
     laptop.write("/root/inventory", &inventory);
@@ -36,6 +36,15 @@ fn ansible_sets_up_three_servers_and_then_changes_nothing() {
         assert!(!server.sh("journalctl --no-pager").ok().contains("weft1_"));
     }
     office.servers[2].sh("weft token").fails_with(1);
+
+    // Imitates an upgrade that stopped after the copy.
+    let server = &office.servers[0];
+    let pid = server.status()["pid"].clone();
+    server
+        .sh("cd /usr/local/bin; cp weft new; mv new weft")
+        .ok();
+    assert_eq!(play().matches("changed=0").count(), 2);
+    assert_ne!(server.status()["pid"], pid);
 }
 
 /// Uses only cloud-init's schema, so that nothing looks for a cloud.
