@@ -44,8 +44,10 @@ const ERRORS: &[&str] = &[
     "roster-other-keys",
     "state-deleted",
     "state-unusable",
+    "tunnel-dropped",
 ];
 const NOTES: &[&str] = &[
+    "input-rule-skipped",
     "no-fast-path",
     "node-drained",
     "published-past-firewall",
