@@ -153,8 +153,8 @@ impl Scopes {
         self.inherited = containers;
     }
 
-    /// Whether a container on weft has its ports from a version without scopes. A daemon with scopes
-    /// stores one before it names a container or keeps its address.
+    /// Whether a container on weft has its ports from a version without scopes. A daemon with
+    /// scopes stores one before it names a container or keeps its address.
     pub(super) fn predates_scopes(&self, container: &str, is_named: bool) -> bool {
         let has_run = is_named || self.inherited.contains(container);
         !self.containers.contains_key(container) && (has_run || self.engine.is_none())
