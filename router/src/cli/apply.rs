@@ -7,9 +7,11 @@ mod step;
 #[cfg(test)]
 mod tests;
 
+use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
+use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use clap::Args;
 use serde::Serialize;
 use weft_host::services::objects::Objects;
@@ -24,10 +26,13 @@ use super::{JsonFlag, policy};
 use crate::client::Client;
 use crate::show;
 
+/// Time for the changes of a run on another host to arrive.
+const REPLAN_DELAY: Duration = Duration::from_millis(300);
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Checks the whole file, makes the changes and prints them. If the cluster refuses a change, the
-earlier ones are undone. Objects that the file lacks are listed. --prune deletes them, except those
+earlier ones remain. Objects that the file lacks are listed. --prune deletes them, except those
 of an absent section, of containers and of Compose projects.
 
 Examples:
@@ -37,6 +42,9 @@ Examples:
 pub(crate) struct ApplyArgs {
     /// The file, or - for standard input
     pub(super) file: PathBuf,
+    /// Has no effect: users of kubectl write it before the file
+    #[arg(short = 'f', hide = true)]
+    _file_follows: bool,
     /// Only check the file and print the changes
     #[arg(long)]
     dry_run: bool,
@@ -55,6 +63,17 @@ struct Report {
     dry_run: bool,
 }
 
+/// A run that has ended before its last step.
+#[derive(Debug, thiserror::Error)]
+#[error("{step}: {cause:#}")]
+struct Stopped {
+    step: String,
+    cause: anyhow::Error,
+    applied: Vec<String>,
+    /// The steps after the failed one.
+    remaining: Vec<String>,
+}
+
 pub(super) fn export(client: &Client) -> Result<()> {
     let objects = client.get_recent("/v1/objects")?;
     let policy = PolicyFile::of(client.get("/v1/policy")?);
@@ -69,16 +88,22 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
     for note in &plan.notes {
         eprintln!("weft: note: {note}");
     }
-    if !args.dry_run {
-        let is_done = |step: &Step| {
-            let policy = PolicyFile::of(client.get("/v1/policy")?);
-            Ok(step.is_done(&client.get("/v1/objects")?, &policy))
-        };
-        execute(&plan.steps, |step| step.execute(client), is_done)?;
-    }
+
+    let replan = || {
+        std::thread::sleep(REPLAN_DELAY);
+        let file = ClusterFile::parse(&text)?;
+        let policy = PolicyFile::of(client.get("/v1/policy")?);
+        Ok(Plan::new(&file, &client.get("/v1/objects")?, &policy, args.prune)?.steps)
+    };
+    let changes = match args.dry_run {
+        true => plan.steps.iter().flat_map(Step::describe).collect(),
+        false => {
+            execute(plan.steps, |step| step.execute(client), replan).inspect_err(print_progress)?
+        }
+    };
 
     let report = Report {
-        changes: plan.steps.iter().flat_map(Step::describe).collect(),
+        changes,
         surplus: plan.surplus,
         dry_run: args.dry_run,
     };
@@ -100,7 +125,7 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
     }
 
     for step in &plan.steps {
-        let Step::Policy { changes, .. } = step else {
+        let Step::Policy(changes) = step else {
             continue;
         };
         // The daemon would refuse the mode of a network that does not exist yet.
@@ -118,48 +143,55 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
     Ok(plan)
 }
 
-/// Only a write shows some obstacles, such as a program on a port of another host.
+/// Returns the changes that this run has made.
 ///
-/// A request can fail after the daemon has stored its change, so `is_done` reads the result.
+/// A step can fail because another run was faster, so a failure leads to a new plan. The second
+/// failure of a step ends the run. Nothing is undone, because another run may rely on it.
 fn execute(
-    steps: &[Step],
+    steps: Vec<Step>,
     send: impl Fn(&Step) -> Result<()>,
-    is_done: impl Fn(&Step) -> Result<bool>,
-) -> Result<()> {
-    for (index, step) in steps.iter().enumerate() {
-        let Err(error) = send(step) else {
+    replan: impl Fn() -> Result<Vec<Step>>,
+) -> Result<Vec<String>, Stopped> {
+    let mut steps = VecDeque::from(steps);
+    let mut applied = Vec::new();
+    let mut failed = BTreeSet::new();
+
+    while let Some(step) = steps.pop_front() {
+        let lines = step.describe();
+        let Err(cause) = send(&step) else {
+            applied.extend(lines);
             continue;
         };
 
-        let may_be_done = is_done(step).unwrap_or(true);
-        let mut remaining = Vec::new();
-        for done in steps[..index]
-            .iter()
-            .chain(may_be_done.then_some(step))
-            .rev()
-        {
-            let undo = done.reversed();
-            let Err(error) = send(&undo) else {
-                continue;
-            };
-            if !is_done(&undo).unwrap_or(false) {
-                remaining.push(format!("{} ({error:#})", done.describe().join(", ")));
-            }
-        }
-
-        let outcome = match remaining.is_empty() {
-            true => "all earlier changes were undone".to_owned(),
-            false => format!(
-                "these changes could not be undone: {}",
-                remaining.join("; ")
-            ),
+        let step = lines.join(", ");
+        let is_first_failure = failed.insert(step.clone());
+        let Some(Ok(next)) = is_first_failure.then(&replan) else {
+            let remaining = steps.iter().flat_map(Step::describe).collect();
+            return Err(Stopped {
+                step,
+                cause,
+                applied,
+                remaining,
+            });
         };
-        return Err(anyhow!(
-            "{}: {error:#}; {outcome}",
-            step.describe().join(", ")
-        ));
+
+        // A request can also fail after the daemon has stored its change.
+        if next.iter().all(|other| other.describe() != lines) {
+            eprintln!("weft: note: {step} is no longer needed; the answer was: {cause:#}");
+        }
+        steps = next.into();
     }
-    Ok(())
+    Ok(applied)
+}
+
+fn print_progress(stopped: &Stopped) {
+    for change in &stopped.applied {
+        eprintln!("applied: {change}");
+    }
+    eprintln!("failed: {}", stopped.step);
+    for change in &stopped.remaining {
+        eprintln!("not applied: {change}");
+    }
 }
 
 fn report_text(report: &Report) -> String {

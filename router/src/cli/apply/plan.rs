@@ -47,7 +47,7 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Removals come last, because undoing one would give a service another virtual IP.
+    /// Removals come last, so that a run that stops early has deleted as little as possible.
     pub(super) fn new(
         file: &ClusterFile,
         now: &Objects,
@@ -70,7 +70,7 @@ impl Plan {
                 .iter()
                 .flatten()
                 .any(|(_, spec)| spec.name == set.network);
-            let is_pruned = old_networks.iter().any(|spec| spec.name == set.network);
+            let is_pruned = old_networks.contains(&set.network);
             if !is_listed && (is_pruned || now.network(&set.network).is_none()) {
                 return at(*line, Err(Conflict::NoNetwork(set.network.clone())));
             }
@@ -144,7 +144,7 @@ impl Plan {
         &mut self,
         wanted: &Listed<NetworkSpec>,
         now: &Objects,
-    ) -> Result<Vec<NetworkSpec>, Conflict> {
+    ) -> Result<Vec<NetworkName>, Conflict> {
         let absent = now.networks.iter().filter(|used| {
             let name = &used.network.name;
             !used.is_of_project
@@ -154,18 +154,11 @@ impl Plan {
 
         let mut pruned = Vec::new();
         for used in self.prune(absent, |used| format!("network {}", used.network.name)) {
-            let network = &used.network;
-            let name = network.name.clone();
+            let name = used.network.name.clone();
             if used.has_endpoints {
                 return Err(Conflict::InUse(name));
             }
-            pruned.push(NetworkSpec {
-                name,
-                prefix_len: None,
-                subnet: Some(network.net),
-                internal: network.internal,
-                multicast: Some(network.multicast),
-            });
+            pruned.push(name);
         }
         Ok(pruned)
     }
@@ -217,7 +210,7 @@ impl Plan {
         released
     }
 
-    fn put_policy(&mut self, file: &ClusterFile, now: &PolicyFile, pruned: &[NetworkSpec]) {
+    fn put_policy(&mut self, file: &ClusterFile, now: &PolicyFile, pruned: &[NetworkName]) {
         let mut wanted = now.clone();
         if let Some(rules) = &file.rules {
             wanted.rules.extend(rules.iter().cloned());
@@ -226,16 +219,19 @@ impl Plan {
             }
         }
 
-        // A pruned network is empty. Its mode is a change here, so that an undo restores it.
         wanted.modes.retain(|set| {
             !file
                 .modes
                 .iter()
                 .any(|(_, listed)| listed.network == set.network)
-                && !pruned.iter().any(|spec| spec.name == set.network)
         });
         if file.rules.is_some() || !file.modes.is_empty() {
-            self.notes.extend(wanted.modes.iter().map(|set| {
+            // The mode of a pruned network ends with it, and stays if the removal fails.
+            let staying = wanted
+                .modes
+                .iter()
+                .filter(|set| !pruned.contains(&set.network));
+            self.notes.extend(staying.map(|set| {
                 format!(
                     "network {0} keeps the mode {1}; to end it, add to [policy]: off = [\"{0}\"]",
                     set.network, set.mode
@@ -247,10 +243,9 @@ impl Plan {
             .modes
             .extend(listed.filter(|set| set.mode != PolicyMode::Off));
 
-        let changes = policy::changes(now.clone(), wanted.clone());
+        let changes = policy::changes(now.clone(), wanted);
         if !changes.is_empty() {
-            let undo = policy::changes(wanted, now.clone());
-            self.steps.push(Step::Policy { changes, undo });
+            self.steps.push(Step::Policy(changes));
         }
     }
 

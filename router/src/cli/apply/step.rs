@@ -1,19 +1,19 @@
-//! One request to the daemon, with enough data to describe it and to undo it.
+//! One request to the daemon, with enough data to describe it.
 
 use serde_json::Value;
-use weft_host::services::objects::Objects;
+use weft_model::NetworkName;
 use weft_model::objects::{
-    Check, HealthCheck, MulticastSpec, NameSpec, NetworkSpec, PolicyChange, PolicyMode, ServiceSpec,
+    Check, HealthCheck, MulticastSpec, NameSpec, NetworkSpec, PolicyChange, ServiceSpec,
 };
 
 use super::export::service_fields;
-use crate::cli::policy::{self, file::PolicyFile};
+use crate::cli::policy;
 use crate::client::Client;
 
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     CreateNetwork(NetworkSpec),
-    RemoveNetwork(NetworkSpec),
+    RemoveNetwork(NetworkName),
     SetMulticast(MulticastSpec),
     CreateService(ServiceSpec),
     UpdateService {
@@ -23,17 +23,14 @@ pub(super) enum Step {
     RemoveService(ServiceSpec),
     AddName(NameSpec),
     RemoveName(NameSpec),
-    Policy {
-        changes: Vec<PolicyChange>,
-        undo: Vec<PolicyChange>,
-    },
+    Policy(Vec<PolicyChange>),
 }
 
 impl Step {
     pub(super) fn execute(&self, client: &Client) -> anyhow::Result<()> {
         match self {
             Self::CreateNetwork(spec) => _ = client.post::<Value>("/v1/networks", spec)?,
-            Self::RemoveNetwork(spec) => client.delete(&format!("/v1/networks/{}", spec.name))?,
+            Self::RemoveNetwork(name) => client.delete(&format!("/v1/networks/{name}"))?,
             Self::SetMulticast(spec) => _ = client.post::<Value>("/v1/multicast", spec)?,
             Self::CreateService(spec) => _ = client.post::<Value>("/v1/services", spec)?,
             Self::UpdateService { new, .. } => {
@@ -44,68 +41,16 @@ impl Step {
             Self::RemoveName(NameSpec { name, ip }) => {
                 client.delete(&format!("/v1/names/{name}?ip={ip}"))?
             }
-            Self::Policy { changes, .. } => {
-                policy::warn_of(policy::submit(changes, false, client)?)
-            }
+            Self::Policy(changes) => policy::warn_of(policy::submit(changes, false, client)?),
         }
         Ok(())
-    }
-
-    /// Whether the cluster shows the result of this step.
-    pub(super) fn is_done(&self, now: &Objects, policy: &PolicyFile) -> bool {
-        let has_service = |spec: &ServiceSpec| {
-            now.service(&spec.name).map(service_fields) == Some(service_fields(spec))
-        };
-        match self {
-            Self::CreateNetwork(spec) => now.network(&spec.name).is_some(),
-            Self::RemoveNetwork(spec) => now.network(&spec.name).is_none(),
-            Self::SetMulticast(spec) => now
-                .network(&spec.network)
-                .is_some_and(|network| network.multicast == spec.multicast),
-            Self::CreateService(spec) => has_service(spec),
-            Self::UpdateService { new, .. } => has_service(new),
-            Self::RemoveService(spec) => now.service(&spec.name).is_none(),
-            Self::AddName(spec) => now.names.contains(spec),
-            Self::RemoveName(spec) => !now.names.contains(spec),
-            Self::Policy { changes, .. } => changes.iter().all(|change| match change {
-                PolicyChange::Allow(rule) => policy.rules.contains(rule),
-                PolicyChange::Remove(rule) => !policy.rules.contains(rule),
-                PolicyChange::Mode(wanted) => {
-                    let set = policy
-                        .modes
-                        .iter()
-                        .find(|set| set.network == wanted.network);
-                    set.map_or(PolicyMode::Off, |set| set.mode) == wanted.mode
-                }
-            }),
-        }
-    }
-
-    pub(super) fn reversed(&self) -> Self {
-        match self.clone() {
-            Self::CreateNetwork(spec) => Self::RemoveNetwork(spec),
-            Self::RemoveNetwork(spec) => Self::CreateNetwork(spec),
-            Self::SetMulticast(spec) => Self::SetMulticast(MulticastSpec {
-                multicast: !spec.multicast,
-                ..spec
-            }),
-            Self::CreateService(spec) => Self::RemoveService(spec),
-            Self::UpdateService { old, new } => Self::UpdateService { old: new, new: old },
-            Self::RemoveService(spec) => Self::CreateService(spec),
-            Self::AddName(spec) => Self::RemoveName(spec),
-            Self::RemoveName(spec) => Self::AddName(spec),
-            Self::Policy { changes, undo } => Self::Policy {
-                changes: undo,
-                undo: changes,
-            },
-        }
     }
 
     /// Returns a line for each difference.
     pub(super) fn describe(&self) -> Vec<String> {
         let line = match self {
             Self::CreateNetwork(spec) => format!("network create {}", spec.name),
-            Self::RemoveNetwork(spec) => format!("network rm {}", spec.name),
+            Self::RemoveNetwork(name) => format!("network rm {name}"),
             Self::SetMulticast(MulticastSpec { network, multicast }) => {
                 format!(
                     "network set {network}: multicast {} -> {multicast}",
@@ -123,7 +68,7 @@ impl Step {
             Self::RemoveService(spec) => format!("service rm {}", spec.name),
             Self::AddName(NameSpec { name, ip }) => format!("dns add {name} {ip}"),
             Self::RemoveName(NameSpec { name, ip }) => format!("dns rm {name} {ip}"),
-            Self::Policy { changes, .. } => {
+            Self::Policy(changes) => {
                 return changes
                     .iter()
                     .map(|change| format!("policy {change}"))

@@ -1,5 +1,3 @@
-use std::cell::RefCell;
-
 use weft_host::services::objects::NetworkUse;
 use weft_host::system::saved_text;
 use weft_model::objects::NetworkView;
@@ -122,43 +120,21 @@ fn mistake_names_its_line() {
 }
 
 #[test]
-fn step_that_fails_after_its_change_is_undone() {
+fn failed_step_ends_the_run_only_if_a_new_plan_needs_it() {
     let (objects, policy) = cluster().unwrap();
-    let file = ClusterFile::parse("[services.db]\npublish = '1:1'").unwrap();
-    let plan = Plan::new(&file, &objects, &policy, true).unwrap();
-    let objects = RefCell::new(objects);
-    let send = |step: &Step| {
-        objects.borrow_mut().services = match step {
-            Step::CreateService(spec) => vec![spec.clone()],
-            _ => Vec::new(),
-        };
-        Err(anyhow!("nft failed"))
+    let text = "[networks.a]\n[services.db]\nport = 1\n[names]\nnas = '192.0.2.1'";
+    let file = ClusterFile::parse(text).unwrap();
+    let steps = Plan::new(&file, &objects, &policy, true).unwrap().steps;
+    let send = |step: &Step| match step {
+        Step::CreateService(_) => Err(anyhow::anyhow!("refused")),
+        Step::CreateNetwork(_) | Step::AddName(_) => Ok(()),
+        other => panic!("{other:?}"),
     };
 
-    let error = execute(&plan.steps, send, |step| {
-        Ok(step.is_done(&objects.borrow(), &policy))
-    });
-    assert!(error.unwrap_err().to_string().ends_with("were undone"));
-    assert!(objects.borrow().services.is_empty());
+    let applied = execute(steps.clone(), send, || Ok(steps[2..].to_vec())).unwrap();
+    assert_eq!(applied, ["network create a", "dns add nas 192.0.2.1"]);
 
-    let error = execute(&plan.steps, send, |_| Err(anyhow!("no answer")));
-    assert!(
-        error
-            .unwrap_err()
-            .to_string()
-            .contains("not be undone: service create db")
-    );
-}
-
-#[test]
-fn reversed_steps_lead_to_the_state_before() {
-    let (objects, policy) = cluster().unwrap();
-    let text = "[networks.a]\n[names]\nnas = '192.0.2.1'\n[policy]\nallow = ['c d']\noff = 'weft'";
-    let plan = Plan::new(&ClusterFile::parse(text).unwrap(), &objects, &policy, true).unwrap();
-
-    assert_eq!(plan.steps.len(), 3);
-    for step in plan.steps {
-        assert!(!step.is_done(&objects, &policy), "{step:?}");
-        assert!(step.reversed().is_done(&objects, &policy), "{step:?}");
-    }
+    let stopped = execute(steps.clone(), send, || Ok(steps[1..].to_vec())).unwrap_err();
+    assert_eq!(stopped.applied, ["network create a"]);
+    assert_eq!(stopped.remaining, ["dns add nas 192.0.2.1"]);
 }

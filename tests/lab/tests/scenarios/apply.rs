@@ -81,7 +81,7 @@ fn exported_file_rebuilds_the_cluster_and_prunes_only_on_request() {
 }
 
 #[test]
-fn refused_file_leaves_the_cluster_as_it_was() {
+fn refused_change_ends_the_run_and_the_applied_ones_are_named() {
     let lab = Lab::new("apply-refused");
     let [h1, h2] = lab.pair();
     let _program = program_on_port_9000(&lab, &h2);
@@ -91,10 +91,48 @@ fn refused_file_leaves_the_cluster_as_it_was() {
 
     let here = apply(&h2, file, &["--dry-run"]).fails_with(1);
     assert!(here.contains("line 4: can't publish 9000"), "{here}");
-    let elsewhere = apply(&h1, file, &[]).fails_with(1);
-    assert!(
-        elsewhere.contains("all earlier changes were undone"),
-        "{elsewhere}"
-    );
     assert_eq!(export(&h1), before);
+
+    let elsewhere = apply(&h1, &format!("{file}\n[names]\nnas = '192.0.2.1'"), &[]);
+    assert!(!elsewhere.is_ok(), "{elsewhere}");
+    for start in [
+        "applied: network create blue",
+        "failed: service create late",
+        "not applied: dns add nas",
+    ] {
+        assert!(
+            elsewhere.stderr.lines().any(|line| line.starts_with(start)),
+            "{elsewhere}"
+        );
+    }
+    assert!(export(&h1).contains("[networks.blue]"));
+}
+
+#[test]
+fn parallel_runs_succeed_and_keep_all_objects() {
+    let lab = Lab::new("apply-parallel");
+    let [h1, h2] = lab.pair();
+
+    for round in 0..4 {
+        let file = format!("[networks.n{round}]\n[services.s{round}]\nport = 80");
+        let run = |host: &Host| host.weft_with(&["apply", "-f", "-"], file.as_bytes()).ok();
+        std::thread::scope(|scope| {
+            scope.spawn(|| run(&h1));
+            scope.spawn(|| run(&h1));
+            run(&h2);
+        });
+        for host in [&h1, &h2] {
+            lab.wait("nothing is missing", 20, || {
+                apply(host, &file, &["--dry-run"]).json()["changes"] == json!([])
+            });
+        }
+    }
+
+    apply(&h1, "[networks.a]\n[policy]\nenforce = 'a'", &[]).ok();
+    apply(&h1, "[networks]", &["--prune"]).ok();
+    apply(&h1, "[networks.a]", &[]).ok();
+    assert!(
+        !export(&h1).contains("\"a\""),
+        "the mode has outlived its network"
+    );
 }
