@@ -67,7 +67,10 @@ pub(crate) fn execute(cli: Cli) -> anyhow::Result<ExitCode> {
     let file = match FileConfig::load(cli.config.as_deref()) {
         // The running daemon uses the configuration that it read at its start.
         Err(error) if !reads_all && !is_absent(cli.config.as_deref()) => {
-            eprintln!("weft: note: {error:#}");
+            // `weft config` reports or corrects the mistake itself.
+            if !matches!(cli.command, Command::Config(_)) {
+                eprintln!("weft: note: {error:#}");
+            }
             FileConfig::directories(cli.config.as_deref())
         }
         read => read?,

@@ -42,12 +42,16 @@ enum ConfigCommand {
     /// Show each option in force, and where it comes from
     #[command(aliases = ["list", "show"])]
     Ls,
+    /// Print the value of one option
+    Get {
+        /// A key that `weft config` shows
+        key: String,
+    },
     /// Write an option to the configuration file, and apply it without breaking connections
     Set {
         /// A key that `weft config` shows
         key: String,
         /// The value, or all items of a list
-        #[arg(required = true)]
         value: Vec<String>,
     },
     /// Reset an option to its default, without breaking connections
@@ -83,7 +87,14 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
     let (name, value) = match &args.command {
         None | Some(ConfigCommand::Ls) => {
             show::data(args.json, &target.settings()?, |all| table(all));
-            option_notes::unapplied(&target.client);
+            note_file(&target);
+            return Ok(());
+        }
+        Some(ConfigCommand::Get { key }) => {
+            let setting = target.setting(Key::parse(key.trim_start_matches("publish."))?)?;
+            show::data(args.json, &setting, |setting| {
+                settings::text(&setting.value)
+            });
             return Ok(());
         }
         Some(ConfigCommand::Check) => {
@@ -100,18 +111,55 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
             });
             return Ok(());
         }
-        Some(ConfigCommand::Set { key, value }) => (key, Some(value.join(","))),
-        Some(ConfigCommand::Unset { key }) => (key, None),
+        Some(ConfigCommand::Set { key, value }) => {
+            let (name, value) = assignment(key, value)?;
+            (name, Some(value))
+        }
+        Some(ConfigCommand::Unset { key }) => (key.as_str(), None),
     };
 
     let name = name.trim_start_matches("publish.");
-    let outcome = change(&mut target, name, value.as_deref())
-        .with_context(|| format!("can't change {name} in {}", target.path().display()))?;
+    let failure = format!("can't change {name} in {}", target.path().display());
+    if let (None, Err(unknown)) = (&value, Key::parse(name)) {
+        remove_unknown(target.path(), name, unknown).context(failure)?;
+        let removed = serde_json::json!({"key": name, "changed": true});
+        show::data(args.json, &removed, |_| {
+            format!("removed the unknown key {name}")
+        });
+        note_file(&target);
+        return Ok(());
+    }
+
+    let outcome = change(&mut target, name, value.as_deref()).context(failure)?;
     show::data(args.json, &outcome, |Outcome { setting, changed }| {
         let verb = if *changed { "is now" } else { "is already" };
         format!("{} {verb} {}", setting.key, value_text(setting))
     });
     Ok(())
+}
+
+/// Reads `KEY VALUE...` and `KEY=VALUE...`.
+fn assignment<'a>(key: &'a str, values: &[String]) -> Result<(&'a str, String)> {
+    match key.split_once('=') {
+        Some((name, first)) => Ok((name, [&[first.to_owned()], values].concat().join(","))),
+        None if values.is_empty() => bail!("the value is missing: weft config set {key} VALUE"),
+        None => Ok((key, values.join(","))),
+    }
+}
+
+/// Fails with `unknown` if the file lacks the key too.
+fn remove_unknown(path: &Path, name: &str, unknown: anyhow::Error) -> Result<()> {
+    let saved = SavedFile::read(path)?;
+    let edited = edit::without_unknown(&saved.text()?, name)?.ok_or(unknown)?;
+    Ok(saved.replace(&edited)?)
+}
+
+/// Names a mistake in the file, or else its unapplied keys.
+fn note_file(target: &Target) {
+    match FileConfig::load(target.flags.file.as_deref()) {
+        Ok(_) => option_notes::unapplied(&target.client),
+        Err(error) => eprintln!("weft: note: {error:#}"),
+    }
 }
 
 impl Target {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 use weft_host::config::settings::{self, Key, Setting, Source};
-use weft_host::config::{FileConfig, Options, quoted};
+use weft_host::config::{FileConfig, Options, kernel_hostname, quoted};
 
 use crate::client::Client;
 
@@ -43,8 +43,19 @@ pub(super) fn unapplied(client: &Client) {
 
 /// Returns the keys that a restart with these values of the file would change.
 pub(super) fn pending<'a>(all: &'a [Setting], in_file: &BTreeMap<String, Value>) -> Vec<&'a str> {
+    let none = Options::default();
+    let plain = none
+        .clone()
+        .check(FileConfig::default(), &kernel_hostname());
+    let defaults = plain
+        .map(|config| settings::in_force(&config, &none, &[]))
+        .unwrap_or_default();
+
     let changed = all.iter().filter(|setting| {
-        in_file.get(&setting.key) != setting.in_file.as_ref() && !overrides_file(setting)
+        let default = defaults.iter().find(|row| row.key == setting.key);
+        let default = default.map(|row| &row.value);
+        in_file.get(&setting.key).or(default) != setting.in_file.as_ref().or(default)
+            && !overrides_file(setting)
     });
     changed.map(|setting| setting.key.as_str()).collect()
 }

@@ -1,6 +1,8 @@
 //! Changes one key in the text of the configuration file. It works on lines, because a TOML editor
 //! would refuse the files that need repairs.
 
+use std::ops::Range;
+
 use anyhow::{Context, Result, bail, ensure};
 
 use super::FileConfig;
@@ -11,30 +13,25 @@ use crate::system::saved_text::UNREADABLE;
 /// Returns the text with this value for the key `name`, or without the key. All comments stay.
 pub fn with(text: &str, name: &str, value: Option<&str>) -> Result<String> {
     let key = Key::parse(name)?;
-    let assignment = value
-        .map(|value| assignment(key, name, value))
-        .transpose()?;
-    ensure!(
-        !text.contains(UNREADABLE),
-        "the file has unreadable characters: save it as UTF-8"
-    );
-
-    let entries = document::read(text).context("first correct the file")?;
+    let value = value.map(|value| checked(key, name, value)).transpose()?;
+    let entries = entries(text)?;
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    match (find(&entries, key), assignment) {
-        (Some(entry), assignment) => {
-            let range = entry.line - 1..entry.last_line;
-            let first_value = lines[range.start].split_once('=');
-            if first_value.is_some_and(|(_, value)| value.trim_start().starts_with('{')) {
-                bail!(
-                    "line {} is an inline table: write one key in each line",
-                    entry.line
-                );
-            }
-            let replacement = with_comments(assignment, &lines[range.clone()]);
+
+    match (
+        find(&entries, &|name| Key::parse(name).ok() == Some(key)),
+        value,
+    ) {
+        (Some(entry), value) => {
+            let range = own_lines(entry, &lines)?;
+            let old = &lines[range.clone()];
+            let list = value
+                .as_ref()
+                .and_then(|value| commented_list(key, value, entry, old));
+            let single = value.map(|value| assignment(key, &value));
+            let replacement = list.unwrap_or_else(|| with_comments(single, old));
             lines.splice(range, replacement);
         }
-        (None, Some(assignment)) => lines.insert(position(&lines, key), assignment),
+        (None, Some(value)) => lines.insert(position(&lines, key), assignment(key, &value)),
         (None, None) => {}
     }
 
@@ -43,18 +40,101 @@ pub fn with(text: &str, name: &str, value: Option<&str>) -> Result<String> {
     Ok(edited)
 }
 
-/// Checks a value, and returns its line in the usual form.
-fn assignment(key: Key, name: &str, value: &str) -> Result<String> {
-    let file = FileConfig::of_one(name, value)?;
-    let value = toml::Value::try_from(&of_file(&file)[key.name()])?;
-    Ok(format!("{} = {value}", key.name()))
+/// Returns the text without a mistyped key, or `None` if it has no such key. Other mistakes stay.
+pub fn without_unknown(text: &str, name: &str) -> Result<Option<String>> {
+    let entries = entries(text)?;
+    let Some(entry) = find(&entries, &|key| key.eq_ignore_ascii_case(name)) else {
+        return Ok(None);
+    };
+
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    let range = own_lines(entry, &lines)?;
+    let comments = with_comments(None, &lines[range.clone()]);
+    lines.splice(range, comments);
+    Ok(Some(lines.into_iter().map(|line| line + "\n").collect()))
 }
 
-fn find(entries: &[Entry], key: Key) -> Option<&Entry> {
+fn entries(text: &str) -> Result<Vec<Entry>> {
+    ensure!(
+        !text.contains(UNREADABLE),
+        "the file has unreadable characters: save it as UTF-8"
+    );
+    document::read(text).context("first correct the file")
+}
+
+/// Returns the indices of an entry's lines. Fails if other keys may share them.
+fn own_lines(entry: &Entry, lines: &[String]) -> Result<Range<usize>> {
+    let range = entry.line - 1..entry.last_line;
+    let first_value = lines[range.start].split_once('=');
+    if first_value.is_some_and(|(_, value)| value.trim_start().starts_with('{')) {
+        bail!(
+            "line {} is an inline table: write one key in each line",
+            entry.line
+        );
+    }
+    Ok(range)
+}
+
+/// Checks a value, and returns its usual form.
+fn checked(key: Key, name: &str, value: &str) -> Result<toml::Value> {
+    let file = FileConfig::of_one(name, value)?;
+    Ok(toml::Value::try_from(&of_file(&file)[key.name()])?)
+}
+
+fn assignment(key: Key, value: &toml::Value) -> String {
+    format!("{} = {value}", key.name())
+}
+
+fn find<'a>(entries: &'a [Entry], is_wanted: &dyn Fn(&str) -> bool) -> Option<&'a Entry> {
     entries.iter().find_map(|entry| match &entry.content {
-        Content::Table(inner) => find(inner, key),
-        Content::Values(_) => (Key::parse(&entry.key).ok() == Some(key)).then_some(entry),
+        Content::Table(inner) => find(inner, is_wanted),
+        Content::Values(_) => is_wanted(&entry.key).then_some(entry),
     })
+}
+
+/// Rewrites a list of several lines. An item keeps the comments beside and above it, and the
+/// comments of removed items follow the list.
+fn commented_list(
+    key: Key,
+    value: &toml::Value,
+    entry: &Entry,
+    old: &[String],
+) -> Option<Vec<String>> {
+    let items = value.as_array().filter(|_| old.len() > 1)?;
+    let Content::Values(old_items) = &entry.content else {
+        return None;
+    };
+    let index_of = |item: &toml::Value| {
+        let found = old_items.iter().find(|(_, text)| {
+            checked(key, key.name(), text).is_ok_and(|list| list.get(0) == Some(item))
+        });
+        found.map(|(line, _)| line - entry.line)
+    };
+
+    let mut comments: Vec<_> = old.iter().map(|line| comment(line)).collect();
+    let mut lines = vec![format!("{} = [", key.name())];
+    if old_items.iter().all(|(line, _)| *line != entry.line) {
+        lines[0].extend(comments[0].take().map(|text| format!(" {text}")));
+    }
+
+    for item in items {
+        let mut line = format!("  {item},");
+        if let Some(at) = index_of(item) {
+            let above = old[..at].iter().rev();
+            let count = above
+                .take_while(|line| line.trim_start().starts_with('#'))
+                .count();
+            for above in &mut comments[at - count..at] {
+                lines.extend(above.take().map(|text| format!("  {text}")));
+            }
+            line.extend(comments[at].take().map(|text| format!(" {text}")));
+        }
+        lines.push(line);
+    }
+
+    lines.push("]".to_owned());
+    lines.extend(comments.into_iter().flatten());
+    Some(lines)
 }
 
 /// A new key follows its example in a comment. Otherwise it precedes the first table.
@@ -127,7 +207,7 @@ mod tests {
                 "allow-host = [\n 1, # db\n]",
                 "allow-host",
                 Some("2, 3"),
-                "allow-host = [\"2\", \"3\"]\n# db\n",
+                "allow-host = [\n  \"2\",\n  \"3\",\n]\n# db\n",
             ),
             (
                 "[publish]\nallow_ports = 1",

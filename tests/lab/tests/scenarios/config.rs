@@ -119,3 +119,29 @@ fn dropped_and_overridden_options_are_named_with_a_command_that_works() {
         "{intended}"
     );
 }
+
+#[test]
+fn file_that_was_edited_by_hand_can_be_corrected_and_keeps_its_comments() {
+    let lab = Lab::new("config-edited");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let file = with_file(&host, "relay = true\n");
+    host.up(&[]);
+
+    let list = "allow-host = [ # open\n 22, # ssh\n # shop\n 5432, # db\n]\n";
+    fs::write(&file, format!("prot = 1\nnmae = 'x'\n{list}")).unwrap();
+    for command in ["weft config", "weft config check"] {
+        let out = host.paste(command);
+        assert_eq!(out.stderr.matches("unknown key").count(), 1, "{out}");
+    }
+    host.paste("weft config unset prot && weft config unset nmae")
+        .ok();
+    host.paste("weft config unset prot").fails_with(1);
+    host.paste("weft config set allow-host").fails_with(1);
+
+    host.paste("weft config set allow-host=80 5432").ok();
+    assert_eq!(host.paste("weft config get allow-host").ok(), "80,5432");
+    assert_eq!(
+        fs::read_to_string(&file).unwrap(),
+        "allow-host = [ # open\n  \"80\",\n  # shop\n  \"5432\", # db\n]\n# ssh\n"
+    );
+}
