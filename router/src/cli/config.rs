@@ -1,9 +1,12 @@
 //! `weft config`: shows and changes this host's options.
 
+mod contact;
+
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Args, Subcommand};
@@ -20,6 +23,10 @@ use super::next_start::{self, FIXED_DIRECTORIES};
 use super::{StateArgs, option_notes};
 use crate::client::Client;
 use crate::show;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Time in which a new name takes effect if the other members answer.
+const RENAME_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -132,6 +139,12 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
 
     let outcome = change(&mut target, name, value.as_deref()).context(failure)?;
     show::data(args.json, &outcome, |Outcome { setting, changed }| {
+        if let Some(name) = waiting_name(setting) {
+            return format!(
+                "name is still {}: the change to {name} waits for the other hosts; see: weft status",
+                value_text(setting)
+            );
+        }
         let verb = if *changed { "is now" } else { "is already" };
         format!("{} {verb} {}", setting.key, value_text(setting))
     });
@@ -310,9 +323,27 @@ fn change(target: &mut Target, name: &str, value: Option<&str>) -> Result<Outcom
 
     target.flags = key.removed_from(&target.flags);
     Ok(Outcome {
-        setting: target.setting(key)?,
+        setting: settled(target, key)?,
         changed: !is_in_file || has_effect,
     })
+}
+
+/// Returns the file's name for this host, if the cluster does not have it yet.
+fn waiting_name(setting: &Setting) -> Option<String> {
+    let wanted = setting.in_file.as_ref()?;
+    (setting.key == "name" && setting.source == Source::State).then(|| settings::text(wanted))
+}
+
+/// Reads a setting, and gives a new name time to take effect.
+fn settled(target: &Target, key: Key) -> Result<Setting> {
+    let deadline = Instant::now() + RENAME_TIMEOUT;
+    loop {
+        let setting = target.setting(key)?;
+        if waiting_name(&setting).is_none() || Instant::now() > deadline {
+            return Ok(setting);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Fails if a restart would also apply edits of other keys.
@@ -352,17 +383,24 @@ fn check_changeable(key: Key, source: Option<Source>) -> Result<()> {
     Ok(())
 }
 
-/// Replaces the daemon, and prints the warnings that are new.
+/// Replaces the daemon, waits for the other members, and prints the warnings that are new.
 fn restart(target: &Target, key: Key, next: &UpConfig, status: &Status) -> Result<()> {
-    let warnings = if target.flags.foreground {
+    // A name affects no path, and the cluster would keep it if this host went back.
+    let members = (key.name() != "name")
+        .then(|| contact::answering(&target.client))
+        .transpose()?;
+
+    if target.flags.foreground {
         // `next` has the unit's variables, which must not become stored flags.
         service::forget_flag(next, key)?;
         service::restart(None)?;
-        target.client.get::<Status>("/v1/status")?.warnings
     } else {
-        replace_daemon(&target.client, next.clone(), status)?.warnings
-    };
+        replace_daemon(&target.client, next.clone(), status)?;
+    }
+    contact::wait_for(members.unwrap_or_default(), &target.client)?;
 
+    // The summary of the start lacks the warnings of the daemon's tasks.
+    let warnings = target.client.get::<Status>("/v1/status")?.warnings;
     for warning in warnings
         .iter()
         .filter(|text| !status.warnings.contains(text))
@@ -375,7 +413,13 @@ fn restart(target: &Target, key: Key, next: &UpConfig, status: &Status) -> Resul
 /// Starts a daemon with the setting as it was `before`, unless the old daemon still runs.
 fn restore_daemon(target: &Target, saved: &SavedFile, before: &Setting) -> Result<()> {
     // systemd stops the old daemon before it starts the new one. In a handover it continues.
-    if !target.flags.foreground && daemon_status(&target.client)?.is_some() {
+    let running = match target.flags.foreground {
+        true => None,
+        false => daemon_status(&target.client)?,
+    };
+    if let (Some(now), Some(old)) = (&running, &target.status)
+        && now.pid == old.pid
+    {
         return Ok(());
     }
 
@@ -383,9 +427,13 @@ fn restore_daemon(target: &Target, saved: &SavedFile, before: &Setting) -> Resul
     let value = before.in_file.as_ref().map(settings::text);
     saved.replace(&edit::with(&saved.text()?, &before.key, value.as_deref())?)?;
     if target.flags.foreground {
-        service::restart(None)
-    } else {
-        service::start_in_background(&with_file(target.flags.clone())?).map(drop)
+        return service::restart(None);
+    }
+
+    let config = with_file(target.flags.clone())?;
+    match running {
+        Some(status) => replace_daemon(&target.client, config, &status).map(drop),
+        None => service::start_in_background(&config).map(drop),
     }
 }
 

@@ -145,3 +145,62 @@ fn file_that_was_edited_by_hand_can_be_corrected_and_keeps_its_comments() {
         "allow-host = [ # open\n  \"80\",\n  # shop\n  \"5432\", # db\n]\n# ssh\n"
     );
 }
+
+#[test]
+fn change_that_loses_a_member_is_taken_back() {
+    let lab = Lab::new("config-split");
+    let hosts = lab.two();
+    let [h1, h2] = &hosts;
+    let file = with_file(h1, "");
+    with_file(h2, "");
+    lab.cluster_with(&hosts, [&[], &[]]);
+    let before = setting(h1, "port");
+    let wait_for_contact = || {
+        lab.wait("both hosts answer", 60, || {
+            let rows = h1.paste("weft status --cluster --json").json();
+            rows[0]["version"].is_string() && rows[1]["version"].is_string()
+        });
+    };
+
+    let rules = "table inet closed { chain input { type filter hook input priority 0; \
+                 udp dport 7300 drop; meta l4proto tcp drop; }; }\n";
+    h1.run_with(&["nft", "-f", "-"], rules.as_bytes()).ok();
+    wait_for_contact();
+    let out = h1.paste("weft config set port 7300");
+    assert!(
+        !out.is_ok() && out.stderr.contains("are as before: no answer from h2"),
+        "{out}"
+    );
+    assert_eq!(setting(h1, "port"), before);
+    assert_eq!(fs::read_to_string(file).unwrap(), "");
+    h1.paste("nft delete table inet closed").ok();
+    wait_for_contact();
+
+    std::thread::scope(|scope| {
+        for host in &hosts {
+            scope.spawn(move || {
+                let out = host.paste("weft config set port 7400");
+                assert!(
+                    out.is_ok() || out.stderr.contains("one host at a time"),
+                    "{out}"
+                );
+            });
+        }
+    });
+    wait_for_contact();
+}
+
+#[test]
+fn set_reports_an_option_that_has_no_effect_yet() {
+    let lab = Lab::new("config-waits");
+    let hosts = lab.two();
+    let [h1, h2] = &hosts;
+    with_file(h1, "");
+    lab.cluster_with(&hosts, [&[], &[]]);
+    h2.kill9();
+
+    let out = h1.paste("weft config set name alpha");
+    assert!(out.stdout.contains("the change to alpha waits"), "{out}");
+    let out = h1.paste("weft config set metrics 203.0.113.9:9783");
+    assert!(out.stderr.contains("warning: can't serve metrics"), "{out}");
+}

@@ -1,0 +1,54 @@
+//! Checks that a new option has not cut this host off from other members.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use weft_inspect::hosts::{HostState, HostStatus};
+use weft_model::objects::{Liveness, NodeRow};
+
+use super::POLL_INTERVAL;
+use crate::client::Client;
+
+/// Long enough for a member that restarts at the same time, and for a fallback to TCP or a relay.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Names by short id.
+type Members = BTreeMap<String, String>;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no answer from {} after the change; check the firewalls, and change one host at a time",
+    .0.join(", ")
+)]
+struct LostMembers(Vec<String>);
+
+/// Asks all other members. The liveness stands in for the answer of a member that is too old.
+pub(super) fn answering(client: &Client) -> Result<Members> {
+    let hosts: Vec<HostStatus> = client.get_recent("/v1/status/cluster")?;
+    let nodes: Vec<NodeRow> = client.get("/v1/nodes")?;
+
+    let answering = hosts.into_iter().filter(|host| match host.state {
+        HostState::TooOld => nodes
+            .iter()
+            .any(|row| row.node == host.node && row.liveness == Liveness::Alive),
+        _ => !host.me && host.version.is_some(),
+    });
+    Ok(answering
+        .map(|host| (host.node, host.name.to_string()))
+        .collect())
+}
+
+/// Fails unless each of these members answers in time.
+pub(super) fn wait_for(mut missing: Members, client: &Client) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    while !missing.is_empty() {
+        if Instant::now() > deadline {
+            return Err(LostMembers(missing.into_values().collect()).into());
+        }
+        std::thread::sleep(POLL_INTERVAL);
+        let answered = answering(client)?;
+        missing.retain(|node, _| !answered.contains_key(node));
+    }
+    Ok(())
+}
