@@ -15,7 +15,13 @@ pub(super) fn dropped(before: &Options, client: &Client) {
         return;
     };
 
-    let (lost, restoring) = before.lost_in(&flags.over(&file.options));
+    // A flag replaces the file's whole list, so the file makes up only for an equal flag.
+    let moved = Key::all().filter(|key| {
+        key.given_in(&flags).is_none() && key.given_in(before) == key.given_in(&file.options)
+    });
+    let moved: Vec<String> = moved.map(Key::flag).collect();
+
+    let (lost, restoring) = before.without(&moved).lost_in(&flags);
     if !lost.is_empty() {
         eprintln!(
             "weft: note: dropped the earlier {}; to undo that: weft up {}",

@@ -204,3 +204,14 @@ fn set_reports_an_option_that_has_no_effect_yet() {
     let out = h1.paste("weft config set metrics 203.0.113.9:9783");
     assert!(out.stderr.contains("warning: can't serve metrics"), "{out}");
 }
+
+#[test]
+fn advice_for_a_dropped_list_adds_no_items_of_the_file() {
+    let lab = Lab::new("dropped-list");
+    let host = lab.host("h1", &lab.subnet("a"));
+    with_file(&host, "allow-host = [5432, '53/udp']\nrelay = false\n");
+    host.up(&["--allow-host", "22", "--no-relay"]);
+
+    let out = host.paste("weft down && weft up --docker off");
+    assert_eq!(advice(&out, "dropped"), "weft up --allow-host 22");
+}
