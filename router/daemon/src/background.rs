@@ -230,6 +230,9 @@ fn listen(
 pub fn become_daemon(
     daemon: impl FnOnce(UpConfig, Ready) -> anyhow::Result<()>,
 ) -> anyhow::Result<bool> {
+    // The kernel has named this process after /proc/self/exe.
+    nix::sys::prctl::set_name(c"weft").context("can't name the daemon's process")?;
+
     let mut text = Vec::new();
     std::io::stdin()
         .lock()

@@ -61,6 +61,10 @@ fn set_replaces_a_flag_keeps_connections_and_changes_nothing_if_it_fails() {
         h1.paste("curl -fm 5 http://127.0.0.1:9002/metrics").is_ok()
     });
     let pid = h1.daemon_pid();
+    assert_eq!(
+        fs::read_to_string(format!("/proc/{pid}/comm")).unwrap(),
+        "weft\n"
+    );
     assert_eq!(h1.paste(set).json()["changed"], false);
 
     let _program = crate::apply::program_on_port_9000(&lab, h1);
