@@ -54,14 +54,11 @@ fn for_terminal(
         };
 
         let label = all[0].remove(moved).to_lowercase();
+        let label = if label.is_empty() { "note" } else { &label };
         for (row, lines) in all.iter_mut().zip(&mut below).skip(1) {
             let cell = row.remove(moved);
             if !is_empty(&cell) {
-                let text = if label.is_empty() {
-                    cell
-                } else {
-                    format!("{label}: {cell}")
-                };
+                let text = format!("{label}: {cell}");
                 lines.splice(..0, broken(&text, screen.saturating_sub(BETWEEN.len())));
             }
         }

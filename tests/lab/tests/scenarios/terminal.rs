@@ -36,6 +36,12 @@ fn tables_fit_states_have_colours_and_a_removal_asks() {
             .contains("\x1b[32malive")
     );
 
+    h1.paste("weft network create a-long-backend --internal")
+        .ok();
+    let text = in_terminal(&h1, "", "network ls", "").ok();
+    assert!(text.contains("  note: internal"), "{text}");
+    assert!(!h1.paste("weft network ls").ok().contains("note"));
+
     let piped = h1.paste("weft ps | head -n 1 | tr -s ' '").ok();
     assert_eq!(piped, "ENDPOINT NAMES ADDRESS NETWORK NODE PORTS LABELS");
     assert!(!h1.paste("weft node ls").ok().contains('\x1b'));
