@@ -78,6 +78,11 @@ fn sessions_begin_with_the_first_packet_or_command() {
     let reached = format!("{} is reached by udp", idle[1]);
     assert!(why.contains(&reached), "{why}");
 
+    let states = crate::cluster_status::states(last);
+    let rows = states.as_array().unwrap();
+    let too_old = serde_json::json!([old.name(), "too-old"]);
+    assert!(rows.len() == HOSTS && rows.contains(&too_old), "{states}");
+
     let dead = named(&idle[2]);
     dead.kill9();
     for host in [old, last] {
