@@ -216,6 +216,6 @@ fn advice_for_a_dropped_list_adds_no_items_of_the_file() {
     with_file(&host, "allow-host = [5432, '53/udp']\nrelay = false\n");
     host.up(&["--allow-host", "22", "--no-relay"]);
 
-    let out = host.paste("weft down && weft up --docker off");
+    let out = host.paste("weft down && weft up --docker off --esp never");
     assert_eq!(advice(&out, "dropped"), "weft up --allow-host 22");
 }
