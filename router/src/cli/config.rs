@@ -141,7 +141,7 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
     show::data(args.json, &outcome, |Outcome { setting, changed }| {
         if let Some(name) = waiting_name(setting) {
             return format!(
-                "name is still {}: the change to {name} waits for the other hosts; see: weft status",
+                "name is still {}: the change to {name} waits for the other hosts",
                 value_text(setting)
             );
         }
