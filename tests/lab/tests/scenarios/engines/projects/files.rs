@@ -49,8 +49,8 @@ networks: { default: { driver: overlay, attachable: true } }";
             .filter(|line| line.starts_with("weft: note")),
     );
     assert!(
-        matches!(notes[..], [key, overlay]
-            if overlay.contains("not in Swarm") && key.contains("link_local_ips")),
+        matches!(notes[..], [key, overlay, port]
+            if port.contains("2222/tcp") && overlay.contains("not in Swarm") && key.contains("link_local_ips")),
         "{started}"
     );
     started.ok();
