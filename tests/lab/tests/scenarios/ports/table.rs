@@ -163,10 +163,8 @@ fn list_shows_all_hosts_and_an_excluded_port_is_no_warning() {
 fn doctor_names_the_rule_that_a_relayed_port_needs() {
     let lab = Lab::new("port-relayed-rule");
     let [h1, h2] = lab.pair_with(&lab.subnet("a"), [&["--respect-firewall"], &[]]);
-    h1.run(&words(
-        "iptables -A INPUT -i eth0 -p tcp --dport 8080 -j DROP",
-    ))
-    .ok();
+    h1.run(&words("iptables -A INPUT -p tcp --dport 8080 -j DROP"))
+        .ok();
     let _web = h1.serve_with("web", &words("-p 8080:80"));
 
     let doctor = h1.weft(&["doctor"]).stdout;
