@@ -18,6 +18,9 @@ use crate::containers::attachments::Attachments;
 /// The program that monitors a container of podman and holds its ports.
 pub(super) const PODMAN_MONITOR: &str = "conmon";
 
+/// Name of a daemon of 0.5.0 or older that `weft up` has started through `/proc/self/exe`.
+const RELEASED_DAEMON: &str = "exe";
+
 /// Paths of weft's network driver for podman.
 const PODMAN_DRIVERS: [&str; 4] = [
     "/usr/local/libexec/netavark/weft",
@@ -103,7 +106,7 @@ impl RuntimePorts {
 /// container of the cluster.
 pub(super) fn runtime_names() -> BTreeSet<String> {
     let own_name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default();
-    [PODMAN_MONITOR, own_name.trim_end()]
+    [PODMAN_MONITOR, own_name.trim_end(), RELEASED_DAEMON]
         .map(str::to_owned)
         .into()
 }
