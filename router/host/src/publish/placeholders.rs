@@ -16,7 +16,7 @@ use socket2::{SockRef, Socket};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use weft_model::objects::{Published, Span};
+use weft_model::objects::{MAX_RELAYED, Published, Span};
 use weft_model::ports::{Claim, PortTable};
 use weft_model::{AddressPlan, Proto};
 
@@ -43,7 +43,12 @@ pub(super) struct Site<'a> {
 impl Site<'_> {
     /// Whether each port of a claim needs a socket.
     pub(super) fn has_placeholder(&self, claim: &Claim<'_>) -> bool {
-        self.clients == Clients::All || !claim.place.is_range()
+        let Published {
+            proto, addr, count, ..
+        } = claim.place;
+        // A redirection loses the port of a datagram, and a loopback address has no other clients.
+        let is_local_udp = proto == Proto::Udp && addr.is_some_and(|ip| ip.is_loopback());
+        self.clients == Clients::All || count == 1 || (is_local_udp && count <= MAX_RELAYED)
     }
 
     /// Returns the targets of each single port that needs a socket.

@@ -1,6 +1,6 @@
 //! Compares the hosts' tables of ports with real connections, after each step of generated stories.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::Range;
 use std::time::Duration;
@@ -33,6 +33,8 @@ struct Story {
     /// Each story has its own ports.
     ports: [u16; 2],
     running: BTreeMap<String, (Vec<Spawned>, Container)>,
+    /// Applications with a UDP range at all addresses. A host's own programs don't reach these.
+    udp_ranges: BTreeSet<String>,
     /// A program of a host, with that host and its port.
     program: Option<(usize, u16, Spawned)>,
     told: Vec<String>,
@@ -98,7 +100,8 @@ impl Stage {
                 }
 
                 let found = server(client, &story.proto.to_string(), &format!("{at}:{port}"));
-                if found != expected.concat() {
+                let is_exempt = at.is_loopback() && story.udp_ranges.contains(&expected.concat());
+                if found != expected.concat() && !(is_exempt && found.is_empty()) {
                     return Some(format!(
                         "{found:?} answers at {at}:{port} of {}, not {expected:?}",
                         host.name()
@@ -126,6 +129,7 @@ impl Story {
             proto: if nth % 3 == 2 { Proto::Udp } else { Proto::Tcp },
             ports: [0, 1].map(|port| 10_000 + 2 * nth + port),
             running: BTreeMap::new(),
+            udp_ranges: BTreeSet::new(),
             program: None,
             told: vec![format!("story {nth} of PROPTEST_RNG_SEED={seed}")],
         }
@@ -209,6 +213,9 @@ impl Story {
 
         let container = host.serve_with(&name, &words(&flags));
         let servers = also_at(&container, host, if is_range { &self.ports } else { &[] });
+        if is_range && proto == Proto::Udp && at.is_empty() {
+            self.udp_ranges.insert(name.clone());
+        }
         self.running.insert(name, (servers, container));
         format!("{command}; {flags}")
     }
@@ -217,6 +224,7 @@ impl Story {
         let (servers, container) = self.running.remove(name).unwrap();
         drop(servers);
         container.stop();
+        self.udp_ranges.remove(name);
         // Fails for an application without a service.
         stage.hosts[0].weft(&["service", "rm", name]);
     }
