@@ -75,13 +75,16 @@ fn rename(view: &mut View, texts: &[String]) {
         let next = || valid.pop().unwrap_or_else(|| old.clone());
         *old = names.entry(old.clone()).or_insert_with(next).clone();
     };
+    // Services keep the order of their names, which decides about a contested port.
+    let mut services: Vec<_> = view.services.iter_mut().map(Arc::make_mut).collect();
+    services.sort_by(|a, b| b.spec.name.cmp(&a.spec.name));
+    for service in services {
+        renamed(&mut service.spec.name);
+    }
     for endpoint in &mut view.endpoints {
         endpoint.names.iter_mut().for_each(&mut renamed);
         let labels = texts.iter().map(|text| (text.clone(), text.clone()));
         endpoint.labels.extend(labels);
-    }
-    for service in &mut view.services {
-        renamed(&mut Arc::make_mut(service).spec.name);
     }
     view.members
         .iter_mut()
