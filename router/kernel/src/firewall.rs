@@ -13,7 +13,7 @@ mod evaluate;
 mod matching;
 pub(crate) mod needs;
 pub(crate) mod openings;
-mod packet;
+pub(crate) mod packet;
 pub(crate) mod published;
 pub(crate) mod ranges;
 pub(crate) mod saved;

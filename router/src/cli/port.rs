@@ -11,7 +11,6 @@ use crate::show;
 pub(crate) enum PortCommand {
     /// List the published ports of all hosts: where they lead, where they are open, and for whom
     #[command(alias = "list")]
-    #[command(alias = "list")]
     Ls(ListArgs),
     /// End this host's reservation of a port, so that another application can have it
     Release(ReleaseArgs),

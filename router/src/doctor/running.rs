@@ -28,8 +28,7 @@ pub(super) fn findings(status: &Status, peers: &[PeerRow]) -> Vec<Warning> {
     all.extend(seen(status, peers).iter().map(DoctorWarning::to_warning));
 
     // The firewall would drop the test's query, but it does not see those of containers.
-    let is_blocked = all.iter().any(|found| found.code == "output-dropped");
-    if !is_blocked {
+    if !has_warning(status, "output-dropped") {
         all.extend(names(status).map(|finding| finding.to_warning()));
     }
     all

@@ -37,9 +37,8 @@ impl Daemon {
 
 /// Whether a published port has a ready backend on this host.
 fn has_own_backend(view: &View) -> bool {
-    view.balanced().any(|service| {
-        service.spec.published().next().is_some()
-            && !view.lacks_ready(service)
+    view.publishing().any(|service| {
+        !view.lacks_ready(service)
             && view
                 .backends(service)
                 .iter()

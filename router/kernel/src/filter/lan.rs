@@ -16,9 +16,7 @@ use weft_model::view::View;
 
 use super::policy::ports;
 use super::{address_sets, both, outside};
-
-/// `IPS_DST_NAT` of linux/netfilter/nf_conntrack_common.h.
-const DNAT_STATUS: u32 = 1 << 5;
+use crate::firewall::packet::STATUS_DNAT;
 
 fn own_lans(view: &View) -> impl Iterator<Item = &Endpoint> {
     view.own_externals().filter(|e| e.is_lan())
@@ -89,7 +87,7 @@ pub(super) fn inner_chain(table: &mut Table, view: &View) {
 pub(super) fn unmasqueraded(view: &View) -> Vec<String> {
     let rules = view.own_inner_subnets().map(|(subnet, _)| {
         let from = from(subnet);
-        format!("{from} oifname \"{HOST_VETH}\" ct status and {DNAT_STATUS:#x} == 0 accept")
+        format!("{from} oifname \"{HOST_VETH}\" ct status and {STATUS_DNAT:#x} == 0 accept")
     });
     rules.collect()
 }

@@ -317,7 +317,7 @@ impl<'a> Diagnosis<'a> {
             }
 
             // A rule for the containers' port turns renumbering on.
-            let targets = Span::new(ports.proto, port.target, ports.last - ports.first + 1);
+            let targets = Span::new(ports.proto, port.target, ports.count());
             let seen = (needs.changes_packets || port.vip_port == port.target).then_some(targets);
             let range = needs.ranges[usize::from(is_v6)];
             for found in drops {

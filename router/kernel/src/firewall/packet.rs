@@ -11,9 +11,9 @@ use super::{Field, padded_name};
 pub(super) const STATE_ESTABLISHED: u32 = 2;
 pub(super) const STATE_NEW: u32 = 8;
 pub(super) const STATE_DNAT: u32 = 128;
-/// `IPS_DST_NAT`.
-const STATUS_DNAT: u32 = 0x20;
-const SYN: u8 = 2;
+/// `IPS_DST_NAT` of linux/netfilter/nf_conntrack_common.h.
+pub(crate) const STATUS_DNAT: u32 = 0x20;
+pub(crate) const SYN: u8 = 2;
 /// Stands for the devices that no rule names. The kernel refuses it as a name.
 pub(super) const OTHER_DEVICE: &str = "/";
 

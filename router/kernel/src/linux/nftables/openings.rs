@@ -10,7 +10,7 @@ use weft_model::layout::HOST_VETH;
 use crate::firewall::RULE_COMMENT;
 use crate::firewall::openings::{DOCKER_USER, Opening, Openings};
 use crate::firewall::table::{Hook, Owner, Table};
-use crate::linux::netlink::nfnetlink::{Batch, kind, open};
+use crate::linux::netlink::nfnetlink::{Batch, NFTA_RULE_USERDATA, kind, open};
 use crate::linux::netlink::raw::{CREATE, push, terminated};
 use crate::linux::nftables::encode::{
     ACCEPT, APPEND, FORWARD, NFT_MSG_NEWRULE, REG, chain, delete_rules, expression, is_equal,
@@ -22,7 +22,6 @@ const META_IIFNAME: u32 = 6;
 const META_OIFNAME: u32 = 7;
 const CT_DIRECTION: u32 = 1;
 const NFTA_RULE_POSITION: u16 = 6;
-const NFTA_RULE_USERDATA: u16 = 7;
 
 /// Replaces weft's rules in a table that was read at this generation.
 ///

@@ -1,5 +1,6 @@
 //! iptables' extensions (xtables) inside nftables rules.
 
+use crate::firewall::packet::SYN;
 use crate::firewall::{Expression, Field, Rule, Verdict};
 use crate::linux::netlink::raw::{attribute, be32, bytes_at, push, terminated, text};
 use crate::linux::nftables::encode::{expression, nested};
@@ -94,8 +95,6 @@ fn xt_conntrack(info: &[u8]) -> Option<Vec<Expression>> {
 /// Parses `struct xt_tcp`. Returns `None` if it requires a TCP option, or flags that the first
 /// packet of a connection does not have.
 fn xt_tcp(info: &[u8]) -> Option<Expression> {
-    const SYN: u8 = 2;
-
     let [option, mask, flags] = bytes_at(info, 8)?;
     if option != 0 || SYN & mask != flags {
         return None;
