@@ -23,9 +23,6 @@ use crate::state::{Family, Kernel, MAIN_TABLE, Route, RouteKey, Rule, RuleAction
 pub struct HostPlan {
     /// Addresses and neighbours of `weft0`, and the routes to the cluster (in the main table).
     pub kernel: Kernel,
-    /// Whether the host must forward packets, for published ports or for containers' outgoing
-    /// traffic.
-    pub forward: bool,
     /// Whether the host's filter is in place. Without it, weft does not enable forwarding.
     pub is_guarded: bool,
     /// Whether the kernel supports IPv6.
@@ -66,12 +63,12 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
         add_relay_routes(&mut kernel, local.ipv6);
     }
 
-    let forward = !local.publishing.ports.is_empty()
+    let forwards = !local.publishing.ports.is_empty()
         || !local.veths.is_empty()
         || !local.externals.is_empty();
     let lans = view.own_externals().filter(|endpoint| endpoint.is_lan());
     let needs = Needs {
-        forwards: forward,
+        forwards,
         has_node_ports: local.kube_proxy,
         changes_packets: !local.in_user_namespace,
         ranges: [view.plan.range.into(), range6.into()],
@@ -86,7 +83,6 @@ pub fn plan_host(view: &View, local: &LocalFacts) -> HostPlan {
     };
     HostPlan {
         kernel,
-        forward,
         is_guarded: true,
         ipv6: local.ipv6,
         needs,

@@ -360,8 +360,8 @@ fn an_ipv6_prefix_over_several_networks_covers_all_their_addresses() {
 #[test]
 fn the_host_forwards_only_if_something_needs_it() {
     let idle = LocalFacts::default();
-    assert!(!plan_host(&view(), &idle).forward);
-    assert!(plan_host(&view(), &facts()).forward);
+    assert!(!plan_host(&view(), &idle).needs.forwards);
+    assert!(plan_host(&view(), &facts()).needs.forwards);
 }
 
 fn tables(kernel: &Kernel) -> BTreeSet<(Family, u32)> {

@@ -188,11 +188,12 @@ impl Host {
     pub fn guard(&self, plan: &HostPlan, state: &HostState) -> Result<Guard> {
         self.with(|ns| {
             let masqueraded = &mut self.masqueraded.lock();
-            let guard = forwarding::guard(&ns.rtnl, plan.forward, plan.ipv6, state, masqueraded)
-                .doing(|| "check whether other programs use forwarding".into())?;
+            let guard =
+                forwarding::guard(&ns.rtnl, plan.needs.forwards, plan.ipv6, state, masqueraded)
+                    .doing(|| "check whether other programs use forwarding".into())?;
             let rules = other_rules(ns, plan.ipv6).doing(|| "read the host's ip rules".into())?;
             Ok(Guard {
-                by_rules: plan.forward && !rules.is_empty(),
+                by_rules: plan.needs.forwards && !rules.is_empty(),
                 protection: self.firewall.lock().protection(&ns.rtnl, &plan.needs)?,
                 ..guard
             })
@@ -238,11 +239,11 @@ impl Host {
                 report.failures.extend(deprecated.err());
             }
 
-            let by_rules = plan.forward && !other_routing.rules.is_empty();
+            let by_rules = plan.needs.forwards && !other_routing.rules.is_empty();
             let accepted = accept_replies(by_rules)
                 .doing(|| "allow replies of published ports to be routed".into());
             report.failures.extend(accepted.err());
-            if plan.forward && plan.is_guarded {
+            if plan.needs.forwards && plan.is_guarded {
                 for family in Family::available(plan.ipv6) {
                     match forwarding::switch_on(&ns.rtnl, *family, state, &mut *save) {
                         Ok(changed) => report.changes += usize::from(changed),
@@ -252,7 +253,7 @@ impl Host {
             }
 
             let mut host_changes = state.describe();
-            self.update_nat_keepalive(plan.forward);
+            self.update_nat_keepalive(plan.needs.forwards);
             let firewall = firewall.unwrap_or_else(|error| {
                 report.failures.push(error);
                 FirewallReport::default()
