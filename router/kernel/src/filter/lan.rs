@@ -1,6 +1,7 @@
 //! Rules for LANs (`weft attach --lan`). Their gateway applies the policy. Other hosts treat the
 //! machines like clients of a published port, but accept all ports.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
@@ -211,9 +212,10 @@ fn record(view: &View) -> Vec<String> {
 /// Returns the host's rules for packets to the cluster. They see every packet that was not sent to
 /// a published port.
 pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
+    // Most hosts serve no LAN.
+    let published = LazyCell::new(|| predicted(view, view.me));
     let mut jumps = Vec::new();
     for lan in own_lans(view) {
-        let published = predicted(view, view.me);
         let refused = published
             .frontends()
             .filter(|(service, ports)| !reaches_all(view, lan, service, ports))
