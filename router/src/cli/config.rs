@@ -127,7 +127,9 @@ pub(super) fn run(args: &ConfigArgs, environment: &Environment) -> Result<()> {
 
     let name = name.trim_start_matches("publish.");
     let failure = format!("can't change {name} in {}", target.path().display());
-    if let (None, Err(unknown)) = (&value, Key::parse(name)) {
+    if value.is_none()
+        && let Err(unknown) = Key::parse(name)
+    {
         remove_unknown(target.path(), name, unknown).context(failure)?;
         let removed = serde_json::json!({"key": name, "changed": true});
         show::data(args.json, &removed, |_| {
@@ -293,7 +295,11 @@ fn change(target: &mut Target, name: &str, value: Option<&str>) -> Result<Outcom
         key.given_in(&target.flags).is_some()
             || setting.in_file.as_ref() != next.in_file.get(key.name())
     });
-    let replaced = target.status.as_ref().filter(|_| needs_restart);
+    let replaced = if needs_restart {
+        target.status.as_ref()
+    } else {
+        None
+    };
     if let Some(status) = replaced {
         check_replaceable(&target.flags, status)?;
         check_only_change(key, &target.settings()?, &next)?;
@@ -417,7 +423,8 @@ fn restore_daemon(target: &Target, saved: &SavedFile, before: &Setting) -> Resul
         true => None,
         false => daemon_status(&target.client)?,
     };
-    if let (Some(now), Some(old)) = (&running, &target.status)
+    if let Some(now) = &running
+        && let Some(old) = &target.status
         && now.pid == old.pid
     {
         return Ok(());

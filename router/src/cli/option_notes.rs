@@ -33,8 +33,10 @@ pub(super) fn dropped(before: &Options, client: &Client) {
 
 /// Names the keys of the configuration file that the running daemon does not follow.
 pub(super) fn unapplied(client: &Client) {
-    let (Some((_, file)), Ok(all)) = (options_of(client), client.get::<Vec<Setting>>("/v1/config"))
-    else {
+    let Some((_, file)) = options_of(client) else {
+        return;
+    };
+    let Ok(all) = client.get::<Vec<Setting>>("/v1/config") else {
         return;
     };
 

@@ -100,7 +100,11 @@ fn commented_list(
     entry: &Entry,
     old: &[String],
 ) -> Option<Vec<String>> {
-    let items = value.as_array().filter(|_| old.len() > 1)?;
+    if old.len() <= 1 {
+        return None;
+    }
+
+    let items = value.as_array()?;
     let Content::Values(old_items) = &entry.content else {
         return None;
     };

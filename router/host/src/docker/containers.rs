@@ -163,12 +163,12 @@ impl Driver {
     pub(super) fn note_inherited(&self) {
         let inherited = {
             let attachments = self.containers.lock();
-            let ids = attachments.all().filter_map(|attachment| {
-                let stopped = attachment
-                    .docker_id()
-                    .filter(|_| attachment.is_stopped_in_docker());
-                stopped.or(attachment.kept_for.as_deref())
-            });
+            let ids = attachments
+                .all()
+                .filter_map(|attachment| match attachment.docker_id() {
+                    Some(id) if attachment.is_stopped_in_docker() => Some(id),
+                    _ => attachment.kept_for.as_deref(),
+                });
             ids.map(str::to_owned).collect()
         };
         self.state.lock().scopes.set_inherited(inherited);

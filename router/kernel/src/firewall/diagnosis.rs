@@ -153,7 +153,7 @@ impl<'a> Diagnosis<'a> {
             for (table, fate) in fates(self.tables, Hook::Output, &packet) {
                 // Exceptions, such as for one user, don't make the cluster reachable for the host.
                 let is_closed = fate.is_closed() || (port.is_none() && fate.admitted().is_empty());
-                if let Some(dropped) = fate.unconsidered_drop().filter(|_| is_closed) {
+                if is_closed && let Some(dropped) = fate.unconsidered_drop() {
                     let advice = self.files.allow(table, &dropped.at, traffic);
                     self.warn(match port {
                         Some(port) => KernelWarning::TunnelDropped { port, advice },
@@ -177,12 +177,12 @@ impl<'a> Diagnosis<'a> {
         };
 
         for at in &openings.deliberate {
-            self.warn(match at.rule.filter(|_| table.is_legacy) {
-                Some(number) => legacy(Advice::unsaved(format!(
+            self.warn(match at.rule {
+                Some(number) if table.is_legacy => legacy(Advice::unsaved(format!(
                     "{program} -D {} {number}",
                     at.chain
                 ))),
-                None => KernelWarning::ForwardsDropped {
+                _ => KernelWarning::ForwardsDropped {
                     chain: table.full_name(&at.chain),
                     rule: at.rule,
                 },
@@ -274,8 +274,10 @@ impl<'a> Diagnosis<'a> {
                 let seen = fates(self.tables, Hook::Forward, &seen);
                 let applied = fates(self.tables, Hook::Forward, &applied);
                 for ((table, seen), (_, applied)) in seen.iter().zip(&applied) {
-                    let skipped = applied.skipped.difference(&seen.skipped);
-                    for at in skipped.filter(|_| !seen.is_closed()) {
+                    if seen.is_closed() {
+                        continue;
+                    }
+                    for at in applied.skipped.difference(&seen.skipped) {
                         self.warn(KernelWarning::ForwardRuleSkipped {
                             proto: port.published.proto,
                             port: port.published.first,
@@ -330,7 +332,7 @@ impl<'a> Diagnosis<'a> {
         }
 
         // A firewall that admits nobody to any port was not written with these ports in mind.
-        if let Some(first) = first_note.filter(|_| are_all_closed) {
+        if are_all_closed && let Some(first) = first_note {
             let note = self.report.notes.remove(first);
             self.warn(note);
         }
@@ -449,7 +451,7 @@ impl<'a> Diagnosis<'a> {
             let machines = Ranges::of_net(subnet);
             for (table, fate) in fates(self.tables, Hook::Forward, &packet) {
                 let is_closed = fate.admitted().intersection(&machines).is_empty();
-                if let Some(dropped) = fate.unconsidered_drop().filter(|_| is_closed) {
+                if is_closed && let Some(dropped) = fate.unconsidered_drop() {
                     let advice = self
                         .files
                         .allow(table, &dropped.at, Traffic::Lan(subnet, range));

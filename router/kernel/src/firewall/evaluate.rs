@@ -55,7 +55,10 @@ impl Fate {
 
     /// Like `default_drop`, unless the administrator has selected among these packets.
     pub(super) fn unconsidered_drop(&self) -> Option<&Dropped> {
-        self.default_drop().filter(|_| !self.has_specific_accept)
+        if self.has_specific_accept {
+            return None;
+        }
+        self.default_drop()
     }
 
     /// Whether no packet passes, whatever its unknown properties are.
@@ -102,7 +105,10 @@ impl Walk<'_> {
                 continue;
             };
             let matched = clients.intersection(&found.clients);
-            let Some(verdict) = found.verdicts.first().filter(|_| !matched.is_empty()) else {
+            if matched.is_empty() {
+                continue;
+            }
+            let Some(verdict) = found.verdicts.first() else {
                 continue;
             };
 

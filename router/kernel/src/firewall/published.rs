@@ -273,11 +273,18 @@ impl Protection {
                 strangers.complement()
             })
         });
-        let renumbered = moved.iter().filter(|_| needs.changes_packets);
+        let renumbered = if needs.changes_packets {
+            &moved[..]
+        } else {
+            &[]
+        };
         Self {
             input: input_entrances(tables, needs, devices),
             forward,
-            renumbered: renumbered.map(|port| (port.key(), port.target)).collect(),
+            renumbered: renumbered
+                .iter()
+                .map(|port| (port.key(), port.target))
+                .collect(),
         }
     }
 }

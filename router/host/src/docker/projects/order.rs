@@ -35,10 +35,11 @@ pub(super) fn stages(
 }
 
 fn needs(container: &Summary, other: &Summary, project: &str, in_file: &Dependencies) -> bool {
-    let own = container
-        .service()
-        .filter(|_| container.project() == Some(project));
-    let listed = own.and_then(|name| in_file.get(name)).into_iter().flatten();
+    let listed = match container.service() {
+        Some(name) if container.project() == Some(project) => in_file.get(name),
+        _ => None,
+    };
+    let listed = listed.into_iter().flatten();
     let labelled = container.dependencies().map(|(name, _)| name);
     let mut needed = listed.map(String::as_str).chain(labelled);
     let is_dependency =

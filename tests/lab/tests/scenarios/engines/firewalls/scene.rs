@@ -208,7 +208,7 @@ impl Scene<'_> {
             };
             let is_optional =
                 found["code"] == "published-port-dropped" && !self.setup.advised.contains(&version);
-            if let Some(remedy) = found["remedy"].as_str().filter(|_| !is_optional) {
+            if !is_optional && let Some(remedy) = found["remedy"].as_str() {
                 let client = version.of(&self.allowed).to_string();
                 commands.push(
                     remedy
