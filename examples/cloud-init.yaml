@@ -13,9 +13,10 @@ write_files:
 runcmd:
   - |
     set -e
-    trap 'rm -f /run/weft-invitation /root/weft' EXIT
-    curl --fail --silent --show-error --location --retry 5 --output /root/weft 'PROGRAM_URL'
-    echo 'CHECKSUM  /root/weft' | sha256sum --check
-    chmod 755 /root/weft
-    /root/weft install
+    cd ~root
+    trap 'rm -f /run/weft-invitation ./weft' EXIT
+    curl --fail --silent --show-error --location --retry 5 --output ./weft 'PROGRAM_URL'
+    echo 'CHECKSUM  ./weft' | sha256sum --check
+    chmod 755 ./weft
+    ./weft install
     PATH=$PATH:/usr/local/bin:/opt/bin weft up --join @/run/weft-invitation

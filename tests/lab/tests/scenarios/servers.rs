@@ -18,8 +18,9 @@ impl Laptop {
         Self(laptop)
     }
 
-    /// Lets the key log in as the user with this home directory.
-    pub(crate) fn may_enter(&self, server: &Server, home: &str) {
+    /// Lets the key log in as this user.
+    pub(crate) fn may_enter(&self, server: &Server, user: &str) {
+        let home = server.sh(&format!("printf %s ~{user}")).ok();
         let key = self.0.run(&["cat", "/root/.ssh/id_ed25519.pub"]).ok();
         server.write(&format!("{home}/.ssh/authorized_keys"), &key);
         server
@@ -67,8 +68,8 @@ impl Office {
         let [h1, h2, h3] = rest.each_ref().map(Server::boot);
         h2.sh("useradd -m ops; echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops")
             .ok();
-        for (server, home) in [(&h1, "/root"), (&h2, "/home/ops"), (&h3, "/root")] {
-            laptop.may_enter(server, home);
+        for (server, user) in [(&h1, "root"), (&h2, "ops"), (&h3, "root")] {
+            laptop.may_enter(server, user);
         }
         laptop.0.write(
             "/root/.ssh/config",
@@ -147,7 +148,7 @@ fn the_sudo_password_is_asked_for_on_the_laptop() {
     let (laptop, h1) = (Laptop::boot(&laptop), Server::boot(&h1));
     h1.sh("useradd -m ops; echo 'ops ALL=(ALL) ALL' >/etc/sudoers.d/ops; echo 'ops:two words' | chpasswd")
         .ok();
-    laptop.may_enter(&h1, "/home/ops");
+    laptop.may_enter(&h1, "ops");
     // The password is asked for only on a terminal, which `script` provides.
     let up = format!("{} up --on ops@{}", Host::binary("weft"), h1.host().v4());
     let type_in = |password: &str| {

@@ -9,18 +9,18 @@ use crate::stacks::example;
 fn ansible_sets_up_three_servers_and_then_changes_nothing() {
     let office = Office::new("ansible");
     let laptop = &office.laptop.0;
-    laptop.write("/root/weft.yml", &example("ansible/weft.yml"));
-    laptop.write("/root/cluster.toml", &example("cluster.toml"));
+    laptop.write("/tmp/play/weft.yml", &example("ansible/weft.yml"));
+    laptop.write("/tmp/play/cluster.toml", &example("cluster.toml"));
     let inventory = format!(
         "[weft]\nh1\nh2 ansible_user=ops\nh3 ansible_port=2222\n[weft_workers]\nh3\n[weft:vars]\n\
          weft_program={}\nweft_cluster_file=cluster.toml\n\
          weft_options={{'esp': 'never', 'advertise': [], 'allow-host': [5432, '53/udp']}}\n",
         Host::binary("weft")
     );
-    laptop.write("/root/inventory", &inventory);
+    laptop.write("/tmp/play/inventory", &inventory);
     let play = || {
         laptop
-            .sh("cd /root; LC_ALL=C.UTF-8 ansible-playbook -v -T 60 -i inventory weft.yml")
+            .sh("cd /tmp/play; LC_ALL=C.UTF-8 ansible-playbook -v -T 60 -i inventory weft.yml")
             .ok()
     };
 
@@ -59,7 +59,7 @@ fn cloud_init_file_is_valid_and_its_commands_add_a_worker() {
         .replace("PROGRAM_URL", &format!("file://{weft}"))
         .replace("CHECKSUM", &server.run(&["sha256sum", &weft]).ok()[..64])
         .replace("INVITATION", &h1.token(&["--worker", "--ephemeral"]));
-    server.write("/root/user-data", &file);
+    server.write("/tmp/user-data", &file);
     server
         .run(&[
             "dpkg-deb",
@@ -71,7 +71,7 @@ fn cloud_init_file_is_valid_and_its_commands_add_a_worker() {
 
     let script = "import pathlib, subprocess, json, jsonschema, yaml
 schemas = '/tmp/ci/usr/lib/python3/dist-packages/cloudinit/config/schemas'
-data = yaml.safe_load(open('/root/user-data'))
+data = yaml.safe_load(open('/tmp/user-data'))
 jsonschema.Draft4Validator(json.load(open(schemas + '/schema-cloud-config-v1.json'))).validate(data)
 for file in data['write_files']: pathlib.Path(file['path']).write_text(file['content'])
 for command in data['runcmd']: subprocess.run(command, shell=True, check=True)";

@@ -16,7 +16,7 @@ const DATABASE: &str = include_str!(concat!(
 /// A server with the images used by the examples.
 fn rent(laptop: &Laptop, host: &Host) -> Server {
     let server = Server::with_docker(host);
-    laptop.may_enter(&server, "/root");
+    laptop.may_enter(&server, "root");
     server.has_image("adminer", "web", 8080);
     server.has_image("postgres:17", "database", 5432);
     server

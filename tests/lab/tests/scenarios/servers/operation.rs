@@ -14,15 +14,15 @@ fn laptop_and_server(lab: &Lab) -> (Laptop, Server) {
     server
         .sh("useradd -m ops; echo 'ops ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/ops")
         .ok();
-    laptop.may_enter(&server, "/root");
-    laptop.may_enter(&server, "/home/ops");
+    laptop.may_enter(&server, "root");
+    laptop.may_enter(&server, "ops");
 
     let address = server.host().v4();
     let weft = Host::binary("weft");
     laptop
         .0
         .sh(&format!(
-            "echo HostName {address} >>/root/.ssh/config; ln -s {weft} /usr/local/bin"
+            "echo HostName {address} >>~root/.ssh/config; ln -s {weft} /usr/local/bin"
         ))
         .ok();
     (laptop, server)
