@@ -41,8 +41,9 @@ use bytes::{PIECE, Pattern};
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const USAGE: &str = "usage:
-  lab-tool serve --name NAME [--port PORT] [--only 0.0.0.0|::]
-                                                TCP and UDP: answers `NAME CLIENT PORT text`, HTTP too; in one family alone
+  lab-tool serve --name NAME [--port PORT] [--only 0.0.0.0|::] [--floating ADDR]
+                                                TCP and UDP: answers `NAME CLIENT PORT text`, HTTP too; in one family alone;
+                                                UDP also from an IPv4 address that comes and goes
   lab-tool ask tcp|udp ADDR:PORT [--from ADDR:PORT] [--text T] [--wait SECS]
   lab-tool hold ADDR:PORT [--from ADDR:PORT]    one TCP connection, a question every 100 ms, for ever
   lab-tool reuse tcp|udp CLIENT N ADDR:PORT...  N questions, to each server in turn from one port of that address, then from
@@ -119,6 +120,7 @@ fn run(words: &[&str]) -> Result<()> {
             flag(rest, "--name").unwrap_or("server"),
             flag(rest, "--port").unwrap_or("80").parse()?,
             flag(rest, "--only").map(str::parse).transpose()?,
+            flag(rest, "--floating").map(str::parse).transpose()?,
         ),
         ["ask", proto, to, rest @ ..] => ask(proto, to.parse()?, rest),
         ["hold", to, rest @ ..] => hold(to.parse()?, from(rest)?),
@@ -251,7 +253,16 @@ fn single_stack(kind: Type, addr: SocketAddr) -> Result<Socket> {
     Ok(socket)
 }
 
-fn serve(name: &str, port: u16, only: Option<IpAddr>) -> Result<()> {
+/// A socket at all addresses would answer from the host's first one, which the client ignores.
+fn floating_udp(addr: SocketAddr) -> Result<Socket> {
+    let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+    socket.set_reuse_address(true)?;
+    setsockopt(&socket, sockopt::IpFreebind, &true)?;
+    socket.bind(&addr.into())?;
+    Ok(socket)
+}
+
+fn serve(name: &str, port: u16, only: Option<IpAddr>, floating: Option<Ipv4Addr>) -> Result<()> {
     let socket = |kind| match only {
         Some(any) => single_stack(kind, (any, port).into()),
         None => dual_stack(kind, port),
@@ -259,9 +270,16 @@ fn serve(name: &str, port: u16, only: Option<IpAddr>) -> Result<()> {
     let listener = socket(Type::STREAM)?;
     listener.listen(128)?;
     let listener = TcpListener::from(listener);
-    let datagrams = UdpSocket::from(socket(Type::DGRAM)?);
-    let owned = name.to_owned();
-    std::thread::spawn(move || serve_udp(&owned, &datagrams));
+
+    let mut datagrams = vec![socket(Type::DGRAM)?];
+    if let Some(ip) = floating {
+        datagrams.push(floating_udp((ip, port).into())?);
+    }
+    for socket in datagrams {
+        let owned = name.to_owned();
+        std::thread::spawn(move || serve_udp(&owned, &socket.into()));
+    }
+
     say("ready");
     loop {
         let (stream, _) = listener.accept()?;

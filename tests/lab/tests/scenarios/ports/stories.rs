@@ -152,7 +152,10 @@ impl Story {
             2..5 if self.told.len() == 1 => {
                 let mut program = host.spawn_tool(
                     "program",
-                    &words(&format!("serve --name program --port {port}")),
+                    &words(&format!(
+                        "serve --name program --port {port} --floating {}",
+                        stage.floating
+                    )),
                 );
                 program.wait_for("ready", Duration::from_secs(10));
                 self.program = Some((nth, port, program));
