@@ -13,7 +13,7 @@
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
 //! | `away.rs` | answers the engine while no daemon runs |
-//! | `state.rs` | networks and endpoints of the engine |
+//! | `state.rs`, `stored.rs` | networks, endpoints and projects of the engine |
 //! | `attach.rs` | creates and removes the containers' interfaces |
 
 pub mod attach;
@@ -34,6 +34,7 @@ mod scopes;
 mod sidecars;
 mod state;
 mod stopped;
+mod stored;
 mod summarize;
 mod watch;
 

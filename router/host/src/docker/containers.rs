@@ -68,7 +68,7 @@ impl Driver {
             };
             let container = inspected.id.clone();
             self.attacher.save_container(endpoint, &container);
-            self.state.lock().containers.insert(endpoint, container);
+            self.state.endpoints().set_container(endpoint, container);
             attached = self.containers.namespace_of(endpoint);
             self.correct_ports(endpoint, &inspected, &scope).await;
 
@@ -171,12 +171,12 @@ impl Driver {
                 });
             ids.map(str::to_owned).collect()
         };
-        self.state.lock().scopes.set_inherited(inherited);
+        self.state.scopes().set_inherited(inherited);
     }
 
     /// Removes the scopes of the containers whose ids `is_selected` accepts.
     pub(super) fn forget_scopes(&self, is_selected: impl Fn(&str) -> bool) {
-        let batch = self.state.lock().scopes.remove(is_selected);
+        let batch = self.state.scopes().remove(is_selected);
         if !batch.is_empty() {
             self.disk.write(None, batch);
         }
@@ -234,10 +234,10 @@ impl Driver {
         let path = format!("/containers/{id}/json");
         let inspected: Inspected = engine.get(&path).await?;
 
-        let is_ours = |name: &str, id: &str| self.state.lock().is_on_weft(name, id);
+        let is_ours = |name: &str, id: &str| self.state.networks().is_on_weft(name, id);
         let mut container = inspected.private(is_ours);
         let summary = summarize(&inspected, is_ours);
-        let (scope, batch) = self.state.lock().settle_scope(&summary);
+        let (scope, batch) = self.state.settle_scope(&summary);
         if !batch.is_empty() {
             self.disk.write(None, batch);
         }
@@ -253,9 +253,9 @@ impl Driver {
         inspected: &Inspected,
     ) -> BTreeMap<NetworkName, EndpointId> {
         let networks = {
-            let state = self.state.lock();
+            let known = self.state.networks();
             let joined = inspected.network_settings.networks.iter().flatten();
-            let ours = joined.filter_map(|(_, joined)| state.networks.get(&joined.network));
+            let ours = joined.filter_map(|(_, joined)| known.get(&joined.network));
             ours.map(|ours| ours.network.clone()).collect()
         };
 
@@ -299,7 +299,6 @@ impl Driver {
 
     /// Sets or ends the warning for a label and the reason why the driver could not apply it.
     fn report_ignored(&self, inspected: &Inspected, ignored: Option<(&str, String)>) {
-        let warnings = &mut self.state.lock().ignored;
         if inspected.state.running
             && let Some((label, why)) = ignored
             && let Ok(container) = Label::near(inspected.name.trim_start_matches('/'))
@@ -309,9 +308,9 @@ impl Driver {
                 label: plain(format!("{label:.100}")),
                 why: plain(why),
             };
-            warnings.insert(inspected.id.clone(), warning);
+            self.state.set_ignored(&inspected.id, Some(warning));
         } else {
-            warnings.remove(&inspected.id);
+            self.state.set_ignored(&inspected.id, None);
         }
     }
 
@@ -411,8 +410,8 @@ impl Driver {
         let before = self.state.endpoint(&self.core, id)?;
 
         let answer = {
-            let mut state = self.state.lock();
-            let endpoint = state.described.entry(*id).or_insert(before);
+            let mut endpoints = self.state.endpoints();
+            let endpoint = endpoints.describe(before);
             change(endpoint);
             self.core.ask(Command::Describe {
                 id: *id,

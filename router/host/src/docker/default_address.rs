@@ -30,13 +30,13 @@ pub(super) async fn update(engine: &Engine, state: &DockerState, view: &View) ->
         .await
         .unwrap_or_else(|error| {
             warn!(%error, "can't read Docker's default-network-opts; using the last known address");
-            state.lock().scopes.default_address()
+            state.scopes().default_address()
         });
     let address = of_new_bridges.or(of_docker0);
     let address = address.filter(|address| !address.is_unspecified());
 
     let containers: Vec<inspected::Listed> = engine.get("/containers/json?all=true").await?;
-    let scopes = &mut state.lock().scopes;
+    let scopes = &mut *state.scopes();
     let mut batch = Batch::new();
     for container in containers {
         if let Some(scope) = present_scope(&container, &listed, view, scopes) {

@@ -14,7 +14,7 @@ use weft_model::{Label, NetworkName};
 
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
-use super::networks::{NetworkRole, Role};
+use super::state::{NetworkRole, Networks, Role};
 use super::{Driver, ports};
 use crate::containers::private_names::netns_at;
 
@@ -131,8 +131,8 @@ impl Driver {
 
     /// Returns the route that all of these containers need; `None` without containers.
     fn common_route(&self, containers: &[Listed]) -> Option<DefaultRoute> {
-        let state = self.state.lock();
-        let known = |name: &str| state.roles.get(name);
+        let networks = self.state.networks();
+        let known = |name: &str| networks.role(name);
         let mut routes = containers.iter().map(|listed| listed.default_route(known));
         let first = routes.next()?;
         if routes.all(|route| route == first) {
@@ -144,7 +144,7 @@ impl Driver {
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.
     async fn starting_for(&self, request: &EndpointRequest) -> Vec<Listed> {
-        let starting = self.starting(|id| id == request.network).await;
+        let starting = self.starting(|_, id| id == request.network).await;
         let mut starting = starting.unwrap_or_default();
         self.keep_with_same_ports(&mut starting, request);
         starting
@@ -178,9 +178,8 @@ impl Driver {
     /// Returns the ids of the containers in this network that may be starting, or `None` if the
     /// engine doesn't answer.
     pub(super) async fn starting_in(&self, network: &NetworkName) -> Option<Vec<String>> {
-        let networks = self.state.lock().networks.clone();
         let starting = self
-            .starting(|id| {
+            .starting(|networks, id| {
                 networks
                     .get(id)
                     .is_some_and(|known| known.network == *network)
@@ -209,7 +208,7 @@ impl Driver {
 
     /// Returns the containers that may be starting in the networks selected by id, or `None` if the
     /// engine doesn't answer.
-    async fn starting(&self, is_selected: impl Fn(&str) -> bool) -> Option<Vec<Listed>> {
+    async fn starting(&self, is_selected: impl Fn(&Networks, &str) -> bool) -> Option<Vec<Listed>> {
         let list = async {
             let engine = self.state.engine.lock().await.clone();
             let engine = engine.context("no engine is running")?;
@@ -221,10 +220,10 @@ impl Driver {
             .inspect_err(|error| debug!(%error, "can't list Docker's containers"))
             .ok()?;
 
-        let state = self.state.lock();
+        let networks = self.state.networks();
         let is_selected = |name: &String| {
-            let network = state.roles.get(name);
-            network.is_some_and(|network| is_selected(&network.id))
+            let network = networks.role(name);
+            network.is_some_and(|network| is_selected(&networks, &network.id))
         };
         listed.retain(|listed| {
             let is_running = ["running", "paused"].contains(&listed.state.as_str());

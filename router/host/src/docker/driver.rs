@@ -34,7 +34,7 @@ use super::messages::{
     PoolRequest, PortBinding, StaticRoute,
 };
 use super::scopes::RequestedPorts;
-use super::state::{EngineNetwork, Reservation};
+use super::state::EngineNetwork;
 use super::{ADDRESS_SPACE, Driver, ENGINE_GATEWAY, NOT_YET, WEFT_NETWORK, ports};
 use crate::containers::DriverEndpoints;
 use crate::error::{ApiError, unexpected};
@@ -78,14 +78,14 @@ impl Driver {
             network,
             engine_gateway,
         };
-        let batch = self.state.lock().add_network(&request.network, network);
+        let batch = self.state.networks().add(&request.network, network);
         self.disk.write(None, batch);
         Ok(json!({}))
     }
 
     pub(super) async fn delete_network(&self, request: NetworkRequest) -> Result<Value, ApiError> {
-        let is_held = self.state.lock().is_held_id(&request.network);
-        let batch = self.state.lock().remove_network(&request.network);
+        let is_held = self.state.is_held_id(&request.network);
+        let batch = self.state.networks().remove(&request.network);
         self.disk.write(None, batch);
 
         // The engine no longer lists the network. It must exist again when `docker compose down`
@@ -152,9 +152,9 @@ impl Driver {
     /// endpoint.
     pub(super) async fn release_address(&self, request: AddressRequest) -> Result<Value, ApiError> {
         if let Ok(ip) = parse_address(&request.address) {
-            let reserved = self.state.lock().reserved.remove(&ip);
-            if let Some(Reservation { endpoint, .. }) = reserved {
-                self.attacher.release(endpoint.id).await;
+            let reserved = self.state.endpoints().take_reserved(ip);
+            if let Some(id) = reserved {
+                self.attacher.release(id).await;
             }
         }
         Ok(json!({}))
@@ -171,9 +171,9 @@ impl Driver {
             "" => self.reserve(network, None).await?,
             text => {
                 let ip = parse_address(text)?;
-                let reserved = self.state.lock().reserved.get(&ip).cloned();
+                let reserved = self.state.endpoints().reserved(ip);
                 match reserved {
-                    Some(reservation) => reservation.endpoint,
+                    Some(endpoint) => endpoint,
                     // The daemon has been restarted since the address was reserved.
                     None => self.reserve(network, Some(ip)).await?,
                 }
@@ -188,12 +188,9 @@ impl Driver {
             ));
         }
 
-        {
-            let mut state = self.state.lock();
-            state.reserved.remove(&endpoint.ip);
-            state.endpoints.insert(request.endpoint, endpoint.id);
-            state.described.insert(endpoint.id, endpoint.clone());
-        }
+        self.state
+            .endpoints()
+            .assign(request.endpoint, endpoint.clone());
         if !limits.is_none() {
             self.describe(&endpoint.id, |endpoint| {
                 endpoint.labels.extend(limits.labels())
@@ -222,7 +219,7 @@ impl Driver {
     /// Creates the interface. Older engines create the container's namespace only after the answer.
     pub async fn join(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let network = self.network_of(&request)?;
-        let known = self.state.lock().endpoints.get(&request.endpoint).copied();
+        let known = self.state.endpoints().find(&request.endpoint);
         let id = known.ok_or_else(|| invalid(NOT_YET))?;
         let endpoint = self.state.endpoint(&self.core, &id)?;
 
@@ -294,10 +291,7 @@ impl Driver {
         };
 
         // Corrected once the container is known. Until then, no port may open by mistake.
-        let scope = self
-            .state
-            .lock()
-            .scope_of_starting(&request.network, &candidates);
+        let scope = self.state.scope_of_starting(&request.network, &candidates);
         let requested = RequestedPorts::new(bindings, ports);
         let ports = requested.within(&scope);
 
@@ -306,7 +300,7 @@ impl Driver {
             .own_endpoints()
             .filter(|e| e.id != id && e.requests_ports());
         for endpoint in running {
-            let container = self.state.lock().containers.get(&endpoint.id).cloned();
+            let container = self.state.container(&endpoint.id);
             candidates.retain(|candidate| Some(&candidate.id) != container.as_ref());
         }
         match self.check_ports(&view, &candidates, &ports).await {
@@ -411,7 +405,7 @@ impl Driver {
         let _reserving = self.state.reserving();
         match self.core.command(command).await? {
             Reply::Attached(endpoint) => {
-                self.state.lock().reserve(endpoint.clone());
+                self.state.endpoints().reserve(endpoint.clone());
                 Ok(endpoint)
             }
             other => Err(unexpected(&other)),
@@ -421,7 +415,7 @@ impl Driver {
     /// Returns the endpoint with this id in the engine, even if it was created before the daemon
     /// started.
     pub(super) fn endpoint_of(&self, engine_id: &str) -> Option<EndpointId> {
-        let known = self.state.lock().endpoints.get(engine_id).copied();
+        let known = self.state.endpoints().find(engine_id);
         known.or_else(|| {
             let attachments = self.containers.lock();
             let mut all = attachments.all();
@@ -441,7 +435,7 @@ impl Driver {
     }
 
     fn network_of(&self, request: &EndpointRequest) -> Result<EngineNetwork, ApiError> {
-        let known = self.state.lock().networks.get(&request.network).cloned();
+        let known = self.state.networks().get(&request.network).cloned();
         known.ok_or_else(|| {
             invalid(
                 "weft does not know this network; remove it with docker network rm, and weft \

@@ -16,7 +16,7 @@ use weft_model::view::View;
 use weft_model::{ErrorKind, Label, NetworkName};
 
 use super::engine::{Engine, encoded, escaped};
-use super::state::{DockerState, EngineNetwork, Inner};
+use super::state::{DockerState, EngineNetwork, NetworkRole, Role};
 use super::{DRIVER, Driver, ENGINE_GATEWAY, WEFT_NETWORK};
 use crate::error::ApiError;
 
@@ -59,24 +59,6 @@ struct Pool {
     gateway: String,
 }
 
-/// Destinations that containers reach through one of the engine's networks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    /// The cluster, and other destinations through weft.
-    Weft,
-    /// Other hosts.
-    External,
-    /// Only containers in the same network.
-    Internal,
-}
-
-/// One of the engine's networks, whatever its driver.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct NetworkRole {
-    pub(super) id: String,
-    pub(super) role: Role,
-}
-
 impl Listed {
     /// Whether the network was created by weft, or by a user with weft's options.
     fn is_ours(&self) -> bool {
@@ -91,7 +73,11 @@ impl Listed {
     }
 
     pub(super) fn host_binding(&self) -> Option<IpAddr> {
-        host_binding(self.options.as_ref()?)
+        self.options
+            .as_ref()?
+            .get(HOST_BINDING_OPTION)?
+            .parse()
+            .ok()
     }
 
     pub(super) fn subnets(&self) -> impl Iterator<Item = IpNet> {
@@ -137,12 +123,16 @@ impl Listed {
         })
     }
 
-    fn role(&self) -> Role {
-        match self.driver.as_str() {
+    fn role(&self) -> NetworkRole {
+        let role = match self.driver.as_str() {
             DRIVER => Role::Weft,
             "null" | "host" => Role::Internal,
             _ if self.internal => Role::Internal,
             _ => Role::External,
+        };
+        NetworkRole {
+            id: self.id.clone(),
+            role,
         }
     }
 }
@@ -153,11 +143,6 @@ struct Container {
     id: String,
 }
 
-/// Returns the address for published ports that name none, from the options of a bridge.
-pub(super) fn host_binding(options: &BTreeMap<String, String>) -> Option<IpAddr> {
-    options.get(HOST_BINDING_OPTION)?.parse().ok()
-}
-
 /// Returns the name of one of the cluster's networks in Docker, or `None` if Docker reserves this
 /// name. The network "default" is called "weft" there.
 pub(super) fn engine_name(network: &Label) -> Option<&str> {
@@ -165,19 +150,6 @@ pub(super) fn engine_name(network: &Label) -> Option<&str> {
         "default" => Some("weft"),
         name if PREDEFINED.contains(&name) => None,
         name => Some(name),
-    }
-}
-
-impl Inner {
-    fn set_roles(&mut self, listed: &[Listed]) {
-        let roles = listed.iter().flat_map(|network| {
-            let role = NetworkRole {
-                id: network.id.clone(),
-                role: network.role(),
-            };
-            [&network.name, &network.id].map(|key| (key.clone(), role.clone()))
-        });
-        self.roles = roles.collect();
     }
 }
 
@@ -199,8 +171,11 @@ impl Driver {
         };
 
         let listed: Vec<Listed> = engine.get("/networks").await?;
-        self.state.lock().set_roles(&listed);
-        let held = self.state.lock().held_networks();
+        let roles = listed
+            .iter()
+            .map(|found| (found.name.clone(), found.role()));
+        self.state.networks().set_roles(roles);
+        let held = self.state.projects().held_networks();
         for found in listed.iter().filter(|listed| listed.is_ours()) {
             let is_restored = self.restore(found, &view.networks);
             // Without its network, Compose would put a held project on a bridge.
@@ -241,7 +216,7 @@ impl Driver {
             warnings.extend(warning.map(|text| (network.name.to_string(), text)));
         }
 
-        self.state.lock().warnings = warnings;
+        self.state.networks().set_warnings(warnings);
         Ok(())
     }
 
@@ -312,7 +287,7 @@ impl Driver {
             network: network.name.clone(),
             engine_gateway: option(ENGINE_GATEWAY) == Some("docker"),
         };
-        let batch = self.state.lock().add_network(&found.id, network);
+        let batch = self.state.networks().add(&found.id, network);
         self.disk.write(None, batch);
         true
     }
@@ -352,7 +327,7 @@ impl DockerState {
         let Some(engine) = self.engine.lock().await.take() else {
             return Ok(());
         };
-        let held = self.lock().held_networks();
+        let held = self.projects().held_networks();
         for network in ours(&engine).await? {
             if !held.contains_key(&network.name)
                 && containers_of(&engine, &network).await?.is_empty()

@@ -14,7 +14,7 @@ use weft_model::{Label, Proto};
 
 use super::messages::PortBinding;
 use super::ports;
-use super::state::{json_row, read_rows};
+use super::stored::{json_row, read_rows};
 use crate::engine::summary::Summary;
 use crate::warning::stack::StackWarning;
 

@@ -66,9 +66,7 @@ impl Driver {
             ..self.state.endpoint(&self.core, &id).ok()?
         };
 
-        let mut state = self.state.lock();
-        state.described.remove(&id);
-        state.reserve(endpoint.clone());
+        self.state.endpoints().reserve(endpoint.clone());
         Some(endpoint)
     }
 

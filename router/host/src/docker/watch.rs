@@ -93,7 +93,7 @@ async fn watch_engines(driver: &Arc<Driver>) {
             *driver.state.engine.lock().await = Some(engine.clone());
             let ended = watch_events(driver, &engine).await;
             *driver.state.engine.lock().await = None;
-            driver.state.lock().ignored.clear();
+            driver.state.clear_ignored();
             debug!(?ended, "disconnected from Docker");
         }
 
@@ -174,11 +174,11 @@ fn handle_event(
     let container = event.container().to_owned();
     match event.action.as_str() {
         "die" => {
-            driver.state.lock().ignored.remove(&container);
+            driver.state.set_ignored(&container, None);
             driver.private.stopped(&container);
         }
         "destroy" => {
-            driver.state.lock().ignored.remove(&container);
+            driver.state.set_ignored(&container, None);
             driver.private.remove(&container);
             driver.forget_scopes(|removed| removed == container);
             tokio::spawn(async move { driver.free_kept(|removed| removed == container).await });
@@ -215,13 +215,13 @@ impl Driver {
     /// Asks the engine for its id and directory, and stores them.
     pub(super) async fn engine_info(&self, engine: &Engine) -> Result<Info> {
         let info = engine.info().await?;
-        self.state.lock().info = Some(info.clone());
+        self.state.set_info(info.clone());
         Ok(info)
     }
 
     /// Releases addresses that an engine requested for containers which it did not start.
     async fn release_expired(&self) {
-        let expired = self.state.lock().take_expired();
+        let expired = self.state.endpoints().take_expired();
         for id in expired {
             self.attacher.release(id).await;
         }

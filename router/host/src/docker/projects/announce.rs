@@ -19,15 +19,13 @@ use crate::error::ApiError;
 const PASS_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval for checking whether plans have ended or data was deleted, and for repeating failed writes.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Most commands whose plans are kept at a time.
-const MAX_PLANS: usize = 256;
 
 impl Driver {
     /// Passes the stored names and links on to the name servers.
     pub(in crate::docker) fn restore_projects(&self) {
-        let state = self.state.lock();
-        self.private.restore(state.remembered.clone());
-        self.private.set_held(state.held.values());
+        let state = self.state.projects();
+        self.private.restore(state.remembered());
+        self.private.set_held(state.held().values());
     }
 
     /// Runs for as long as the daemon lives.
@@ -62,7 +60,7 @@ impl Driver {
 
             tokio::time::sleep(PASS_INTERVAL).await;
             let needs_retry = logged.is_some()
-                || !self.state.lock().plans.is_empty()
+                || self.state.projects().plans().len() > 0
                 || self.has_removed_services();
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
@@ -83,14 +81,7 @@ impl Driver {
     /// Tells the other hosts which services a command is about to create, so that they don't create
     /// them too while the images are pulled.
     pub async fn plan_services(&self, plan: PlanRequest) -> Result<(), ApiError> {
-        {
-            let plans = &mut self.state.lock().plans;
-            if plans.len() >= MAX_PLANS {
-                let text = format!("{MAX_PLANS} other commands of weft compose run; end some");
-                return Err(ApiError::conflict(text));
-            }
-            plans.insert((plan.project.clone(), plan.pid), plan);
-        }
+        self.state.projects().add_plan(plan)?;
 
         // The caller reads the services' states next, and may just have started some.
         self.private.inspected().await;
@@ -113,22 +104,10 @@ impl Driver {
             Listing::Complete => {
                 self.remember_data().await;
                 let containers = self.private.summaries();
-                let state = &mut *self.state.lock();
+                let state = &mut *self.state.projects();
                 let is_running = |pid: u32| Path::new(&format!("/proc/{pid}")).exists();
-                for plan in state.plans.values_mut() {
-                    // Containers on bridges are announced only once the project is held.
-                    let is_held = state.held.contains_key(&plan.project);
-                    let own = containers
-                        .iter()
-                        .filter(|c| is_held && c.project() == Some(&plan.project));
-                    for service in own.filter(|c| !c.is_one_off()).filter_map(|c| c.service()) {
-                        plan.services.remove(service);
-                    }
-                }
-                state
-                    .plans
-                    .retain(|_, plan| !plan.services.is_empty() && is_running(plan.pid));
-                parts(&containers, &state.held, state.plans.values())
+                state.end_plans(&containers, is_running);
+                parts(&containers, state.held(), state.plans())
             }
         };
         self.replace_parts(wanted).await
@@ -138,7 +117,7 @@ impl Driver {
     /// `docker compose down`.
     async fn remember_data(&self) {
         let containers = self.private.summaries();
-        let held: Vec<HeldProject> = self.state.lock().held.values().cloned().collect();
+        let held: Vec<HeldProject> = self.state.projects().held().values().cloned().collect();
         let changed = tokio::task::spawn_blocking(move || {
             let exists = |path: &str| Path::new(path).try_exists().unwrap_or(true);
             let all = held
@@ -149,8 +128,8 @@ impl Driver {
         });
 
         for (data, HeldProject { name, .. }) in changed.await.unwrap_or_default() {
-            let mut state = self.state.lock();
-            if let Some(project) = state.held.get(&name).cloned() {
+            let mut state = self.state.projects();
+            if let Some(project) = state.held().get(&name).cloned() {
                 let batch = state.set_held(&name, Some(HeldProject { data, ..project }));
                 self.disk.write(None, batch);
             }
@@ -190,7 +169,7 @@ impl Driver {
         // Until then, some running containers may be missing.
         if self.private.listing() == Listing::Complete {
             let remembered = self.private.with_projects(|names| names.remembered());
-            let batch = self.state.lock().set_remembered(remembered);
+            let batch = self.state.projects().set_remembered(remembered);
             if !batch.is_empty() {
                 self.disk.write(None, batch);
             }

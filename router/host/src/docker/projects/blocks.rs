@@ -88,7 +88,7 @@ impl Driver {
         &self,
         network: NetworkName,
     ) -> Result<Endpoint, ApiError> {
-        let mut held = self.state.lock().held_networks().into_values();
+        let mut held = self.state.projects().held_networks().into_values();
         let held = held.find(|held| held.subnet.is_some() && held.cluster_name() == network);
         if let Some(held) = held {
             let mut random = Random::from_kernel();

@@ -308,7 +308,7 @@ impl Driver {
         let Ok(_one_at_a_time) = self.state.moving.try_lock() else {
             return;
         };
-        let ids = self.state.lock().interrupted.clone();
+        let ids = self.state.projects().interrupted();
         if ids.is_empty() {
             return;
         }
@@ -328,7 +328,7 @@ impl Driver {
     }
 
     fn store_interrupted(&self, ids: Vec<String>) {
-        let batch = self.state.lock().set_interrupted(ids);
+        let batch = self.state.projects().set_interrupted(ids);
         self.disk.write(None, batch);
     }
 }

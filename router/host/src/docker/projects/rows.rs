@@ -18,7 +18,7 @@ impl Driver {
     pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
         let view = self.core.current_view()?;
         Ok(ProjectState {
-            is_held: self.state.lock().held.contains_key(project),
+            is_held: self.state.projects().held().contains_key(project),
             has_other_hosts: view.members.len() > 1,
             services: services(&view, project),
         })

@@ -84,7 +84,7 @@ impl Snapshot {
 
         Ok(Self {
             project: project.to_owned(),
-            held: driver.state.lock().held.get(project).cloned(),
+            held: driver.state.projects().held().get(project).cloned(),
             names,
             listed: listed.to_vec(),
             requests,
