@@ -7,12 +7,18 @@
 //! | `networks.rs`, `services.rs` | decides what the project needs, and what can't span hosts |
 //! | `keys.rs` | keys of the file that have no effect |
 //! | `findings.rs`, `renumber.rs`, `override_file.rs` | the report, with an override file that would work |
-//! | `placement.rs`, `waiting.rs` | which services start here, and what they wait for |
+//! | `plan.rs`, `constraints.rs`, `definitions.rs` | which services start here, and what the user must know |
+//! | `claim.rs` | agrees on the plan with the other hosts |
+//! | `dependencies.rs`, `waiting.rs`, `rows.rs` | waits for services on other hosts |
 //! | `elsewhere.rs` | notes on containers that a command does not reach |
 //! | `exposure.rs` | notes on ports that open on public hosts |
-//! | `start.rs`, `resume.rs`, `release.rs`, `list.rs` | the commands |
+//! | `start.rs`, `resume.rs`, `vacate.rs`, `release.rs`, `list.rs` | the commands |
 
 mod arguments;
+mod claim;
+mod constraints;
+mod definitions;
+mod dependencies;
 mod elsewhere;
 mod exposure;
 mod findings;
@@ -21,13 +27,15 @@ mod list;
 mod model;
 mod networks;
 mod override_file;
-mod placement;
+mod plan;
 mod program;
 mod release;
 mod renumber;
 mod resume;
+mod rows;
 mod services;
 mod start;
+mod vacate;
 mod waiting;
 
 use std::ffi::OsString;
@@ -47,8 +55,8 @@ Runs Docker Compose 2 or later with the same arguments. Before `up`, `create`, `
 `watch`, it makes each network of the project a network of the cluster. From then on, plain
 `docker compose` keeps the project on weft on this host.
 
-A service that another one depends on is not started here if another host has it. weft waits for it
-instead. A service that you name always starts here.
+A service belongs to the host that first starts it, or that `deploy.placement` selects. `up` on
+other hosts uses it there. A service that you name always starts here, with this host's data.
 
 `ps` and `port` show the project on all hosts. `release` takes it back to bridges on this host.
 weft's own flags must come first.
@@ -56,6 +64,7 @@ weft's own flags must come first.
 Examples:
   weft compose up -d db redis     on one host
   weft compose up -d web          on another one: it uses the first one's db
+  weft compose --dry-run up       what would start where
   weft compose ps                 on any host; with --json for programs
   weft compose release            back to bridges")]
 pub(crate) struct ComposeArgs {
@@ -85,8 +94,11 @@ pub(crate) fn run(args: &ComposeArgs, client: &Client) -> anyhow::Result<ExitCod
     arguments.check_global_flags()?;
     let compose = Compose::find(&arguments)?;
 
-    if matches!(arguments.verb(), Verb::Resume | Verb::Local) {
-        elsewhere::report(&arguments, &compose, client);
+    if matches!(arguments.verb(), Verb::Resume | Verb::Local)
+        && let Some(project) = elsewhere::report(&arguments, &compose, client)
+        && let Some(code) = vacate::run(project, &arguments, &compose, client)?
+    {
+        return Ok(code);
     }
 
     let done = match arguments.verb() {

@@ -12,6 +12,7 @@
 mod cli;
 mod client;
 mod compose;
+mod consent;
 mod demo;
 mod doctor;
 mod kubernetes;

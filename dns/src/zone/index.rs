@@ -94,7 +94,7 @@ impl Index {
         }
     }
 
-    /// Containers of this name that the client can see.
+    /// Containers of this name that the client can see, without spare copies.
     pub(super) fn visible<'a>(
         &self,
         view: &'a View,
@@ -102,7 +102,7 @@ impl Index {
         name: &str,
     ) -> impl Iterator<Item = &'a Endpoint> {
         let named = self.named(view, name);
-        named.filter(move |endpoint| self.sees(client_kind, endpoint))
+        named.filter(move |endpoint| !endpoint.is_spare && self.sees(client_kind, endpoint))
     }
 
     /// Containers of this name in all networks.

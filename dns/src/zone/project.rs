@@ -204,9 +204,14 @@ impl Zone {
         name: &str,
     ) -> Vec<&Endpoint> {
         let ips = project.local.get(name).into_iter().flatten();
-        ips.filter_map(|ip| self.view.endpoint_at(*ip))
+        let found: Vec<&Endpoint> = ips
+            .filter_map(|ip| self.view.endpoint_at(*ip))
             .filter(|e| e.names.is_empty() && client_kind.sees(&e.network))
-            .collect()
+            .collect();
+        if found.is_empty() || self.view.is_spare_here(&project.name, name) {
+            return Vec::new();
+        }
+        found
     }
 }
 

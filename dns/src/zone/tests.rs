@@ -37,6 +37,7 @@ fn endpoint(id: u8, node: u8, kind: EndpointKind, names: &[&str], last: u8) -> E
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

@@ -34,6 +34,7 @@ fn view() -> View {
         network: label(network),
         ip: Ipv4Addr::new(10, 32, 1, n),
         labels: Default::default(),
+        is_spare: false,
     };
     let endpoints = [("web", "default", 1), ("db", "blue", 2), ("far", "red", 3)];
     View {

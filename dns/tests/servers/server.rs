@@ -37,6 +37,7 @@ fn view() -> View {
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 1, n),
         labels: Default::default(),
+        is_spare: false,
     };
     let mut endpoints: Vec<Endpoint> = (1..=100).map(|n| endpoint("many", n)).collect();
     endpoints.push(endpoint("db", 200));

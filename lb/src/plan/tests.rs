@@ -35,6 +35,7 @@ fn endpoint(node: u8, kind: EndpointKind, name: &str, last: u8) -> Endpoint {
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

@@ -63,6 +63,8 @@ pub enum Table {
     InterruptedContainers = 13,
     /// Where the published ports of each of Docker's containers open.
     PortScopes = 14,
+    /// This host's copies of the services of each Compose project, and those that its clients use.
+    Homes = 15,
 }
 
 impl Table {

@@ -220,6 +220,7 @@ fn endpoints() -> Subject {
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, 1),
         labels: texts(labels).into(),
+        is_spare: false,
     };
     let samples = [endpoint(0, 0), endpoint(3, 3), endpoint(20, 12)];
     Subject::encoded("Endpoint", size_of::<String>(), &samples)

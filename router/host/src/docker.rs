@@ -10,6 +10,7 @@
 //! | `scopes.rs`, `default_address.rs` | the addresses and hosts at which a container's ports open |
 //! | `stopped.rs` | addresses of stopped containers |
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
+//! | `mounts.rs` | the mounts that hold data |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
 //! | `hosts_file.rs` | corrects `/etc/hosts` in containers of Docker 28 |
 //! | `away.rs` | answers the engine while no daemon runs |
@@ -26,6 +27,7 @@ pub mod engine;
 mod hosts_file;
 mod inspected;
 mod messages;
+mod mounts;
 mod networks;
 mod plugin;
 mod ports;
@@ -48,6 +50,7 @@ use crate::publish::Publisher;
 use crate::store::disk::Disk;
 
 pub use away::{COMMAND, FORGET, forget_networks, serve};
+pub use mounts::is_data_directory;
 pub use state::DockerState;
 pub use watch::{open_socket, watch};
 

@@ -10,7 +10,7 @@ use weft_model::control::{FastPathCounters, PathRow, PeerRow};
 use weft_model::layout::{peer_mac, vxlan_mac};
 use weft_model::objects::{
     BackendRow, Condition, DETAILS_LABEL, Endpoint, EndpointRow, HealthState, NameRow, NetworkRow,
-    NetworkView, NodeRow, Service, ServiceRow, WEFT_PREFIX,
+    NetworkView, NodeRow, SERVICE_TAG_LABEL, Service, ServiceRow, WEFT_PREFIX,
 };
 use weft_model::path::Path;
 use weft_model::underlay::{Offload, OffloadState, UnderlayAddr};
@@ -64,6 +64,7 @@ fn lost<'a>(
 fn endpoint_row(view: &View, endpoint: &Endpoint) -> EndpointRow {
     let mut labels = endpoint.labels.to_map();
     labels.remove(DETAILS_LABEL);
+    labels.remove(SERVICE_TAG_LABEL);
 
     EndpointRow {
         id: endpoint.id,

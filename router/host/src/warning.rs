@@ -2,6 +2,7 @@
 
 mod class;
 pub mod policy;
+pub mod project;
 pub mod stack;
 
 use std::collections::BTreeMap;
@@ -165,6 +166,8 @@ pub enum DaemonWarning {
     Policy(PolicyWarning),
     #[serde(untagged)]
     Stack(stack::StackWarning),
+    #[serde(untagged)]
+    Project(project::ProjectWarning),
     #[serde(untagged)]
     Wait(Wait),
     #[serde(untagged)]
@@ -417,6 +420,7 @@ impl Display for DaemonWarning {
                 containers,
             } => write_host_down(f, node, *since, *containers),
             DaemonWarning::Policy(warning) => warning.fmt(f),
+            DaemonWarning::Project(warning) => warning.fmt(f),
             DaemonWarning::Stack(warning) => warning.fmt(f),
             DaemonWarning::Wait(wait) => wait.fmt(f),
             DaemonWarning::ContainerLimitNear { container, usage } => {

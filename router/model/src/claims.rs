@@ -145,6 +145,7 @@ mod tests {
             network: Label::parse("blue").unwrap(),
             ip: ip.into(),
             labels: Default::default(),
+            is_spare: false,
         };
         view.endpoints = vec![endpoint([10, 32, 0, 2]), endpoint([10, 41, 0, 2])];
         assert_eq!(

@@ -6,7 +6,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::{NetworkView, ServiceState, Span, compose_network};
+use crate::homes::ProjectCopies;
+use crate::objects::{
+    CopyRole, NetworkView, ServiceDefinition, ServiceState, Span, compose_network,
+};
 use crate::{AddressPlan, Label, NetworkName};
 
 /// Label of a Docker network with its key in the Compose file.
@@ -83,6 +86,47 @@ pub struct PlanRequest {
     pub pid: u32,
 }
 
+/// Request to make this host a home of services that a command is about to start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClaimRequest {
+    pub project: String,
+    pub claims: BTreeMap<String, Claim>,
+    pub file: Vec<ServiceDefinition>,
+    /// The claims end with this process, unless their containers exist by then.
+    pub pid: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Claim {
+    pub role: CopyRole,
+    /// As far as the file shows. An image can declare further volumes.
+    pub has_data: bool,
+    /// The other hosts with a copy that the command has planned with.
+    pub known: BTreeSet<Label>,
+}
+
+/// Answer to a [`ClaimRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claimed {
+    /// Another host was faster. Nothing is claimed, and the command must plan again.
+    pub is_outdated: bool,
+    /// The reason why other hosts may not know of the claims.
+    pub unconfirmed: Option<String>,
+}
+
+/// Request to end this host's homes of services that have no containers here.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VacateRequest {
+    pub project: String,
+    /// Empty for all.
+    pub services: BTreeSet<String>,
+    /// Also the homes of services with data.
+    pub with_data: bool,
+}
+
 /// Request to take a project on this host back to bridges.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -139,6 +183,9 @@ pub struct EngineState {
     /// The engine's address for published ports that name none. `None` for all addresses.
     #[serde(default)]
     pub default_address: Option<IpAddr>,
+    /// Names of the engine's volumes.
+    #[serde(default)]
+    pub volumes: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +222,20 @@ pub struct ProjectState {
     /// The cluster has other members.
     pub has_other_hosts: bool,
     pub services: Vec<ServiceOnHost>,
+    /// `None` from a daemon before 0.6.0.
+    #[serde(default)]
+    pub homes: Option<HomesState>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HomesState {
+    /// Name of this host.
+    pub node: Label,
+    /// Names of all members.
+    pub members: BTreeSet<Label>,
+    pub copies: ProjectCopies,
+    /// The services in each host's file.
+    pub files: BTreeMap<Label, Vec<ServiceDefinition>>,
 }
 
 /// A row of `weft compose ps`.
@@ -186,6 +247,9 @@ pub struct ServiceOnHost {
     pub local: bool,
     pub state: ServiceState,
     pub has_volume: bool,
+    /// This host's clients don't use this copy.
+    #[serde(default)]
+    pub spare: bool,
     /// Running containers with an address in the cluster.
     pub containers: Vec<ContainerRow>,
 }

@@ -16,6 +16,7 @@ mod error_kind;
 pub mod events;
 pub mod explain;
 pub mod flows;
+pub mod homes;
 pub mod host;
 mod id;
 pub mod in_use;

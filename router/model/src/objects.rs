@@ -18,6 +18,7 @@ mod entry;
 mod external;
 mod groups;
 mod health;
+mod home;
 mod host_ports;
 mod kind;
 mod limits;
@@ -48,6 +49,7 @@ pub use entry::*;
 pub use external::*;
 pub use groups::*;
 pub use health::*;
+pub use home::*;
 pub use host_ports::*;
 pub use kind::{Kind, Scope};
 pub use limits::*;
@@ -93,6 +95,8 @@ pub enum Object {
     PendingRemoval(PendingRemoval),
     TokenUses(TokenUses),
     ProjectPart(ProjectPart),
+    ProjectHomes(ProjectHomes),
+    ProjectFile(ProjectFile),
     PortReservation(PortReservation),
     ClosedPorts(ClosedPorts),
     /// The writer's public X25519 key.
@@ -106,6 +110,8 @@ pub enum Object {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Announcement {
     Project(ProjectPart),
+    Homes(ProjectHomes),
+    File(ProjectFile),
     Port(PortReservation),
     Closed(ClosedPorts),
 }
@@ -114,6 +120,8 @@ impl From<Announcement> for Object {
     fn from(announcement: Announcement) -> Self {
         match announcement {
             Announcement::Project(part) => Object::ProjectPart(part),
+            Announcement::Homes(part) => Object::ProjectHomes(part),
+            Announcement::File(part) => Object::ProjectFile(part),
             Announcement::Port(reservation) => Object::PortReservation(reservation),
             Announcement::Closed(closed) => Object::ClosedPorts(closed),
         }
@@ -154,6 +162,8 @@ impl Object {
             Object::PendingRemoval(_) => Kind::PENDING_REMOVAL,
             Object::TokenUses(_) => Kind::TOKEN_USES,
             Object::ProjectPart(_) => Kind::PROJECT_PART,
+            Object::ProjectHomes(_) => Kind::PROJECT_HOMES,
+            Object::ProjectFile(_) => Kind::PROJECT_FILE,
             Object::PortReservation(_) => Kind::PORT_RESERVATION,
             Object::ClosedPorts(_) => Kind::CLOSED_PORTS,
             Object::NoiseKey(_) => Kind::NOISE_KEY,
@@ -188,6 +198,8 @@ impl Object {
             Object::PendingRemoval(removal) => removal.subject.0.to_vec(),
             Object::TokenUses(uses) => vec![uses.group],
             Object::ProjectPart(part) => part.key(),
+            Object::ProjectHomes(part) => part.key(),
+            Object::ProjectFile(part) => part.key(),
             Object::PortReservation(reservation) => reservation.key(),
             Object::ClosedPorts(closed) => closed.key(),
             Object::Inventory(inventory) => inventory.key(),
@@ -219,6 +231,8 @@ impl Object {
             Object::PendingRemoval(v) => versioned(kind, v),
             Object::TokenUses(v) => versioned(kind, v),
             Object::ProjectPart(v) => versioned(kind, v),
+            Object::ProjectHomes(v) => versioned(kind, v),
+            Object::ProjectFile(v) => versioned(kind, v),
             Object::PortReservation(v) => versioned(kind, v),
             Object::ClosedPorts(v) => versioned(kind, v),
             Object::NoiseKey(v) => versioned(kind, v),
@@ -267,6 +281,8 @@ impl Object {
             Kind::PENDING_REMOVAL => Object::PendingRemoval(read(kind, value)?),
             Kind::TOKEN_USES => Object::TokenUses(read(kind, value)?),
             Kind::PROJECT_PART => Object::ProjectPart(read(kind, value)?),
+            Kind::PROJECT_HOMES => Object::ProjectHomes(read(kind, value)?),
+            Kind::PROJECT_FILE => Object::ProjectFile(read(kind, value)?),
             Kind::PORT_RESERVATION => Object::PortReservation(read(kind, value)?),
             Kind::CLOSED_PORTS => Object::ClosedPorts(read(kind, value)?),
             Kind::NOISE_KEY => Object::NoiseKey(read(kind, value)?),

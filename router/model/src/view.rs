@@ -19,7 +19,9 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use crate::carrier::{Carrier, VxlanPeer, VxlanView, Why};
-use crate::objects::{Abilities, Kind, PortReservation, ProjectPart, PublicKey};
+use crate::objects::{
+    Abilities, Kind, PortReservation, ProjectFile, ProjectHomes, ProjectPart, PublicKey,
+};
 use crate::objects::{ClosedPorts, services_of_containers, unrecorded_services};
 use crate::objects::{Endpoint, ManualName, Member, NetworkView, Rule, Service};
 use crate::path::{Path, PathInfo};
@@ -109,6 +111,10 @@ pub struct View {
     pub reservations: Vec<(NodeId, PortReservation)>,
     /// Services and networks of Compose projects on each member, also on those that are down.
     pub projects: Vec<(NodeId, ProjectPart)>,
+    /// Homes of their services, also on members that are down.
+    pub homes: Vec<(NodeId, ProjectHomes)>,
+    /// The files of these projects on each member.
+    pub files: Vec<(NodeId, ProjectFile)>,
     /// Removed nodes whose addresses are not free yet.
     pub blocked: Vec<Blocked>,
     /// State of the `vxlan` carrier; `None` if this host lists no trusted subnet and doesn't use
@@ -189,6 +195,8 @@ impl View {
             closed_ports: Vec::new(),
             reservations: Vec::new(),
             projects: Vec::new(),
+            homes: Vec::new(),
+            files: Vec::new(),
             blocked: Vec::new(),
             vxlan: None,
             admissions: BTreeMap::new(),

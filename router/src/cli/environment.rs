@@ -1,6 +1,5 @@
 //! Settings and rights that a command works with.
 
-use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 
 use anyhow::bail;
@@ -44,21 +43,6 @@ pub(super) fn need_root(what: &str) -> anyhow::Result<()> {
         return Ok(());
     }
     bail!("{what} must be run as root, for example with sudo")
-}
-
-/// Asks a user at a terminal, unless `--yes` was given. Programs are not asked.
-pub(super) fn confirm(question: &str, yes: bool) -> anyhow::Result<()> {
-    if yes || !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
-        return Ok(());
-    }
-
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => bail!("nothing was changed"),
-    }
 }
 
 /// Reads a text file, or standard input for `-`.

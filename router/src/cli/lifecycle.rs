@@ -15,9 +15,10 @@ use weft_model::control::{FindRequest, Status};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 use weft_model::{ErrorKind, Proto};
 
-use super::environment::{Environment, confirm, need_root};
+use super::environment::{Environment, need_root};
 use super::{DownArgs, RestartArgs, UpArgs, hidden_token, next_start, option_notes};
 use crate::client::{Client, ClientError};
+use crate::consent::confirm;
 use crate::{doctor, remote, show};
 
 /// How long to wait for the daemon's process to exit after it confirmed `weft down`.

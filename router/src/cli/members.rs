@@ -4,9 +4,9 @@ use weft_model::control::{Status, TokenReply, TokenRequest};
 use weft_model::objects::{AfterTheft, Liveness, NodeRow, Rekeying, RemoveRequest, Removed};
 use weft_model::refers_to_node;
 
-use super::environment::confirm;
 use super::{NodeRekeyArgs, NodeRmArgs, TokenArgs};
 use crate::client::Client;
+use crate::consent::confirm;
 use crate::show;
 
 pub(super) fn invite(args: &TokenArgs, client: &Client) -> anyhow::Result<()> {

@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use clap::Parser;
 
-use super::environment::{confirm, read_input};
+use super::environment::read_input;
 use super::policy::PolicyCommand;
 use super::{Cli, Command, NodeCommand, commands};
+use crate::consent::confirm;
 use crate::remote;
 
 /// `words` is the command line that `cli` was read from.

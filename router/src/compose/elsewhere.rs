@@ -9,15 +9,16 @@ use weft_model::objects::ServiceState;
 use super::arguments::Arguments;
 use super::list::{project_name, project_path};
 use super::model::Model;
-use super::placement::{local_row, rows_of};
 use super::program::{Compose, is_pipe};
+use super::rows::{local_row, rows_of};
 use crate::client::Client;
 
 /// The commands must also work while the daemon is down or hangs.
 const DAEMON_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Prints the notes for a command that acts on existing containers.
-pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) {
+/// Prints the notes for a command that acts on existing containers. Returns the name of the
+/// project, if it is known.
+pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) -> Option<String> {
     // Reading the project would leave an empty pipe for the user's command.
     let inherited = std::env::var("COMPOSE_ENV_FILES").unwrap_or_default();
     if arguments
@@ -25,17 +26,22 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
         .chain(inherited.split(','))
         .any(is_pipe)
     {
-        return;
+        return None;
     }
-    let Ok(Some(project)) = project_name(arguments, compose) else {
-        return;
-    };
+    let project = project_name(arguments, compose).ok()??;
     let Ok(state) = client.get_within::<ProjectState>(DAEMON_TIMEOUT, &project_path(&project))
     else {
-        return;
+        return Some(project);
     };
 
     let mut notes = unaffected(arguments, &state);
+    for name in &arguments.operands {
+        if local_row(&state, name).is_some_and(|row| row.spare) {
+            notes.push(format!(
+                "{name} on this host is a spare copy, which no client uses"
+            ));
+        }
+    }
     if arguments.command[0] == "restart"
         && !arguments.has(&["--no-deps"])
         && let Ok(Ok(model)) = compose.model(&arguments.operands)
@@ -51,6 +57,7 @@ pub(super) fn report(arguments: &Arguments, compose: &Compose, client: &Client) 
     for note in notes {
         eprintln!("weft: note: {note}");
     }
+    Some(project)
 }
 
 fn is_here(state: &ProjectState, service: &str) -> bool {

@@ -9,8 +9,8 @@ use weft_model::compose::{ProjectState, ServiceOnHost};
 use weft_model::objects::ContainerPorts;
 
 use super::arguments::Arguments;
-use super::placement::rows_of;
 use super::program::Compose;
+use super::rows::{all_rows, rows_of};
 use crate::client::Client;
 use crate::show;
 
@@ -62,7 +62,7 @@ pub(super) fn ps(
     };
 
     let mut operands = arguments.operands.iter();
-    if let Some(absent) = operands.find(|name| rows_of(&state, name).next().is_none())
+    if let Some(absent) = operands.find(|name| all_rows(&state, name).next().is_none())
         && let Ok(model) = compose.model(&arguments.operands)?
         && !model.services.contains_key(absent)
     {
@@ -72,7 +72,7 @@ pub(super) fn ps(
     let named = arguments
         .operands
         .iter()
-        .flat_map(|name| rows_of(&state, name));
+        .flat_map(|name| all_rows(&state, name));
     let rows: Vec<&ServiceOnHost> = if arguments.operands.is_empty() {
         state.services.iter().collect()
     } else {
@@ -86,10 +86,11 @@ fn table(rows: &[&ServiceOnHost]) -> String {
     let mut lines = Vec::new();
     for row in rows {
         let here = if row.local { " *" } else { "" };
+        let spare = if row.spare { ", spare" } else { "" };
         let first = [
             row.service.clone(),
             format!("{}{here}", row.node),
-            row.state.to_string(),
+            format!("{}{spare}", row.state),
         ];
         if row.containers.is_empty() {
             lines.push([first.clone(), ["-"; 3].map(str::to_owned)].concat());

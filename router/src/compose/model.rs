@@ -8,7 +8,9 @@ use anyhow::Context;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use weft_host::docker::is_data_directory;
 use weft_model::compose::Dependencies;
+use weft_model::objects::REPLICATED_LABEL;
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
@@ -17,6 +19,8 @@ pub(super) struct Model {
     pub(super) services: BTreeMap<String, Service>,
     /// By their keys in the file.
     pub(super) networks: BTreeMap<String, Network>,
+    /// By their keys in the file.
+    volumes: BTreeMap<String, Value>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -61,6 +65,8 @@ pub(super) struct Service {
     pub(super) depends_on: BTreeMap<String, Dependency>,
     pub(super) networks: BTreeMap<String, Option<Attachment>>,
     pub(super) ports: Vec<Port>,
+    /// Only those that can hold data.
+    pub(super) volumes: Vec<Mount>,
     /// Such as `db:database`.
     pub(super) links: Vec<String>,
     pub(super) external_links: Vec<String>,
@@ -76,6 +82,15 @@ pub(super) struct Service {
     /// All other keys.
     #[serde(flatten)]
     pub(super) rest: BTreeMap<String, Value>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Mount {
+    r#type: String,
+    /// The key of a volume, or an absolute path. Empty for an anonymous volume.
+    pub(super) source: String,
+    pub(super) read_only: bool,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -135,6 +150,10 @@ impl Model {
 
         for (name, service) in &mut model.services {
             service.source = source["services"][name].clone();
+            service.volumes.retain(|mount| match mount.r#type.as_str() {
+                "bind" => is_data_directory(mount.source.as_ref()),
+                kind => kind == "volume",
+            });
         }
         for (key, network) in &mut model.networks {
             network.source = source["networks"][key].clone();
@@ -147,6 +166,29 @@ impl Model {
         self.services.iter().filter_map(move |(name, service)| {
             Some((name, service.networks.get(key)?.clone().unwrap_or_default()))
         })
+    }
+
+    /// Returns Docker's names of the volumes that only this service has.
+    pub(super) fn volume_names(&self, name: &str) -> impl Iterator<Item = &str> {
+        let others = self
+            .services
+            .iter()
+            .filter(move |(other, _)| *other != name);
+        let of_others = others.flat_map(|(_, service)| &service.volumes);
+        let mounts = self.services[name].volumes.iter();
+        let own =
+            mounts.filter(move |own| of_others.clone().all(|other| other.source != own.source));
+        own.filter_map(|mount| self.volumes.get(&mount.source)?["name"].as_str())
+    }
+
+    /// Whether all hosts see the same files in a volume.
+    pub(super) fn is_on_file_server(&self, mount: &Mount) -> bool {
+        let volume = self.volumes.get(&mount.source);
+        let kind = volume.and_then(|volume| volume["driver_opts"]["type"].as_str());
+        matches!(
+            kind,
+            Some("nfs" | "nfs4" | "cifs" | "smb3" | "ceph" | "glusterfs")
+        )
     }
 
     /// Returns the dependencies of a service that the project has.
@@ -241,6 +283,17 @@ impl Service {
             .get("healthcheck")
             .is_some_and(|check| check["disable"] != true);
         always_restarts || has_check || !self.ports.is_empty() || self.rest.contains_key("expose")
+    }
+
+    pub(super) fn is_replicated(&self) -> bool {
+        self.labels
+            .get(REPLICATED_LABEL)
+            .is_some_and(|value| value == "true")
+    }
+
+    /// Whether the file shows that its copies would differ. Its image can have further volumes.
+    pub(super) fn has_data(&self) -> bool {
+        !self.is_replicated() && self.volumes.iter().any(|mount| !mount.read_only)
     }
 
     /// Whether the file asks for no container.

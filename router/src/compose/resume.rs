@@ -6,9 +6,10 @@ use anyhow::Result;
 
 use super::ComposeArgs;
 use super::arguments::Arguments;
+use super::dependencies::awaited;
 use super::list::project_state;
-use super::placement::{awaited, local_row, rows_of};
 use super::program::Compose;
+use super::rows::{local_row, rows_of};
 use super::waiting::Waiter;
 use crate::client::Client;
 

@@ -1,6 +1,6 @@
 //! The commands that may create containers: `up`, `create`, `run`, `scale` and `watch`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,27 +9,26 @@ use anyhow::{Result, bail};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_model::compose::{
-    ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, PlanRequest, ProjectState,
+    ContainerOwner, EngineState, HeldProject, HoldRequest, Moved, ProjectState,
 };
-use weft_model::objects::{REPLICATED_LABEL, ServiceState};
 
 use super::ComposeArgs;
 use super::arguments::{Arguments, StartKind};
+use super::claim::Claimant;
+use super::dependencies::{awaited, awaited_at_end};
 use super::elsewhere::missed_restarts;
 use super::exposure;
 use super::findings::Findings;
-use super::list::project_state;
 use super::model::Model;
 use super::override_file;
-use super::placement::{Placement, Request, awaited, awaited_at_end, rows_of};
+use super::plan::{Plan, Request};
 use super::program::Compose;
+use super::rows::rows_of;
 use super::services::examine;
 use super::waiting::{Verdict, Waiter, verdict, whereabouts};
 use crate::client::Client;
 use crate::show;
 
-/// How long a command that another host runs at the same moment may take to announce its services.
-const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(400);
 /// Time that containers may take to stop when they move, besides the usual timeout.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -84,17 +83,22 @@ pub(super) fn start(
     };
     model.drop_disabled_dependencies(&enabled, &named);
 
-    let request = if named.is_empty() {
-        Request::all(
-            &model,
-            model
-                .services
-                .keys()
-                .filter(|name| enabled.contains(name))
-                .collect(),
-        )
+    let selected = if named.is_empty() {
+        model
+            .services
+            .keys()
+            .filter(|name| enabled.contains(name))
+            .collect()
     } else {
-        Request::named(named.iter().collect())
+        named.iter().collect()
+    };
+    let request = Request {
+        kind,
+        selected,
+        is_named: !named.is_empty(),
+        with_dependencies: !arguments.has(&["--no-deps"]),
+        on_bridges: BTreeSet::new(),
+        volumes: BTreeSet::new(),
     };
 
     let start = Start {
@@ -105,11 +109,11 @@ pub(super) fn start(
         client,
         model: &model,
     };
-    start.run(&request)
+    start.run(request)
 }
 
 impl<'a> Start<'a> {
-    fn run(&self, request: &Request<'a>) -> Result<ExitCode> {
+    fn run(&self, mut request: Request<'a>) -> Result<ExitCode> {
         let engine: EngineState = self.client.get("/v1/compose/engine")?;
         self.compose.check_engine(&engine.id)?;
         let candidates = request.candidates(self.model);
@@ -118,7 +122,9 @@ impl<'a> Start<'a> {
 
         // Containers that move must be able to start on weft too.
         let is_moved = |name: &&String| moved.values().any(|owner| self.owns(owner, &[name]));
-        let checked = self.model.services.keys().filter(is_moved);
+        request.on_bridges = self.model.services.keys().filter(is_moved).collect();
+        request.volumes.clone_from(&engine.volumes);
+        let checked = request.on_bridges.iter().copied();
         let checked: Vec<&String> = checked.chain(candidates.iter().copied()).collect();
         let (project, findings) = examine(self.model, &engine, &checked);
         report(&findings, self.arguments)?;
@@ -135,27 +141,30 @@ impl<'a> Start<'a> {
             );
         }
 
-        let announced = Instant::now();
+        let (plan, state) = self.claimant().settle(&request)?;
         if !self.arguments.is_dry_run() {
-            if self.kind != StartKind::Run {
-                self.plan(&request.wanted)?;
-            }
-            self.hold(project, &moved, request)?;
+            self.hold(project, &moved, &request)?;
         }
 
-        let (placement, state) = self.place(request, announced)?;
-        let lasting = self.lasting(request, &placement);
-        self.warn_of_copies(&lasting, &state);
+        let lasting = plan.lasting();
         exposed.retain(|name, _| lasting.contains(name) || is_moved(name));
         let notes = exposed.into_values().flatten();
         for note in notes.chain(missed_restarts(self.model, &state, &lasting)) {
             eprintln!("weft: note: {note}");
         }
 
-        if placement.elsewhere.is_empty() {
+        if plan.elsewhere.is_empty() {
             return Err(self.compose.exec(&self.arguments.command));
         }
-        self.start_beside_others(request, &placement, &state)
+        self.start_beside_others(&request, &plan, &state)
+    }
+
+    fn claimant(&self) -> Claimant<'a> {
+        Claimant {
+            arguments: self.arguments,
+            client: self.client,
+            model: self.model,
+        }
     }
 
     /// Whether a container belongs to one of these services.
@@ -169,7 +178,7 @@ impl<'a> Start<'a> {
 
     /// Returns the hashes that containers need for this command not to recreate them, by service.
     fn config_hashes(&self, request: &Request<'a>) -> Result<BTreeMap<String, String>> {
-        let selected = [&request.wanted[..], &request.optional[..]].concat();
+        let selected = request.selected.clone();
         let mut services = if self.arguments.has(&["--no-deps"]) {
             selected.clone()
         } else {
@@ -193,7 +202,7 @@ impl<'a> Start<'a> {
     }
 
     fn is_one_off(&self, request: &Request<'a>, service: &String) -> bool {
-        self.kind == StartKind::Run && request.wanted.contains(&service)
+        self.kind == StartKind::Run && request.names(service)
     }
 
     fn hold(&self, project: HeldProject, moved: &Owners<'_>, services: &Request<'a>) -> Result<()> {
@@ -221,107 +230,26 @@ impl<'a> Start<'a> {
         Ok(())
     }
 
-    /// Tells the other hosts that these services are about to be created here.
-    fn plan(&self, services: &[&String]) -> Result<()> {
-        let is_created = |name: &str| {
-            let scales = self.arguments.values(&["--scale"]);
-            let mut scales = scales.chain(self.arguments.operands.iter().map(String::as_str));
-            !self.model.services[name].is_scaled_to_zero()
-                && !scales.any(|scale| scale == format!("{name}=0"))
-        };
-        let plan = PlanRequest {
-            project: self.model.name.clone(),
-            services: services
-                .iter()
-                .copied()
-                .filter(|name| is_created(name))
-                .cloned()
-                .collect(),
-            pid: std::process::id(),
-        };
-        let _: serde_json::Value = self.client.post("/v1/compose/plan", &plan)?;
-        Ok(())
-    }
-
-    fn place(
-        &self,
-        request: &Request<'a>,
-        announced: Instant,
-    ) -> Result<(Placement<'a>, ProjectState)> {
-        let mut state = project_state(self.client, &self.model.name)?;
-        if self.arguments.has(&["--no-deps"]) && request.optional.is_empty() {
-            let placement = Placement {
-                here: request.wanted.clone(),
-                elsewhere: Default::default(),
-            };
-            return Ok((placement, state));
-        }
-
-        let mut placement = request.place(self.model, &state)?;
-        let is_new = |name: &&String| {
-            rows_of(&state, name).next().is_none() && !request.wanted.contains(name)
-        };
-        if !placement.here.iter().any(is_new) || self.arguments.is_dry_run() {
-            return Ok((placement, state));
-        }
-
-        if state.has_other_hosts {
-            std::thread::sleep(ANNOUNCEMENT_DELAY.saturating_sub(announced.elapsed()));
-            state = project_state(self.client, &self.model.name)?;
-            placement = request.place(self.model, &state)?;
-        }
-        self.plan(&self.lasting(request, &placement))?;
-        Ok((placement, state))
-    }
-
-    /// Returns the services that get containers here, without the one of `run`.
-    fn lasting(&self, request: &Request<'a>, placement: &Placement<'a>) -> Vec<&'a String> {
-        placement
-            .here
-            .iter()
-            .copied()
-            .filter(|name| !self.is_one_off(request, name))
-            .collect()
-    }
-
-    fn warn_of_copies(&self, services: &[&String], state: &ProjectState) {
-        for name in services {
-            let mut rows = rows_of(state, name);
-            let is_replicated = self.model.services[*name]
-                .labels
-                .get(REPLICATED_LABEL)
-                .is_some_and(|v| v == "true");
-            if let Some(row) = rows
-                .find(|row| !row.local && (row.has_volume || row.state == ServiceState::Removed))
-                && !is_replicated
-            {
-                eprintln!(
-                    "weft: warning: {name} is on {} already, with a volume; the copy here has its own \
-                     data. If that is intended, give it the label {REPLICATED_LABEL}=true",
-                    row.node
-                );
-            }
-        }
-    }
-
     /// Runs Compose for the services here only, once those on other hosts are ready.
     fn start_beside_others(
         &self,
         request: &Request<'a>,
-        placement: &Placement<'a>,
+        plan: &Plan<'a>,
         state: &ProjectState,
     ) -> Result<ExitCode> {
-        for name in &placement.elsewhere {
-            eprintln!("weft: using {}", whereabouts(state, name));
-            if state
-                .services
-                .iter()
-                .any(|row| row.local && row.service == **name)
-            {
-                eprintln!(
-                    "weft: warning: this host still has earlier data of {name}, which is not used"
-                );
+        for name in &plan.elsewhere {
+            match rows_of(state, name).next() {
+                Some(_) => eprintln!("weft: using {}", whereabouts(state, name)),
+                None => eprintln!(
+                    "weft: {name} belongs to {}, where it does not run",
+                    plan.steps[name].other_hosts()
+                ),
             }
+        }
+        // Without names, Compose would start all services.
+        if plan.here.is_empty() {
+            eprintln!("weft: no service of the project belongs to this host");
+            return Ok(ExitCode::SUCCESS);
         }
         if self.kind == StartKind::Watch {
             bail!("watch would start them here too; instead use: weft compose up --watch");
@@ -330,7 +258,7 @@ impl<'a> Start<'a> {
         let waits = self.kind != StartKind::Create
             && !self.arguments.has(&["--no-start", "--no-deps"])
             && !self.arguments.is_dry_run();
-        let mut last = placement.here.clone();
+        let mut last = plan.here.clone();
         if waits {
             let waiter = Waiter {
                 client: self.client,
@@ -338,7 +266,7 @@ impl<'a> Start<'a> {
                 timeout: self.args.dependency_timeout,
             };
 
-            let first = self.first(request, placement, state);
+            let first = self.first(request, plan, state);
             for name in &first {
                 waiter.wait(awaited(self.model, &[name]))?;
                 let flags = self.flags_for_dependencies();
@@ -349,19 +277,18 @@ impl<'a> Start<'a> {
                 if let Some(code) = self.compose.prepare(&words)? {
                     return Ok(code);
                 }
-                self.plan(&self.lasting(request, placement))?;
+                self.claimant().announce(&plan.lasting())?;
             }
 
-            let is_named = |name: &&String| {
-                self.arguments.operands.is_empty() || request.wanted.contains(name)
-            };
+            let is_named =
+                |name: &&String| self.arguments.operands.is_empty() || request.names(name);
             last.retain(|name| is_named(name) || !first.contains(name));
             waiter.wait(awaited(self.model, &last))?;
         }
 
         let words = self.without_dependencies(request, &last);
         if waits && self.arguments.has(&["--wait"]) {
-            return self.run_and_wait(&words, placement, state);
+            return self.run_and_wait(&words, plan, state);
         }
         Err(self.compose.exec(&words))
     }
@@ -370,7 +297,7 @@ impl<'a> Start<'a> {
     fn run_and_wait(
         &self,
         words: &[OsString],
-        placement: &Placement<'a>,
+        plan: &Plan<'a>,
         state: &ProjectState,
     ) -> Result<ExitCode> {
         let began = Instant::now();
@@ -389,7 +316,7 @@ impl<'a> Start<'a> {
         };
         // Compose has used a part of `--wait-timeout`.
         let since = seconds.map_or_else(Instant::now, |_| began);
-        waiter.wait_at_end(awaited_at_end(self.model, placement, state), since)?;
+        waiter.wait_at_end(awaited_at_end(self.model, &plan.here, state), since)?;
         Ok(ExitCode::SUCCESS)
     }
 
@@ -416,20 +343,20 @@ impl<'a> Start<'a> {
     fn first(
         &self,
         request: &Request<'a>,
-        placement: &Placement<'a>,
+        plan: &Plan<'a>,
         state: &ProjectState,
     ) -> Vec<&'a String> {
-        let pending = awaited(self.model, &placement.here).into_iter();
+        let pending = awaited(self.model, &plan.here).into_iter();
         let pending =
             pending.filter(|(name, wanted)| verdict(state, name, *wanted) != Verdict::Met);
-        let needed = placement.needed_by(self.model, pending.map(|(name, _)| name));
+        let needed = plan.needed_by(self.model, pending.map(|(name, _)| name));
 
         // Compose applies these to all services that it is given, but the user has not named all.
         let affects_named = ["--force-recreate", "--renew-anon-volumes", "-V"];
         let is_separate = !self.arguments.operands.is_empty()
             && (self.kind != StartKind::Up || self.arguments.has(&affects_named));
-        let here = placement.here.iter().copied();
-        here.filter(|name| needed.contains(name) || (is_separate && !request.wanted.contains(name)))
+        let here = plan.here.iter().copied();
+        here.filter(|name| needed.contains(name) || (is_separate && !request.names(name)))
             .collect()
     }
 
@@ -443,9 +370,7 @@ impl<'a> Start<'a> {
         words.push("--no-deps".into());
 
         let names_some = !self.arguments.operands.is_empty();
-        let added = services
-            .iter()
-            .filter(|name| !names_some || !request.wanted.contains(name));
+        let added = services.iter().filter(|name| !request.names(name));
         let added: Vec<&String> = added.copied().collect();
         let attaches = [
             "--attach",

@@ -8,8 +8,9 @@ use anyhow::{Result, bail};
 use weft_model::compose::ProjectState;
 use weft_model::objects::ServiceState;
 
+use super::dependencies::{Awaited, Goal};
 use super::list::project_state;
-use super::placement::{Awaited, Goal, rows_of};
+use super::rows::rows_of;
 use crate::client::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -62,7 +63,7 @@ pub(super) fn verdict(state: &ProjectState, service: &str, awaited: Awaited) -> 
 pub(super) fn whereabouts(state: &ProjectState, service: &str) -> String {
     let places = rows_of(state, service).map(|row| format!("{} ({})", row.node, row.state));
     match places.collect::<Vec<_>>().join(" and ").as_str() {
-        "" => format!("{service}, which no host has any more,"),
+        "" => format!("{service}, which has no containers on any host,"),
         places => format!("{service} on {places}"),
     }
 }
@@ -188,6 +189,7 @@ mod tests {
                 local: false,
                 state: *state,
                 has_volume: false,
+                spare: false,
                 containers: Vec::new(),
             });
             let state = ProjectState {

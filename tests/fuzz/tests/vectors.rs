@@ -20,9 +20,10 @@ use weft_fuzz::scene::Host;
 use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
 use weft_model::events::Event;
 use weft_model::objects::{
-    ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, Grant, HEALTH_LABEL, Inventory,
-    Kind, Lineage, Object, Obstacle, PendingRemoval, Program, Rule, ServiceExtras, ServiceSpec,
-    Span, Sweep, TokenUse, TokenUses, write_host_ports,
+    ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, CopyRole, CopyState, Grant,
+    HEALTH_LABEL, HomeEntry, HostPrefix, Inventory, Kind, Lineage, Object, Obstacle,
+    PendingRemoval, Program, ProjectFile, ProjectHomes, Rule, ServiceCopy, ServiceDefinition,
+    ServiceExtras, ServiceSpec, Span, Sweep, TokenUse, TokenUses, UsedGroup, write_host_ports,
 };
 use weft_model::{NodeId, Now, Secret};
 
@@ -214,6 +215,12 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
             ),
             None,
         ),
+        ("homes of a project", Object::ProjectHomes(homes()), None),
+        (
+            "file of a project",
+            Object::ProjectFile(project_file()),
+            None,
+        ),
     ];
 
     let entries = objects.map(|(note, object, lineage)| {
@@ -226,6 +233,47 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
         Entry::new(name.trim_end(), format_args!("{note}"), &value)
     });
     assert_eq!(unreleased("record"), entries, "\n{}", write(&entries));
+}
+
+fn homes() -> ProjectHomes {
+    let kinds = [
+        (CopyRole::First, CopyState::Active),
+        (CopyRole::Requested, CopyState::Planned),
+        (CopyRole::Replica, CopyState::Removed),
+        (CopyRole::Spare, CopyState::Stopped),
+    ];
+    let entries = kinds.map(|(role, state)| HomeEntry {
+        service: "db".to_owned(),
+        copy: Some(ServiceCopy {
+            role,
+            state,
+            has_data: true,
+            group: 7,
+            rank: 1,
+        }),
+        used: Some(UsedGroup {
+            group: 9,
+            rank: 2,
+            host: HostPrefix([4; 8]),
+        }),
+    });
+    ProjectHomes {
+        project: "shop".to_owned(),
+        index: 0,
+        is_held: true,
+        is_claiming: false,
+        entries: entries.into(),
+    }
+}
+
+fn project_file() -> ProjectFile {
+    let db = ServiceDefinition {
+        name: "db".to_owned(),
+        program: [1; 4],
+        image: [2; 4],
+        shared: ["data".to_owned()].into(),
+    };
+    ProjectFile::split("shop", &[db]).remove(0)
 }
 
 #[test]

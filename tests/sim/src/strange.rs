@@ -112,6 +112,7 @@ fn others_address(view: &View, number: u64) -> Option<Endpoint> {
         network: taken.network.clone(),
         ip: taken.ip,
         labels: taken.labels.clone(),
+        is_spare: false,
     })
 }
 

@@ -10,8 +10,8 @@ use crate::voters::Electorate;
 use weft_model::objects::{
     Birth, BoundName, ClosedPorts, Confirmation, Endpoint, Grant, Kind, Lineage, ManualName,
     Network, NetworkExtras, NetworkSettings, NodeInfo, Object, PendingRemoval, PortReservation,
-    ProjectPart, PublicKey, PublishConflict, Rule, Scope, ServiceRecord, Vote, Voters,
-    default_network, label_key, older,
+    ProjectFile, ProjectHomes, ProjectPart, PublicKey, PublishConflict, Rule, Scope, ServiceRecord,
+    Vote, Voters, default_network, label_key, older,
 };
 use weft_model::{NetworkName, NodeId, ServiceName};
 
@@ -207,6 +207,30 @@ impl Catalog {
             .filter(|(writer, _)| nodes.contains(writer))
             .filter_map(|(writer, object)| match object {
                 Object::ProjectPart(part) => Some((writer, part.clone())),
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// The homes of Compose projects on these nodes.
+    pub fn homes(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectHomes)> {
+        self.own_objects(Kind::PROJECT_HOMES)
+            .filter_map(|(writer, object)| match object {
+                Object::ProjectHomes(part) if nodes.contains(&writer) => {
+                    Some((writer, part.clone()))
+                }
+                _ => None,
+            })
+            .collect()
+    }
+
+    /// The files of Compose projects on these nodes.
+    pub fn files(&self, nodes: &BTreeSet<NodeId>) -> Vec<(NodeId, ProjectFile)> {
+        self.own_objects(Kind::PROJECT_FILE)
+            .filter_map(|(writer, object)| match object {
+                Object::ProjectFile(part) if nodes.contains(&writer) => {
+                    Some((writer, part.clone()))
+                }
                 _ => None,
             })
             .collect()

@@ -86,6 +86,7 @@ pub(crate) fn endpoint(of: u8, number: u8) -> Object {
         network: NetworkName::parse("default").unwrap(),
         ip: Ipv4Addr::new(10, 32, of, number),
         labels: Default::default(),
+        is_spare: false,
     })
 }
 

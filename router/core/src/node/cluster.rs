@@ -51,7 +51,7 @@ use crate::session::{MAX_HALF_OPEN, MAX_SESSIONS, SessionConfig, Sessions, Trust
 use crate::store::Stored;
 use crate::sync::{MAX_JOBS, Past, Sync, SyncEvent};
 use crate::vm::VmGeneration;
-use weft_model::objects::Endpoint;
+use weft_model::objects::{Abilities, Endpoint};
 use weft_model::path::Path;
 use weft_model::view::{Selection, View, drained_nodes};
 use weft_model::wire::{DataHeader, DatagramType, Message};
@@ -249,7 +249,8 @@ impl Cluster {
         let endpoints = view::validated(endpoints, replica, ring, lifecycle);
         let awaited = view::awaited(&hidden, replica, peers);
         let abilities = peers.abilities(replica);
-        let announcing = view::announcing(&abilities);
+        let announcing = view::announcing(&abilities, Abilities::PROJECTS);
+        let with_homes = view::announcing(&abilities, Abilities::HOMES);
         let reservations = replica.catalog.reservations(&announcing);
 
         let mut view = View {
@@ -271,6 +272,8 @@ impl Cluster {
             closed_ports: view::closed_ports(replica, &hidden, &abilities),
             reservations,
             projects: replica.catalog.projects(&announcing),
+            homes: replica.catalog.homes(&with_homes),
+            files: replica.catalog.files(&with_homes),
             networks: self.occupancy.networks(replica, space),
             rules: replica.catalog.rules(),
             revoked_keys: replica.catalog.revoked_keys(),
@@ -286,6 +289,7 @@ impl Cluster {
             usage: usage_of_limits(replica, space),
             selection: Selection::stored(),
         };
+        view.mark_spares();
         view.derive_ports();
         view
     }

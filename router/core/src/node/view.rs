@@ -45,11 +45,12 @@ pub(super) fn admissions(replica: &Replica) -> BTreeMap<NodeId, Admitted> {
     admitted.collect()
 }
 
-/// Members whose records of Compose projects and reserved ports are up to date.
-pub(super) fn announcing(abilities: &BTreeMap<NodeId, Abilities>) -> BTreeSet<NodeId> {
-    let able = abilities
-        .iter()
-        .filter(|(_, of)| of.has(Abilities::PROJECTS));
+/// Members whose version keeps the records of this ability up to date.
+pub(super) fn announcing(
+    abilities: &BTreeMap<NodeId, Abilities>,
+    needed: Abilities,
+) -> BTreeSet<NodeId> {
+    let able = abilities.iter().filter(|(_, of)| of.has(needed));
     able.map(|(id, _)| *id).collect()
 }
 

@@ -50,7 +50,7 @@ impl Daemon {
 
         let relays = self.publisher().relays().await;
         others.extend(relays.proxy_listeners().warnings(&view));
-        others.extend(weft_host::docker::projects::second_copies(&view));
+        others.extend(weft_host::docker::projects::warnings(&view));
         let ports = self.publisher().publishing().await.table(&view);
         others.extend(weft_host::publish::warnings(&view, &ports));
         others.extend(weft_host::services::declared::warnings(&view));

@@ -30,7 +30,7 @@ use weft_host::warning::to_warning;
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
-use weft_model::compose::{HoldRequest, LeaveRequest, PlanRequest};
+use weft_model::compose::{ClaimRequest, HoldRequest, LeaveRequest, PlanRequest, VacateRequest};
 use weft_model::control::{FindRequest, MAX_BODY, TokenRequest};
 use weft_model::diagnostics::WhyRequest;
 use weft_model::diagnostics::bench::BenchRequest;
@@ -159,6 +159,8 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/compose/engine", get(compose_engine))
         .route("/v1/compose/projects/{name}", get(compose_project))
         .route("/v1/compose/plan", post(compose_plan))
+        .route("/v1/compose/claim", post(compose_claim))
+        .route("/v1/compose/vacate", post(compose_vacate))
         .route("/v1/compose/hold", post(compose_hold))
         .route("/v1/compose/release", post(compose_release))
         .route("/v1/multicast", get(multicast).post(set_multicast))
@@ -431,6 +433,16 @@ async fn compose_project(daemon: Shared, UrlPath(name): UrlPath<String>) -> Answ
 
 async fn compose_plan(daemon: Shared, Body(plan): Body<PlanRequest>) -> Answer {
     daemon.docker_driver().plan_services(plan).await?;
+    json(Empty {})
+}
+
+async fn compose_claim(daemon: Shared, Body(request): Body<ClaimRequest>) -> Answer {
+    let driver = daemon.docker_driver();
+    json(to_the_end(async move { driver.claim_homes(request).await }).await?)
+}
+
+async fn compose_vacate(daemon: Shared, Body(request): Body<VacateRequest>) -> Answer {
+    daemon.docker_driver().vacate_homes(request).await?;
     json(Empty {})
 }
 

@@ -74,6 +74,7 @@ mod tests {
             network: Label::parse("default").unwrap(),
             ip,
             labels: Default::default(),
+            is_spare: false,
         }
     }
 

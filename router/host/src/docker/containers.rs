@@ -23,7 +23,7 @@ use super::networks::engine_name;
 use super::scopes::Scope;
 use super::sidecars::sidecars_of;
 use super::summarize::{port_bindings, summarize};
-use super::{DRIVER, Driver, ports};
+use super::{DRIVER, Driver, mounts, ports};
 use crate::containers::DriverEndpoints;
 use crate::containers::private_names::Inspection;
 use crate::error::{ApiError, unexpected};
@@ -232,11 +232,13 @@ impl Driver {
         inspection: &Inspection,
     ) -> Result<(Inspected, Scope)> {
         let path = format!("/containers/{id}/json");
-        let inspected: Inspected = engine.get(&path).await?;
+        let mut inspected: Inspected = engine.get(&path).await?;
+        let mounts = inspected.mounts.take().unwrap_or_default();
+        let data = tokio::task::spawn_blocking(|| mounts::with_data(mounts)).await?;
 
         let is_ours = |name: &str, id: &str| self.state.networks().is_on_weft(name, id);
         let mut container = inspected.private(is_ours);
-        let summary = summarize(&inspected, is_ours);
+        let summary = summarize(&inspected, data, is_ours);
         let (scope, batch) = self.state.settle_scope(&summary);
         if !batch.is_empty() {
             self.disk.write(None, batch);

@@ -9,7 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde::Deserialize;
 use tracing::debug;
-use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, Target};
+use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, PROJECT_LABEL, Target, service_tag};
+use weft_model::view::View;
 use weft_model::{Label, NetworkName};
 
 use super::inspected::Joined;
@@ -30,6 +31,16 @@ pub(super) struct Candidate {
     pub(super) id: String,
     pub(super) names: Vec<Label>,
     pub(super) labels: Labels,
+}
+
+impl Candidate {
+    /// Returns the tag of its Compose service, if it would be a spare copy.
+    pub(super) fn spare_tag(&self, view: &View) -> Option<String> {
+        let project = self.labels.get(PROJECT_LABEL)?;
+        let service = self.labels.get(COMPOSE_SERVICE_LABEL)?;
+        view.is_spare_here(project, service)
+            .then(|| service_tag(project, service))
+    }
 }
 
 /// Network that provides a container's default route.

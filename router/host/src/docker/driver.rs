@@ -23,7 +23,7 @@ use weft_core::node::{Command, Reply};
 use weft_model::layout::{container_mac, gateway4, gateway6, halves, mac_text};
 use weft_model::objects::{
     ContainerPorts, Endpoint, EndpointKind, LIMIT_LABELS, Limits, NetworkView, PUBLISH_LABEL,
-    Published, write_container_ports,
+    Published, SERVICE_TAG_LABEL, write_container_ports,
 };
 use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, NetworkName};
@@ -309,8 +309,19 @@ impl Driver {
             _ => {}
         }
 
-        self.describe(&id, |endpoint| scope.publish(&ports, endpoint))
-            .await?;
+        // A spare copy must not get the ports while its endpoint has no names yet.
+        let tag = candidates
+            .iter()
+            .find_map(|candidate| candidate.spare_tag(&view));
+        self.describe(&id, |endpoint| {
+            if !endpoint.is_described() {
+                endpoint
+                    .labels
+                    .extend(tag.map(|tag| (SERVICE_TAG_LABEL.to_owned(), tag)));
+            }
+            scope.publish(&ports, endpoint);
+        })
+        .await?;
         Ok(true)
     }
 

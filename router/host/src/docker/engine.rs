@@ -1,6 +1,7 @@
 //! Client for the parts of the Docker Engine API that weft needs. Each request has its own
 //! connection.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -130,7 +131,7 @@ impl Engine {
     /// Subscribes to events of containers and networks.
     pub async fn events(&self) -> Result<Events> {
         let filters = json!({
-            "type": ["container", "network"],
+            "type": ["container", "network", "volume"],
             "event": [
                 "create", "start", "rename", "die", "destroy", "connect", "disconnect",
                 "health_status", "pause", "unpause",
@@ -146,6 +147,18 @@ impl Engine {
             );
         }
         Ok(Events(answer.lines(MAX_EVENT)))
+    }
+
+    /// Returns the names of all volumes. Fails if a volume driver does not answer.
+    pub(super) async fn volumes(&self) -> Result<BTreeSet<String>> {
+        let listed: Value = self.get("/volumes").await?;
+        if let Some(warning) = listed["Warnings"][0].as_str() {
+            bail!("Docker can't list all volumes: {warning}");
+        }
+        let all = listed["Volumes"].as_array().into_iter().flatten();
+        Ok(all
+            .filter_map(|volume| Some(volume["Name"].as_str()?.to_owned()))
+            .collect())
     }
 
     async fn call<T: DeserializeOwned>(
@@ -226,6 +239,10 @@ impl Event {
     /// Whether a network was created or removed.
     pub(super) fn changes_networks(&self) -> bool {
         self.r#type == "network" && ["create", "destroy"].contains(&self.action.as_str())
+    }
+
+    pub(super) fn is_of_volume(&self) -> bool {
+        self.r#type == "volume"
     }
 
     /// Returns the id of the event's container.

@@ -28,7 +28,7 @@ impl Driver {
     pub(super) async fn endpoint_info(&self, request: EndpointRequest) -> Result<Value, ApiError> {
         let id = self.endpoint_of(&request.endpoint);
         if let Some(endpoint) = id.and_then(|id| self.state.endpoint(&self.core, &id).ok()) {
-            let root = self.state.info().map(|info| info.root.clone());
+            let root = self.state.info().map(|info| info.root);
             let root = root.unwrap_or_else(|| PathBuf::from(DEFAULT_ROOT));
             let _ = tokio::task::spawn_blocking(move || correct_all(&root, endpoint.ip)).await;
         }

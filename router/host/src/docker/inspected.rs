@@ -7,8 +7,9 @@ use serde::Deserialize;
 use tracing::debug;
 use weft_model::labels::ALIAS_LABEL;
 use weft_model::objects::{
-    CHECK_LABEL, Condition, Details, ENGINE_HEALTH_LABEL, FULL_NAMES_LABEL, LIMIT_LABELS,
-    MAX_LABEL_PART, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL, SERVICE_LABEL,
+    CHECK_LABEL, COMPOSE_SERVICE_LABEL, Condition, Details, ENGINE_HEALTH_LABEL, FULL_NAMES_LABEL,
+    LIMIT_LABELS, MAX_LABEL_PART, MAX_NAMES, PORTS_LABEL, PROJECT_LABEL, PUBLISH_LABEL,
+    SERVICE_LABEL, SERVICE_TAG_LABEL, service_tag,
 };
 use weft_model::{EndpointName, Label, NameError};
 
@@ -292,6 +293,7 @@ impl Inspected {
             _ => None,
         };
 
+        let service = label(PROJECT_LABEL).zip(label(COMPOSE_SERVICE_LABEL));
         let derived = [
             (
                 FULL_NAMES_LABEL,
@@ -299,6 +301,10 @@ impl Inspected {
                     .filter(|full| (1..=MAX_FULL_NAMES).contains(&full.len())),
             ),
             (PROJECT_LABEL, label(PROJECT_LABEL)),
+            (
+                SERVICE_TAG_LABEL,
+                service.map(|(project, name)| service_tag(&project, &name)),
+            ),
             (PORTS_LABEL, label(CHECK_LABEL).and(label(PORTS_LABEL))),
             (ENGINE_HEALTH_LABEL, health.map(|health| health.to_string())),
         ];
@@ -449,7 +455,8 @@ mod tests {
             ]
         );
         let labels: Vec<String> = record_labels(&web, &networks["weft"]).into_keys().collect();
-        let wanted = "com.docker.compose.project tier weft.check weft.names weft.weight";
+        let wanted =
+            "com.docker.compose.project tier weft.check weft.compose weft.names weft.weight";
         assert_eq!(labels.join(" "), wanted);
     }
 

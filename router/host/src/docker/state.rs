@@ -16,6 +16,7 @@ use weft_model::{EndpointId, ErrorKind};
 
 use super::default_route::Candidate;
 use super::engine::{Engine, Info};
+use super::projects::Homes;
 use super::scopes::{Scope, Scopes};
 use crate::containers::{Containers, DriverEndpoints};
 use crate::core_thread::Core;
@@ -30,6 +31,7 @@ use projects::Projects;
 #[derive(Debug, Default)]
 pub struct DockerState {
     projects: Mutex<Projects>,
+    homes: Mutex<Homes>,
     networks: Mutex<Networks>,
     scopes: Mutex<Scopes>,
     endpoints: Mutex<Endpoints>,
@@ -43,6 +45,10 @@ pub struct DockerState {
     pub(super) moving: tokio::sync::Mutex<()>,
     /// Locked while this host's records of Compose projects are written.
     pub(super) announcing: tokio::sync::Mutex<()>,
+    /// Locked while a command claims homes.
+    pub(super) claiming: tokio::sync::Mutex<()>,
+    /// Signals that the engine may have deleted volumes.
+    pub(super) deletions: tokio::sync::Notify,
     /// Number of addresses that are being requested from the core.
     requested: AtomicUsize,
 }
@@ -61,6 +67,7 @@ impl DockerState {
     pub fn restore(stored: &Stored) -> Self {
         Self {
             projects: Mutex::new(Projects::restore(stored)),
+            homes: Mutex::new(Homes::restore(stored)),
             networks: Mutex::new(Networks::restore(stored)),
             scopes: Mutex::new(Scopes::restore(stored)),
             ..Self::default()
@@ -76,6 +83,10 @@ impl DockerState {
 
     pub(super) fn projects(&self) -> MutexGuard<'_, Projects> {
         self.projects.lock()
+    }
+
+    pub(super) fn homes(&self) -> MutexGuard<'_, Homes> {
+        self.homes.lock()
     }
 
     pub(super) fn networks(&self) -> MutexGuard<'_, Networks> {

@@ -2,23 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::path::Path;
 
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
 
-use super::inspected::{HostPort, Inspected, Mount, PortMap};
+use super::inspected::{HostPort, Inspected, PortMap};
 use super::ports::DYNAMIC;
 use super::scopes::Binding;
-use crate::engine::summary::{Membership, RequestedPort, Summary};
-
-/// Directories of the host that containers mount for other purposes than to store data.
-const SYSTEM_DIRECTORIES: [&str; 9] = [
-    "/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/run",
-];
+use crate::engine::summary::{DataMount, Membership, RequestedPort, Summary};
 
 /// `is_ours` gets a network's name and id.
-pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> bool) -> Summary {
+pub(super) fn summarize(
+    container: &Inspected,
+    data: Vec<DataMount>,
+    is_ours: impl Fn(&str, &str) -> bool,
+) -> Summary {
     let settings = &container.network_settings;
     let networks = settings.networks.iter().flatten().map(|(name, joined)| {
         let member = Membership {
@@ -35,8 +33,6 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
     let mut details = container.common_details();
     details.limit_labels();
     let host_config = &container.host_config;
-    let mounts = container.mounts.iter().flatten();
-    let lasting = mounts.filter(|mount| stores_data(mount) && !is_anonymous(mount));
     Summary {
         details,
         state: state(container),
@@ -47,8 +43,7 @@ pub(super) fn summarize(container: &Inspected, is_ours: impl Fn(&str, &str) -> b
             .then(|| requested(host_config.port_bindings.as_ref())),
         has_port_without_address: port_bindings(container).iter().any(|b| b.address.is_none()),
         published: published(settings.ports.as_ref()),
-        has_volume: container.mounts.iter().flatten().any(stores_data),
-        lasting_data: lasting.map(|mount| mount.source.clone()).collect(),
+        data,
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
     }
@@ -65,21 +60,6 @@ fn state(container: &Inspected) -> ServiceState {
         ("running", Some("unhealthy")) => ServiceState::Unhealthy,
         ("running", _) => ServiceState::Running,
         _ => ServiceState::Exited(state.exit_code),
-    }
-}
-
-/// The engine names such a volume by a random id.
-fn is_anonymous(mount: &Mount) -> bool {
-    mount.name.len() == 64 && mount.name.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-fn stores_data(mount: &Mount) -> bool {
-    let source = Path::new(&mount.source);
-    let is_of_system = SYSTEM_DIRECTORIES.iter().any(|dir| source.starts_with(dir));
-    match mount.r#type.as_str() {
-        "volume" => mount.is_writable,
-        "bind" => mount.is_writable && !is_of_system && source != Path::new("/"),
-        _ => false,
     }
 }
 
@@ -166,22 +146,11 @@ mod tests {
     use super::*;
 
     fn summary(inspected: serde_json::Value) -> Summary {
-        summarize(&serde_json::from_value(inspected).unwrap(), |_, _| true)
-    }
-
-    #[test]
-    fn only_writable_mounts_for_data_are_volumes() {
-        for (kind, source, is_writable, is_volume) in [
-            ("volume", "/var/lib/docker/volumes/db/_data", true, true),
-            ("bind", "/srv/immich/postgres", true, true),
-            ("bind", "/srv/immich/nginx.conf", false, false),
-            ("bind", "/var/run/docker.sock", true, false),
-            ("tmpfs", "", true, false),
-        ] {
-            let mount = json!({"Type": kind, "Source": source, "RW": is_writable});
-            let has_volume = summary(json!({"Mounts": [mount]})).has_volume;
-            assert_eq!(has_volume, is_volume, "{source}");
-        }
+        summarize(
+            &serde_json::from_value(inspected).unwrap(),
+            Vec::new(),
+            |_, _| true,
+        )
     }
 
     #[test]

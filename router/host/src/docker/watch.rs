@@ -41,7 +41,9 @@ pub async fn watch(driver: Driver, wanted: DockerUse, socket: Result<Option<Driv
     driver.restore_projects();
     if wanted == DockerUse::Off {
         driver.private.expect_nothing();
-        return driver.retract_projects().await;
+        driver.retract_projects().await;
+        // The host's clients still need its choice among copies.
+        return driver.watch_projects().await;
     }
 
     tokio::join!(serve(&driver, wanted, socket), driver.watch_projects());
@@ -115,6 +117,7 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
 
     driver.sync_networks().await?;
     driver.describe_containers(engine).await?;
+    driver.state.deletions.notify_one();
     driver.start_waiting(engine).await?;
     driver.start_interrupted(engine).await;
     driver.engine_info(engine).await?;
@@ -135,8 +138,11 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
                 if event.changes_networks() {
                     // `docker system prune` removes networks that no container uses.
                     driver.sync_networks().await?;
-                } else {
+                } else if !event.is_of_volume() {
                     handle_event(driver, engine, &mut inspections, &event);
+                }
+                if event.action == "destroy" {
+                    driver.state.deletions.notify_one();
                 }
             }
             changed = views.changed() => {

@@ -34,6 +34,7 @@ pub(super) fn listed(view: &View) -> impl Iterator<Item = &Endpoint> {
     let all = view.endpoints.iter().chain(away);
     all.filter(|e| {
         e.is_workload()
+            && !e.is_spare
             && view.may_publish(&e.node)
             && view.understands(&e.node, Abilities::DETAILS)
     })

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_model::Proto;
 use weft_model::objects::{
-    COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, PROJECT_LABEL, ServiceState,
-    query_name,
+    COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, PROJECT_LABEL, REPLICATED_LABEL,
+    ServiceState, query_name,
 };
 
 /// Label of the containers of `docker compose run`.
@@ -34,14 +34,29 @@ pub(crate) struct Summary {
     pub(crate) has_port_without_address: bool,
     /// Ports that the engine itself publishes.
     pub(crate) published: BTreeSet<ContainerPorts>,
-    /// It stores data on this host.
-    pub(crate) has_volume: bool,
-    /// Directories with data that a new container of its service would get again.
-    pub(crate) lasting_data: BTreeSet<String>,
+    /// Where it stores data on this host.
+    pub(crate) data: Vec<DataMount>,
     /// The engine removes it when it stops.
     pub(crate) is_temporary: bool,
     /// It has exited, and the engine will start it again.
     pub(crate) is_restarting: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct DataMount {
+    /// Directory of the host.
+    pub(crate) path: String,
+    /// Name of the volume; `None` for a bind.
+    pub(crate) volume: Option<String>,
+}
+
+impl DataMount {
+    /// Whether a new container of its service would get it again. The engine names an anonymous
+    /// volume by a random id.
+    pub(crate) fn is_lasting(&self) -> bool {
+        let is_id = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
+        !self.volume.as_deref().is_some_and(is_id)
+    }
 }
 
 /// A container in one of the engine's networks.
@@ -94,6 +109,10 @@ impl Summary {
     pub(crate) fn is_outdated(&self, hashes: &BTreeMap<String, String>) -> bool {
         let wanted = self.service().and_then(|service| hashes.get(service));
         wanted.is_some_and(|hash| self.label(CONFIG_HASH_LABEL) != Some(hash))
+    }
+
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.label(REPLICATED_LABEL) == Some("true")
     }
 
     pub(crate) fn is_one_off(&self) -> bool {
@@ -169,8 +188,7 @@ impl Summary {
             requested_ports: None,
             has_port_without_address: false,
             published: BTreeSet::new(),
-            has_volume: false,
-            lasting_data: BTreeSet::new(),
+            data: Vec::new(),
             is_temporary: false,
             is_restarting: false,
         }

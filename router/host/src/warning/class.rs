@@ -14,6 +14,7 @@ const ERRORS: &[&str] = &[
     "disk-stalled",
     "docker-network",
     "forwards-dropped",
+    "home-lost",
     "host-down",
     "host-lacks",
     "kernel-refuses",

@@ -53,12 +53,6 @@ pub enum StackWarning {
         pod: Label,
         address: Ipv4Addr,
     },
-    /// A Compose service with a volume has containers on several hosts.
-    SecondCopy {
-        project: String,
-        service: String,
-        nodes: Vec<NodeName>,
-    },
     /// A container's ports were published before Docker's default address applied to them.
     DefaultAddressIgnored { container: Label, address: IpAddr },
     /// This host has pods, but runs without `--kube-proxy`.
@@ -157,21 +151,6 @@ impl Display for StackWarning {
                 "pod {namespace}/{pod} has no network, because its address {address} no longer \
                  belongs to this node; to replace it: kubectl -n {namespace} delete pod {pod}"
             ),
-            Self::SecondCopy {
-                project,
-                service,
-                nodes,
-            } => {
-                let nodes: Vec<&str> = nodes.iter().map(Label::as_str).collect();
-                write!(
-                    f,
-                    "service {service} of project {project} has containers on {}, each with its \
-                     own data, and clients use all that run. If that is intended, give it the label \
-                     weft.replicated=true. Otherwise run on the wrong host: docker compose rm \
-                     --stop {service}",
-                    nodes.join(" and ")
-                )
-            }
             Self::DefaultAddressIgnored { container, address } => write!(
                 f,
                 "the ports of container {container} are not limited to Docker's default address \

@@ -47,6 +47,7 @@ fn endpoint(id: u8, node: u8, kind: EndpointKind, ip: [u8; 4]) -> Endpoint {
         network: Label::parse("default").unwrap(),
         ip: ip.into(),
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

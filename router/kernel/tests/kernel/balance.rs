@@ -62,6 +62,7 @@ fn view(lab: &Lab, web: &[usize]) -> View {
         network: label("default"),
         ip: Lab::ip(n),
         labels: Default::default(),
+        is_spare: false,
     };
     View {
         members: vec![

@@ -374,6 +374,7 @@ fn view() -> View {
             network: Label::parse("default").unwrap(),
             ip: [10, 32, 0, 1].into(),
             labels: Default::default(),
+            is_spare: false,
         }],
         networks: vec![network("default", plan.default_network())],
         ..View::empty(NodeId([1; 32]), cluster, plan)

@@ -131,6 +131,7 @@ fn container(view: &View, last: u8) -> Endpoint {
         network: Label::parse("default").unwrap(),
         ip: Ipv4Addr::new(10, 32, 0, last),
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

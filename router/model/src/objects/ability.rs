@@ -48,6 +48,8 @@ impl Abilities {
     pub const PORT_TABLE: Abilities = Abilities(8192);
     /// Reports its version and its warnings.
     pub const STATUS: Abilities = Abilities(16384);
+    /// Keeps its records of the homes and files of Compose projects up to date.
+    pub const HOMES: Abilities = Abilities(32768);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -64,7 +66,8 @@ impl Abilities {
             | Self::SITES.0
             | Self::CONTAINMENT.0
             | Self::PORT_TABLE.0
-            | Self::STATUS.0,
+            | Self::STATUS.0
+            | Self::HOMES.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

@@ -196,6 +196,10 @@ pub struct Endpoint {
     /// ([`AddressPlan::v6`](crate::AddressPlan::v6)).
     pub ip: Ipv4Addr,
     pub labels: EndpointLabels,
+    /// A copy of a Compose service that this host's clients [must not use](crate::homes). Only views
+    /// have this mark, because it differs between hosts.
+    #[serde(skip)]
+    pub is_spare: bool,
 }
 
 /// Options of `weft up` that a host announces in its own endpoint.
@@ -222,6 +226,7 @@ impl Endpoint {
             network: default_network(),
             ip,
             labels: EndpointLabels::default(),
+            is_spare: false,
         }
     }
 
@@ -389,6 +394,7 @@ impl Endpoint {
             network,
             ip,
             labels,
+            is_spare: _,
         } = self;
         (id, node, kind, names, network, ip, labels)
     }
@@ -403,6 +409,7 @@ impl Endpoint {
             network,
             ip,
             labels,
+            is_spare: false,
         }
     }
 }

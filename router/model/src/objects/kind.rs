@@ -76,6 +76,8 @@ impl Kind {
     pub const INVENTORY: Kind = Kind(135);
     pub const PENDING_REKEY: Kind = Kind(136);
     pub const CLOSED_PORTS: Kind = Kind(137);
+    pub const PROJECT_HOMES: Kind = Kind(138);
+    pub const PROJECT_FILE: Kind = Kind(139);
 
     /// Which record of this kind counts. It follows from the number, so that it is known for
     /// unknown kinds as well.

@@ -14,7 +14,7 @@ pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
 pub const REPLICATED_LABEL: &str = "weft.replicated";
 
 /// Most bytes in the value of one record. A record has 1,000 bytes with its header and signature.
-const MAX_PART: usize = 800;
+pub(super) const MAX_PART: usize = 800;
 /// Bytes of a hash that tell networks with similar names apart.
 const NAME_HASH: usize = 4;
 
@@ -120,10 +120,14 @@ impl ProjectPart {
         parts.full
     }
 
-    /// Key of the record. The name of a project may be longer than a key.
     pub(super) fn key(&self) -> Vec<u8> {
-        [&sha256(self.project.as_bytes())[..8], &[self.index]].concat()
+        part_key(&self.project, self.index)
     }
+}
+
+/// Returns the key of a record. The name of a project may be longer than a key.
+pub(super) fn part_key(project: &str, index: u8) -> Vec<u8> {
+    [&sha256(project.as_bytes())[..8], &[index]].concat()
 }
 
 struct Parts {

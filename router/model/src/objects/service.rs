@@ -169,6 +169,12 @@ impl Service {
         self.spec.selector.contains_key(PUBLISH_LABEL)
     }
 
+    /// Whether it stands for ports that only the containers' own host serves.
+    pub(crate) fn stays_on_host(&self) -> bool {
+        let choice = self.spec.choice.as_ref();
+        self.is_of_containers() && choice.is_some_and(|choice| choice.prefer == Prefer::Local)
+    }
+
     /// Whether a user created it, rather than a container's labels or published ports.
     pub fn is_created(&self) -> bool {
         !self.is_of_containers() && !self.is_declared()

@@ -42,6 +42,7 @@ fn attached(n: u8, kind: EndpointKind, ip: [u8; 4], name: &str) -> Endpoint {
         network: label("default"),
         ip: ip.into(),
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

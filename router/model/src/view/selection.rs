@@ -71,9 +71,11 @@ fn is_dotted(name: &BoundName) -> bool {
 }
 
 impl View {
-    /// All endpoints of `service` in any state, ordered by address.
+    /// All endpoints of `service` in any state, ordered by address. A spare copy gets only ports
+    /// that stay on its host.
     pub fn selected(&self, service: &Service) -> Vec<&Endpoint> {
         let mut selected = self.selection.of(&self.endpoints, service);
+        selected.retain(|e| !e.is_spare || (e.node == self.me && service.stays_on_host()));
         selected.sort_by_key(|endpoint| endpoint.ip);
         selected
     }

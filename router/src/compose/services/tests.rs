@@ -7,6 +7,7 @@ use super::*;
 fn engine() -> EngineState {
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([1; 16])).unwrap();
     EngineState {
+        volumes: BTreeSet::new(),
         id: String::new(),
         networks: BTreeMap::new(),
         plan,

@@ -43,6 +43,7 @@ fn endpoint(number: u8, kind: EndpointKind) -> Object {
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, number),
         labels: [("tier".to_owned(), "front".to_owned())].into(),
+        is_spare: false,
     })
 }
 

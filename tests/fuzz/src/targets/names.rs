@@ -30,6 +30,7 @@ fn view() -> View {
         network: label("default"),
         ip: Ipv4Addr::new(10, 32, 0, last),
         labels: Default::default(),
+        is_spare: false,
     };
     let mut endpoints = vec![endpoint(1, &["db", "store"]), endpoint(2, &["web"])];
     // Exceeds the size of a reply without EDNS.

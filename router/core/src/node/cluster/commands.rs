@@ -273,6 +273,7 @@ impl Cluster {
             network: request.network,
             ip,
             labels: request.labels.into(),
+            is_spare: false,
         };
         endpoint.keep_reports(None);
 

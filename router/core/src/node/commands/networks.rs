@@ -103,7 +103,7 @@ pub(in crate::node) fn check_removable(
     }
 
     // A host that can't create a network can't reserve one either.
-    let mut hosts = announcing(&peers.abilities(replica));
+    let mut hosts = announcing(&peers.abilities(replica), Abilities::PROJECTS);
     hosts.retain(|id| replica.roster().rights_of(id).has(Rights::PUBLISH));
     let parts = replica.catalog.projects(&hosts);
     let user = parts.iter().find(|(_, part)| part.networks.contains(name));

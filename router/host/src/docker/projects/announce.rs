@@ -1,15 +1,18 @@
 //! Keeps this host's records of Compose projects up to date, and stores the names that its running
 //! containers have seen.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use tracing::warn;
+use tracing::{debug, warn};
 use weft_core::node::Command;
+use weft_model::NodeId;
 use weft_model::compose::{HeldProject, PlanRequest};
-use weft_model::objects::{Announcement, ProjectPart, ServiceState};
+use weft_model::objects::{Announcement, Object, ProjectPart, ServiceState};
 use weft_model::view::View;
 
+use super::homes::is_running;
 use super::parts::{data_of, names_in_cluster, parts};
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
@@ -33,6 +36,7 @@ impl Driver {
         let mut views = self.core.watch();
         let mut changes = self.private.changes();
         let mut logged = None;
+        let mut checks_volumes = false;
         self.core.may_write().await;
 
         loop {
@@ -44,7 +48,7 @@ impl Driver {
             }
 
             let failure = self
-                .announce_projects()
+                .announce(checks_volumes)
                 .await
                 .err()
                 .map(|error| error.0.text);
@@ -61,8 +65,12 @@ impl Driver {
             tokio::time::sleep(PASS_INTERVAL).await;
             let needs_retry = logged.is_some()
                 || self.state.projects().plans().len() > 0
+                || self.state.homes().ledger().has_timers()
                 || self.has_removed_services();
+            checks_volumes = false;
             tokio::select! {
+                biased;
+                () = self.state.deletions.notified() => checks_volumes = true,
                 changed = views.changed() => if changed.is_err() { return },
                 () = changes.next() => {}
                 () = tokio::time::sleep(RETRY_INTERVAL), if needs_retry => {}
@@ -70,10 +78,16 @@ impl Driver {
         }
     }
 
-    /// Removes all records, because the network driver is off.
+    /// Removes the records of services and networks, because the network driver is off.
     pub(in crate::docker) async fn retract_projects(&self) {
         self.core.may_write().await;
-        if let Err(error) = self.replace_parts(Vec::new()).await {
+        let parts = self
+            .core
+            .view()
+            .map(|view| own_parts(&view))
+            .unwrap_or_default();
+        let present = parts.into_iter().map(Announcement::Project).collect();
+        if let Err(error) = self.replace(present, Vec::new()).await {
             warn!(error = %error.0, "can't remove this host's records of Compose projects");
         }
     }
@@ -89,28 +103,62 @@ impl Driver {
     }
 
     pub(super) async fn announce_projects(&self) -> Result<(), ApiError> {
+        self.announce(false).await
+    }
+
+    async fn announce(&self, checks_volumes: bool) -> Result<(), ApiError> {
         let _one_at_a_time = self.state.announcing.lock().await;
-        let wanted = match self.private.listing() {
+        let containers = match self.private.listing() {
             Listing::Pending => return Ok(()),
-            Listing::Away => {
-                let mut parts = own_parts(&*self.core.current_view()?);
-                for service in parts.iter_mut().flat_map(|part| &mut part.services) {
-                    if service.state != ServiceState::Removed {
-                        service.state = ServiceState::Unknown;
-                    }
-                }
-                parts
-            }
+            Listing::Away => None,
             Listing::Complete => {
                 self.remember_data().await;
-                let containers = self.private.summaries();
-                let state = &mut *self.state.projects();
-                let is_running = |pid: u32| Path::new(&format!("/proc/{pid}")).exists();
-                state.end_plans(&containers, is_running);
-                parts(&containers, state.held(), state.plans())
+                Some(self.private.summaries())
             }
         };
-        self.replace_parts(wanted).await
+        let volumes = if checks_volumes {
+            self.volumes().await
+        } else {
+            None
+        };
+
+        let view = self.core.current_view()?;
+        let wanted = {
+            let mut projects = self.state.projects();
+            let parts = match &containers {
+                Some(containers) => {
+                    projects.end_plans(containers, is_running);
+                    parts(containers, projects.held(), projects.plans())
+                }
+                None => with_unknown_states(own_parts(&view)),
+            };
+
+            let mut homes = self.state.homes();
+            let (mut records, batch) = homes.update(
+                &view,
+                projects.held(),
+                containers.as_deref(),
+                volumes.as_ref(),
+            );
+            if !batch.is_empty() {
+                self.disk.write(None, batch);
+            }
+            records.extend(parts.into_iter().map(Announcement::Project));
+            records
+        };
+        self.replace(own_records(&view), wanted).await
+    }
+
+    /// Returns the engine's volumes if a home depends on them. Without a list, homes stay.
+    async fn volumes(&self) -> Option<BTreeSet<String>> {
+        if !self.state.homes().ledger().has_volumes() {
+            return None;
+        }
+        let engine = self.state.engine.lock().await.clone()?;
+        let listed = engine.volumes().await;
+        listed
+            .inspect_err(|error| debug!(%error, "can't list Docker's volumes"))
+            .ok()
     }
 
     /// Stores which services have data here, so that no other host starts an empty copy after
@@ -142,19 +190,33 @@ impl Driver {
         services.any(|service| service.state == ServiceState::Removed)
     }
 
-    async fn replace_parts(&self, wanted: Vec<ProjectPart>) -> Result<(), ApiError> {
-        let present = own_parts(&*self.core.current_view()?);
-        let changed = wanted.iter().filter(|part| !present.contains(part));
-        let changed = changed.map(|part| Command::Announce(Announcement::Project(part.clone())));
-        let gone = present.iter().filter(|old| {
-            let mut places = wanted.iter().map(|part| (&part.project, part.index));
-            !places.any(|place| place == (&old.project, old.index))
-        });
-        let gone = gone.map(|part| Command::Retract(Announcement::Project(part.clone())));
+    /// Writes records in their order, and removes them in the opposite one. So no host sees this
+    /// host's parts without its homes, which would count as those of an older weft.
+    async fn replace(
+        &self,
+        present: Vec<Announcement>,
+        wanted: Vec<Announcement>,
+    ) -> Result<(), ApiError> {
+        let slot = |record: &Announcement| {
+            let object = Object::from(record.clone());
+            (object.kind(), object.key())
+        };
+        let mut surplus: BTreeMap<_, _> = present.iter().map(|old| (slot(old), old)).collect();
+        let mut commands = Vec::new();
+        for record in wanted {
+            if surplus.remove(&slot(&record)) != Some(&record) {
+                commands.push(Command::Announce(record));
+            }
+        }
+        let gone = present
+            .iter()
+            .rev()
+            .filter(|old| surplus.contains_key(&slot(old)));
+        commands.extend(gone.cloned().map(Command::Retract));
 
         // One record that doesn't fit must not hold back the others.
         let mut result = Ok(());
-        for command in changed.chain(gone).collect::<Vec<_>>() {
+        for command in commands {
             result = result.and(self.core.command(command).await.map(drop));
         }
         Ok(result?)
@@ -177,7 +239,27 @@ impl Driver {
     }
 }
 
+fn own<T: Clone>(view: &View, records: &[(NodeId, T)]) -> impl Iterator<Item = T> {
+    let own = records.iter().filter(|(node, _)| *node == view.me);
+    own.map(|(_, record)| record.clone())
+}
+
 fn own_parts(view: &View) -> Vec<ProjectPart> {
-    let own = view.projects.iter().filter(|(node, _)| *node == view.me);
-    own.map(|(_, part)| part.clone()).collect()
+    own(view, &view.projects).collect()
+}
+
+fn own_records(view: &View) -> Vec<Announcement> {
+    let files = own(view, &view.files).map(Announcement::File);
+    let homes = own(view, &view.homes).map(Announcement::Homes);
+    let parts = own(view, &view.projects).map(Announcement::Project);
+    files.chain(homes).chain(parts).collect()
+}
+
+fn with_unknown_states(mut parts: Vec<ProjectPart>) -> Vec<ProjectPart> {
+    for service in parts.iter_mut().flat_map(|part| &mut part.services) {
+        if service.state != ServiceState::Removed {
+            service.state = ServiceState::Unknown;
+        }
+    }
+    parts
 }

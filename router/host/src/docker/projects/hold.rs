@@ -37,7 +37,7 @@ const FREE_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Driver {
     /// Returns the engine once all of its containers are known.
-    async fn listed_engine(&self) -> Result<Engine, ApiError> {
+    pub(super) async fn listed_engine(&self) -> Result<Engine, ApiError> {
         let mut changes = self.private.changes();
         let listed = async {
             while self.private.listing() != Listing::Complete {
@@ -86,8 +86,11 @@ impl Driver {
             };
             (listed.name, network)
         });
+        // They only add a warning, so a broken volume driver must not fail the command.
+        let volumes = engine.volumes().await.unwrap_or_default();
         let view = self.core.current_view()?;
         Ok(EngineState {
+            volumes,
             id,
             plan: view.plan,
             cluster_networks: view.networks.clone(),
@@ -277,6 +280,8 @@ impl Driver {
             .while_stopped(&engine, &containers, &before, |_| false, replacing)
             .await?;
 
+        let view = self.core.current_view()?;
+        self.state.homes().ledger().release(&request.project, &view);
         self.announce_projects().await?;
         // Also those that stayed at an earlier release, because another host used them.
         let names = bridges

@@ -4,9 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_model::compose::{HeldNetwork, HeldProject, PlanRequest};
-use weft_model::objects::{
-    ProjectPart, ProjectService, REPLICATED_LABEL, ServiceState, query_name,
-};
+use weft_model::objects::{ProjectPart, ProjectService, ServiceState, query_name};
 use weft_model::view::View;
 
 use crate::engine::summary::{Summary, is_ambiguous};
@@ -78,7 +76,8 @@ pub(super) fn data_of(
         .filter(|c| c.project() == Some(&project.name) && !c.is_one_off());
     for container in own {
         if let Some(service) = container.service() {
-            let paths = container.lasting_data.iter().cloned();
+            let lasting = container.data.iter().filter(|mount| mount.is_lasting());
+            let paths = lasting.map(|mount| mount.path.clone());
             data.entry(service.to_owned()).or_default().extend(paths);
         }
     }
@@ -101,8 +100,7 @@ fn service_in(name: &str, state: ServiceState) -> ProjectService {
 }
 
 fn add_container(service: &mut ProjectService, container: &Summary) {
-    let replicated = container.details.labels.get(REPLICATED_LABEL);
-    service.has_volume |= container.has_volume && replicated.is_none_or(|value| value != "true");
+    service.has_volume |= !container.data.is_empty() && !container.is_replicated();
     if readiness(container.state) < readiness(service.state) {
         service.state = container.state;
     }

@@ -1,8 +1,9 @@
 //! A project's services on all hosts, as this host knows them. No I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use weft_model::compose::{ContainerRow, ProjectState, ServiceOnHost};
+use weft_model::compose::{ContainerRow, HomesState, ProjectState, ServiceOnHost};
+use weft_model::homes::ProjectCopies;
 use weft_model::objects::{Abilities, Condition, Endpoint, Liveness, ServiceState, query_name};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
@@ -11,21 +12,38 @@ use crate::address_owner::node_name;
 use crate::docker::Driver;
 use crate::error::ApiError;
 use crate::members::plain;
-use crate::warning::DaemonWarning;
-use crate::warning::stack::StackWarning;
 
 impl Driver {
     pub fn project_state(&self, project: &str) -> Result<ProjectState, ApiError> {
         let view = self.core.current_view()?;
-        Ok(ProjectState {
-            is_held: self.state.projects().held().contains_key(project),
-            has_other_hosts: view.members.len() > 1,
-            services: services(&view, project),
-        })
+        let is_held = self.state.projects().held().contains_key(project);
+        Ok(project_state(&view, project, is_held))
     }
 }
 
-fn services(view: &View, project: &str) -> Vec<ServiceOnHost> {
+pub fn project_state(view: &View, project: &str, is_held: bool) -> ProjectState {
+    let files = view.files_of(project).into_iter();
+    let homes = HomesState {
+        node: node_name(view, &view.me),
+        members: view
+            .members
+            .iter()
+            .map(|member| member.name.clone())
+            .collect(),
+        copies: view.copies_of(project),
+        files: files
+            .map(|(node, file)| (node_name(view, &node), file))
+            .collect(),
+    };
+    ProjectState {
+        is_held,
+        has_other_hosts: view.members.len() > 1,
+        services: services(view, project, &homes.copies),
+        homes: Some(homes),
+    }
+}
+
+fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOnHost> {
     let endpoints = view.endpoints.iter();
     let endpoints: Vec<&Endpoint> = endpoints.filter(|e| e.project() == Some(project)).collect();
 
@@ -45,6 +63,10 @@ fn services(view: &View, project: &str) -> Vec<ServiceOnHost> {
                     service.state
                 },
                 has_volume: service.has_volume,
+                spare: service.state != ServiceState::Planned
+                    && copies
+                        .get(&service.name)
+                        .is_some_and(|copies| copies.is_spare(node.into())),
                 containers: containers(&endpoints, node, &service.name),
             });
         }
@@ -84,6 +106,7 @@ fn unannounced(view: &View, project: &str) -> Vec<ServiceOnHost> {
             local: false,
             state,
             has_volume: false,
+            spare: false,
             containers: containers(&endpoints, &endpoint.node, name.as_str()),
         };
         rows.insert((endpoint.node, name), row);
@@ -113,23 +136,4 @@ fn containers(endpoints: &[&Endpoint], node: &NodeId, service: &str) -> Vec<Cont
             .extend(endpoint.published_ports().iter().map(ToString::to_string));
     }
     rows.into_values().collect()
-}
-
-/// Warns of services with a volume that have containers on several hosts.
-pub fn second_copies(view: &View) -> Vec<DaemonWarning> {
-    let mut hosts: BTreeMap<(&str, &str), BTreeSet<NodeId>> = BTreeMap::new();
-    for (node, part) in &view.projects {
-        for service in part.services.iter().filter(|service| service.has_volume) {
-            let key = (part.project.as_str(), service.name.as_str());
-            hosts.entry(key).or_default().insert(*node);
-        }
-    }
-
-    let copied = hosts.into_iter().filter(|(_, nodes)| nodes.len() > 1);
-    let warnings = copied.map(|((project, service), nodes)| StackWarning::SecondCopy {
-        project: plain(project.to_owned()),
-        service: plain(service.to_owned()),
-        nodes: nodes.iter().map(|node| node_name(view, node)).collect(),
-    });
-    warnings.map(DaemonWarning::Stack).collect()
 }

@@ -60,6 +60,7 @@ fn view() -> View {
             network: Label::parse("default").unwrap(),
             ip: BACKEND.ip,
             labels: Default::default(),
+            is_spare: false,
         }],
         networks: vec![
             network("default", "10.32.0.0/16"),

@@ -217,6 +217,7 @@ fn endpoint(host: u8, kind: EndpointKind, ip: Ipv4Addr, name: &str) -> Endpoint 
         network: label("default"),
         ip,
         labels: Default::default(),
+        is_spare: false,
     }
 }
 

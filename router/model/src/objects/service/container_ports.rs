@@ -260,7 +260,9 @@ fn requests(endpoints: &[Endpoint]) -> Vec<(&Endpoint, ContainerPorts)> {
         let parts = ports.split(inside.copied().chain([ports.last()]).collect());
         parts.map(move |part| (endpoint, part))
     });
-    split.collect()
+    split
+        .filter(|(endpoint, ports)| !endpoint.is_spare || ports.stay_on_host_of(endpoint))
+        .collect()
 }
 
 /// Orders the containers that want the same port, the oldest first, so that a host without either

@@ -6,6 +6,7 @@ mod dependencies;
 mod exposure;
 mod files;
 mod generated;
+mod homes;
 mod layouts;
 mod list;
 mod moves;
@@ -13,6 +14,7 @@ mod neighbours;
 mod networks;
 mod observe;
 mod scopes;
+mod stories;
 
 use std::path::PathBuf;
 

@@ -147,3 +147,53 @@ fn container_from_the_time_of_a_downgrade_keeps_its_port() {
         server_at(other, &own.v4().to_string(), 8080) == "web"
     });
 }
+
+#[test]
+fn copies_from_0_5_0_stay_in_use_and_homes_survive_going_back() {
+    let lab = Lab::new("older-homes");
+    let hosts = lab.two();
+    hosts.iter().for_each(|host| host.install(Release::Fifth));
+    let engines = hosts.each_ref().map(|host| Engine::docker(host, &[]));
+    lab.cluster(&hosts);
+    add_server_image(&engines.each_ref());
+    let [one, two] = &hosts.each_ref().map(|host| {
+        let name = host.name();
+        let file = format!(
+            "services:
+              db: {{ image: server, command: db-{name}, volumes: [/data] }}
+              files: {{ image: server, command: files-{name}, volumes: [/data] }}
+              web: {{ image: server, command: web }}"
+        );
+        Project::new(host, "shop", &file)
+    });
+    one.run("weft compose up -d db files").ok();
+    two.run("weft compose up -d files web").ok();
+
+    let change = |at: usize, release| {
+        hosts[at].install(release);
+        hosts[at].weft(&["restart"]).ok();
+    };
+    change(1, Release::Current);
+    two.run("weft compose up -d").ok();
+    assert_eq!(two.services(), "files web");
+    two.run("docker compose up -d").ok();
+
+    for release in [Release::Current, Release::Fifth, Release::Current] {
+        change(0, release);
+        lab.wait("only the new copy is spare", 20, || {
+            let rows = two.run("weft compose ps").ok();
+            let spares = Vec::from_iter(rows.lines().filter(|row| row.contains("spare")));
+            matches!(spares[..], [row] if row.starts_with("db") && row.contains("h2"))
+                && two.finds("web", "db") == "db-h1"
+        });
+    }
+
+    change(1, Release::Fifth);
+    lab.wait("0.5.0 runs the project", 20, || {
+        two.finds("web", "files").starts_with("files")
+    });
+    change(1, Release::Current);
+    lab.wait("the spare is one again", 20, || {
+        two.finds("web", "db") == "db-h1"
+    });
+}

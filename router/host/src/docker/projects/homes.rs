@@ -1,0 +1,99 @@
+//! Keeps the [`Ledger`] up to date and on disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+
+use weft_core::store::{Batch, Stored, Table};
+use weft_model::compose::HeldProject;
+use weft_model::objects::{Announcement, ServiceState};
+use weft_model::view::View;
+
+use super::ledger::{Facts, FoundProjects, Ledger, Project};
+use crate::docker::stored::{read_rows, replace_rows};
+use crate::engine::summary::Summary;
+
+#[derive(Debug, Default)]
+pub(in crate::docker) struct Homes {
+    ledger: Ledger,
+    /// The ledger's rows as they are on disk.
+    stored: BTreeMap<String, Project>,
+    /// The project for which other hosts must wait with their claims.
+    claiming: Option<String>,
+}
+
+pub(super) fn is_running(pid: u32) -> bool {
+    Path::new(&format!("/proc/{pid}")).exists()
+}
+
+impl Homes {
+    pub(in crate::docker) fn restore(stored: &Stored) -> Self {
+        let stored = read_rows(stored, Table::Homes);
+        Self {
+            ledger: Ledger::restore(stored.clone()),
+            stored,
+            claiming: None,
+        }
+    }
+
+    /// The next [`Self::update`] stores and announces changes.
+    pub(super) fn ledger(&mut self) -> &mut Ledger {
+        &mut self.ledger
+    }
+
+    pub(super) fn set_claiming(&mut self, project: Option<&str>) {
+        self.claiming = project.map(str::to_owned);
+    }
+
+    /// Returns this host's records, and the batch that stores the ledger. The optional arguments
+    /// are as in [`Facts`].
+    pub(super) fn update(
+        &mut self,
+        view: &View,
+        held: &BTreeMap<String, HeldProject>,
+        containers: Option<&[Arc<Summary>]>,
+        volumes: Option<&BTreeSet<String>>,
+    ) -> (Vec<Announcement>, Batch) {
+        let found = containers.map(|all| by_service(all, held));
+        self.ledger.update(&Facts {
+            view,
+            held,
+            found: found.as_ref(),
+            volumes,
+            is_running: &is_running,
+            now: Instant::now(),
+            new_group: rand::random(),
+        });
+        if let Some(project) = &self.claiming {
+            self.ledger.prepare_claim(project, view);
+        }
+        let batch = replace_rows(Table::Homes, &mut self.stored, self.ledger.rows().clone());
+
+        let files = self.ledger.files().into_iter().map(Announcement::File);
+        let homes = self.ledger.homes(view, held, self.claiming.as_deref());
+        let records = files.chain(homes.into_iter().map(Announcement::Homes));
+        (records.collect(), batch)
+    }
+}
+
+fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>) -> FoundProjects {
+    let mut projects = FoundProjects::new();
+    for container in containers.iter().filter(|c| !c.is_one_off()) {
+        let Some((project, service)) = container.project().zip(container.service()) else {
+            continue;
+        };
+        let services = projects.entry(project.to_owned()).or_default();
+        let found = services.entry(service.to_owned()).or_default();
+
+        found.is_on_weft |= container.on_weft().next().is_some() || held.contains_key(project);
+        found.is_active |=
+            container.is_restarting || !matches!(container.state, ServiceState::Exited(_));
+        found.is_replicated |= container.is_replicated();
+        for mount in &container.data {
+            found.storage.volumes.extend(mount.volume.clone());
+            found.storage.has_directory |= mount.volume.is_none();
+        }
+    }
+    projects
+}

@@ -1,0 +1,351 @@
+//! This host's copies of the services of all Compose projects, and the copies that its clients use.
+//! It is stored, and the source of the host's records of homes. No I/O.
+
+mod entry;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use serde::{Deserialize, Serialize};
+use weft_model::compose::{ClaimRequest, HeldProject, VacateRequest};
+use weft_model::homes::{Copies, ProjectCopies};
+use weft_model::objects::{
+    CopyRole, HomeEntry, ProjectFile, ProjectHomes, ServiceCopy, ServiceDefinition, ServiceState,
+};
+use weft_model::view::View;
+
+use entry::Entry;
+pub use entry::{Found, STALE_AFTER, Storage};
+
+/// Most projects of removed hosts that a host announces without having a part of them.
+const MAX_LOST_PROJECTS: usize = 32;
+
+/// This host's containers by project and service.
+pub type FoundProjects = BTreeMap<String, BTreeMap<String, Found>>;
+
+pub struct Facts<'a> {
+    pub view: &'a View,
+    pub held: &'a BTreeMap<String, HeldProject>,
+    /// `None` while the engine does not answer.
+    pub found: Option<&'a FoundProjects>,
+    /// The engine's volumes, if they were listed after `found`.
+    pub volumes: Option<&'a BTreeSet<String>>,
+    /// Whether the process with this id exists.
+    pub is_running: &'a dyn Fn(u32) -> bool,
+    pub now: Instant,
+    /// Random number for the groups of new copies.
+    pub new_group: u32,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Ledger {
+    projects: BTreeMap<String, Project>,
+    /// An update has run since the daemon started. Before that, an older weft may have run.
+    is_current: bool,
+}
+
+/// The stored row of a project.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Project {
+    services: BTreeMap<String, Entry>,
+    file: Vec<ServiceDefinition>,
+}
+
+/// Another host has a copy that the command did not know of.
+#[derive(Debug)]
+pub struct Outdated;
+
+impl Ledger {
+    pub fn restore(projects: BTreeMap<String, Project>) -> Self {
+        Self {
+            projects,
+            is_current: false,
+        }
+    }
+
+    pub fn rows(&self) -> &BTreeMap<String, Project> {
+        &self.projects
+    }
+
+    /// Whether an update is due soon, even if nothing changes.
+    pub(super) fn has_timers(&self) -> bool {
+        let mut entries = self.projects.values().flat_map(|p| p.services.values());
+        entries.any(Entry::has_timer)
+    }
+
+    /// Whether a home depends on the existence of volumes.
+    pub(super) fn has_volumes(&self) -> bool {
+        let mut entries = self.projects.values().flat_map(|p| p.services.values());
+        entries.any(Entry::has_volumes)
+    }
+
+    /// Whether the request is only for services that belong to this host already.
+    pub(super) fn has_homes_for(&self, request: &ClaimRequest) -> bool {
+        let home = |name| {
+            self.projects
+                .get(&request.project)?
+                .services
+                .get(name)?
+                .home()
+        };
+        request.claims.keys().all(|name| home(name).is_some())
+    }
+
+    pub fn update(&mut self, facts: &Facts<'_>) {
+        let view = facts.view;
+        let copies = view.copies();
+        let others = view.homes.iter().filter(|(node, _)| *node != view.me);
+        let held_by_others = others
+            .filter(|(_, part)| part.is_held)
+            .map(|(_, part)| &*part.project);
+        let lost = copies
+            .iter()
+            .filter(|(_, all)| all.values().any(Copies::is_lost));
+        let managed: BTreeSet<&str> = held_by_others
+            .chain(facts.held.keys().map(String::as_str))
+            .chain(lost.map(|(name, _)| *name))
+            .collect();
+
+        self.projects.retain(|name, project| {
+            let mut entries = project.services.values();
+            managed.contains(name.as_str()) || entries.any(|e| e.has_timer() || e.is_lost(view))
+        });
+        for name in managed {
+            self.open(name, view, facts.held.get(name));
+        }
+        self.is_current = true;
+
+        let none = ProjectCopies::new();
+        for (name, project) in &mut self.projects {
+            project.update(name, copies.get(name.as_str()).unwrap_or(&none), facts);
+        }
+    }
+
+    /// Returns a project, with the copies that this host has announced without a ledger.
+    fn open(&mut self, name: &str, view: &View, held: Option<&HeldProject>) -> &mut Project {
+        let is_new = !self.projects.contains_key(name);
+        let project = self.projects.entry(name.to_owned()).or_default();
+        if !is_new && self.is_current {
+            return project;
+        }
+
+        let copies = view.copies_of(name);
+        let own = view.parts_of(name).filter(|(node, _)| *node == view.me);
+        for service in own.flat_map(|(_, part)| &part.services) {
+            let announced = copies.get(&service.name).and_then(Copies::own);
+            let copy = match (announced, service.state) {
+                (_, ServiceState::Planned) => continue,
+                (Some(own), _) => own.copy,
+                // A command has ended this home, and left the data.
+                (None, ServiceState::Removed) => continue,
+                (None, state) => ServiceCopy::inherited(state, service.has_volume),
+            };
+            let paths = held.and_then(|held| held.data.get(&service.name));
+            let storage = storage_at(paths.into_iter().flatten());
+            project.entry(name, &service.name).inherit(copy, storage);
+        }
+        project
+    }
+
+    /// Makes all claims of a command, or none. An update must follow.
+    pub fn claim(
+        &mut self,
+        request: &ClaimRequest,
+        view: &View,
+        new_group: u32,
+    ) -> Result<(), Outdated> {
+        let all = view.copies_of(&request.project);
+        let none = Copies::default();
+        let copies = |service: &str| all.get(service).unwrap_or(&none);
+        for (service, claim) in &request.claims {
+            let mut others = copies(service).homes().filter(|one| !one.local);
+            if others.any(|one| !claim.known.contains(&one.node)) {
+                return Err(Outdated);
+            }
+        }
+
+        let project = self.open(&request.project, view, None);
+        project.file.clone_from(&request.file);
+        for (service, claim) in request
+            .claims
+            .iter()
+            .filter(|(_, c)| c.role != CopyRole::Spare)
+        {
+            let entry = project.entry(&request.project, service);
+            entry.claim(claim, request.pid, copies(service), new_group);
+        }
+        Ok(())
+    }
+
+    pub fn vacate(&mut self, request: &VacateRequest) {
+        let project = self.projects.get_mut(&request.project);
+        for (name, entry) in project
+            .into_iter()
+            .flat_map(|project| &mut project.services)
+        {
+            if request.services.is_empty() || request.services.contains(name) {
+                entry.vacate(request.with_data);
+            }
+        }
+    }
+
+    /// Ends the homes without containers. The others end when their containers are on bridges.
+    pub fn release(&mut self, project: &str, view: &View) {
+        let project = self.projects.get_mut(project);
+        for entry in project
+            .into_iter()
+            .flat_map(|project| project.services.values_mut())
+        {
+            entry.vacate(true);
+            entry.forget_loss(view);
+        }
+    }
+
+    /// `claiming` is the project for which this host wants other hosts to wait.
+    pub fn homes(
+        &self,
+        view: &View,
+        held: &BTreeMap<String, HeldProject>,
+        claiming: Option<&str>,
+    ) -> Vec<ProjectHomes> {
+        let copies = view.copies();
+        let mut records = Vec::new();
+        let mut lost_projects = 0;
+        for (name, project) in &self.projects {
+            let is_held = held.contains_key(name);
+            let is_claiming = claiming == Some(name);
+
+            // A host that only forwards the project's ports has nothing to say, as long as all
+            // hosts would make the same choice.
+            if !is_held && !is_claiming && !project.has_copies() {
+                let is_lost = project.services.values().any(|entry| entry.is_lost(view));
+                lost_projects += usize::from(is_lost);
+                let mut services = copies
+                    .get(name.as_str())
+                    .into_iter()
+                    .flat_map(BTreeMap::values);
+                let has_rivals = services.any(|one| one.has_data() && one.groups().len() > 1);
+                if !(has_rivals || (is_lost && lost_projects <= MAX_LOST_PROJECTS)) {
+                    continue;
+                }
+            }
+
+            records.extend(
+                project
+                    .parts()
+                    .into_iter()
+                    .map(|(index, entries)| ProjectHomes {
+                        project: name.clone(),
+                        index,
+                        is_held,
+                        is_claiming: is_claiming && index == 0,
+                        entries,
+                    }),
+            );
+        }
+        records
+    }
+
+    /// Makes [`Self::homes`] list a project that no host has used `weft compose` for yet.
+    pub(super) fn prepare_claim(&mut self, project: &str, view: &View) {
+        self.open(project, view, None);
+    }
+
+    pub fn files(&self) -> Vec<ProjectFile> {
+        let present = self
+            .projects
+            .iter()
+            .filter(|(_, project)| project.has_copies());
+        present
+            .flat_map(|(name, project)| ProjectFile::split(name, &project.file))
+            .collect()
+    }
+}
+
+impl Project {
+    fn has_copies(&self) -> bool {
+        self.services
+            .values()
+            .any(|entry| entry.announced().is_some())
+    }
+
+    fn entry(&mut self, project: &str, service: &String) -> &mut Entry {
+        if !self.services.contains_key(service) {
+            let part = (0..u8::MAX).find(|index| {
+                let inside = self
+                    .services
+                    .iter()
+                    .filter(|(_, entry)| entry.part() == *index);
+                ProjectHomes::has_room(project, inside.map(|(name, _)| name).chain([service]))
+            });
+            self.services
+                .insert(service.clone(), Entry::in_part(part.unwrap_or(u8::MAX)));
+        }
+        self.services
+            .get_mut(service)
+            .expect("it was just inserted")
+    }
+
+    /// Returns the entries by the index of their record. The first record always exists.
+    fn parts(&self) -> BTreeMap<u8, Vec<HomeEntry>> {
+        let mut parts = BTreeMap::from([(0, Vec::new())]);
+        for (service, entry) in &self.services {
+            parts.entry(entry.part()).or_default().push(HomeEntry {
+                service: service.clone(),
+                copy: entry.announced(),
+                used: entry.used(),
+            });
+        }
+        parts
+    }
+
+    fn update(&mut self, name: &str, all: &ProjectCopies, facts: &Facts<'_>) {
+        let found = facts.found.and_then(|projects| projects.get(name));
+        let with_data = all.iter().filter(|(_, copies)| copies.has_data());
+        let with_containers = found.into_iter().flat_map(BTreeMap::keys);
+        for service in with_data.map(|(service, _)| service).chain(with_containers) {
+            self.entry(name, service);
+        }
+
+        let none = Copies::default();
+        let mut is_data_deleted = false;
+        for (service, entry) in &mut self.services {
+            let copies = all.get(service).unwrap_or(&none);
+            if facts.found.is_none() {
+                entry.observe_nothing();
+            } else {
+                match found.and_then(|services| services.get(service)) {
+                    Some(found) => entry.observe(found, copies, facts.new_group),
+                    None => is_data_deleted |= entry.observe_absence(facts.volumes),
+                }
+                entry.expire_claim(facts.now, facts.is_running);
+                entry.retire_if_stale(copies, facts.now);
+            }
+            entry.choose(copies, facts.view);
+        }
+
+        // That is all that the daemon sees of a plain `docker compose down -v`.
+        if is_data_deleted && found.is_none() {
+            self.services
+                .values_mut()
+                .for_each(|entry| entry.vacate(false));
+        }
+        self.services.retain(|_, entry| !entry.is_empty());
+    }
+}
+
+/// Converts [`HeldProject::data`], in which a volume is `.../NAME/_data`.
+fn storage_at<'a>(paths: impl Iterator<Item = &'a String>) -> Storage {
+    let mut storage = Storage::default();
+    for path in paths {
+        match path
+            .strip_suffix("/_data")
+            .and_then(|rest| rest.rsplit_once("/volumes/"))
+        {
+            Some((_, name)) => drop(storage.volumes.insert(name.to_owned())),
+            None => storage.has_directory = true,
+        }
+    }
+    storage
+}

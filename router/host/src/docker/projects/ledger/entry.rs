@@ -1,0 +1,324 @@
+//! Decides about this host's copy of one service, and about the copies that its clients use.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use weft_model::compose::Claim;
+use weft_model::homes::{Copies, HostCopy};
+use weft_model::objects::{CopyRole, CopyState, ServiceCopy, UsedGroup};
+use weft_model::view::View;
+
+/// How long a copy can be stopped while clients write to another one of its group. A restart takes
+/// less.
+pub const STALE_AFTER: Duration = Duration::from_secs(5);
+/// How long a claim outlasts its command. The engine's events can arrive after the command's end.
+const CLAIM_GRACE: Duration = Duration::from_secs(2);
+
+/// The containers that this host has of a service.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// They are in one of weft's networks, or their project is held.
+    pub is_on_weft: bool,
+    /// As in [`CopyState::Active`].
+    pub is_active: bool,
+    pub is_replicated: bool,
+    pub storage: Storage,
+}
+
+/// The places in which containers store data.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Storage {
+    /// Names of the engine's volumes.
+    pub volumes: BTreeSet<String>,
+    /// A directory that seems deleted can be on a disk that is not mounted yet. So only a command
+    /// ends the home of such data.
+    pub has_directory: bool,
+}
+
+impl Storage {
+    pub fn is_empty(&self) -> bool {
+        self.volumes.is_empty() && !self.has_directory
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Entry {
+    /// Index of the record that has this entry.
+    part: u8,
+    copy: Option<ServiceCopy>,
+    storage: Storage,
+    claim: Option<PendingClaim>,
+    used: Option<UsedGroup>,
+    #[serde(skip)]
+    outdated_since: Option<Instant>,
+}
+
+/// The copy that a command is about to start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct PendingClaim {
+    copy: ServiceCopy,
+    pid: u32,
+    #[serde(skip)]
+    ended: Option<Instant>,
+}
+
+/// Returns the other hosts' homes of a service with data. The view of this host's copy can be old.
+fn other_homes(copies: &Copies) -> impl Iterator<Item = &HostCopy> + Clone {
+    copies.primaries().filter(|one| !one.local)
+}
+
+impl Entry {
+    pub(super) fn in_part(part: u8) -> Self {
+        Self {
+            part,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn part(&self) -> u8 {
+        self.part
+    }
+
+    pub(super) fn used(&self) -> Option<UsedGroup> {
+        self.used
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.announced().is_none() && self.used.is_none()
+    }
+
+    pub(super) fn has_timer(&self) -> bool {
+        self.claim.is_some() || self.outdated_since.is_some()
+    }
+
+    pub(super) fn has_volumes(&self) -> bool {
+        self.copy.is_some() && !self.storage.volumes.is_empty()
+    }
+
+    pub(super) fn is_lost(&self, view: &View) -> bool {
+        self.used.is_some_and(|used| !view.has_member(used.host))
+    }
+
+    pub(super) fn home(&self) -> Option<ServiceCopy> {
+        self.copy.filter(|copy| copy.role != CopyRole::Spare)
+    }
+
+    pub(super) fn announced(&self) -> Option<ServiceCopy> {
+        let claimed = self.claim.as_ref().map(|claim| claim.copy);
+        self.home().or(claimed).or(self.copy)
+    }
+
+    /// Accepts a copy that existed before this entry.
+    pub(super) fn inherit(&mut self, copy: ServiceCopy, storage: Storage) {
+        if self.announced().is_none() {
+            let group = self.used.map_or(copy.group, |used| used.group);
+            self.copy = Some(ServiceCopy { group, ..copy });
+            self.storage = storage;
+        }
+    }
+
+    /// `new_group` is a number that no copy of the service has.
+    pub(super) fn claim(&mut self, claim: &Claim, pid: u32, copies: &Copies, new_group: u32) {
+        let (role, (group, rank)) = match (claim.role, self.announced()) {
+            (CopyRole::Requested, _) => (claim.role, self.requested_place(copies, new_group)),
+            // Another command on this host was faster.
+            (_, Some(own)) if own.role != CopyRole::Spare => (own.role, (own.group, own.rank)),
+            (role, _) => (role, (new_group, 0)),
+        };
+        let copy = ServiceCopy {
+            role,
+            state: CopyState::Planned,
+            has_data: claim.has_data,
+            group,
+            rank,
+        };
+        self.claim = Some(PendingClaim {
+            copy,
+            pid,
+            ended: None,
+        });
+    }
+
+    /// Returns group and rank of a copy that a user asks for.
+    fn requested_place(&self, copies: &Copies, new_group: u32) -> (u32, u32) {
+        let of_homes = other_homes(copies).map(|one| (one.copy.group, one.copy.rank));
+        let uses = copies.uses.iter().map(|one| one.used).chain(self.used);
+        let mut known = of_homes.chain(uses.map(|used| (used.group, used.rank)));
+        let highest = known.clone().map(|(_, rank)| rank).max();
+        let next_rank = highest.unwrap_or(0).saturating_add(1);
+
+        // People name the services of a host at each `up`, which must change nothing.
+        if let Some(own) = self.announced().filter(ServiceCopy::is_primary) {
+            let is_contested = known.any(|(group, rank)| group != own.group && rank >= own.rank);
+            return (own.group, if is_contested { next_rank } else { own.rank });
+        }
+
+        // Beside a copy that works, the user adds one. Otherwise the new copy replaces it.
+        let beside = other_homes(copies).find(|one| {
+            let is_coming = one.is_alive && one.copy.state == CopyState::Planned;
+            let is_used = self.used.is_none_or(|used| used.group == one.copy.group);
+            is_used && (one.is_active() || is_coming || !one.copy.has_data)
+        });
+        (beside.map_or(new_group, |one| one.copy.group), next_rank)
+    }
+
+    pub(super) fn expire_claim(&mut self, now: Instant, is_running: impl Fn(u32) -> bool) {
+        if let Some(claim) = &mut self.claim
+            && !is_running(claim.pid)
+            && now - *claim.ended.get_or_insert(now) >= CLAIM_GRACE
+        {
+            self.claim = None;
+        }
+    }
+
+    /// Updates the copy from the containers of the service.
+    pub(super) fn observe(&mut self, found: &Found, copies: &Copies, new_group: u32) {
+        if !found.is_on_weft {
+            self.copy = None;
+            return;
+        }
+
+        let has_data = !found.storage.is_empty() && !found.is_replicated;
+        let known = self.claim.as_ref().map(|claim| claim.copy).or(self.copy);
+        let is_taken = other_homes(copies).next().is_some() || copies.is_lost();
+        let role = match known.map(|copy| copy.role) {
+            _ if found.is_replicated => CopyRole::Requested,
+            Some(role @ (CopyRole::First | CopyRole::Requested)) => role,
+            // Its data is empty or stale, whatever has become of the home.
+            Some(CopyRole::Spare) if has_data => CopyRole::Spare,
+            _ if !is_taken => CopyRole::First,
+            Some(CopyRole::Replica) if !has_data => CopyRole::Replica,
+            _ => CopyRole::Spare,
+        };
+        let (group, rank) = match known {
+            Some(known) if known.role == role => (known.group, known.rank),
+            _ if role == CopyRole::Requested => self.requested_place(copies, new_group),
+            _ => (new_group, 0),
+        };
+
+        let state = if found.is_active {
+            self.claim = None;
+            CopyState::Active
+        } else {
+            CopyState::Stopped
+        };
+        self.storage.clone_from(&found.storage);
+        self.copy = Some(ServiceCopy {
+            role,
+            state,
+            has_data,
+            group,
+            rank,
+        });
+    }
+
+    /// Updates a copy without containers. Returns whether its last volume has just been deleted.
+    /// `volumes` are all that the engine has, if they are known.
+    pub(super) fn observe_absence(&mut self, volumes: Option<&BTreeSet<String>>) -> bool {
+        let Some(copy) = &mut self.copy else {
+            return false;
+        };
+        copy.state = CopyState::Removed;
+
+        let had_storage = !self.storage.is_empty();
+        if let Some(existing) = volumes {
+            self.storage.volumes.retain(|name| existing.contains(name));
+        }
+        let is_deleted = had_storage && self.storage.is_empty();
+        if is_deleted || (copy.role == CopyRole::Spare && !had_storage) {
+            self.copy = None;
+        }
+        is_deleted
+    }
+
+    /// Updates the copy while the engine does not answer.
+    pub(super) fn observe_nothing(&mut self) {
+        self.outdated_since = None;
+        if let Some(copy) = &mut self.copy
+            && copy.state == CopyState::Active
+        {
+            copy.state = CopyState::Stopped;
+        }
+    }
+
+    /// Ends the home of a copy without containers.
+    pub(super) fn vacate(&mut self, with_data: bool) {
+        self.copy
+            .take_if(|copy| copy.state == CopyState::Removed && (with_data || !copy.has_data));
+    }
+
+    pub(super) fn forget_loss(&mut self, view: &View) {
+        if self.is_lost(view) {
+            self.used = None;
+        }
+    }
+
+    /// Turns a home into a spare if it is stopped while clients have gone on to another copy.
+    pub(super) fn retire_if_stale(&mut self, copies: &Copies, now: Instant) {
+        let since = self.outdated_since.take().unwrap_or(now);
+        let Some(own) = &mut self.copy else {
+            return;
+        };
+        let is_stopped = own.state != CopyState::Active && self.claim.is_none();
+        if !own.is_primary() || !own.has_data || !is_stopped {
+            return;
+        }
+
+        let newer: Vec<&HostCopy> = other_homes(copies)
+            .filter(|one| one.outdates(own))
+            .collect();
+        if newer.is_empty() {
+            return;
+        }
+        let is_replaced = newer.iter().any(|one| one.copy.group != own.group);
+        if is_replaced || now - since >= STALE_AFTER {
+            own.role = CopyRole::Spare;
+        } else {
+            self.outdated_since = Some(since);
+        }
+    }
+
+    /// Selects the group for this host's clients.
+    pub(super) fn choose(&mut self, copies: &Copies, view: &View) {
+        if let Some(own) = self.copy.filter(ServiceCopy::is_primary) {
+            self.used = own.has_data.then_some(UsedGroup {
+                group: own.group,
+                rank: own.rank,
+                host: (&view.me).into(),
+            });
+            return;
+        }
+
+        let homes = other_homes(copies).filter(|one| one.copy.state != CopyState::Planned);
+        let order = |one: &&HostCopy| (one.copy.rank, one.copy.group, one.host);
+        let latest = homes.clone().max_by_key(order);
+        let chosen = match self.used {
+            None => latest,
+            Some(used) => {
+                let mut own = homes.clone().filter(|one| one.copy.group == used.group);
+                let present = own.clone().max_by_key(order);
+                let rank = present.map_or(used.rank, |one| one.copy.rank);
+                let requested = latest.filter(|one| one.copy.rank > rank);
+                match present {
+                    Some(_) if own.any(HostCopy::is_active) => present,
+                    Some(_) => requested.or(present),
+                    // Nobody has given this data up, so only a request replaces it.
+                    None if self.is_lost(view) && requested.is_none() => return,
+                    None => latest,
+                }
+            }
+        };
+
+        self.used = match chosen {
+            Some(one) if homes.clone().any(|home| home.copy.has_data) => Some(UsedGroup {
+                group: one.copy.group,
+                rank: one.copy.rank,
+                host: one.host,
+            }),
+            _ => None,
+        };
+    }
+}

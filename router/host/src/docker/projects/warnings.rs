@@ -1,0 +1,91 @@
+//! Warnings about the data of Compose projects. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_model::NodeName;
+use weft_model::homes::{Copies, HostCopy, ProjectCopies, split_volumes};
+use weft_model::objects::CopyState;
+use weft_model::view::View;
+
+use crate::members::plain;
+use crate::warning::DaemonWarning;
+use crate::warning::project::ProjectWarning;
+
+pub fn warnings(view: &View) -> Vec<DaemonWarning> {
+    let mut warnings = Vec::new();
+    for (project, services) in view.copies() {
+        // A project that has left with its only host concerns nobody.
+        let has_rest = services.values().any(|copies| !copies.all.is_empty());
+        for (service, copies) in &services {
+            if has_rest {
+                warnings.extend(of_service(project, service, copies));
+            }
+        }
+        warnings.extend(of_volumes(view, project, &services));
+    }
+    warnings.into_iter().map(DaemonWarning::Project).collect()
+}
+
+fn has_containers(one: &&HostCopy) -> bool {
+    matches!(one.copy.state, CopyState::Active | CopyState::Stopped)
+}
+
+fn names<'a>(copies: impl Iterator<Item = &'a HostCopy>) -> Vec<NodeName> {
+    let sorted: BTreeSet<NodeName> = copies.map(|one| one.node.clone()).collect();
+    sorted.into_iter().collect()
+}
+
+fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWarning> {
+    let project = plain(project.to_owned());
+    let service = plain(service.to_owned());
+    if copies.is_lost() {
+        return Some(ProjectWarning::HomeLost { project, service });
+    }
+
+    let homes = copies
+        .primaries()
+        .filter(|one| one.copy.state != CopyState::Planned);
+    let groups: BTreeSet<u32> = homes.clone().map(|one| one.copy.group).collect();
+    let is_divided = copies.has_data() && groups.len() > 1;
+    let in_use = homes
+        .clone()
+        .filter(has_containers)
+        .filter(|one| one.copy.has_data);
+    let others = copies.all.iter().filter(|one| !one.copy.is_primary());
+    let spares = others
+        .filter(has_containers)
+        .filter(|one| copies.is_spare(one.host));
+
+    let spare = names(spares.clone());
+    (is_divided || in_use.count() > 1 || !spare.is_empty()).then(|| ProjectWarning::SecondCopy {
+        project,
+        service,
+        nodes: names(homes.chain(spares)),
+        spare,
+        divided: is_divided,
+    })
+}
+
+fn of_volumes(view: &View, project: &str, services: &ProjectCopies) -> Vec<ProjectWarning> {
+    let hosts_of = |service: &str| {
+        let homes = services.get(service).into_iter().flat_map(Copies::homes);
+        homes
+            .filter(has_containers)
+            .map(|one| one.node.clone())
+            .collect()
+    };
+    let files = view.files_of(project).into_values();
+    let split = files.flat_map(|file| split_volumes(&file, hosts_of));
+    let by_volume: BTreeMap<String, _> = split.map(|one| (one.volume.clone(), one)).collect();
+
+    let warnings = by_volume.into_values().map(|mut split| {
+        for text in [&mut split.volume, &mut split.service, &mut split.other] {
+            *text = plain(std::mem::take(text));
+        }
+        ProjectWarning::VolumeSplit {
+            project: plain(project.to_owned()),
+            split,
+        }
+    });
+    warnings.collect()
+}

@@ -1,0 +1,103 @@
+//! Warnings about the data of Compose projects.
+
+use std::fmt::{self, Display};
+
+use serde::Serialize;
+use weft_model::NodeName;
+use weft_model::homes::SplitVolume;
+
+/// The code of a warning is the variant's name in kebab case and never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "code", rename_all = "kebab-case")]
+pub enum ProjectWarning {
+    /// A service with data has several copies, or only a spare one.
+    SecondCopy {
+        project: String,
+        service: String,
+        nodes: Vec<NodeName>,
+        /// Those of `nodes` whose copy no client uses.
+        spare: Vec<NodeName>,
+        /// The other copies each have their own clients.
+        divided: bool,
+    },
+    /// The host with the data of a service was removed from the cluster.
+    HomeLost { project: String, service: String },
+    VolumeSplit {
+        project: String,
+        #[serde(flatten)]
+        split: SplitVolume,
+    },
+}
+
+/// Returns a text such as `h1 and h2`.
+pub fn joined<'a>(nodes: impl IntoIterator<Item = &'a NodeName>) -> String {
+    let names: Vec<&str> = nodes.into_iter().map(NodeName::as_str).collect();
+    names.join(" and ")
+}
+
+/// Describes the problem and its remedies.
+pub fn split_text(split: &SplitVolume) -> String {
+    let SplitVolume {
+        volume,
+        service,
+        node,
+        other,
+        other_node,
+    } = split;
+    format!(
+        "{service} on {node} and {other} on {other_node} share volume {volume}, but each host has \
+         its own; run both on one host. If all hosts have the same files there, give one of the \
+         services the label weft.replicated=true"
+    )
+}
+
+impl Display for ProjectWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::SecondCopy {
+                project,
+                service,
+                nodes,
+                spare,
+                divided,
+            } => {
+                let homes = joined(nodes.iter().filter(|node| !spare.contains(node)));
+                write!(f, "service {service} of project {project} has ")?;
+                if *divided {
+                    write!(
+                        f,
+                        "separate data on {homes}, and each copy keeps its clients; choose one. \
+                         On its host, run: weft compose up -d {service}; then on the other: weft \
+                         compose down {service}"
+                    )
+                } else if spare.is_empty() {
+                    write!(
+                        f,
+                        "containers on {homes}, each with its own data, and clients use all that \
+                         run. If that is intended, give it the label weft.replicated=true. \
+                         Otherwise run on the wrong host: docker compose rm --stop {service}"
+                    )
+                } else {
+                    write!(f, "a spare copy on {}, which no client uses", joined(spare))?;
+                    if !homes.is_empty() {
+                        write!(f, "; its home is {homes}")?;
+                    }
+                    write!(
+                        f,
+                        ". To remove the spare, run there: weft compose down {service}; to use it \
+                         instead, stop any other copy and run: weft compose up -d {service}"
+                    )
+                }
+            }
+            Self::HomeLost { project, service } => write!(
+                f,
+                "the data of service {service} of project {project} is on a host that was removed \
+                 from the cluster; restore it on another host, and run there: weft compose up -d \
+                 {service}"
+            ),
+            Self::VolumeSplit { project, split } => {
+                write!(f, "in project {project}, {}", split_text(split))
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! The copies of each Compose service on all hosts, and which of them this host's clients use.
+//!
+//! Each host writes only about itself: its own copy, and the group of copies that its clients use.
+//! All other copies of a service with data are *spare* for these clients. So a new record never
+//! takes clients away: their host has to change its own record.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::objects::{
+    CopyRole, CopyState, HostPrefix, Liveness, Member, SERVICE_TAG_LABEL, ServiceCopy,
+    ServiceDefinition, ServiceState, UsedGroup, service_tag,
+};
+use crate::view::View;
+use crate::{NodeId, NodeName};
+
+/// The copies of a project's services, by service.
+pub type ProjectCopies = BTreeMap<String, Copies>;
+
+/// The copies of one service, as this host knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Copies {
+    pub all: Vec<HostCopy>,
+    /// The groups that hosts have announced for their clients.
+    pub uses: Vec<HostUse>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostCopy {
+    pub host: HostPrefix,
+    pub node: NodeName,
+    pub local: bool,
+    /// The host answers, so `copy` is up to date.
+    pub is_alive: bool,
+    pub copy: ServiceCopy,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HostUse {
+    pub local: bool,
+    pub used: UsedGroup,
+    /// The group's host was removed from the cluster.
+    pub is_lost: bool,
+}
+
+impl ServiceCopy {
+    /// Returns a copy from a time without homes. Clients have used all such copies together.
+    pub fn inherited(state: ServiceState, has_volume: bool) -> Self {
+        let state = match state {
+            ServiceState::Planned => CopyState::Planned,
+            ServiceState::Removed => CopyState::Removed,
+            ServiceState::Exited(_) | ServiceState::Unknown => CopyState::Stopped,
+            _ => CopyState::Active,
+        };
+        Self {
+            role: CopyRole::Requested,
+            state,
+            has_data: has_volume || state == CopyState::Removed,
+            group: 0,
+            rank: 0,
+        }
+    }
+
+    /// Whether it is a home even if the service has data.
+    pub fn is_primary(&self) -> bool {
+        matches!(self.role, CopyRole::First | CopyRole::Requested)
+    }
+}
+
+impl HostCopy {
+    fn new(view: &View, member: &Member, copy: ServiceCopy) -> Self {
+        Self {
+            host: (&member.id).into(),
+            node: member.name.clone(),
+            local: member.id == view.me,
+            is_alive: member.liveness == Liveness::Alive,
+            copy,
+        }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.is_alive && self.copy.state == CopyState::Active
+    }
+
+    /// Whether clients write to this home instead of `stopped`, whose data thus becomes stale.
+    /// Inherited copies are exempt among each other, because they have worked that way so far.
+    pub fn outdates(&self, stopped: &ServiceCopy) -> bool {
+        if self.copy.group == stopped.group {
+            self.is_active() && self.copy.rank.max(stopped.rank) > 0
+        } else {
+            self.copy.state != CopyState::Planned && self.copy.rank > stopped.rank
+        }
+    }
+}
+
+impl Copies {
+    pub fn own(&self) -> Option<&HostCopy> {
+        self.all.iter().find(|one| one.local)
+    }
+
+    pub fn primaries(&self) -> impl Iterator<Item = &HostCopy> + Clone {
+        self.all.iter().filter(|one| one.copy.is_primary())
+    }
+
+    pub fn has_data(&self) -> bool {
+        self.primaries().any(|one| one.copy.has_data) || self.is_lost()
+    }
+
+    pub fn homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
+        let has_data = self.has_data();
+        self.all.iter().filter(move |one| {
+            one.copy.is_primary() || (one.copy.role == CopyRole::Replica && !has_data)
+        })
+    }
+
+    pub fn groups(&self) -> BTreeSet<u32> {
+        self.primaries().map(|one| one.copy.group).collect()
+    }
+
+    /// Whether the data for this host's clients was on a host that is removed from the cluster.
+    pub fn is_lost(&self) -> bool {
+        let groups = self.groups();
+        let mut lost = self.uses.iter().filter(|one| one.is_lost);
+        match self.used_group() {
+            Some(group) if groups.contains(&group) => false,
+            _ => lost.any(|one| one.local || groups.is_empty()),
+        }
+    }
+
+    /// Returns the group that this host's clients use. Of several groups, they use none until this
+    /// host has announced its choice.
+    pub fn used_group(&self) -> Option<u32> {
+        if let Some(own) = self.primaries().find(|one| one.local) {
+            return Some(own.copy.group);
+        }
+        if let Some(own) = self.uses.iter().find(|one| one.local) {
+            return Some(own.used.group);
+        }
+
+        let mut groups = self.groups();
+        let first = groups.pop_first();
+        if groups.is_empty() { first } else { None }
+    }
+
+    /// Whether this host's clients must not use the containers on `host`.
+    pub fn is_spare(&self, host: HostPrefix) -> bool {
+        // The host may not have announced its copy yet.
+        let Some(HostCopy { copy, .. }) = self.all.iter().find(|one| one.host == host) else {
+            return self.has_data();
+        };
+        let is_used = copy.is_primary() && self.used_group() == Some(copy.group);
+        (copy.has_data || self.has_data()) && !is_used
+    }
+}
+
+impl View {
+    /// Returns the copies of the services of all projects.
+    pub fn copies(&self) -> BTreeMap<&str, ProjectCopies> {
+        self.copies_where(|_| true)
+    }
+
+    pub fn copies_of(&self, project: &str) -> ProjectCopies {
+        let mut selected = self.copies_where(|name| name == project);
+        selected.remove(project).unwrap_or_default()
+    }
+
+    fn copies_where(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<&str, ProjectCopies> {
+        let mut projects: BTreeMap<&str, ProjectCopies> = BTreeMap::new();
+        let mut announced = BTreeSet::new();
+
+        for (node, part) in self.homes.iter().filter(|(_, p)| is_selected(&p.project)) {
+            let Some(member) = self.member(node) else {
+                continue;
+            };
+            announced.insert((node, &part.project));
+
+            let services = projects.entry(&part.project).or_default();
+            for entry in &part.entries {
+                let copies = services.entry(entry.service.clone()).or_default();
+                copies
+                    .all
+                    .extend(entry.copy.map(|copy| HostCopy::new(self, member, copy)));
+                copies.uses.extend(entry.used.map(|used| HostUse {
+                    local: *node == self.me,
+                    used,
+                    is_lost: !self.has_member(used.host),
+                }));
+            }
+        }
+
+        // A host announces homes before parts. So parts alone are those of an older weft, or of a
+        // project for which no host had used `weft compose`.
+        for (node, part) in self
+            .projects
+            .iter()
+            .filter(|(_, p)| is_selected(&p.project))
+        {
+            if !announced.contains(&(node, &part.project))
+                && let Some(member) = self.member(node)
+            {
+                let services = projects.entry(&part.project).or_default();
+                for service in part
+                    .services
+                    .iter()
+                    .filter(|s| s.state != ServiceState::Planned)
+                {
+                    let copy = ServiceCopy::inherited(service.state, service.has_volume);
+                    let copies = services.entry(service.name.clone()).or_default();
+                    copies.all.push(HostCopy::new(self, member, copy));
+                }
+            }
+        }
+        projects
+    }
+
+    pub fn has_member(&self, host: HostPrefix) -> bool {
+        self.members
+            .iter()
+            .any(|member| member.id.0.starts_with(&host.0))
+    }
+
+    /// Returns the services in each member's file of a project.
+    pub fn files_of(&self, project: &str) -> BTreeMap<NodeId, Vec<ServiceDefinition>> {
+        let mut files: BTreeMap<NodeId, Vec<ServiceDefinition>> = BTreeMap::new();
+        for (node, part) in self.files.iter().filter(|(_, p)| p.project == project) {
+            files
+                .entry(*node)
+                .or_default()
+                .extend(part.services.iter().cloned());
+        }
+        files
+    }
+
+    /// Sets [`Endpoint::is_spare`](crate::objects::Endpoint) from the other fields. Projects that
+    /// never used `weft compose` have no spares.
+    pub fn mark_spares(&mut self) {
+        let with_homes: BTreeSet<&str> = self.homes.iter().map(|(_, p)| &*p.project).collect();
+        let mut by_tag = BTreeMap::new();
+        for (project, services) in self.copies_where(|name| with_homes.contains(name)) {
+            let tagged = services.into_iter();
+            by_tag.extend(tagged.map(|(name, copies)| (service_tag(project, &name), copies)));
+        }
+        if by_tag.is_empty() {
+            return;
+        }
+
+        let away = self.away.iter_mut().map(|away| &mut away.endpoint);
+        for endpoint in self
+            .endpoints
+            .iter_mut()
+            .chain(&mut self.awaited)
+            .chain(away)
+        {
+            let copies = endpoint
+                .labels
+                .get(SERVICE_TAG_LABEL)
+                .and_then(|tag| by_tag.get(tag));
+            endpoint.is_spare =
+                copies.is_some_and(|copies| copies.is_spare((&endpoint.node).into()));
+        }
+    }
+
+    /// Whether a name of a project belongs to a service whose containers on this host are spare.
+    pub fn is_spare_here(&self, project: &str, name: &str) -> bool {
+        if self.homes.iter().all(|(_, part)| part.project != project) {
+            return false;
+        }
+
+        let copies = self.copies_of(project);
+        let services = self.parts_of(project).flat_map(|(_, part)| &part.services);
+        let named = services.filter(|service| service.query_names().any(|own| own == name));
+        named
+            .map(|service| service.name.as_str())
+            .chain([name])
+            .filter_map(|service| copies.get(service))
+            .any(|copies| copies.is_spare((&self.me).into()))
+    }
+}
+
+/// A volume of which services that are meant to share it have separate copies.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct SplitVolume {
+    pub volume: String,
+    /// A service, and one of its hosts that lacks `other`.
+    pub service: String,
+    pub node: NodeName,
+    pub other: String,
+    pub other_node: NodeName,
+}
+
+/// Returns the volumes of a file that are split. `hosts_of` gets the name of a service.
+pub fn split_volumes(
+    file: &[ServiceDefinition],
+    hosts_of: impl Fn(&str) -> BTreeSet<NodeName>,
+) -> Vec<SplitVolume> {
+    let mut users: BTreeMap<&String, Vec<(&String, BTreeSet<NodeName>)>> = BTreeMap::new();
+    for service in file {
+        for volume in &service.shared {
+            users
+                .entry(volume)
+                .or_default()
+                .push((&service.name, hosts_of(&service.name)));
+        }
+    }
+
+    let split = users.into_iter().filter_map(|(volume, users)| {
+        let mut pairs = users
+            .iter()
+            .flat_map(|one| users.iter().map(move |other| (one, other)));
+        pairs.find_map(|((service, hosts), (other, other_hosts))| {
+            Some(SplitVolume {
+                node: hosts.difference(other_hosts).next()?.clone(),
+                other_node: other_hosts.first()?.clone(),
+                volume: volume.clone(),
+                service: (*service).clone(),
+                other: (*other).clone(),
+            })
+        })
+    });
+    split.collect()
+}

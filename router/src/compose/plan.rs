@@ -1,0 +1,498 @@
+//! Decides which services a command starts on this host, and which it uses on others. No I/O.
+
+mod concerns;
+#[cfg(test)]
+mod stories;
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use weft_host::warning::project::joined;
+use weft_model::NodeName;
+use weft_model::compose::{Claim, ProjectState};
+use weft_model::homes::{Copies, HostCopy};
+use weft_model::objects::{
+    CopyRole, CopyState, HostPrefix, ServiceCopy, ServiceDefinition, ServiceState,
+};
+
+use super::arguments::StartKind;
+use super::constraints::{allowed_hosts, is_global};
+use super::definitions::definitions;
+use super::model::Model;
+use super::rows::{local_row, rows_of};
+pub(super) use concerns::Concern;
+
+/// A command, and the facts about this host's engine that matter for it.
+#[derive(Debug)]
+pub(super) struct Request<'a> {
+    pub(super) kind: StartKind,
+    /// The services that the command names, or else all enabled ones.
+    pub(super) selected: Vec<&'a String>,
+    pub(super) is_named: bool,
+    /// False for `--no-deps`.
+    pub(super) with_dependencies: bool,
+    /// Services whose containers are about to move from bridges to weft.
+    pub(super) on_bridges: BTreeSet<&'a String>,
+    /// Names of the engine's volumes.
+    pub(super) volumes: BTreeSet<String>,
+}
+
+/// The reason why a service starts here, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Decision {
+    Named,
+    /// The container of `run`.
+    OneOff,
+    AtHome,
+    /// Its clients have used this copy on a bridge.
+    FromBridge,
+    /// It has containers here, but no data and no home.
+    Present,
+    /// It has no home yet.
+    First,
+    /// Another copy without data.
+    Replica,
+    /// The command or the file needs a container here, but that is no request for a copy of data.
+    Spare,
+    /// Not here: it has a home on another host.
+    Elsewhere,
+    /// Not here: clients have used another copy while this one was stopped.
+    Stale,
+    /// Not here: a constraint excludes this host.
+    Excluded,
+    /// Not here: it shares a namespace or volumes with a service that does not start here.
+    Separated,
+    /// Only the user can say which data it is to have.
+    Homeless,
+}
+
+/// One service in a plan.
+#[derive(Debug)]
+pub(super) struct Step {
+    pub(super) decision: Decision,
+    copies: Copies,
+    has_data: bool,
+    /// The hosts that its constraints permit.
+    allowed: Option<BTreeSet<NodeName>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan<'a> {
+    /// Services that start here, each after its dependencies.
+    pub(super) here: Vec<&'a String>,
+    /// The command's other services and dependencies.
+    pub(super) elsewhere: BTreeSet<&'a String>,
+    /// All services of the file.
+    pub(super) steps: BTreeMap<&'a String, Step>,
+    pub(super) claims: BTreeMap<String, Claim>,
+    /// The file as other hosts are to see it afterwards.
+    pub(super) file: Vec<ServiceDefinition>,
+    pub(super) concerns: Vec<Concern>,
+}
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error(
+        "{service} must run on the same host as {companion}, which belongs to {hosts}; start it \
+         there, or name {companion} too, to get a second one here"
+    )]
+    Separated {
+        service: String,
+        companion: String,
+        hosts: String,
+    },
+    #[error(
+        "the data of {0} is on a host that was removed from the cluster, so nothing was started; \
+         to start {0} with this host's data, or with none: weft compose up -d {0}"
+    )]
+    Lost(String),
+    #[error(
+        "{0} has no home, and this host's copy is a spare with old or no data, so nothing was \
+         started; to use this copy: weft compose up -d {0}"
+    )]
+    OnlySpare(String),
+}
+
+impl Decision {
+    pub(super) fn starts_here(self) -> bool {
+        !matches!(
+            self,
+            Self::Elsewhere | Self::Stale | Self::Excluded | Self::Separated | Self::Homeless
+        )
+    }
+}
+
+impl Step {
+    fn own_home(&self) -> Option<&HostCopy> {
+        self.copies.homes().find(|one| one.local)
+    }
+
+    fn other_homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
+        self.copies.homes().filter(|one| !one.local)
+    }
+
+    fn allows(&self, host: &NodeName) -> bool {
+        self.allowed
+            .as_ref()
+            .is_none_or(|hosts| hosts.contains(host))
+    }
+
+    /// Returns the other hosts that have the service, or else those that the file permits.
+    pub(super) fn other_hosts(&self) -> String {
+        let homes: BTreeSet<&NodeName> = self.other_homes().map(|one| &one.node).collect();
+        match &self.allowed {
+            _ if !homes.is_empty() => joined(homes),
+            Some(hosts) if hosts.len() == 1 => joined(hosts),
+            Some(hosts) if hosts.is_empty() => "no host".to_owned(),
+            _ => "another host".to_owned(),
+        }
+    }
+
+    pub(super) fn reason(&self) -> &'static str {
+        match self.decision {
+            Decision::Named | Decision::OneOff => "the command names it",
+            Decision::AtHome => "this host is its home",
+            Decision::FromBridge | Decision::Present => "it has containers here",
+            Decision::First => "it has no home yet",
+            Decision::Replica => "a further copy",
+            Decision::Spare => "a spare copy, which no client uses",
+            Decision::Elsewhere | Decision::Homeless => "its home is there",
+            Decision::Stale => "the copy here is stale",
+            Decision::Excluded => "its constraints exclude this host",
+            Decision::Separated => "it shares a namespace or volumes with a service there",
+        }
+    }
+}
+
+impl<'a> Request<'a> {
+    /// All services that may start here.
+    pub(super) fn candidates(&self, model: &'a Model) -> Vec<&'a String> {
+        model.closure(self.selected.iter().copied(), &|_| false)
+    }
+
+    pub(super) fn names(&self, service: &String) -> bool {
+        self.is_named && self.selected.contains(&service)
+    }
+
+    pub(super) fn plan(&self, model: &'a Model, state: &ProjectState) -> Result<Plan<'a>, Refusal> {
+        let planner = Planner::new(self, model, state);
+        let mut steps: BTreeMap<&String, Step> = BTreeMap::new();
+        // Compose lists a service's companions among its dependencies, so they are decided first.
+        for name in model.closure(model.services.keys(), &|_| false) {
+            let mut step = planner.step(name);
+            let is_new = matches!(
+                step.decision,
+                Decision::First | Decision::Replica | Decision::Spare
+            );
+            if is_new && !self.is_named && absent_companion(model, name, &steps).is_some() {
+                step.decision = Decision::Separated;
+            }
+            steps.insert(name, step);
+        }
+
+        let is_left_out = |name: &str| {
+            let name = name.to_owned();
+            let is_concerned = self.with_dependencies || self.selected.contains(&&name);
+            !is_concerned || !steps[&name].decision.starts_here()
+        };
+        let here = model.closure(self.selected.iter().copied(), &is_left_out);
+        let mut elsewhere: BTreeSet<&String> = self.selected.iter().copied().collect();
+        if self.with_dependencies {
+            let needed = here.iter().flat_map(|name| model.dependencies(name));
+            elsewhere.extend(needed.map(|(name, _)| name));
+        }
+        elsewhere.retain(|name| !here.contains(name));
+
+        let mut plan = Plan {
+            claims: planner.claims(&here, &steps),
+            file: planner.file(&here),
+            concerns: Vec::new(),
+            here,
+            elsewhere,
+            steps,
+        };
+        plan.check(model)?;
+        plan.concerns = concerns::find(&planner, &plan);
+        Ok(plan)
+    }
+}
+
+fn absent_companion<'a>(
+    model: &Model,
+    name: &str,
+    steps: &BTreeMap<&'a String, Step>,
+) -> Option<&'a String> {
+    model.services[name].companions().find_map(|companion| {
+        let (name, step) = steps.get_key_value(&companion.to_owned())?;
+        (!step.decision.starts_here()).then_some(*name)
+    })
+}
+
+impl<'a> Plan<'a> {
+    fn check(&self, model: &Model) -> Result<(), Refusal> {
+        for &name in &self.elsewhere {
+            let step = &self.steps[name];
+            match step.decision {
+                Decision::Homeless if step.copies.is_lost() => {
+                    return Err(Refusal::Lost(name.clone()));
+                }
+                Decision::Homeless => return Err(Refusal::OnlySpare(name.clone())),
+                _ => {}
+            }
+        }
+
+        for &name in &self.here {
+            if let Some(companion) = absent_companion(model, name, &self.steps)
+                && self.elsewhere.contains(companion)
+            {
+                return Err(Refusal::Separated {
+                    service: name.clone(),
+                    companion: companion.clone(),
+                    hosts: self.steps[companion].other_hosts(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the services that get containers here, without the one of `run`.
+    pub(super) fn lasting(&self) -> Vec<&'a String> {
+        let here = self.here.iter().copied();
+        here.filter(|name| self.steps[name].decision != Decision::OneOff)
+            .collect()
+    }
+
+    /// Returns the services here that must run before one of `pending`, on other hosts, can.
+    pub(super) fn needed_by(
+        &self,
+        model: &'a Model,
+        pending: impl Iterator<Item = &'a String>,
+    ) -> Vec<&'a String> {
+        let needed = model.closure(pending, &|_| false);
+        let here = self.here.iter().copied();
+        here.filter(|name| needed.contains(name)).collect()
+    }
+}
+
+struct Planner<'a> {
+    request: &'a Request<'a>,
+    model: &'a Model,
+    state: &'a ProjectState,
+    /// This host has no service of the project yet.
+    is_new_host: bool,
+    /// The services that another one of the command depends on.
+    dependencies: BTreeSet<&'a String>,
+}
+
+impl<'a> Planner<'a> {
+    fn new(request: &'a Request<'a>, model: &'a Model, state: &'a ProjectState) -> Self {
+        let copies = state.homes.iter().flat_map(|homes| homes.copies.values());
+        let mut homes = copies.flat_map(Copies::homes);
+        let has_home = homes.any(|one| one.local && one.copy.state != CopyState::Planned);
+        let has_containers = state.services.iter().any(|row| {
+            row.local && !matches!(row.state, ServiceState::Planned | ServiceState::Removed)
+        });
+
+        let needed = request
+            .candidates(model)
+            .into_iter()
+            .flat_map(|name| model.dependencies(name));
+        Self {
+            request,
+            model,
+            state,
+            is_new_host: !has_home && !has_containers,
+            dependencies: needed.map(|(name, _)| name).collect(),
+        }
+    }
+
+    /// Returns a service's copies, with those that only rows show: of a command that has just
+    /// begun, and of old versions of weft.
+    fn copies(&self, name: &str) -> Copies {
+        let homes = self.state.homes.as_ref();
+        let known = homes.and_then(|homes| homes.copies.get(name));
+        let mut copies = known.cloned().unwrap_or_default();
+
+        for row in rows_of(self.state, name) {
+            let counts = match row.state {
+                ServiceState::Planned => !row.local,
+                ServiceState::Removed => homes.is_none(),
+                _ => true,
+            };
+            if counts
+                && copies
+                    .all
+                    .iter()
+                    .all(|one| one.node != row.node || one.local != row.local)
+            {
+                copies.all.push(HostCopy {
+                    host: HostPrefix([0; 8]),
+                    node: row.node.clone(),
+                    local: row.local,
+                    is_alive: row.state != ServiceState::Unknown,
+                    copy: ServiceCopy::inherited(row.state, row.has_volume),
+                });
+            }
+        }
+        copies
+    }
+
+    fn is_allowed_here(&self, step: &Step) -> bool {
+        self.state
+            .homes
+            .as_ref()
+            .is_none_or(|homes| step.allows(&homes.node))
+    }
+
+    fn step(&self, name: &String) -> Step {
+        let service = &self.model.services[name];
+        let copies = self.copies(name);
+        let is_stored = copies.has_data() || copies.own().is_some_and(|own| own.copy.has_data);
+        let homes = self.state.homes.as_ref();
+        let mut step = Step {
+            decision: Decision::Named,
+            has_data: (is_stored && !service.is_replicated()) || service.has_data(),
+            allowed: homes.and_then(|homes| allowed_hosts(self.model, name, &homes.members)),
+            copies,
+        };
+
+        let unnamed = match step.own_home() {
+            _ if self.request.on_bridges.contains(name) => Decision::FromBridge,
+            Some(own) => self.at_home(name, &step, &own.copy),
+            None => self.without_home(name, &step),
+        };
+        step.decision = match self.request.kind {
+            _ if !self.request.names(name) => unnamed,
+            StartKind::Up | StartKind::Create => Decision::Named,
+            StartKind::Run => Decision::OneOff,
+            StartKind::Scale | StartKind::Watch => match unnamed {
+                _ if unnamed.starts_here() => unnamed,
+                Decision::Excluded if step.other_homes().next().is_none() => Decision::First,
+                _ if step.has_data => Decision::Spare,
+                _ => Decision::Replica,
+            },
+        };
+        step
+    }
+
+    fn at_home(&self, name: &String, step: &Step, own: &ServiceCopy) -> Decision {
+        let is_removed = own.state == CopyState::Removed;
+        if !step.has_data {
+            let has_moved = is_removed && !self.is_allowed_here(step);
+            return if has_moved {
+                Decision::Excluded
+            } else {
+                Decision::AtHome
+            };
+        }
+
+        let is_stopped = is_removed || own.state == CopyState::Stopped;
+        let is_stale = step.other_homes().any(|other| {
+            // Before 0.6.0, people gave up a second copy of a dependency by removing its containers.
+            let has_containers =
+                other.copy.group == own.group && other.copy.state != CopyState::Removed;
+            other.outdates(own)
+                || (is_removed && has_containers && self.dependencies.contains(name))
+        });
+        if is_stopped && is_stale {
+            Decision::Stale
+        } else {
+            Decision::AtHome
+        }
+    }
+
+    fn without_home(&self, name: &String, step: &Step) -> Decision {
+        let service = &self.model.services[name];
+        // A constraint moves a service without data. It can't move data.
+        let mut homes = step
+            .other_homes()
+            .filter(|one| step.has_data || step.allows(&one.node));
+        let has_home = homes.clone().next().is_some();
+
+        if step.has_data && step.copies.is_lost() {
+            return Decision::Homeless;
+        }
+        if !step.has_data
+            && local_row(self.state, name).is_some_and(|row| row.state != ServiceState::Planned)
+        {
+            return Decision::Present;
+        }
+        if !self.is_allowed_here(step) {
+            return Decision::Excluded;
+        }
+        if !has_home {
+            let has_spare = step.has_data && step.copies.own().is_some();
+            return if has_spare {
+                Decision::Homeless
+            } else {
+                Decision::First
+            };
+        }
+        if is_global(service) {
+            return if step.has_data {
+                Decision::Spare
+            } else {
+                Decision::Replica
+            };
+        }
+
+        // A new host joins in with the services at the front. Like a command with names, it also
+        // starts a dependency of which nothing is left elsewhere.
+        let is_adding = self.is_new_host || self.request.is_named;
+        let exists = homes.any(|one| one.copy.state != CopyState::Removed)
+            || rows_of(self.state, name).any(|row| !row.local);
+        let is_usable = exists && self.dependencies.contains(name);
+        if is_adding && !is_usable && !step.has_data && step.allowed.is_none() {
+            Decision::Replica
+        } else {
+            Decision::Elsewhere
+        }
+    }
+
+    fn claims(&self, here: &[&String], steps: &BTreeMap<&String, Step>) -> BTreeMap<String, Claim> {
+        let mut claims = BTreeMap::new();
+        for &name in here.iter().chain(&self.request.on_bridges) {
+            let step = &steps[name];
+            let is_planned = step
+                .own_home()
+                .is_some_and(|own| own.copy.state == CopyState::Planned);
+            let role = match step.decision {
+                Decision::Named => CopyRole::Requested,
+                _ if self.request.on_bridges.contains(name) => CopyRole::First,
+                Decision::First => CopyRole::First,
+                // The earlier command may fail, which ends its claim.
+                Decision::AtHome if is_planned => CopyRole::First,
+                Decision::Replica => CopyRole::Replica,
+                _ => continue,
+            };
+            let claim = Claim {
+                role,
+                has_data: step.has_data,
+                known: step.other_homes().map(|one| one.node.clone()).collect(),
+            };
+            claims.insert(name.clone(), claim);
+        }
+        claims
+    }
+
+    /// Containers that the command does not update keep their images.
+    fn file(&self, here: &[&String]) -> Vec<ServiceDefinition> {
+        let homes = self.state.homes.as_ref();
+        let before = homes.and_then(|homes| homes.files.get(&homes.node));
+        let mut file = definitions(self.model);
+        for service in &mut file {
+            let is_updated = here.contains(&&service.name) && self.request.kind != StartKind::Run;
+            if !is_updated
+                && local_row(self.state, &service.name).is_some_and(|row| !row.spare)
+                && let Some(old) = before
+                    .into_iter()
+                    .flatten()
+                    .find(|old| old.name == service.name)
+            {
+                service.clone_from(old);
+            }
+        }
+        file
+    }
+}

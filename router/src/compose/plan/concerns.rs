@@ -1,0 +1,303 @@
+//! The things that a user must know before a plan is carried out.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use weft_host::warning::project::{joined, split_text};
+use weft_model::NodeName;
+use weft_model::compose::HomesState;
+use weft_model::homes::{HostCopy, SplitVolume, split_volumes};
+use weft_model::objects::{CopyState, REPLICATED_LABEL, ServiceState};
+
+use super::{Decision, Plan, Planner, Step};
+use crate::compose::definitions::{Difference, definitions};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::compose) enum Concern {
+    Service {
+        service: String,
+        hosts: String,
+        kind: Kind,
+    },
+    FilesDiffer {
+        hosts: String,
+        difference: Difference,
+        /// This host is about to join a project that seems to be another one.
+        is_merge: bool,
+    },
+    SplitVolume {
+        split: SplitVolume,
+        /// This command causes it.
+        is_new: bool,
+    },
+}
+
+/// A concern about one service and some other hosts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::compose) enum Kind {
+    /// Clients use the copy here and theirs.
+    Beside,
+    /// Clients use the copy here instead of theirs.
+    Instead,
+    /// Each copy keeps its clients.
+    Divided,
+    /// They have data, but no home.
+    UnusedThere,
+    /// This host has data, but no home.
+    UnusedHere,
+    /// They have the data, and don't run the service.
+    StoppedThere,
+    /// The container here does not see their data.
+    WithoutData,
+    /// They have the data, against the constraints.
+    MisplacedData,
+    /// The constraints exclude this host, which has containers without data.
+    Misplaced,
+    /// A user has started it there since it was started here, and now it starts here again.
+    Doubled,
+    /// No host meets its constraints.
+    Unplaceable,
+}
+
+impl Concern {
+    /// Whether a user at a terminal must agree.
+    pub(in crate::compose) fn needs_consent(&self) -> bool {
+        matches!(
+            self,
+            Self::FilesDiffer { is_merge: true, .. } | Self::SplitVolume { is_new: true, .. }
+        )
+    }
+}
+
+pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
+    let mut concerns = Vec::new();
+    if let Some(homes) = &planner.state.homes {
+        concerns.extend(of_files(planner, homes));
+        concerns.extend(of_volumes(planner, plan, homes));
+    }
+
+    let services = plan
+        .here
+        .iter()
+        .chain(&plan.elsewhere)
+        .chain(&planner.request.on_bridges);
+    for &name in services.collect::<BTreeSet<_>>() {
+        let step = &plan.steps[name];
+        let found = of_data(planner, name, step)
+            .into_iter()
+            .chain(of_place(planner, step));
+        concerns.extend(found.map(|(kind, hosts)| Concern::Service {
+            service: name.clone(),
+            hosts,
+            kind,
+        }));
+    }
+    concerns
+}
+
+fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
+    let own = definitions(planner.model);
+    let mut by_text: BTreeMap<String, (Difference, Vec<&NodeName>)> = BTreeMap::new();
+    for (host, file) in homes.files.iter().filter(|(host, _)| **host != homes.node) {
+        if let Some(difference) = Difference::between(&own, file) {
+            let (_, hosts) = by_text
+                .entry(difference.to_string())
+                .or_insert((difference, Vec::new()));
+            hosts.push(host);
+        }
+    }
+
+    let concerns = by_text
+        .into_values()
+        .map(|(difference, hosts)| Concern::FilesDiffer {
+            hosts: joined(hosts),
+            is_merge: planner.is_new_host && difference.looks_unrelated(),
+            difference,
+        });
+    concerns.collect()
+}
+
+fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Vec<Concern> {
+    let before = |service: &str| -> BTreeSet<NodeName> {
+        let known = plan.steps[&service.to_owned()].copies.homes();
+        known.map(|one| one.node.clone()).collect()
+    };
+    let after = |service: &str| {
+        let name = service.to_owned();
+        let mut hosts = before(service);
+        if plan.here.contains(&&name) {
+            hosts.insert(homes.node.clone());
+        } else if hosts.is_empty() && plan.steps[&name].decision == Decision::Excluded {
+            hosts.extend(plan.steps[&name].allowed.iter().flatten().next().cloned());
+        }
+        hosts
+    };
+
+    let file = definitions(planner.model);
+    let known = split_volumes(&file, before);
+    let concerns = split_volumes(&file, after)
+        .into_iter()
+        .map(|split| Concern::SplitVolume {
+            is_new: known.iter().all(|old| old.volume != split.volume),
+            split,
+        });
+    concerns.collect()
+}
+
+fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, String)> {
+    if step.other_homes().next().is_none() {
+        let is_new = step.own_home().is_none() && step.decision.starts_here();
+        let rows = planner
+            .state
+            .services
+            .iter()
+            .filter(|row| row.service == name && !row.local);
+        let with_data = rows.filter(|row| row.has_volume || row.state == ServiceState::Removed);
+        let hosts = joined(with_data.map(|row| &row.node));
+        return (is_new && !hosts.is_empty()).then_some((Kind::UnusedThere, hosts));
+    }
+    if !step.has_data {
+        return None;
+    }
+
+    let is_working = |one: &HostCopy| one.is_active() || one.copy.state == CopyState::Planned;
+    let works_there = step.other_homes().any(is_working);
+    let own = step.own_home();
+    let is_divided = own.is_some_and(|own| {
+        step.other_homes()
+            .any(|one| one.copy.group != own.copy.group)
+    });
+    let mut volumes = planner.model.volume_names(name);
+    let has_data_here =
+        step.copies.own().is_some() || volumes.any(|name| planner.request.volumes.contains(name));
+
+    let kind = match step.decision {
+        Decision::Named if !works_there && (own.is_none() || is_divided) => Kind::Instead,
+        Decision::Named | Decision::AtHome if is_divided => Kind::Divided,
+        Decision::Named | Decision::AtHome => Kind::Beside,
+        Decision::FromBridge => Kind::Divided,
+        Decision::OneOff if own.is_some() => return None,
+        Decision::OneOff | Decision::Spare => Kind::WithoutData,
+        _ if has_data_here => Kind::UnusedHere,
+        _ if step
+            .other_homes()
+            .all(|one| !one.is_alive || one.copy.state == CopyState::Removed) =>
+        {
+            Kind::StoppedThere
+        }
+        _ => return None,
+    };
+    Some((kind, step.other_hosts()))
+}
+
+fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
+    if matches!(step.decision, Decision::Named | Decision::OneOff) {
+        return None;
+    }
+    if step.allowed.as_ref().is_some_and(BTreeSet::is_empty) {
+        return Some((Kind::Unplaceable, String::new()));
+    }
+
+    let is_excluded = step.decision.starts_here() && !planner.is_allowed_here(step);
+    if step.has_data {
+        let misplaced = step
+            .other_homes()
+            .map(|one| &one.node)
+            .filter(|host| !step.allows(host));
+        let hosts = if is_excluded {
+            "this host".to_owned()
+        } else {
+            joined(misplaced)
+        };
+        return (!hosts.is_empty()).then_some((Kind::MisplacedData, hosts));
+    }
+    if is_excluded {
+        return Some((Kind::Misplaced, String::new()));
+    }
+
+    let own = step
+        .own_home()
+        .filter(|own| !own.is_active() && step.decision.starts_here())?;
+    let later = step
+        .other_homes()
+        .filter(|one| one.is_active() && one.copy.rank > own.copy.rank);
+    let hosts = joined(later.map(|one| &one.node));
+    (!hosts.is_empty()).then_some((Kind::Doubled, hosts))
+}
+
+impl fmt::Display for Concern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Service {
+                service,
+                hosts,
+                kind,
+            } => f.write_str(&kind.text(service, hosts)),
+            Self::FilesDiffer {
+                hosts,
+                difference,
+                is_merge: true,
+            } => write!(
+                f,
+                "the project of this name on {hosts} has another file ({difference}); both become \
+                 one project, and use each other's services. To keep them apart, set another name \
+                 by `name:` in the file, or by -p"
+            ),
+            Self::FilesDiffer {
+                hosts, difference, ..
+            } => write!(
+                f,
+                "the project runs from another file on {hosts} ({difference}); after a change, run \
+                 `up` on each host, first on those with the dependencies"
+            ),
+            Self::SplitVolume { split, .. } => f.write_str(&split_text(split)),
+        }
+    }
+}
+
+impl Kind {
+    fn text(self, service: &str, hosts: &str) -> String {
+        let up = format!("weft compose up -d {service}");
+        let down = format!("weft compose down {service}");
+        match self {
+            Self::Beside => format!(
+                "{service} is on {hosts} already, with a volume; the copy here has its own data, \
+                 and clients use both. If that is intended, give it the label {REPLICATED_LABEL}=true"
+            ),
+            Self::Instead => format!(
+                "{service} is on {hosts} already, with a volume; clients change to the copy here, \
+                 which has its own data. To go back, stop it, and run there: {up}"
+            ),
+            Self::Divided => format!(
+                "{service} has other data on {hosts}, and each copy keeps its clients; to choose \
+                 one, see: weft status"
+            ),
+            Self::UnusedThere => {
+                format!("{service} has earlier data on {hosts}, which the copy here does not get")
+            }
+            Self::UnusedHere => format!(
+                "this host has data of {service} that is not used, because its home is {hosts}; to \
+                 use it instead, stop {service} there, and run here: {up}"
+            ),
+            Self::StoppedThere => format!(
+                "the data of {service} is on {hosts}, where it does not run; start it there. For an \
+                 empty one here: {up}"
+            ),
+            Self::WithoutData => format!(
+                "the data of {service} is on {hosts}; the container here has its own volumes, and \
+                 no client uses it. For a copy on each host, give it the label {REPLICATED_LABEL}=true"
+            ),
+            Self::MisplacedData => format!(
+                "{service} stays with its data on {hosts}, against its constraints; to move it, \
+                 stop it, copy the data, and run on the new host: {up}"
+            ),
+            Self::Misplaced => {
+                format!("the constraints of {service} exclude this host; to remove it here: {down}")
+            }
+            Self::Doubled => format!(
+                "{service} starts here again, and also runs on {hosts}; to remove it here: {down}"
+            ),
+            Self::Unplaceable => format!("no host meets all constraints of {service}"),
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! The habits that have led to an empty database, and layouts from the file.
+
+use serde_json::{Value, json};
+use weft_host::docker::projects::warnings;
+
+use super::world::{World, model};
+use crate::compose::model::Model;
+use crate::compose::plan::{Concern, Refusal};
+
+fn volume() -> Value {
+    json!([{"type": "volume", "source": "data"}])
+}
+
+fn on(constraint: &str) -> Value {
+    json!({"placement": {"constraints": [format!("node.hostname {constraint}")]}})
+}
+
+/// Returns a project with db and cron on h0, and web on h1.
+fn shop() -> (World, Model) {
+    let model = model(json!({"db": {"volumes": volume()}, "web": {}, "cron": {}}));
+    let mut world = World::new();
+    world.up(0, &model, "db cron");
+    world.up(1, &model, "web");
+    (world, model)
+}
+
+fn status(world: &World) -> String {
+    warnings(&world.view(1))
+        .iter()
+        .map(ToString::to_string)
+        .collect()
+}
+
+#[test]
+fn each_host_keeps_its_services_through_down_and_restarts() {
+    let (mut world, model) = shop();
+    assert_eq!(world.up(1, &model, ""), ("web".to_owned(), String::new()));
+
+    for host in [0, 1] {
+        world.down(host);
+        world.hosts[host].restart_daemon();
+    }
+    world.settle();
+    let (started, warned) = world.up(1, &model, "");
+    assert_eq!(started, "web");
+    assert!(warned.contains("the data of db is on h0"), "{warned}");
+    assert_eq!(world.up(0, &model, "").0, "cron db");
+    assert_eq!(world.up(2, &model, "").0, "cron web");
+}
+
+#[test]
+fn deleting_the_volumes_ends_the_homes() {
+    let (mut world, model) = shop();
+    world.hosts[0].data = None;
+    world.down(0);
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "cron db web");
+}
+
+#[test]
+fn data_of_a_removed_host_is_replaced_only_by_name() {
+    let (mut world, model) = shop();
+    world.hosts[0].is_off = true;
+    world.hosts[0].is_removed = true;
+    world.settle();
+    for host in [1, 2] {
+        assert_eq!(
+            world.plan(host, &model, "").unwrap_err(),
+            Refusal::Lost("db".to_owned())
+        );
+    }
+    assert!(status(&world).contains("removed from the cluster"));
+
+    world.up(2, &model, "db");
+    assert_eq!(world.used_by(1), world.hosts[2].data.into_iter().collect());
+    assert_eq!(status(&world), "");
+}
+
+#[test]
+fn copies_from_before_the_upgrade_stay_in_use() {
+    let (_, model) = shop();
+    let mut world = World::new();
+    world.inherit(0, &["db"]);
+    world.inherit(1, &["db", "web"]);
+    world.settle_with(|world, host| assert_eq!(world.used_by(host).len(), 2));
+
+    world.down(0);
+    world.pass_time();
+    world.settle();
+    assert_eq!(world.up(0, &model, "").0, "cron db");
+    assert_eq!(world.used_by(2).len(), 2);
+}
+
+#[test]
+fn same_command_gives_the_layout_of_the_file_in_any_order() {
+    let model = model(json!({
+        "db": {"volumes": volume(), "deploy": on("== h0")},
+        "web": {"depends_on": {"db": {}}, "deploy": on("!= h0")},
+        "agent": {"deploy": {"mode": "global"}},
+        "tunnel": {},
+        "app": {"depends_on": {"tunnel": {}}, "network_mode": "service:tunnel", "deploy": on("== h2")},
+    }));
+    for order in [[0, 1, 2], [1, 2, 0], [1, 0, 2]] {
+        let mut world = World::new();
+        for host in order.repeat(2) {
+            let wanted = ["agent db", "agent web", "agent app tunnel"][host];
+            assert_eq!(
+                world.up(host, &model, ""),
+                (wanted.to_owned(), String::new())
+            );
+        }
+        assert_eq!(world.up(0, &model, "web").0, "db web");
+    }
+}
+
+#[test]
+fn constraint_moves_a_service_but_not_its_data() {
+    let (mut world, _) = shop();
+    let model = model(json!({
+        "db": {"volumes": volume(), "deploy": on("== h1")},
+        "cron": {"deploy": on("== h1")},
+        "web": {},
+    }));
+    let (started, warned) = world.up(1, &model, "");
+    assert_eq!(started, "cron web");
+    assert!(warned.contains("db stays with its data on h0"), "{warned}");
+
+    assert!(world.up(0, &model, "").1.contains("weft compose down cron"));
+    world.down(0);
+    assert_eq!(world.up(0, &model, "").0, "db");
+}
+
+#[test]
+fn user_is_asked_before_a_merge_but_only_told_of_a_new_version() {
+    let file =
+        |app: &str, image: &str| model(json!({"db": {"image": "postgres"}, app: {"image": image}}));
+    let mut world = World::new();
+    world.up(0, &file("app", "shop:1"), "");
+
+    for (app, image, asks) in [
+        ("app", "shop:1", &[][..]),
+        ("app", "mirror.example:5000/shop:2", &[false]),
+        ("app", "blog:1", &[true]),
+        ("blog", "blog:1", &[true]),
+    ] {
+        let model = file(app, image);
+        let concerns = world.plan(1, &model, "").unwrap().concerns;
+        assert_eq!(
+            Vec::from_iter(concerns.iter().map(Concern::needs_consent)),
+            asks,
+            "{image}"
+        );
+    }
+}
+
+#[test]
+fn split_of_a_volume_is_asked_once_and_stays_in_the_status() {
+    let bind = |path: &str, read_only: bool| json!([{"type": "bind", "source": path, "read_only": read_only}]);
+    for (of_db, of_backup) in [
+        (volume(), volume()),
+        (bind("/srv/shop/db", false), bind("/srv/shop", true)),
+    ] {
+        let model = model(json!({"db": {"volumes": of_db}, "backup": {"volumes": of_backup}}));
+        let mut world = World::new();
+        assert_eq!(world.up(0, &model, "db").1, "");
+
+        for asks in [true, false] {
+            assert_eq!(
+                world.plan(1, &model, "backup").unwrap().concerns[0].needs_consent(),
+                asks
+            );
+            world.up(1, &model, "backup");
+            assert!(status(&world).contains("backup on h1 and db on h0 share volume"));
+        }
+    }
+}

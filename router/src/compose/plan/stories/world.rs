@@ -1,0 +1,317 @@
+//! Hosts with a fake engine, and with the real plan, ledger and view.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Instant;
+
+use serde_json::{Value, json};
+use weft_host::docker::projects::ledger::{Facts, Found, Ledger, STALE_AFTER, Storage};
+use weft_host::docker::projects::project_state;
+use weft_model::compose::{ClaimRequest, HeldProject, VacateRequest};
+use weft_model::objects::{
+    Endpoint, Liveness, Member, ProjectFile, ProjectHomes, ProjectPart, ProjectService,
+    SERVICE_TAG_LABEL, ServiceState, service_tag,
+};
+use weft_model::view::View;
+use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, NodeId, PeerNumber};
+
+use crate::compose::model::Model;
+use crate::compose::plan::tests::up;
+use crate::compose::plan::{Plan, Refusal};
+
+pub(super) const HOSTS: usize = 4;
+const PROJECT: &str = "shop";
+
+pub(super) fn model(services: Value) -> Model {
+    Model::parse(
+        json!({"name": PROJECT, "services": services})
+            .to_string()
+            .as_bytes(),
+    )
+    .unwrap()
+}
+
+#[derive(Clone, Default, PartialEq)]
+struct Records {
+    homes: Vec<ProjectHomes>,
+    files: Vec<ProjectFile>,
+    parts: Vec<ProjectPart>,
+}
+
+/// Only the service `db` has data.
+#[derive(Default)]
+pub(super) struct Host {
+    ledger: Ledger,
+    /// The last records that it has of each host.
+    known: [Records; HOSTS],
+    pub(super) is_held: bool,
+    /// Whether each service's container runs.
+    pub(super) containers: BTreeMap<String, bool>,
+    /// Identifies the content of the volume of `db`.
+    pub(super) data: Option<u32>,
+    /// Hosts reach only those on their side.
+    pub(super) side: usize,
+    pub(super) is_off: bool,
+    pub(super) is_removed: bool,
+}
+
+pub(super) struct World {
+    pub(super) hosts: [Host; HOSTS],
+    now: Instant,
+    counter: u32,
+}
+
+fn node(host: usize) -> NodeId {
+    NodeId([host as u8 + 1; 32])
+}
+
+impl Host {
+    pub(super) fn runs_db(&self) -> bool {
+        self.containers.get("db") == Some(&true)
+    }
+
+    pub(super) fn restart_daemon(&mut self) {
+        self.ledger = Ledger::restore(serde_json::from_value(json!(self.ledger.rows())).unwrap());
+    }
+
+    fn parts(&self) -> Vec<ProjectPart> {
+        let states = [ServiceState::Exited(0), ServiceState::Running];
+        let mut all = BTreeMap::from_iter(self.data.map(|_| ("db", ServiceState::Removed)));
+        all.extend(
+            self.containers
+                .iter()
+                .map(|(name, runs)| (&**name, states[usize::from(*runs)])),
+        );
+        let services = all.into_iter().map(|(name, state)| ProjectService {
+            name: name.to_owned(),
+            aliases: Vec::new(),
+            state,
+            has_volume: name == "db" && state != ServiceState::Removed,
+        });
+        if self.is_held {
+            ProjectPart::split(PROJECT, [], services)
+        } else {
+            Vec::new()
+        }
+    }
+}
+
+impl World {
+    pub(super) fn new() -> Self {
+        Self {
+            hosts: Default::default(),
+            now: Instant::now(),
+            counter: 0,
+        }
+    }
+
+    /// Returns a new number. Their order says nothing about their age.
+    fn number(&mut self) -> u32 {
+        self.counter += 1;
+        self.counter.wrapping_mul(0x9e37_79b9)
+    }
+
+    pub(super) fn reaches(&self, from: usize, to: usize) -> bool {
+        let [from, to] = [from, to].map(|host| &self.hosts[host]);
+        !from.is_off && !to.is_off && from.side == to.side
+    }
+
+    pub(super) fn view(&self, me: usize) -> View {
+        let cluster = ClusterId([1; 16]);
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+        let mut view = View::empty(node(me), cluster, plan);
+        for host in (0..HOSTS).filter(|host| !self.hosts[*host].is_removed) {
+            let id = node(host);
+            view.members.push(Member {
+                id,
+                name: format!("h{host}").parse().unwrap(),
+                generation: Generation(1),
+                liveness: if self.reaches(me, host) {
+                    Liveness::Alive
+                } else {
+                    Liveness::Down
+                },
+                number: PeerNumber(0),
+                prefixes: Vec::new(),
+                host_addrs: Vec::new(),
+                mtu: None,
+            });
+            let records = self.hosts[me].known[host].clone();
+            view.homes
+                .extend(records.homes.into_iter().map(|part| (id, part)));
+            view.files
+                .extend(records.files.into_iter().map(|part| (id, part)));
+            view.projects
+                .extend(records.parts.into_iter().map(|part| (id, part)));
+        }
+        view
+    }
+
+    /// Returns the data that the clients of a host get. Endpoints spread faster than other records.
+    pub(super) fn used_by(&self, me: usize) -> BTreeSet<u32> {
+        let mut view = self.view(me);
+        for (at, host) in self.hosts.iter().enumerate() {
+            if host.runs_db() && self.reaches(me, at) {
+                let mut endpoint =
+                    Endpoint::new(EndpointId([0; 8]), node(at), host.data.unwrap().into());
+                endpoint
+                    .labels
+                    .insert(SERVICE_TAG_LABEL.to_owned(), service_tag(PROJECT, "db"));
+                view.endpoints.push(endpoint);
+            }
+        }
+        view.mark_spares();
+        view.endpoints
+            .iter()
+            .filter(|e| !e.is_spare)
+            .map(|e| e.ip.into())
+            .collect()
+    }
+
+    /// Lets a host fetch the records of those that it reaches.
+    pub(super) fn receive(&mut self, me: usize) {
+        for other in 0..HOSTS {
+            if self.reaches(me, other) {
+                self.hosts[me].known[other] = self.hosts[other].known[other].clone();
+            }
+        }
+    }
+
+    /// Runs one pass of a daemon. Returns whether its records have changed.
+    pub(super) fn pass(&mut self, me: usize) -> bool {
+        let view = self.view(me);
+        let new_group = self.number();
+        let host = &mut self.hosts[me];
+        if host.is_off {
+            return false;
+        }
+
+        let volume = |exists: bool| BTreeSet::from_iter(exists.then(|| "data".to_owned()));
+        let services = host.containers.iter().map(|(name, &is_active)| {
+            let storage = Storage {
+                volumes: volume(name == "db"),
+                has_directory: false,
+            };
+            (
+                name.clone(),
+                Found {
+                    is_on_weft: true,
+                    is_active,
+                    is_replicated: false,
+                    storage,
+                },
+            )
+        });
+        let mut found = BTreeMap::from([(PROJECT.to_owned(), BTreeMap::from_iter(services))]);
+        found.retain(|_, services| !services.is_empty());
+        let held = BTreeMap::from_iter(
+            host.is_held
+                .then(|| (PROJECT.to_owned(), HeldProject::default())),
+        );
+        host.ledger.update(&Facts {
+            view: &view,
+            held: &held,
+            found: Some(&found),
+            volumes: Some(&volume(host.data.is_some())),
+            is_running: &|_| false,
+            now: self.now,
+            new_group,
+        });
+
+        let records = Records {
+            homes: host.ledger.homes(&view, &held, None),
+            files: host.ledger.files(),
+            parts: host.parts(),
+        };
+        records != std::mem::replace(&mut host.known[me], records.clone())
+    }
+
+    /// Runs all daemons until nothing changes. `check` gets each host whose view has changed.
+    pub(super) fn settle_with(&mut self, mut check: impl FnMut(&Self, usize)) {
+        for _ in 0..10 {
+            let mut has_changed = false;
+            for host in 0..HOSTS {
+                self.receive(host);
+                check(self, host);
+                has_changed |= self.pass(host);
+            }
+            if !has_changed {
+                return;
+            }
+        }
+        panic!("the records keep changing");
+    }
+
+    pub(super) fn settle(&mut self) {
+        self.settle_with(|_, _| {});
+    }
+
+    pub(super) fn pass_time(&mut self) {
+        self.now += STALE_AFTER;
+    }
+
+    /// Gives a host containers and records as 0.5.0 has left them.
+    pub(super) fn inherit(&mut self, me: usize, services: &[&str]) {
+        self.hosts[me].is_held = true;
+        services.iter().for_each(|name| self.start(me, name));
+        self.hosts[me].known[me].parts = self.hosts[me].parts();
+    }
+
+    pub(super) fn start(&mut self, me: usize, service: &str) {
+        let empty = self.number();
+        self.hosts[me].containers.insert(service.to_owned(), true);
+        if service == "db" {
+            self.hosts[me].data.get_or_insert(empty);
+        }
+    }
+
+    pub(super) fn plan<'a>(
+        &self,
+        me: usize,
+        model: &'a Model,
+        named: &str,
+    ) -> Result<Plan<'a>, Refusal> {
+        up(model, named).plan(model, &project_state(&self.view(me), PROJECT, true))
+    }
+
+    /// Returns false if the plan is outdated.
+    pub(super) fn claim(&mut self, me: usize, plan: &Plan<'_>) -> bool {
+        let request = ClaimRequest {
+            project: PROJECT.to_owned(),
+            claims: plan.claims.clone(),
+            file: plan.file.clone(),
+            pid: 1,
+        };
+        let view = self.view(me);
+        let group = self.number();
+        self.hosts[me].is_held = true;
+        let claimed = self.hosts[me].ledger.claim(&request, &view, group);
+        self.pass(me);
+        (0..HOSTS).for_each(|host| self.receive(host));
+        claimed.is_ok()
+    }
+
+    /// Runs `weft compose up`. Returns the started services, and the warnings.
+    pub(super) fn up(&mut self, me: usize, model: &Model, named: &str) -> (String, String) {
+        let plan = self.plan(me, model, named).unwrap();
+        assert!(self.claim(me, &plan));
+        plan.here.iter().for_each(|name| self.start(me, name));
+        self.settle();
+
+        let started = BTreeSet::from_iter(plan.here.iter().map(|name| name.as_str()));
+        let warnings = Vec::from_iter(plan.concerns.iter().map(ToString::to_string));
+        (Vec::from_iter(started).join(" "), warnings.join("\n"))
+    }
+
+    pub(super) fn down(&mut self, me: usize) {
+        self.hosts[me].containers.clear();
+        self.pass(me);
+    }
+
+    pub(super) fn vacate(&mut self, me: usize) {
+        self.hosts[me].ledger.vacate(&VacateRequest {
+            project: PROJECT.to_owned(),
+            services: BTreeSet::new(),
+            with_data: true,
+        });
+    }
+}

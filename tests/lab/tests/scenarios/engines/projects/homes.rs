@@ -1,0 +1,228 @@
+//! Clients keep their database, whatever people type out of habit.
+
+use weft_lab::Out;
+
+use super::commands::has_warning;
+use super::{Engines, Project, server_at, two_hosts};
+
+/// Without `depends_on`. The database answers with the name of its host.
+const SHOP: &str = "services:
+  db: { image: server, command: 'db-${HOST}', volumes: ['data:/data'], ports: ['5432:80'] }
+  cron: { image: server, command: cron, volumes: ['/bin/busybox:/crontab'] }
+  web: { image: server, command: web }
+volumes: { data: {} }";
+
+fn on_both(engines: &Engines, name: &str, file: &str) -> [Project; 2] {
+    let both = Project::on_both(engines, name, file);
+    for part in &both {
+        std::fs::write(part.dir.join(".env"), format!("HOST={}", part.host.name())).unwrap();
+    }
+    both
+}
+
+/// Starts db and cron on h1, and web on h2.
+fn shop(engines: &Engines) -> [Project; 2] {
+    let [one, two] = on_both(engines, "shop", SHOP);
+    one.run("weft compose up -d db cron").ok();
+    two.run("weft compose up -d web").ok();
+    uses_only(engines, &two, "db-h1");
+    [one, two]
+}
+
+/// Waits until a host's web and its published port get this server, and checks that they keep it.
+#[track_caller]
+fn uses_only(engines: &Engines, client: &Project, server: &str) {
+    let answers = || {
+        let port = server_at(&engines.scene.outside, &client.host.v4().to_string(), 5432);
+        [
+            client.finds("web", "db"),
+            client.finds("web", "shop-db-1"),
+            port,
+        ]
+    };
+    engines
+        .scene
+        .lab
+        .becomes_true(30, || answers() == [server; 3]);
+    for _ in 0..4 {
+        assert_eq!(answers(), [server; 3]);
+    }
+}
+
+fn wait_for_status(engines: &Engines, part: &Project, text: &str) {
+    engines.scene.lab.wait(text, 30, || {
+        part.host.status()["warnings"].to_string().contains(text)
+    });
+}
+
+#[track_caller]
+fn says(out: Out, text: &str) {
+    assert!(out.is_ok() && out.stderr.contains(text), "{out}");
+}
+
+#[test]
+fn habitual_up_never_leads_to_an_empty_database() {
+    let engines = two_hosts("homes-habit");
+    let [one, two] = &shop(&engines);
+
+    let plan = two.run("weft compose --dry-run up -d").ok();
+    assert!(
+        plan.contains("use on h1") && plan.contains("this host is its home"),
+        "{plan}"
+    );
+    two.run("docker compose down; weft compose up -d").ok();
+    assert_eq!(two.services(), "web");
+
+    two.run("docker compose up -d").ok();
+    wait_for_status(&engines, one, "a spare copy on h2");
+    uses_only(&engines, two, "db-h1");
+    assert_eq!(two.run("weft compose ps").ok().matches("spare").count(), 1);
+
+    one.run("docker compose down").ok();
+    uses_only(&engines, two, "");
+    two.run("docker compose down -v").ok();
+    engines.scene.lab.wait("the spare is forgotten", 20, || {
+        !two.run("weft compose ps").ok().contains("h2")
+    });
+    two.run("weft compose up -d web").ok();
+    says(two.run("weft compose up -d"), "the data of db is on h1");
+    assert_eq!(two.services(), "web");
+
+    one.run("weft compose down -v").ok();
+    two.run("weft compose up -d").ok();
+    assert_eq!(two.services(), "cron db web");
+    uses_only(&engines, two, "db-h2");
+}
+
+#[test]
+fn copy_that_the_user_has_replaced_does_not_come_back() {
+    let engines = two_hosts("homes-stale");
+    let [one, two] = &shop(&engines);
+    says(two.run("weft compose up -d db"), "clients use both");
+    one.run("docker compose stop db").ok();
+    wait_for_status(&engines, one, "a spare copy on h1");
+
+    one.host.weft(&["restart"]).ok();
+    says(one.run("weft compose up -d"), "data of db that is not used");
+    assert_eq!(one.run("docker compose ps -q db").ok(), "");
+    one.run("docker compose up -d").ok();
+    uses_only(&engines, one, "db-h2");
+
+    two.run("docker compose stop db").ok();
+    one.run("weft compose up -d db").ok();
+    uses_only(&engines, two, "db-h1");
+}
+
+#[test]
+fn spare_is_adopted_while_the_home_is_away_and_each_side_keeps_its_copy() {
+    let engines = two_hosts("homes-split");
+    let lab = &engines.scene.lab;
+    let [one, two] = &shop(&engines);
+    one.run("weft compose up -d web").ok();
+
+    one.host.cut(&two.host);
+    lab.wait("h1 is down", 60, || {
+        two.run("weft compose ps").ok().contains("unknown")
+    });
+    two.run("docker compose up -d").ok();
+    wait_for_status(&engines, two, "a spare copy on h2");
+    assert_eq!(two.finds("web", "db"), "");
+    says(
+        two.run("weft compose up -d db"),
+        "clients change to the copy here",
+    );
+    uses_only(&engines, two, "db-h2");
+
+    one.host.heal(&two.host);
+    wait_for_status(&engines, one, "choose one");
+    uses_only(&engines, one, "db-h1");
+    uses_only(&engines, two, "db-h2");
+
+    one.run("weft compose up -d db").ok();
+    two.run("weft compose down db").ok();
+    uses_only(&engines, two, "db-h1");
+    lab.wait("the warning ends", 20, || {
+        !has_warning(&one.host, "second-copy")
+    });
+}
+
+#[test]
+fn removed_host_leaves_no_empty_database_behind() {
+    let engines = two_hosts("homes-lost");
+    let [one, two] = &shop(&engines);
+    one.run("docker compose down; weft reset --yes").ok();
+    wait_for_status(&engines, two, "the data of service db");
+
+    let error = two.run("weft compose up -d").fails_with(1);
+    assert!(error.contains("weft compose up -d db"), "{error}");
+    two.run("docker compose up -d").ok();
+    uses_only(&engines, two, "");
+    two.run("weft compose up -d db").ok();
+    uses_only(&engines, two, "db-h2");
+}
+
+#[test]
+fn project_from_a_bridge_keeps_its_own_database() {
+    let engines = two_hosts("homes-bridge");
+    let [one, two] = &on_both(&engines, "shop", SHOP);
+    two.run("docker compose up -d").ok();
+    one.run("weft compose up -d").ok();
+    says(two.run("weft compose up -d"), "each copy keeps its clients");
+    uses_only(&engines, one, "db-h1");
+    uses_only(&engines, two, "db-h2");
+}
+
+#[test]
+fn first_up_on_two_hosts_at_once_gives_one_database_and_the_layout_of_the_file() {
+    let engines = two_hosts("homes-race");
+    let file = "services:
+      db: { image: server, command: db, volumes: [/data] }
+      front: { image: server, command: front, deploy: { placement: { constraints: [node.hostname != h1] } } }
+      probe: { image: server, command: probe, deploy: { mode: global, placement: { constraints: [node.role == x] } } }";
+    for round in 0..4 {
+        let [one, two] = &on_both(&engines, &format!("race{round}"), file);
+        std::thread::scope(|scope| {
+            scope.spawn(|| one.run("weft compose up -d").ok());
+            says(
+                two.run("weft compose up -d"),
+                "\"node.role == x\" of service probe has no effect",
+            );
+        });
+
+        let layout = [one.services(), two.services()];
+        assert!(
+            layout == ["db probe", "front probe"] || layout == ["probe", "db front probe"],
+            "{layout:?}"
+        );
+    }
+    assert!(!has_warning(&engines.scene.h1, "second-copy"));
+}
+
+#[test]
+fn terminal_is_asked_before_a_volume_is_split_or_projects_merge() {
+    let engines = two_hosts("homes-consent");
+    let file = "services:
+      db: { image: server, command: db, volumes: ['data:/data'] }
+      backup: { image: server, command: backup, volumes: ['data:/data:ro'] }\nvolumes: { data: {} }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    one.run("weft compose up -d db").ok();
+
+    let unrelated = "services: { db: { image: server }, blog: { image: server } }";
+    for (file, service, warning) in [
+        (unrelated, "blog", "only there: backup"),
+        (file, "backup", "share volume data"),
+    ] {
+        Project::new(&two.host, "shop", file);
+        let asked = two.run(&format!(
+            "echo n | script -qec 'weft compose up -d {service}' /dev/null"
+        ));
+        assert!(
+            asked.stdout.contains(warning) && asked.stdout.contains("[y/N]"),
+            "{asked}"
+        );
+        assert_eq!(two.services(), "");
+    }
+
+    says(two.run("weft compose up -d backup"), "share volume data");
+    wait_for_status(&engines, one, "backup on h2 and db on h1 share volume data");
+}
