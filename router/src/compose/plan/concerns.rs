@@ -168,8 +168,10 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
             .any(|one| one.copy.group != own.copy.group)
     });
     let mut volumes = planner.model.volume_names(name);
-    let has_data_here =
-        step.copies.own().is_some() || volumes.any(|name| planner.request.volumes.contains(name));
+    // Compose creates all volumes of the file, so only those from before weft indicate data.
+    let has_old_volume =
+        !planner.state.is_held && volumes.any(|name| planner.request.volumes.contains(name));
+    let has_data_here = step.copies.own().is_some() || has_old_volume;
 
     let kind = match step.decision {
         Decision::Named if !works_there && (own.is_none() || is_divided) => Kind::Instead,
