@@ -37,7 +37,7 @@ use weft_model::view::View;
 use weft_model::{EndpointId, ErrorKind, Label, NetworkName, layout};
 
 use crate::containers::Containers;
-use crate::containers::attachments::{Attachment, Namespace, Restartable};
+use crate::containers::attachments::{Attachment, Namespace, Origin, State};
 use crate::containers::names_inside::NamesInside;
 use crate::core_thread::Core;
 use crate::error::{ApiError, unexpected};
@@ -252,7 +252,9 @@ impl Attacher {
         moved.retain(|(_, endpoint)| !endpoint.is_pod());
         // A stopped container has no interface to change. It gets the new address when it starts
         // again.
-        moved.retain(|(attachment, _)| attachment.again.is_none() || attachment.reopen().is_some());
+        moved.retain(|(attachment, _)| {
+            attachment.engine().is_none() || attachment.reopen().is_some()
+        });
         if moved.is_empty() {
             return;
         }
@@ -293,9 +295,9 @@ impl Attacher {
             ip: Some(endpoint.ip),
             ifname: attachment.attached.ifname.clone(),
             labels: endpoint.labels.to_map(),
-            container_id: attachment.container_id.clone(),
+            container_id: attachment.origin.key(),
             own_name_servers: attachment.own_name_servers,
-            engine: attachment.again.as_ref().map(|again| again.engine),
+            engine: attachment.engine(),
         };
         self.connect(&request, endpoint, netns).await.map(drop)
     }
@@ -448,11 +450,13 @@ impl Attacher {
         let attachment = Attachment {
             attached: attached.clone(),
             target: request.target.clone(),
-            container_id: request.container_id.clone(),
-            namespace,
+            origin: Origin::of(
+                request.container_id.as_deref(),
+                request.engine,
+                request.labels.clone(),
+            ),
+            state: State::inside(namespace),
             own_name_servers: request.own_name_servers,
-            again: Restartable::of(request),
-            kept_for: None,
         };
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);

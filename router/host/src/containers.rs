@@ -85,9 +85,7 @@ impl Containers {
     /// waits for all containers.
     pub(crate) async fn lock_netns_of(&self, which: &Which) -> NamespaceLock<'_> {
         let selected = self.lock().find(which);
-        let mut spaces = selected
-            .iter()
-            .map(|a| Some(a.namespace.as_ref()?.number()));
+        let mut spaces = selected.iter().map(|a| Some(a.namespace()?.number()));
         match spaces.next().flatten() {
             Some(number) if spaces.all(|other| other == Some(number)) => {
                 self.locks.lock_netns(number).await

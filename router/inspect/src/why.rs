@@ -192,8 +192,8 @@ impl Tracer {
         let Sender::Endpoint(from) = sender else {
             return None;
         };
-        let netns = self.containers.lock().get(&from.id)?.namespace.clone()?;
-        self.names_inside.private.project_of(netns.number())
+        let netns = self.containers.lock().get(&from.id)?.namespace()?.number();
+        self.names_inside.private.project_of(netns)
     }
 
     async fn addresses(&self, view: &View) -> PeerAddresses {

@@ -87,10 +87,7 @@ pub(super) fn take_details(
 
 /// Returns the engine that has more labels than the request had. podman passes none to its plugins.
 fn engine_with_labels(attachment: &Attachment) -> Option<Engine> {
-    let is_podman = attachment
-        .container_id
-        .as_ref()?
-        .starts_with(PODMAN_ID_PREFIX)
+    let is_podman = attachment.origin.key()?.starts_with(PODMAN_ID_PREFIX)
         || matches!(&attachment.target, Target::Netns(path) if path.starts_with(PODMAN_NETNS));
     attachment.engine().or(is_podman.then_some(Engine::Podman))
 }
@@ -175,7 +172,7 @@ impl Attacher {
         match (endpoint.details_revision(), stored) {
             (None, _) if is_of_docker => None,
             (None, None) => {
-                let details = basic_details(endpoint, attachment.namespace.as_ref());
+                let details = basic_details(endpoint, attachment.namespace());
                 drop(attachments);
                 Some((self.update_details(endpoint.id, details), false))
             }

@@ -15,13 +15,8 @@ use weft_model::objects::{AttachRequest, Endpoint, Engine, PUBLISH_LABEL, Target
 use weft_model::{EndpointId, Label};
 
 use super::{Attacher, blocking};
-use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER, Restartable};
+use crate::containers::attachments::{Attachment, Attachments, Namespace, Origin, State};
 use crate::error::ApiError;
-
-/// Returns the container id of attachments whose container is stopped.
-pub(crate) fn stopped_id(container: &str) -> String {
-    format!("{OF_DOCKER}{container}")
-}
 
 impl Attacher {
     /// Keeps the address of a container that has ended, if Docker may start it again. Returns false
@@ -31,19 +26,18 @@ impl Attacher {
         let Some(mut attachment) = found else {
             return false;
         };
-        let Some(container) = attachment.kept_for.take() else {
+        let Origin::DockerEndpoint {
+            owner: Some(container),
+            ..
+        } = attachment.origin
+        else {
             return false;
         };
         let Ok(endpoint) = self.containers.driver.endpoint(&self.core, &id) else {
             return false;
         };
 
-        let stopped_id = stopped_id(&container);
-        let mut stored = self
-            .containers
-            .lock()
-            .started_by(Engine::Docker, &stopped_id)
-            .into_iter();
+        let mut stored = self.containers.lock().kept_for(&container).into_iter();
         if stored.any(|a| a.attached.network == attachment.attached.network) {
             return false;
         }
@@ -51,9 +45,8 @@ impl Attacher {
         let mut labels = endpoint.labels.to_map();
         // The engine requests ports at every start.
         labels.remove(PUBLISH_LABEL);
-        attachment.container_id = Some(stopped_id);
-        attachment.namespace = None;
-        attachment.again = Some(Restartable::new(Engine::Docker, labels));
+        attachment.origin = Origin::DockerKept { container, labels };
+        attachment.state = State::Stopped;
         attachment.attached.names = endpoint.names;
         attachment.attached.ifname = format!("weft{}", attachment.attached.ip.octets()[1]);
 
@@ -124,8 +117,18 @@ impl Attacher {
 
     /// Attaches a container again after its engine started it.
     pub async fn started(&self, engine: Engine, container: &str, pid: u32) {
+        self.reattach_selected(|all| all.started_by(engine, container), pid)
+            .await;
+    }
+
+    /// Attaches the selected attachments to the namespace of a process.
+    pub(crate) async fn reattach_selected(
+        &self,
+        select: impl FnOnce(&Attachments) -> Vec<Attachment>,
+        pid: u32,
+    ) {
         let _one_at_a_time = self.containers.pause().await;
-        let attachments = self.containers.lock().started_by(engine, container);
+        let attachments = select(&self.containers.lock());
         let target = Target::Pid(pid);
 
         for attachment in attachments {
@@ -170,12 +173,12 @@ impl Attacher {
 
         let view = self.core.current_view()?;
         let known = view.endpoints.iter().find(|endpoint| endpoint.id == id);
-        if has_interface && attachment.namespace == Namespace::of(&netns) {
+        if has_interface && attachment.namespace() == Namespace::of(&netns).as_ref() {
             // The previous daemon may have ended after adding the interface, but before adding the
             // names.
             if known.is_none_or(Endpoint::is_blank) {
-                let labels = attachment.again.map(|again| again.labels);
-                self.set_names(id, attachment.attached.names, labels.unwrap_or_default())
+                let labels = attachment.origin.labels();
+                self.set_names(id, attachment.attached.names, labels)
                     .await?;
             }
             return Ok(false);
@@ -191,10 +194,10 @@ impl Attacher {
         .map_err(ApiError::conflict)?;
 
         let engine = attachment.engine();
-        let labels = attachment.again.map(|again| again.labels);
+        let labels = attachment.origin.labels();
         let endpoint = Endpoint {
             names: attachment.attached.names,
-            labels: labels.unwrap_or_default().into(),
+            labels: labels.into(),
             ..known.clone()
         };
         let request = AttachRequest {
@@ -204,7 +207,7 @@ impl Attacher {
             ip: Some(endpoint.ip),
             ifname: attachment.attached.ifname,
             labels: endpoint.labels.to_map(),
-            container_id: attachment.container_id,
+            container_id: attachment.origin.key(),
             engine,
             own_name_servers: attachment.own_name_servers,
         };

@@ -1,111 +1,20 @@
 //! This host's attachments. They are stored on disk, so that interfaces and namespaces are found
 //! again after a restart.
 
+mod attachment;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
 use weft_core::store::{Batch, Stored, Table};
 use weft_kernel::RoutedBy;
 use weft_model::EndpointId;
-use weft_model::objects::{AttachRequest, Attached, Details, Engine, Target, Which};
+use weft_model::objects::{Details, Engine, Which};
 
 use crate::warning::DaemonWarning;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attachment {
-    /// Answer to the request.
-    pub attached: Attached,
-    /// Namespace as given in the request.
-    pub target: Target,
-    /// The runtime's id for the container.
-    pub container_id: Option<String>,
-    /// Identifies the namespace, because a path or process id may be reused.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub namespace: Option<Namespace>,
-    /// The container has its own name servers, beside which weft's names must be resolved.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub own_name_servers: bool,
-    /// Set if an engine may start the container again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) again: Option<Restartable>,
-    /// Id of Docker's container that gets this address back when it starts again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) kept_for: Option<String>,
-}
-
-/// Prefix of [`Attachment::container_id`] for containers of Docker's network driver. The engine's
-/// id follows: of the endpoint, or of the container while it is stopped.
-pub(crate) const OF_DOCKER: &str = "docker/";
-/// Length of a container id of an engine, in characters.
-const ENGINE_ID_LENGTH: usize = 64;
-
-impl Attachment {
-    /// Opens the namespace, if it still exists.
-    pub(crate) fn reopen(&self) -> Option<OwnedFd> {
-        let netns = weft_kernel::open_netns(&self.target).ok()?;
-        let is_same = self.namespace.is_some() && self.namespace == Namespace::of(&netns);
-        is_same.then_some(netns)
-    }
-
-    /// The container's process, if it was attached by process id.
-    pub(crate) fn pid(&self) -> Option<u32> {
-        match self.target {
-            Target::Pid(pid) => Some(pid),
-            Target::Netns(_) => None,
-        }
-    }
-
-    /// The engine's id for the container. Runtimes may add a prefix to it.
-    pub(crate) fn engine_id(&self) -> Option<String> {
-        let id = self.container_id.as_deref()?;
-        let mut parts = id.split(|c: char| !c.is_ascii_hexdigit());
-        let id = parts.find(|part| part.len() == ENGINE_ID_LENGTH);
-        id.map(str::to_owned)
-    }
-
-    /// Id that Docker's engine has for the endpoint, or for the container while it is stopped.
-    /// `None` for other attachments.
-    pub(crate) fn docker_id(&self) -> Option<&str> {
-        self.container_id.as_ref()?.strip_prefix(OF_DOCKER)
-    }
-
-    /// Whether Docker's engine requested the attachment.
-    pub(crate) fn is_of_docker(&self) -> bool {
-        self.docker_id().is_some()
-    }
-
-    /// The engine that may start the container again.
-    pub(crate) fn engine(&self) -> Option<Engine> {
-        self.again.as_ref().map(|again| again.engine)
-    }
-
-    /// Whether this is a stopped container that Docker may start again.
-    pub(crate) fn is_stopped_in_docker(&self) -> bool {
-        self.is_of_docker() && self.again.is_some()
-    }
-
-    fn matches(&self, which: &Which) -> bool {
-        match which {
-            Which::Id(id) => self.attached.id == *id,
-            Which::Target(target, ifname) => {
-                self.target == *target && self.attached.ifname == *ifname
-            }
-            Which::Container(id, ifname) => {
-                self.container_id.as_deref() == Some(id) && self.attached.ifname == *ifname
-            }
-            Which::AllContainersBut(scope, valid) => self.container_id.as_ref().is_some_and(|id| {
-                id.starts_with(scope.as_str())
-                    && !valid
-                        .iter()
-                        .any(|(known, ifname)| known == id && *ifname == self.attached.ifname)
-            }),
-        }
-    }
-}
+pub use attachment::{Attachment, Namespace};
+pub(crate) use attachment::{Origin, State};
 
 /// All attachments by endpoint.
 #[derive(Debug, Default)]
@@ -231,7 +140,7 @@ impl Attachments {
         let namespace = Namespace::of(netns);
         let mut inside = self
             .all()
-            .filter(|a| a.namespace.is_some() && a.namespace == namespace);
+            .filter(|a| namespace.is_some() && a.namespace() == namespace.as_ref());
         if inside.any(Attachment::is_of_docker) {
             RoutedBy::Engine
         } else {
@@ -241,10 +150,10 @@ impl Attachments {
 
     /// Other attachments in the same namespace.
     pub(crate) fn others_in_netns(&self, id: &EndpointId) -> Vec<Attachment> {
-        let namespace = self.known.get(id).and_then(|a| a.namespace.as_ref());
+        let namespace = self.known.get(id).and_then(Attachment::namespace);
         let others = self.known.iter().filter(|(other, _)| *other != id);
         let others_in_netns =
-            others.filter(|(_, a)| namespace.is_some() && a.namespace.as_ref() == namespace);
+            others.filter(|(_, a)| namespace.is_some() && a.namespace() == namespace);
         others_in_netns
             .map(|(_, attachment)| attachment.clone())
             .collect()
@@ -252,21 +161,28 @@ impl Attachments {
 
     /// Whether an engine may start the container again.
     pub(crate) fn is_started_again(&self, id: &EndpointId) -> bool {
-        self.known.get(id).is_some_and(|a| a.again.is_some())
+        self.known.get(id).is_some_and(|a| a.engine().is_some())
     }
 
     /// Whether a plugin of a container runtime requested the attachment.
     pub(crate) fn is_of_plugin(&self, id: &EndpointId) -> bool {
-        let key = self.known.get(id).and_then(|a| a.container_id.as_ref());
-        // Plugins prefix the container's id with the name of their network. Docker uses weft's
-        // driver instead.
-        key.is_some_and(|key| key.contains('/') && !key.starts_with(OF_DOCKER))
+        // Plugins prefix the container's id with the name of their network.
+        let origin = self.known.get(id).map(|a| &a.origin);
+        matches!(origin, Some(Origin::Runtime { key }) if key.contains('/'))
     }
 
-    /// Attachments of a container that this engine may start again.
+    /// Attachments that `weft attach` has made for a container of this engine.
     pub(crate) fn started_by(&self, engine: Engine, container: &str) -> Vec<Attachment> {
         self.of_engine(engine)
-            .filter(|a| a.container_id.as_deref() == Some(container))
+            .filter(|a| a.attached_container() == Some(container))
+            .cloned()
+            .collect()
+    }
+
+    /// Addresses that Docker's network driver keeps for a container.
+    pub(crate) fn kept_for(&self, container: &str) -> Vec<Attachment> {
+        self.all()
+            .filter(|a| a.kept_for() == Some(container))
             .cloned()
             .collect()
     }
@@ -274,8 +190,7 @@ impl Attachments {
     /// Ids of the containers that this engine may start again.
     pub(crate) fn containers_of(&self, engine: Engine) -> BTreeSet<String> {
         self.of_engine(engine)
-            .filter(|a| !a.is_of_docker())
-            .filter_map(|a| a.container_id.clone())
+            .filter_map(|a| a.attached_container().map(str::to_owned))
             .collect()
     }
 
@@ -294,65 +209,16 @@ impl Attachments {
     }
 }
 
-/// Identifies a network namespace during one boot of the kernel. Paths and process ids may be
-/// reused.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Namespace {
-    boot: String,
-    inode: u64,
-}
-
-impl Namespace {
-    /// Inode number of the namespace.
-    pub fn number(&self) -> u64 {
-        self.inode
-    }
-
-    /// Returns `None` if the namespace can't be identified.
-    pub fn of(netns: &OwnedFd) -> Option<Self> {
-        let file = File::from(netns.try_clone().ok()?);
-        Some(Self {
-            boot: weft_kernel::boot_id()?,
-            inode: file.metadata().ok()?.ino(),
-        })
-    }
-}
-
-/// Engine that may start the container again, and its labels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Restartable {
-    pub(crate) engine: Engine,
-    pub(crate) labels: BTreeMap<String, String>,
-}
-
-impl Restartable {
-    pub(crate) fn new(engine: Engine, labels: BTreeMap<String, String>) -> Self {
-        Self { engine, labels }
-    }
-
-    pub(crate) fn of(request: &AttachRequest) -> Option<Self> {
-        match (request.engine, &request.container_id) {
-            (Some(engine), Some(_)) => Some(Self::new(engine, request.labels.clone())),
-            _ => None,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn row_of_an_older_weft_is_read_and_written_unchanged() {
+    fn row_of_an_older_weft_is_stored_and_restored() {
         for row in crate::vectors::lines("attachment.json") {
             let attachment: Attachment = serde_json::from_str(&row).unwrap();
-            let id = attachment.attached.id;
             let mut stored = Stored::default();
             stored.apply(&Attachments::default().insert(attachment.clone()));
-            assert_eq!(
-                stored.get(Table::Attachments, &[&id.0]),
-                Some(row.as_bytes())
-            );
             let retained = Attachments::restore(&stored);
             assert_eq!(retained.all().collect::<Vec<_>>(), [&attachment]);
         }

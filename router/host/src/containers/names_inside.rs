@@ -195,7 +195,7 @@ impl NamesInside {
     pub async fn resume(self: &Arc<Self>, inherited: NamespaceSockets, attachments: &Attachments) {
         let mut served = self.served.lock().await;
         let inside = || attachments.all().filter(|a| a.own_name_servers);
-        let number_of = |a: &Attachment| a.namespace.as_ref().map(Namespace::number);
+        let number_of = |a: &Attachment| a.namespace().map(Namespace::number);
 
         for (number, inherited) in by_namespace(inherited) {
             let attached = inside().filter(|a| number_of(a) == Some(number));

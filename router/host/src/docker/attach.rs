@@ -19,7 +19,7 @@ use weft_model::objects::{Endpoint, Target, Which};
 use weft_model::{Backoff, EndpointId};
 
 use crate::attach::Attacher;
-use crate::containers::attachments::{Attachment, Namespace, OF_DOCKER};
+use crate::containers::attachments::{Attachment, Namespace, Origin, State};
 use crate::error::ApiError;
 
 /// Interval for checking whether the container's namespace exists. The kernel does not report new
@@ -57,11 +57,12 @@ impl Attacher {
         let attachment = Attachment {
             attached: self.describe("eth0", endpoint)?,
             target: Target::Netns(sandbox.clone()),
-            container_id: Some(format!("{OF_DOCKER}{engine_id}")),
-            namespace: None,
+            origin: Origin::DockerEndpoint {
+                id: engine_id.to_owned(),
+                owner: None,
+            },
+            state: State::Starting,
             own_name_servers: true,
-            again: None,
-            kept_for: None,
         };
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
@@ -107,9 +108,8 @@ impl Attacher {
     /// Continues with containers that the engine was starting when the previous daemon ended.
     pub(crate) fn resume_for_docker(&self) {
         let attachments = self.containers.lock();
-        for attachment in attachments.all().filter(|a| a.is_of_docker()) {
-            let is_incomplete = attachment.namespace.is_none() && attachment.again.is_none();
-            if is_incomplete && let Target::Netns(sandbox) = &attachment.target {
+        for attachment in attachments.all().filter(|a| a.state == State::Starting) {
+            if let Target::Netns(sandbox) = &attachment.target {
                 let attached = &attachment.attached;
                 tokio::spawn(
                     self.clone()
@@ -227,7 +227,7 @@ impl Attacher {
         };
 
         attachment.attached.ifname = ifname;
-        attachment.namespace = Namespace::of(netns);
+        attachment.state = State::inside(Namespace::of(netns));
         let batch = attachments.insert(attachment);
         drop(attachments);
         self.store(batch);
@@ -239,18 +239,18 @@ impl Attacher {
     /// power failure.
     pub(crate) fn save_container(&self, id: EndpointId, container: &str) {
         let mut attachments = self.containers.lock();
-        let Some(attachment) = attachments.find(&Which::Id(id)).pop() else {
+        let Some(mut attachment) = attachments.find(&Which::Id(id)).pop() else {
             return;
         };
 
         let private = &self.names_inside.private;
         let keeps = private.keeps_address(container, attachment.attached.ip);
         let kept_for = keeps.then(|| container.to_owned());
-        if attachment.kept_for != kept_for {
-            let batch = attachments.insert(Attachment {
-                kept_for,
-                ..attachment
-            });
+        if let Origin::DockerEndpoint { owner, .. } = &mut attachment.origin
+            && *owner != kept_for
+        {
+            *owner = kept_for;
+            let batch = attachments.insert(attachment);
             self.store(batch);
         }
     }

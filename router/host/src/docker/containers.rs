@@ -163,13 +163,8 @@ impl Driver {
     pub(super) fn note_inherited(&self) {
         let inherited = {
             let attachments = self.containers.lock();
-            let ids = attachments
-                .all()
-                .filter_map(|attachment| match attachment.docker_id() {
-                    Some(id) if attachment.is_stopped_in_docker() => Some(id),
-                    _ => attachment.kept_for.as_deref(),
-                });
-            ids.map(str::to_owned).collect()
+            let of_docker = attachments.all().filter(|a| a.is_of_docker());
+            of_docker.filter_map(|a| a.engine_id()).collect()
         };
         self.state.scopes().set_inherited(inherited);
     }

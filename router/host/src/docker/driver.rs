@@ -430,7 +430,7 @@ impl Driver {
         known.or_else(|| {
             let attachments = self.containers.lock();
             let mut all = attachments.all();
-            let found = all.find(|a| a.docker_id() == Some(engine_id));
+            let found = all.find(|a| a.docker_endpoint() == Some(engine_id));
             found.map(|attachment| attachment.attached.id)
         })
     }
@@ -440,8 +440,8 @@ impl Driver {
         let attachments = self.containers.lock();
         attachments
             .all()
-            .filter(|a| a.namespace.is_some() && a.again.is_none())
-            .filter_map(|a| Some((a.docker_id()?.to_owned(), a.attached.id)))
+            .filter(|a| a.namespace().is_some())
+            .filter_map(|a| Some((a.docker_endpoint()?.to_owned(), a.attached.id)))
             .collect()
     }
 

@@ -13,12 +13,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use weft_model::objects::{Endpoint, Engine};
+use weft_model::objects::Endpoint;
 use weft_model::{EndpointId, Label, NetworkName};
 
 use super::Driver;
 use super::messages::Options;
-use crate::attach::stopped::stopped_id;
 use crate::containers::DriverEndpoints;
 use crate::containers::attachments::Attachment;
 
@@ -38,7 +37,7 @@ impl Driver {
             .containers
             .lock()
             .all()
-            .filter(|a| a.is_stopped_in_docker() && a.attached.network == *network)
+            .filter(|a| a.kept_for().is_some() && a.attached.network == *network)
             .cloned()
             .collect();
         if stored.is_empty() {
@@ -50,10 +49,9 @@ impl Driver {
             Some(name) => Some(self.stopped_called(name, &stored)?),
             None => Some(self.only_starting(network, &stored).await?),
         };
-        let wanted = container.as_deref().map(stopped_id);
         let attachment = stored.into_iter().find(|a| match ip {
             Some(ip) => a.attached.ip == ip,
-            None => a.container_id == wanted,
+            None => a.kept_for() == container.as_deref(),
         })?;
 
         let id = attachment.attached.id;
@@ -79,7 +77,7 @@ impl Driver {
             let found = stored
                 .iter()
                 .find(|a| a.attached.names.first() == Some(&name));
-            found?.docker_id().map(str::to_owned)
+            found?.kept_for().map(str::to_owned)
         })
     }
 
@@ -90,14 +88,14 @@ impl Driver {
             Some(starting) => starting,
             None => {
                 let attachments = self.containers.lock();
-                let is_running = |a: &Attachment| a.is_of_docker() && a.again.is_none();
+                let is_running = |a: &Attachment| a.docker_endpoint().is_some();
                 if attachments
                     .all()
                     .any(|a| is_running(a) && a.attached.network == *network)
                 {
                     return None;
                 }
-                let ids = stored.iter().filter_map(Attachment::docker_id);
+                let ids = stored.iter().filter_map(Attachment::kept_for);
                 ids.map(str::to_owned).collect()
             }
         };
@@ -125,15 +123,15 @@ impl Driver {
         };
         if stored
             .iter()
-            .any(|a| a.pid() != Some(pid) || a.namespace.is_none())
+            .any(|a| a.pid() != Some(pid) || a.namespace().is_none())
         {
             self.attacher
-                .started(Engine::Docker, &stopped_id(container), pid)
+                .reattach_selected(|all| all.kept_for(container), pid)
                 .await;
             stored = self.stored(container);
         }
 
-        stored.retain(|a| a.namespace.is_some());
+        stored.retain(|a| a.namespace().is_some());
         let additional = stored
             .into_iter()
             .map(|a| (a.attached.network, a.attached.id));
@@ -147,15 +145,13 @@ impl Driver {
             .containers
             .lock()
             .all()
-            .filter(|a| a.is_stopped_in_docker() && a.docker_id().is_some_and(&is_removed))
+            .filter(|a| a.kept_for().is_some_and(&is_removed))
             .map(|a| a.attached.id)
             .collect();
         self.attacher.detach_stopped(&removed).await;
     }
 
     fn stored(&self, container: &str) -> Vec<Attachment> {
-        self.containers
-            .lock()
-            .started_by(Engine::Docker, &stopped_id(container))
+        self.containers.lock().kept_for(container)
     }
 }

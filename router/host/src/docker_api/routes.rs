@@ -190,8 +190,7 @@ impl Request {
         let summary = client.and_then(|netns| self.api.engine.summary_at(netns));
         let attachments = self.api.containers.lock();
         let inside = attachments.all().filter(|a| {
-            a.namespace
-                .as_ref()
+            a.namespace()
                 .is_some_and(|netns| Some(netns.number()) == client)
         });
         Client {
