@@ -86,6 +86,7 @@ impl Driver {
             };
 
             let endpoint = old.unwrap_or(endpoint);
+            self.note_replica(&inspected.id, endpoint);
             let mut details = inspected.details(joined);
             details.sidecars = sidecars_of(&details, &self.private.summaries());
             let details = self.attacher.update_details(endpoint, details);

@@ -186,9 +186,12 @@ impl Driver {
         let _ = tokio::time::timeout(INSPECTION_TIMEOUT, inspected).await;
     }
 
-    /// Returns the ids of the containers in this network that may be starting, or `None` if the
-    /// engine doesn't answer.
-    pub(super) async fn starting_in(&self, network: &NetworkName) -> Option<Vec<String>> {
+    /// Returns the names by id of the containers in this network that may be starting, or `None` if
+    /// the engine doesn't answer.
+    pub(super) async fn starting_in(
+        &self,
+        network: &NetworkName,
+    ) -> Option<BTreeMap<String, String>> {
         let starting = self
             .starting(|networks, id| {
                 networks
@@ -196,7 +199,13 @@ impl Driver {
                     .is_some_and(|known| known.network == *network)
             })
             .await?;
-        Some(starting.into_iter().map(|listed| listed.id).collect())
+        let named = starting.into_iter().map(|listed| {
+            // Links add names such as `/web/db`.
+            let mut names = listed.names.iter().map(|name| name.trim_start_matches('/'));
+            let name = names.find(|name| !name.contains('/')).unwrap_or_default();
+            (listed.id, name.to_owned())
+        });
+        Some(named.collect())
     }
 
     /// Returns the containers that a request may be for. Empty if the engine doesn't answer.

@@ -134,7 +134,12 @@ impl Driver {
         let former = self.former_address(&network, ip, &request.options);
         let endpoint = match former.await {
             Some(endpoint) => endpoint,
-            None if ip.is_none() => self.reserve_any(network).await?,
+            None if ip.is_none() => {
+                match self.inherited_address(&network, &request.options).await {
+                    Some(endpoint) => endpoint,
+                    None => self.reserve_any(network).await?,
+                }
+            }
             None => self.reserve(network, ip).await?,
         };
         Ok(json!({"Address": self.with_prefix(&endpoint)?}))

@@ -22,7 +22,7 @@ use crate::containers::DriverEndpoints;
 use crate::containers::attachments::Attachment;
 
 /// Option with the name of the container for which an address is requested, from Docker 29 on.
-const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
+pub(super) const ENDPOINT_NAME: &str = "com.docker.network.endpoint.name";
 
 impl Driver {
     /// Returns the endpoint that the container had before it was stopped, and reserves it. `ip`:
@@ -84,8 +84,8 @@ impl Driver {
     /// Returns the id of the container that is starting, if there is only one in this network.
     /// While the engine itself is starting, it starts all stopped containers.
     async fn only_starting(&self, network: &NetworkName, stored: &[Attachment]) -> Option<String> {
-        let containers = match self.starting_in(network).await {
-            Some(starting) => starting,
+        let containers: Vec<String> = match self.starting_in(network).await {
+            Some(starting) => starting.into_keys().collect(),
             None => {
                 let attachments = self.containers.lock();
                 let is_running = |a: &Attachment| a.docker_endpoint().is_some();
@@ -149,6 +149,18 @@ impl Driver {
             .map(|a| a.attached.id)
             .collect();
         self.attacher.detach_stopped(&removed).await;
+    }
+
+    /// Frees one address of a stopped container.
+    pub(super) async fn free_kept_at(&self, container: &str, ip: Ipv4Addr) {
+        let kept = self
+            .stored(container)
+            .into_iter()
+            .filter(|a| a.attached.ip == ip);
+        let ids: Vec<EndpointId> = kept.map(|a| a.attached.id).collect();
+        self.attacher.detach_stopped(&ids).await;
+        // Another task can have removed the attachment, and still be releasing its address.
+        drop(self.containers.pause().await);
     }
 
     fn stored(&self, container: &str) -> Vec<Attachment> {

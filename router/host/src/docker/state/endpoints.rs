@@ -4,12 +4,23 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use weft_model::EndpointId;
 use weft_model::objects::Endpoint;
+use weft_model::{EndpointId, NetworkName};
 
 /// How long an address stays reserved for a container that was not started. An engine that was
 /// killed never releases it.
 const RESERVATION_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Most addresses of Compose's containers that are remembered.
+const MAX_REPLICAS: usize = 4096;
+
+/// The last container with a name, and its address.
+#[derive(Clone, Debug)]
+pub(in crate::docker) struct Replica {
+    pub(in crate::docker) container: String,
+    pub(in crate::docker) ip: Ipv4Addr,
+    seen: Instant,
+}
 
 #[derive(Debug)]
 struct Unassigned {
@@ -26,6 +37,8 @@ pub(in crate::docker) struct Endpoints {
     described: BTreeMap<EndpointId, Endpoint>,
     /// The engine's ids of the endpoints' containers.
     containers: BTreeMap<EndpointId, String>,
+    /// Compose's containers by network and name, also after their removal.
+    replicas: BTreeMap<(NetworkName, String), Replica>,
 }
 
 impl Endpoints {
@@ -77,6 +90,38 @@ impl Endpoints {
 
     pub(in crate::docker) fn set_container(&mut self, id: EndpointId, container: String) {
         self.containers.insert(id, container);
+    }
+
+    pub(in crate::docker) fn note_replica(
+        &mut self,
+        name: &str,
+        container: &str,
+        endpoint: &Endpoint,
+    ) {
+        let replica = Replica {
+            container: container.to_owned(),
+            ip: endpoint.ip,
+            seen: Instant::now(),
+        };
+        self.replicas
+            .insert((endpoint.network.clone(), name.to_owned()), replica);
+        if self.replicas.len() > MAX_REPLICAS {
+            let oldest = self.replicas.values().map(|replica| replica.seen).min();
+            self.replicas
+                .retain(|_, replica| Some(replica.seen) != oldest);
+        }
+    }
+
+    /// Returns Compose's containers in a network by name.
+    pub(in crate::docker) fn replicas_in(
+        &self,
+        network: &NetworkName,
+    ) -> BTreeMap<String, Replica> {
+        let all = self.replicas.range((network.clone(), String::new())..);
+        let inside = all.take_while(|((own, _), _)| own == network);
+        inside
+            .map(|((_, name), replica)| (name.clone(), replica.clone()))
+            .collect()
     }
 
     pub(in crate::docker) fn description(&self, id: &EndpointId) -> Option<Endpoint> {

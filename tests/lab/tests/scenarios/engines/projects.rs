@@ -1,5 +1,6 @@
 //! Compose projects that span hosts, and projects beside each other.
 
+mod addresses;
 mod commands;
 mod comparison;
 mod dependencies;

@@ -1,0 +1,104 @@
+//! Gives a recreated replica of a Compose service its previous address, for clients that resolve a
+//! name only once.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde::de::IgnoredAny;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+use weft_model::objects::Endpoint;
+use weft_model::{EndpointId, NetworkName};
+
+use super::Driver;
+use super::engine::Engine;
+use super::messages::Options;
+use super::stopped::ENDPOINT_NAME;
+use crate::containers::DriverEndpoints;
+
+/// How long the engine can take to answer for the containers that it is not starting.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long the answer for the last container can follow the others.
+const PROBE_SPREAD: Duration = Duration::from_millis(30);
+
+impl Driver {
+    /// Remembers the address that the names of a container lead to, if Compose can recreate it.
+    pub(super) fn note_replica(&self, container: &str, endpoint: EndpointId) {
+        if let Some(summary) = self.private.summary_of(container)
+            && summary.service().is_some()
+            && !summary.is_one_off()
+            && let Ok(endpoint) = self.state.endpoint(&self.core, &endpoint)
+        {
+            self.state
+                .endpoints()
+                .note_replica(&summary.details.name, container, &endpoint);
+        }
+    }
+
+    /// Reserves the address that an earlier container with the starting one's name had, if it is
+    /// still free.
+    pub(super) async fn inherited_address(
+        &self,
+        network: &NetworkName,
+        options: &Options,
+    ) -> Option<Endpoint> {
+        // Names are unique, so the earlier container is gone or renamed if another has its name.
+        let mut replaced = self.state.endpoints().replicas_in(network);
+        replaced.retain(|_, old| {
+            self.private
+                .summary_of(&old.container)
+                .is_none_or(|c| !c.state.is_running())
+        });
+        if replaced.is_empty() {
+            return None;
+        }
+
+        let name = match options.get(ENDPOINT_NAME).and_then(|name| name.as_str()) {
+            Some(name) => name.to_owned(),
+            None => {
+                let mut stopped = self.starting_in(network).await?;
+                let is_successor =
+                    |(id, name)| replaced.get(name).is_some_and(|old| &old.container != id);
+                if !stopped.iter().any(is_successor) {
+                    return None;
+                }
+                let engine = self.state.engine.lock().await.clone()?;
+                let id = only_locked(&engine, stopped.keys().cloned().collect()).await?;
+                stopped.remove(&id)?
+            }
+        };
+
+        let old = replaced.remove(&name)?;
+        // The event of its removal can arrive later than this request.
+        self.free_kept_at(&old.container, old.ip).await;
+        self.reserve(network.clone(), Some(old.ip)).await.ok()
+    }
+}
+
+/// Returns the container that is starting, if it is only one. Before Docker 29, requests don't name
+/// it. But the engine locks it meanwhile, and so answers only for the others.
+async fn only_locked(engine: &Engine, mut silent: BTreeSet<String>) -> Option<String> {
+    let mut probes = JoinSet::new();
+    for id in silent.clone() {
+        let engine = engine.clone();
+        probes.spawn(async move {
+            // An error is an answer too.
+            let _ = engine
+                .get::<IgnoredAny>(&format!("/containers/{id}/json"))
+                .await;
+            id
+        });
+    }
+
+    let mut deadline = Instant::now() + PROBE_TIMEOUT;
+    loop {
+        if silent.len() == 1 {
+            deadline = Instant::now() + PROBE_SPREAD;
+        }
+        match timeout_at(deadline, probes.join_next()).await {
+            Ok(answer) => silent.remove(&answer?.ok()?),
+            Err(_) if silent.len() == 1 => return silent.pop_first(),
+            Err(_) => return None,
+        };
+    }
+}
