@@ -44,6 +44,9 @@ use crate::publish::admission::{AdmissionError, Starter};
 /// gives up on a driver after 30 s.
 const NAMING_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Length of the text that all of weft's MAC addresses of containers begin with.
+const MAC_PREFIX: usize = 6;
+
 fn invalid(text: impl Into<String>) -> ApiError {
     ApiError::new(ErrorKind::Invalid, text)
 }
@@ -187,7 +190,10 @@ impl Driver {
 
         let plan = self.core.current_view()?.plan;
         let mac = mac_text(container_mac(endpoint.ip));
-        if !requested.mac_address.is_empty() && !requested.mac_address.eq_ignore_ascii_case(&mac) {
+        // Tools such as Portainer copy an old container's settings, with the address that weft gave
+        // it. Nobody has chosen that one, so weft replaces it inside the container.
+        let is_derived = requested.mac_address.get(..MAC_PREFIX) == mac.get(..MAC_PREFIX);
+        if !requested.mac_address.is_empty() && !is_derived {
             return Err(invalid(
                 "weft derives the MAC address from the IP address; leave out --mac-address",
             ));

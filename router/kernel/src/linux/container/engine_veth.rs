@@ -6,8 +6,9 @@
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, OwnedFd};
 
+use ipnet::IpNet;
 use weft_model::host::LocalVeth;
-use weft_model::layout::{DEVICE_MTU, GATEWAY_MAC, container_mac};
+use weft_model::layout::{DEVICE_MTU, GATEWAY_MAC, container_link_local, container_mac};
 use weft_model::objects::{Limits, NetworkView};
 use weft_model::{AddressPlan, EndpointId};
 
@@ -97,9 +98,32 @@ pub fn complete_engine_veth(
         let ns = Namespace::open().doing(doing)?;
         let links = ns.rtnl.links().doing(doing)?;
         let mac = container_mac(ip);
-        let Some(link) = links.iter().find(|link| link.up && link.mac == mac) else {
+        let assigned = ns.rtnl.addresses().doing(doing)?;
+        let own = assigned.iter().filter(|address| address.net.addr() == ip);
+        let devices: Vec<u32> = own.map(|address| address.device).collect();
+        let mut of_weft = links.iter().filter(|link| link.mac.starts_with(&mac[..2]));
+        let Some(link) = of_weft.find(|link| link.up && devices.contains(&link.index)) else {
             return Ok(None);
         };
+
+        // The container's settings were copied from one with another address.
+        if link.mac != mac
+            && let [_, _, a, b, c, d] = link.mac[..]
+        {
+            ns.rtnl.set_mac(link.index, mac).doing(doing)?;
+            let link_local = |ip| IpNet::new_assert(container_link_local(ip).into(), 64);
+            if assigned
+                .iter()
+                .any(|one| one.device == link.index && one.net.addr().is_ipv6())
+            {
+                ns.rtnl
+                    .delete_address(link.index, link_local(Ipv4Addr::new(a, b, c, d)))
+                    .doing(doing)?;
+                ns.rtnl
+                    .add_address(link.index, link_local(ip))
+                    .doing(doing)?;
+            }
+        }
 
         apply_routes(&ns, addresses, networks, RoutedBy::Engine, |_| {
             Default::default()

@@ -224,6 +224,15 @@ impl Rtnl {
         self.set_flags(index, LinkFlags::empty())
     }
 
+    pub(crate) fn set_mac(&self, index: u32, mac: [u8; 6]) -> io::Result<()> {
+        let mut message = LinkMessage::default();
+        message.header.index = index;
+        message
+            .attributes
+            .push(LinkAttribute::Address(mac.to_vec()));
+        self.change(RouteNetlinkMessage::SetLink(message), 0)
+    }
+
     fn set_flags(&self, index: u32, flags: LinkFlags) -> io::Result<()> {
         let mut message = LinkMessage::default();
         message.header.index = index;

@@ -1,6 +1,8 @@
-//! Clients that resolve a name only once.
+//! The addresses of containers that replace others.
 
 use super::{Project, server_at, two_hosts};
+use crate::engines::docker::reaches;
+use crate::labels::words;
 
 #[test]
 fn recreated_replica_keeps_its_address() {
@@ -67,4 +69,31 @@ fn recreated_replica_keeps_its_address() {
             .iter()
             .any(|ip| listed.contains(&format!("\"{ip}\"")))
     });
+}
+
+#[test]
+fn container_with_the_copied_mac_address_of_another_works() {
+    let engines = two_hosts("project-copied-mac");
+    let engine = &engines.on_h1;
+    engines.on_h2.serve("client", &["--network", "weft"]);
+    engine.serve("old", &["--network", "weft"]);
+    let format = "{{.NetworkSettings.Networks.weft.MacAddress}}";
+    let mac = engine.run(&["inspect", "-f", format, "old"]).ok();
+
+    engine.serve("new", &["--network", "weft", "--mac-address", &mac]);
+    for name in ["new", "old"] {
+        reaches(
+            &engines.scene.lab,
+            (&engines.on_h2, "client", "weft"),
+            name,
+            name,
+        );
+    }
+    let chosen = engine.run(&words(
+        "run --network weft --mac-address 02:42:00:00:00:01 lab true",
+    ));
+    assert!(
+        chosen.stderr.contains("leave out --mac-address"),
+        "{chosen}"
+    );
 }
