@@ -168,6 +168,7 @@ fn ensure_network(name: &NetworkName, internal: bool) -> Result<(), Error> {
         subnet: None,
         internal,
         multicast: None,
+        docker_name: None,
     };
     match socket::post::<NetworkRow>(&socket, "/v1/networks", &spec) {
         Ok(_) => Ok(()),

@@ -49,7 +49,7 @@ enum Scope<'a> {
 /// Whether a network has this name, in the cluster or in Docker.
 pub(super) fn is_called(own: &NetworkName, name: &str) -> bool {
     // Container engines use the name `weft` for the network `default`.
-    own.as_str() == name
+    own.as_str() == name.replace('_', "-")
         || (own.as_str() == "default" && name == "weft")
         || *own == compose_network(name)
 }

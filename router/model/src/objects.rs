@@ -31,6 +31,7 @@ mod project;
 mod reservation;
 mod service;
 mod space;
+mod spelling;
 mod sweep;
 mod theft;
 mod write_error;
@@ -61,6 +62,7 @@ pub use project::*;
 pub use reservation::*;
 pub use service::*;
 pub use space::*;
+pub use spelling::Spelling;
 pub use sweep::Sweep;
 pub use theft::*;
 pub use write_error::WriteError;
@@ -241,7 +243,9 @@ impl Object {
             Object::Service(v) => versioned(kind, &(lineage, v)),
             Object::Name(v) => versioned(kind, &(lineage, v.stored())),
             Object::Network(v) => versioned(kind, &(lineage, v.stored())),
-            Object::NetworkExtras(v) => versioned(kind, &(lineage, v.stored())),
+            Object::NetworkExtras(v) => {
+                [versioned(kind, &(lineage, v.stored())), v.tail()].concat()
+            }
             Object::Rule(v) => versioned(kind, &(lineage, v)),
             Object::RevokedKey(v) => versioned(kind, &(lineage, v.0)),
             Object::Secret(v) => versioned(kind, &(lineage, v.expose())),
@@ -310,8 +314,12 @@ impl Object {
             Kind::NAME => read(kind, value).map(|(l, v)| (Object::Name(ManualName::read(v)), l)),
             Kind::NETWORK => read(kind, value).map(|(l, v)| (Object::Network(Network::read(v)), l)),
             Kind::NETWORK_EXTRAS => {
-                let (lineage, extras) = read(kind, value)?;
-                Some((Object::NetworkExtras(NetworkExtras::read(extras)), lineage))
+                let value = value.strip_prefix(&[kind.version()])?;
+                let ((lineage, extras), tail) = wire::decode_start(value).ok()?;
+                Some((
+                    Object::NetworkExtras(NetworkExtras::read(extras, tail)),
+                    lineage,
+                ))
             }
             Kind::RULE | Kind::EXTENDED_RULE => {
                 read(kind, value).map(|(l, v)| (Object::Rule(v), l))

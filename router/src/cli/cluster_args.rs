@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
+use weft_model::objects::Spelling;
 use weft_model::objects::{BoundName, default_network};
 use weft_model::{NameError, NetworkName};
 
@@ -43,7 +44,8 @@ Examples:
   weft run --network blue --name web -- CMD...")]
 pub(crate) struct NetworkArgs {
     /// Name of the network
-    pub(crate) name: NetworkName,
+    #[arg(value_parser = parse_spelled)]
+    pub(crate) name: (NetworkName, Spelling),
     /// Prefix length, /16 to /20 in the default range [default: the smallest network]
     #[arg(long, value_name = "N", value_parser = parse_size)]
     pub(crate) size: Option<u8>,
@@ -179,6 +181,10 @@ pub(crate) struct NodeRmArgs {
     pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) json: JsonFlag,
+}
+
+fn parse_spelled(text: &str) -> Result<(NetworkName, Spelling), weft_model::NameError> {
+    Ok((text.parse()?, Spelling::of(text)))
 }
 
 /// Parses a prefix length with or without a slash.

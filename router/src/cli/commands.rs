@@ -488,8 +488,10 @@ fn find_service(client: &Client, name: &ServiceName) -> anyhow::Result<ServiceRo
 fn network(command: NetworkCommand, client: &Client) -> anyhow::Result<()> {
     match command {
         NetworkCommand::Create(args) => {
+            let (name, spelling) = args.name;
             let spec = NetworkSpec {
-                name: args.name,
+                docker_name: spelling.apply(&name),
+                name,
                 prefix_len: args.size,
                 subnet: args.subnet,
                 internal: args.internal,

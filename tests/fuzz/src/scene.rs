@@ -347,6 +347,7 @@ pub fn commands(host: &mut Host) {
         subnet: None,
         internal: false,
         multicast: None,
+        docker_name: None,
     };
     let network = Command::CreateNetwork(network, Vec::new());
     for (id, command) in [attach, service, name, network].into_iter().enumerate() {

@@ -21,9 +21,10 @@ use weft_fuzz::vectors::{Entry, Json, Keys, again, read, stored, write};
 use weft_model::events::Event;
 use weft_model::objects::{
     ALLOW_LABEL, Abilities, ClosedAt, ClosedPorts, Confirmation, CopyRole, CopyState, Grant,
-    HEALTH_LABEL, HomeEntry, HostPrefix, Inventory, Kind, Lineage, Object, Obstacle,
-    PendingRemoval, Program, ProjectFile, ProjectHomes, Rule, ServiceCopy, ServiceDefinition,
-    ServiceExtras, ServiceSpec, Span, Sweep, TokenUse, TokenUses, UsedGroup, write_host_ports,
+    HEALTH_LABEL, HomeEntry, HostPrefix, Inventory, Kind, Lineage, NetworkExtras, NetworkSettings,
+    Object, Obstacle, PendingRemoval, Program, ProjectFile, ProjectHomes, Rule, ServiceCopy,
+    ServiceDefinition, ServiceExtras, ServiceSpec, Span, Spelling, Sweep, TokenUse, TokenUses,
+    UsedGroup, write_host_ports,
 };
 use weft_model::{NodeId, Now, Secret};
 
@@ -219,6 +220,18 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
         (
             "file of a project",
             Object::ProjectFile(project_file()),
+            None,
+        ),
+        (
+            "network that was typed with an underscore",
+            Object::NetworkExtras(NetworkExtras {
+                name: "t2-proxy".parse().unwrap(),
+                of: None,
+                settings: NetworkSettings {
+                    spelling: Spelling::of("t2_proxy"),
+                    ..Default::default()
+                },
+            }),
             None,
         ),
     ];

@@ -369,11 +369,17 @@ impl Catalog {
             }
         }
 
+        // An older weft drops the spelling when it changes another setting.
+        let spelling = all
+            .iter()
+            .map(|(_, extras, _)| extras.settings.spelling)
+            .max();
         let policy = in_force.iter().map(|settings| settings.policy).max();
         NetworkSettings {
             internal: all.iter().any(|(_, extras, _)| extras.settings.internal),
             policy: policy.unwrap_or_default(),
             multicast: in_force.iter().all(|settings| settings.multicast),
+            spelling: spelling.unwrap_or_default(),
         }
     }
 

@@ -200,20 +200,27 @@ impl Driver {
                 continue;
             };
 
-            let warning = match listed.iter().find(|l| l.name == name) {
-                Some(found) if found.is_ours() => None,
-                Some(_) => Some(format!(
-                    "Docker containers can't join the cluster's network \"{}\", because Docker \
+            // A held project has its own network of the typed name.
+            let typed = network
+                .docker_name
+                .as_deref()
+                .filter(|name| !held.contains_key(*name));
+            for name in [name].into_iter().chain(typed) {
+                let warning = match listed.iter().find(|l| l.name == name) {
+                    Some(found) if found.is_ours() => None,
+                    Some(_) => Some(format!(
+                        "Docker containers can't join the cluster's network \"{}\", because Docker \
                      has another network \"{name}\"; to \
                      remove that: docker network rm {name}",
-                    network.name
-                )),
-                None => {
-                    self.create_in_engine(engine, name, network, &Labels::new())
-                        .await
-                }
-            };
-            warnings.extend(warning.map(|text| (network.name.to_string(), text)));
+                        network.name
+                    )),
+                    None => {
+                        self.create_in_engine(engine, name, network, &Labels::new())
+                            .await
+                    }
+                };
+                warnings.extend(warning.map(|text| (network.name.to_string(), text)));
+            }
         }
 
         self.state.networks().set_warnings(warnings);

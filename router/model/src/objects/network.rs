@@ -6,8 +6,8 @@ use std::net::Ipv4Addr;
 use ipnet::{Ipv4Net, Ipv6Net};
 use serde::{Deserialize, Serialize};
 
-use super::{Birth, PolicyMode};
-use crate::{AddressPlan, Label, NetworkName};
+use super::{Birth, PolicyMode, Spelling};
+use crate::{AddressPlan, Label, NetworkName, wire};
 
 /// Request to create a network.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,9 @@ pub struct NetworkSpec {
     /// Whether its containers get each other's multicast and broadcast packets; yes if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub multicast: Option<bool>,
+    /// A second name in Docker: `name` with underscores or capitals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_name: Option<String>,
 }
 
 /// Request to enable or disable multicast in a network.
@@ -51,6 +54,8 @@ pub enum NetworkError {
     /// The request has both a size and a subnet.
     #[error("a network has a size or a subnet, not both")]
     SizeAndSubnet,
+    #[error("docker_name can differ from name only by underscores and capitals")]
+    DockerName,
     /// The subnet has host bits.
     #[error("{0} has host bits set; did you mean {trunc}?", trunc = .0.trunc())]
     HostBits(Ipv4Net),
@@ -71,9 +76,16 @@ pub enum NetworkError {
 }
 
 impl NetworkSpec {
+    pub fn spelling(&self) -> Spelling {
+        Spelling::of(self.docker_name.as_deref().unwrap_or_default())
+    }
+
     /// Checks the request, and returns the addresses that it needs.
     pub fn block(&self, plan: &AddressPlan) -> Result<RequestedBlock, NetworkError> {
         let range = plan.range;
+        if self.docker_name.is_some() && self.spelling().apply(&self.name) != self.docker_name {
+            return Err(NetworkError::DockerName);
+        }
         if self.prefix_len.is_some() && self.subnet.is_some() {
             return Err(NetworkError::SizeAndSubnet);
         }
@@ -140,6 +152,7 @@ pub struct NetworkSettings {
     pub internal: bool,
     pub policy: PolicyMode,
     pub multicast: bool,
+    pub spelling: Spelling,
 }
 
 impl Default for NetworkSettings {
@@ -148,6 +161,7 @@ impl Default for NetworkSettings {
             internal: false,
             policy: PolicyMode::Off,
             multicast: true,
+            spelling: Default::default(),
         }
     }
 }
@@ -172,16 +186,28 @@ impl NetworkExtras {
             internal,
             policy,
             multicast,
+            ..
         } = self.settings;
         (&self.name, self.of, internal, policy, multicast)
     }
 
-    pub(super) fn read(stored: StoredExtras) -> Self {
+    /// Returns the fields after those of 0.5.0. All versions that know this kind ignore them.
+    pub(super) fn tail(&self) -> Vec<u8> {
+        if self.settings.spelling == Spelling::default() {
+            return Vec::new();
+        }
+        wire::encode(&self.settings.spelling)
+    }
+
+    pub(super) fn read(stored: StoredExtras, tail: &[u8]) -> Self {
         let (name, of, internal, policy, multicast) = stored;
         let settings = NetworkSettings {
             internal,
             policy,
             multicast,
+            spelling: wire::decode_start(tail)
+                .map(|(spelling, _)| spelling)
+                .unwrap_or_default(),
         };
         Self { name, of, settings }
     }
@@ -228,6 +254,9 @@ pub struct NetworkView {
     /// this setting.
     #[serde(default = "enabled")]
     pub multicast: bool,
+    /// A second name in Docker: `name` with underscores or capitals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub docker_name: Option<String>,
 }
 
 fn enabled() -> bool {
@@ -248,6 +277,7 @@ impl NetworkView {
             internal: false,
             policy: PolicyMode::Off,
             multicast: true,
+            docker_name: None,
         }
     }
 
@@ -299,6 +329,7 @@ mod tests {
             subnet: subnet.map(|net| net.parse().unwrap()),
             internal: false,
             multicast: None,
+            docker_name: None,
         };
         spec.block(&plan)
     }

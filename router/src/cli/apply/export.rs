@@ -75,7 +75,11 @@ fn network(used: &NetworkUse) -> String {
     if !network.multicast {
         fields.push(("multicast", false.to_string()));
     }
-    table(&format!("networks.{}", network.name), &fields)
+    let name = network
+        .docker_name
+        .as_deref()
+        .unwrap_or(network.name.as_str());
+    table(&format!("networks.{name}"), &fields)
 }
 
 /// Returns the settings that have an effect, by the flags of `weft service create`.

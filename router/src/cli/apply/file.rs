@@ -11,7 +11,7 @@ use weft_host::config::document::{self, Content, Entry};
 use weft_host::config::typed::bare;
 use weft_model::Label;
 use weft_model::objects::{
-    BoundName, MAX_ADDRESSES, ModeSpec, NetworkSpec, PolicyMode, Rule, ServiceSpec,
+    BoundName, MAX_ADDRESSES, ModeSpec, NetworkSpec, PolicyMode, Rule, ServiceSpec, Spelling,
 };
 
 use crate::cli::cluster_args::{parse_network, parse_size};
@@ -116,8 +116,10 @@ pub(super) fn at<T>(line: usize, result: Result<T, impl Into<anyhow::Error>>) ->
 }
 
 fn network(object: &Entry) -> Result<NetworkSpec> {
+    let name = at(object.line, parse_network(&object.key))?;
     let mut spec = NetworkSpec {
-        name: at(object.line, parse_network(&object.key))?,
+        docker_name: Spelling::of(&object.key).apply(&name),
+        name,
         prefix_len: None,
         subnet: None,
         internal: false,

@@ -200,6 +200,7 @@ fn set_policy(host: &mut Host) {
         subnet: None,
         internal: true,
         multicast: None,
+        docker_name: None,
     };
     succeed(host, Command::CreateNetwork(internal, Vec::new()));
     let labels = [

@@ -238,6 +238,7 @@ fn objects() -> Vec<(&'static str, Object)> {
                     internal: false,
                     policy: PolicyMode::Watch,
                     multicast: false,
+                    spelling: Default::default(),
                 },
             }),
         ),

@@ -76,6 +76,7 @@ pub fn network(name: &str, prefix_len: u8) -> Command {
         subnet: None,
         internal: false,
         multicast: None,
+        docker_name: None,
     };
     Command::CreateNetwork(spec, Vec::new())
 }

@@ -192,6 +192,7 @@ fn create(name: &str, spec: impl Into<Spec>) -> Command {
         subnet,
         internal: false,
         multicast: None,
+        docker_name: None,
     };
     Command::CreateNetwork(spec, Vec::new())
 }

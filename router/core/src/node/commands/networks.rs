@@ -57,12 +57,14 @@ pub(in crate::node) fn network_request(
         check_unused(net, &in_use, space)?;
     }
 
+    let spelling = spec.spelling();
     Ok(NetworkRequest {
         name: spec.name,
         settings: NetworkSettings {
             internal: spec.internal,
             multicast: spec.multicast.unwrap_or(true),
             policy: PolicyMode::Off,
+            spelling,
         },
         block,
         in_use,

@@ -68,9 +68,11 @@ impl Occupancy {
             internal,
             policy,
             multicast,
+            spelling,
         } = replica.catalog.network_settings(&name);
 
         NetworkView {
+            docker_name: spelling.apply(&name),
             low: self.low.contains(&name),
             internal,
             policy,

@@ -41,6 +41,7 @@ impl Driver {
             subnet,
             internal: held.internal,
             multicast: None,
+            docker_name: None,
         };
 
         let mut tried = BTreeSet::new();

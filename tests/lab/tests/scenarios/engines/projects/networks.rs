@@ -229,3 +229,26 @@ networks: { default: {}, back: { internal: true } }";
         201
     );
 }
+
+#[test]
+fn plain_compose_finds_a_network_by_the_name_that_was_typed() {
+    let engines = two_hosts("project-typed-name");
+    engines
+        .scene
+        .h1
+        .weft(&["network", "create", "t2_Proxy"])
+        .ok();
+    engines.have("t2_Proxy");
+    engines.have("t2-proxy");
+
+    let file =
+        "services: { web: { image: server, command: web }, db: { image: server, command: db } }
+networks: { default: { name: t2_Proxy, external: true } }";
+    let [one, two] = &Project::on_both(&engines, "shop", file);
+    one.run("docker compose up -d web").ok();
+    two.run("weft compose up -d db").ok();
+    engines.scene.lab.wait("web finds db", 20, || {
+        one.finds("web", "db.t2_Proxy") == "db"
+    });
+    assert!(two.run("weft export").ok().contains("[networks.t2_Proxy]"));
+}
