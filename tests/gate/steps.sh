@@ -115,6 +115,13 @@ step_engines() {
     return "$code"
 }
 
+# Runs the scenarios of Compose projects with a newer Compose than Debian has.
+step_compose() {
+    engines_of trixie && from_conda compose docker-compose=5 || return
+    WEFT_LAB_COMPOSE=$(find "$target/tools/compose" -type f -name docker-compose -print -quit) WEFT_ENGINES=trixie \
+        scenarios engines::projects:: --test-threads 2
+}
+
 # Runs all seeds that ever violated a guarantee, and new ones. The simulator prints the command that repeats a failed seed.
 step_seeds() {
     packaging/need "${compiler_packages[@]}" || return

@@ -40,7 +40,8 @@ fn two_hosts(name: &str) -> Engines {
     engines
 }
 
-/// Adds the image `server`, which also has `probe-glibc` and `probe-musl`.
+/// Adds the image `server`, which also has `probe-glibc` and `probe-musl`. Replaces Compose by the
+/// program in `WEFT_LAB_COMPOSE`.
 pub(crate) fn add_server_image(engines: &[&Engine]) {
     let files = probes(engines[0].host());
     std::fs::create_dir_all(&files).unwrap();
@@ -55,6 +56,11 @@ pub(crate) fn add_server_image(engines: &[&Engine]) {
         docker commit --change 'ENTRYPOINT ["serve"]' --change 'CMD []' "$id" server
         docker rm "$id""#;
     for engine in engines {
+        if let Ok(program) = std::env::var("WEFT_LAB_COMPOSE") {
+            let replace = r#"mount --bind "$0" /usr/libexec/docker/cli-plugins/docker-compose
+                docker compose version | grep -F "$("$0" version --short)""#;
+            engine.host().run(&["sh", "-ec", replace, &program]).ok();
+        }
         engine.host().run(&["sh", "-ec", commit, &files]).ok();
     }
 }
