@@ -51,7 +51,8 @@ impl ServiceCopy {
             ServiceState::Planned => CopyState::Planned,
             ServiceState::Removed => CopyState::Removed,
             ServiceState::Exited(_) | ServiceState::Unknown => CopyState::Stopped,
-            _ => CopyState::Active,
+            ServiceState::Created => CopyState::Waiting,
+            _ => CopyState::Running,
         };
         Self {
             role: CopyRole::Requested,
@@ -80,14 +81,16 @@ impl HostCopy {
     }
 
     pub fn is_active(&self) -> bool {
-        self.is_alive && self.copy.state == CopyState::Active
+        self.is_alive && self.copy.state.is_active()
     }
 
     /// Whether clients write to this home instead of `stopped`, whose data thus becomes stale.
     /// Inherited copies are exempt among each other, because they have worked that way so far.
     pub fn outdates(&self, stopped: &ServiceCopy) -> bool {
         if self.copy.group == stopped.group {
-            self.is_active() && self.copy.rank.max(stopped.rank) > 0
+            self.is_alive
+                && self.copy.state == CopyState::Running
+                && self.copy.rank.max(stopped.rank) > 0
         } else {
             self.copy.state != CopyState::Planned && self.copy.rank > stopped.rank
         }

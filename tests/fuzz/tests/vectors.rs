@@ -250,7 +250,7 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
 
 fn homes() -> ProjectHomes {
     let kinds = [
-        (CopyRole::First, CopyState::Active),
+        (CopyRole::First, CopyState::Running),
         (CopyRole::Requested, CopyState::Planned),
         (CopyRole::Replica, CopyState::Removed),
         (CopyRole::Spare, CopyState::Stopped),

@@ -71,10 +71,17 @@ pub enum CopyRole {
 pub enum CopyState {
     /// A command is about to create the containers.
     Planned,
-    /// A container runs, restarts, or waits for its first start.
-    Active,
+    /// A container waits for its first start, or for a restart by its policy.
+    Waiting,
+    Running,
     Stopped,
     Removed,
+}
+
+impl CopyState {
+    pub fn is_active(self) -> bool {
+        matches!(self, Self::Waiting | Self::Running)
+    }
 }
 
 /// The copies of a service with data that the clients of a host use.

@@ -87,8 +87,8 @@ fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>)
         let found = services.entry(service.to_owned()).or_default();
 
         found.is_on_weft |= container.on_weft().next().is_some() || held.contains_key(project);
-        found.is_active |=
-            container.is_restarting || !matches!(container.state, ServiceState::Exited(_));
+        found.is_running |= container.state.is_running();
+        found.is_waiting |= container.is_restarting || container.state == ServiceState::Created;
         found.is_replicated |= container.is_replicated();
         for mount in &container.data {
             found.storage.volumes.extend(mount.volume.clone());

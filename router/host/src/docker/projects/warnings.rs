@@ -27,7 +27,7 @@ pub fn warnings(view: &View) -> Vec<DaemonWarning> {
 }
 
 fn has_containers(one: &&HostCopy) -> bool {
-    matches!(one.copy.state, CopyState::Active | CopyState::Stopped)
+    !matches!(one.copy.state, CopyState::Planned | CopyState::Removed)
 }
 
 fn names<'a>(copies: impl Iterator<Item = &'a HostCopy>) -> Vec<NodeName> {

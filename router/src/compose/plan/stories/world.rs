@@ -186,7 +186,7 @@ impl World {
         }
 
         let volume = |exists: bool| BTreeSet::from_iter(exists.then(|| "data".to_owned()));
-        let services = host.containers.iter().map(|(name, &is_active)| {
+        let services = host.containers.iter().map(|(name, &is_running)| {
             let storage = Storage {
                 volumes: volume(name == "db"),
                 has_directory: false,
@@ -195,7 +195,8 @@ impl World {
                 name.clone(),
                 Found {
                     is_on_weft: true,
-                    is_active,
+                    is_running,
+                    is_waiting: false,
                     is_replicated: false,
                     storage,
                 },

@@ -20,8 +20,9 @@ const CLAIM_GRACE: Duration = Duration::from_secs(2);
 pub struct Found {
     /// They are in one of weft's networks, or their project is held.
     pub is_on_weft: bool,
-    /// As in [`CopyState::Active`].
-    pub is_active: bool,
+    pub is_running: bool,
+    /// As in [`CopyState::Waiting`].
+    pub is_waiting: bool,
     pub is_replicated: bool,
     pub storage: Storage,
 }
@@ -199,12 +200,14 @@ impl Entry {
             _ => (new_group, 0),
         };
 
-        let state = if found.is_active {
-            self.claim = None;
-            CopyState::Active
-        } else {
-            CopyState::Stopped
+        let state = match (found.is_running, found.is_waiting) {
+            (true, _) => CopyState::Running,
+            (false, true) => CopyState::Waiting,
+            (false, false) => CopyState::Stopped,
         };
+        if state.is_active() {
+            self.claim = None;
+        }
         self.storage.clone_from(&found.storage);
         self.copy = Some(ServiceCopy {
             role,
@@ -238,7 +241,7 @@ impl Entry {
     pub(super) fn observe_nothing(&mut self) {
         self.outdated_since = None;
         if let Some(copy) = &mut self.copy
-            && copy.state == CopyState::Active
+            && copy.state.is_active()
         {
             copy.state = CopyState::Stopped;
         }
@@ -262,7 +265,7 @@ impl Entry {
         let Some(own) = &mut self.copy else {
             return;
         };
-        let is_stopped = own.state != CopyState::Active && self.claim.is_none();
+        let is_stopped = !own.state.is_active() && self.claim.is_none();
         if !own.is_primary() || !own.has_data || !is_stopped {
             return;
         }

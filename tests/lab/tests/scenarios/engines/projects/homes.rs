@@ -98,6 +98,10 @@ fn habitual_up_never_leads_to_an_empty_database() {
 fn copy_that_the_user_has_replaced_does_not_come_back() {
     let engines = two_hosts("homes-stale");
     let [one, two] = &shop(&engines);
+    two.run("weft compose create db").ok();
+    one.run("docker compose stop db; weft compose up -d").ok();
+    uses_only(&engines, two, "db-h1");
+
     says(two.run("weft compose up -d db"), "clients use both");
     one.run("docker compose stop db").ok();
     wait_for_status(&engines, one, "a spare copy on h1");
