@@ -84,16 +84,11 @@ impl HostCopy {
         self.is_alive && self.copy.state.is_active()
     }
 
-    /// Whether clients write to this home instead of `stopped`, whose data thus becomes stale.
+    /// Whether clients use this home together with `stopped`, whose data thus becomes stale.
     /// Inherited copies are exempt among each other, because they have worked that way so far.
     pub fn outdates(&self, stopped: &ServiceCopy) -> bool {
-        if self.copy.group == stopped.group {
-            self.is_alive
-                && self.copy.state == CopyState::Running
-                && self.copy.rank.max(stopped.rank) > 0
-        } else {
-            self.copy.state != CopyState::Planned && self.copy.rank > stopped.rank
-        }
+        let is_running = self.is_alive && self.copy.state == CopyState::Running;
+        is_running && self.copy.group == stopped.group && self.copy.rank.max(stopped.rank) > 0
     }
 }
 
@@ -141,7 +136,13 @@ impl Copies {
             return Some(own.used.group);
         }
 
-        let mut groups = self.groups();
+        let existing = self
+            .primaries()
+            .filter(|one| one.copy.state != CopyState::Planned);
+        let mut groups: BTreeSet<u32> = existing.map(|one| one.copy.group).collect();
+        if groups.is_empty() {
+            groups = self.groups();
+        }
         let first = groups.pop_first();
         if groups.is_empty() { first } else { None }
     }

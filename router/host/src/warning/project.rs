@@ -67,8 +67,8 @@ impl Display for ProjectWarning {
                     write!(
                         f,
                         "separate data on {homes}, and each copy keeps its clients; choose one. \
-                         On its host, run: weft compose up -d {service}; then on the other: weft \
-                         compose down {service}"
+                         Stop the other copy, and then run on the host of the right one: weft \
+                         compose up -d {service}"
                     )
                 } else if spare.is_empty() {
                     write!(

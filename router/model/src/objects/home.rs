@@ -47,7 +47,7 @@ pub struct ServiceCopy {
     /// Random number, shared by copies that a user has started beside each other. The clients of a
     /// host use only one group.
     pub group: u32,
-    /// Higher for each later request of a user, and 0 without a request.
+    /// Above the ranks of the copies that its host knew when a user asked for it; otherwise 0.
     pub rank: u32,
 }
 

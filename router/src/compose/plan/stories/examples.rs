@@ -1,5 +1,7 @@
 //! The habits that have led to an empty database, and layouts from the file.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 use weft_host::docker::projects::warnings;
 
@@ -173,4 +175,29 @@ fn split_of_a_volume_is_asked_once_and_stays_in_the_status() {
             assert!(status(&world).contains("backup on h1 and db on h0 share volume"));
         }
     }
+}
+
+#[test]
+fn divided_copies_keep_their_clients_until_the_user_chooses() {
+    let (mut world, model) = shop();
+    world.hosts[1].side = 1;
+    world.up(1, &model, "db");
+    world.hosts[1].side = 0;
+    world.settle();
+    let data = [0, 1].map(|host| BTreeSet::from_iter(world.hosts[host].data));
+
+    for (host, named) in [(0, ""), (1, "db"), (0, "db"), (1, "")] {
+        world.down(host);
+        world.settle();
+        world.up(host, &model, named);
+        assert_eq!([world.used_by(0), world.used_by(1)], data);
+        assert_eq!(world.used_by(2), data[0]);
+    }
+
+    world.down(0);
+    world.settle();
+    world.up(1, &model, "db");
+    world.start(0, "db");
+    world.settle();
+    assert!((0..3).all(|host| world.used_by(host) == data[1]));
 }

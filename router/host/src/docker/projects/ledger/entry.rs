@@ -53,6 +53,9 @@ pub(super) struct Entry {
     storage: Storage,
     claim: Option<PendingClaim>,
     used: Option<UsedGroup>,
+    /// The highest rank that other groups had while this host's clients were using theirs. Only a
+    /// later request takes these clients over, so that a mere restart does not.
+    withstood: u32,
     #[serde(skip)]
     outdated_since: Option<Instant>,
 }
@@ -69,6 +72,13 @@ struct PendingClaim {
 /// Returns the other hosts' homes of a service with data. The view of this host's copy can be old.
 fn other_homes(copies: &Copies) -> impl Iterator<Item = &HostCopy> + Clone {
     copies.primaries().filter(|one| !one.local)
+}
+
+/// Returns the highest rank of the existing homes outside of a group.
+fn highest_rival(copies: &Copies, group: u32) -> u32 {
+    let all = other_homes(copies).map(|one| one.copy);
+    let rivals = all.filter(|copy| copy.group != group && copy.state != CopyState::Planned);
+    rivals.map(|copy| copy.rank).max().unwrap_or(0)
 }
 
 impl Entry {
@@ -136,6 +146,7 @@ impl Entry {
             group,
             rank,
         };
+        self.withstood = highest_rival(copies, group);
         self.claim = Some(PendingClaim {
             copy,
             pid,
@@ -149,12 +160,16 @@ impl Entry {
         let uses = copies.uses.iter().map(|one| one.used).chain(self.used);
         let mut known = of_homes.chain(uses.map(|used| (used.group, used.rank)));
         let highest = known.clone().map(|(_, rank)| rank).max();
-        let next_rank = highest.unwrap_or(0).saturating_add(1);
+        let next_rank = highest.map_or(0, |rank| rank.saturating_add(1));
 
-        // People name the services of a host at each `up`, which must change nothing.
+        // People name the services of a host at each `up`. That is a choice only against a group
+        // that they have stopped or lost.
         if let Some(own) = self.announced().filter(ServiceCopy::is_primary) {
-            let is_contested = known.any(|(group, rank)| group != own.group && rank >= own.rank);
-            return (own.group, if is_contested { next_rank } else { own.rank });
+            let works =
+                |group| other_homes(copies).any(|one| one.copy.group == group && one.is_active());
+            let is_choice = known.any(|(group, _)| group != own.group && !works(group));
+            let raised = next_rank.max(own.rank.saturating_add(1));
+            return (own.group, if is_choice { raised } else { own.rank });
         }
 
         // Beside a copy that works, the user adds one. Otherwise the new copy replaces it.
@@ -270,22 +285,34 @@ impl Entry {
             return;
         }
 
-        let newer: Vec<&HostCopy> = other_homes(copies)
-            .filter(|one| one.outdates(own))
-            .collect();
-        if newer.is_empty() {
-            return;
-        }
-        let is_replaced = newer.iter().any(|one| one.copy.group != own.group);
-        if is_replaced || now - since >= STALE_AFTER {
+        let is_replaced = highest_rival(copies, own.group) > own.rank.max(self.withstood);
+        let is_outdated = other_homes(copies).any(|one| one.outdates(own));
+        if is_replaced || (is_outdated && now - since >= STALE_AFTER) {
             own.role = CopyRole::Spare;
-        } else {
+        } else if is_outdated {
             self.outdated_since = Some(since);
         }
     }
 
     /// Selects the group for this host's clients.
     pub(super) fn choose(&mut self, copies: &Copies, view: &View) {
+        if let Some(UsedGroup { group, .. }) = self.used
+            && self.claim.is_none()
+        {
+            let works_here = self
+                .copy
+                .is_some_and(|own| own.is_primary() && own.state.is_active());
+            let works = works_here
+                || other_homes(copies).any(|one| one.copy.group == group && one.is_active());
+            let rival = highest_rival(copies, group);
+            // Ranks are used again after their copies are deleted.
+            self.withstood = if works {
+                rival
+            } else {
+                self.withstood.min(rival)
+            };
+        }
+
         if let Some(own) = self.copy.filter(ServiceCopy::is_primary) {
             self.used = own.has_data.then_some(UsedGroup {
                 group: own.group,
@@ -301,12 +328,11 @@ impl Entry {
         let chosen = match self.used {
             None => latest,
             Some(used) => {
-                let mut own = homes.clone().filter(|one| one.copy.group == used.group);
-                let present = own.clone().max_by_key(order);
+                let own = homes.clone().filter(|one| one.copy.group == used.group);
+                let present = own.max_by_key(order);
                 let rank = present.map_or(used.rank, |one| one.copy.rank);
-                let requested = latest.filter(|one| one.copy.rank > rank);
+                let requested = latest.filter(|one| one.copy.rank > rank.max(self.withstood));
                 match present {
-                    Some(_) if own.any(HostCopy::is_active) => present,
                     Some(_) => requested.or(present),
                     // Nobody has given this data up, so only a request replaces it.
                     None if self.is_lost(view) && requested.is_none() => return,

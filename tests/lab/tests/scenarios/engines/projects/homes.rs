@@ -142,8 +142,14 @@ fn spare_is_adopted_while_the_home_is_away_and_each_side_keeps_its_copy() {
     uses_only(&engines, one, "db-h1");
     uses_only(&engines, two, "db-h2");
 
+    one.run("docker compose down; weft compose up -d").ok();
+    uses_only(&engines, one, "db-h1");
+
+    two.run("docker compose rm -f --stop db").ok();
+    lab.wait("h1 knows it", 20, || {
+        one.run("weft compose ps").ok().contains("data kept")
+    });
     one.run("weft compose up -d db").ok();
-    two.run("weft compose down db").ok();
     uses_only(&engines, two, "db-h1");
     lab.wait("the warning ends", 20, || {
         !has_warning(&one.host, "second-copy")
@@ -170,7 +176,7 @@ fn project_from_a_bridge_keeps_its_own_database() {
     let engines = two_hosts("homes-bridge");
     let [one, two] = &on_both(&engines, "shop", SHOP);
     two.run("docker compose up -d").ok();
-    one.run("weft compose up -d").ok();
+    one.run("weft compose up -d db web").ok();
     says(two.run("weft compose up -d"), "each copy keeps its clients");
     uses_only(&engines, one, "db-h1");
     uses_only(&engines, two, "db-h2");
