@@ -3,7 +3,6 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
-use serde_json::Value;
 use weft_model::compose::VacateRequest;
 
 use super::arguments::Arguments;
@@ -33,12 +32,19 @@ pub(super) fn run(
         services: arguments.operands.iter().cloned().collect(),
         with_data,
     };
-    if let Err(error) = client.post::<Value>("/v1/compose/vacate", &request)
-        && !error.is_unknown_path()
-    {
-        eprintln!(
-            "weft: warning: the services still belong to this host, so repeat the command later: {error}"
-        );
+    match client.post::<Vec<String>>("/v1/compose/vacate", &request) {
+        Ok(kept) => {
+            for service in kept {
+                eprintln!(
+                    "weft: note: {service} keeps its home here, because Compose deletes neither \
+                     directories nor external volumes; to end it: weft compose release"
+                );
+            }
+        }
+        Err(error) if error.is_unknown_path() => {}
+        Err(error) => {
+            eprintln!("weft: warning: can't end the homes here, so repeat the command: {error}")
+        }
     }
     Ok(Some(ExitCode::SUCCESS))
 }

@@ -442,8 +442,7 @@ async fn compose_claim(daemon: Shared, Body(request): Body<ClaimRequest>) -> Ans
 }
 
 async fn compose_vacate(daemon: Shared, Body(request): Body<VacateRequest>) -> Answer {
-    daemon.docker_driver().vacate_homes(request).await?;
-    json(Empty {})
+    json(daemon.docker_driver().vacate_homes(request).await?)
 }
 
 async fn compose_hold(daemon: Shared, Body(request): Body<HoldRequest>) -> Answer {

@@ -75,7 +75,7 @@ impl Display for ProjectWarning {
                         f,
                         "containers on {homes}, each with its own data, and clients use all that \
                          run. If that is intended, give it the label weft.replicated=true. \
-                         Otherwise run on the wrong host: docker compose rm --stop {service}"
+                         Otherwise run on the wrong host: weft compose rm --stop {service}"
                     )
                 } else {
                     write!(f, "a spare copy on {}, which no client uses", joined(spare))?;
@@ -84,8 +84,9 @@ impl Display for ProjectWarning {
                     }
                     write!(
                         f,
-                        ". To remove the spare, run there: weft compose down {service}; to use it \
-                         instead, stop any other copy and run: weft compose up -d {service}"
+                        ". To remove the spare, run there: weft compose rm --stop {service}; to \
+                         use it instead, stop any other copy and run: weft compose up -d \
+                         {service}"
                     )
                 }
             }

@@ -260,7 +260,7 @@ impl fmt::Display for Concern {
 impl Kind {
     fn text(self, service: &str, hosts: &str) -> String {
         let up = format!("weft compose up -d {service}");
-        let down = format!("weft compose down {service}");
+        let remove = format!("weft compose rm --stop {service}");
         match self {
             Self::Beside => format!(
                 "{service} is on {hosts} already, with a volume; the copy here has its own data, \
@@ -294,10 +294,12 @@ impl Kind {
                  stop it, copy the data, and run on the new host: {up}"
             ),
             Self::Misplaced => {
-                format!("the constraints of {service} exclude this host; to remove it here: {down}")
+                format!(
+                    "the constraints of {service} exclude this host; to remove it here: {remove}"
+                )
             }
             Self::Doubled => format!(
-                "{service} starts here again, and also runs on {hosts}; to remove it here: {down}"
+                "{service} starts here again, and also runs on {hosts}; to remove it here: {remove}"
             ),
             Self::Unplaceable => format!("no host meets all constraints of {service}"),
         }

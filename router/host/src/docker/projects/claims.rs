@@ -122,7 +122,8 @@ impl Driver {
         })
     }
 
-    pub async fn vacate_homes(&self, request: VacateRequest) -> Result<(), ApiError> {
+    /// Returns the services that keep their home, because their data is not deleted.
+    pub async fn vacate_homes(&self, request: VacateRequest) -> Result<Vec<String>, ApiError> {
         let engine = self.listed_engine().await?;
         let mut changes = self.private.changes();
         let mut removed = self.private.summaries();
@@ -143,10 +144,17 @@ impl Driver {
         }
 
         self.announce_projects().await?;
-        self.state.homes().ledger().vacate(&request);
+        let view = self.core.current_view()?;
+        let held = self.state.projects().held().get(&request.project).cloned();
+        let with_rest = held.unwrap_or_default().data.into_keys().collect();
+        let kept = self
+            .state
+            .homes()
+            .ledger()
+            .vacate(&request, &view, &with_rest);
         self.announce_projects().await?;
         // The user's next command may run on another host. A silent host learns of it later.
         self.confirm().await;
-        Ok(())
+        Ok(kept)
     }
 }

@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use weft_model::compose::{ClaimRequest, HeldProject, VacateRequest};
 use weft_model::homes::{Copies, ProjectCopies};
 use weft_model::objects::{
-    CopyRole, HomeEntry, ProjectFile, ProjectHomes, ServiceCopy, ServiceDefinition, ServiceState,
+    CopyRole, CopyState, HomeEntry, ProjectFile, ProjectHomes, ServiceCopy, ServiceDefinition,
+    ServiceState,
 };
 use weft_model::view::View;
 
@@ -134,13 +135,24 @@ impl Ledger {
         let own = view.parts_of(name).filter(|(node, _)| *node == view.me);
         for service in own.flat_map(|(_, part)| &part.services) {
             let announced = copies.get(&service.name).and_then(Copies::own);
-            let copy = match (announced, service.state) {
+            let mut copy = match (announced, service.state) {
                 (_, ServiceState::Planned) => continue,
                 (Some(own), _) => own.copy,
                 // A command has ended this home, and left the data.
                 (None, ServiceState::Removed) => continue,
                 (None, state) => ServiceCopy::inherited(state, service.has_volume),
             };
+            // 0.5.0 has advised to remove the containers of a second copy, which leaves its volume.
+            let mut others = copies
+                .get(&service.name)
+                .into_iter()
+                .flat_map(Copies::primaries);
+            if copy.state == CopyState::Removed
+                && others.any(|one| one.copy.state != CopyState::Removed)
+            {
+                copy.role = CopyRole::Spare;
+            }
+
             let paths = held.and_then(|held| held.data.get(&service.name));
             let storage = storage_at(paths.into_iter().flatten());
             project.entry(name, &service.name).inherit(copy, storage);
@@ -178,16 +190,37 @@ impl Ledger {
         Ok(())
     }
 
-    pub fn vacate(&mut self, request: &VacateRequest) {
+    /// Returns the services that keep their home although the request is for their data too.
+    /// `with_rest` are those whose data still exists, as that in directories does.
+    pub fn vacate(
+        &mut self,
+        request: &VacateRequest,
+        view: &View,
+        with_rest: &BTreeSet<String>,
+    ) -> Vec<String> {
+        let all = view.copies_of(&request.project);
         let project = self.projects.get_mut(&request.project);
-        for (name, entry) in project
+        let entries = project
             .into_iter()
-            .flat_map(|project| &mut project.services)
+            .flat_map(|project| &mut project.services);
+
+        let mut kept = Vec::new();
+        for (name, entry) in entries
+            .filter(|(name, _)| request.services.is_empty() || request.services.contains(*name))
         {
-            if request.services.is_empty() || request.services.contains(name) {
-                entry.vacate(request.with_data);
+            entry.vacate(request.with_data && !with_rest.contains(name));
+            if let Some(copies) = all.get(name) {
+                entry.yield_to_group(copies);
+            }
+            if request.with_data
+                && entry
+                    .home()
+                    .is_some_and(|own| own.state == CopyState::Removed)
+            {
+                kept.push(name.clone());
             }
         }
+        kept
     }
 
     /// Ends the homes without containers. The others end when their containers are on bridges.

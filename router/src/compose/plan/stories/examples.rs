@@ -127,7 +127,12 @@ fn constraint_moves_a_service_but_not_its_data() {
     assert_eq!(started, "cron web");
     assert!(warned.contains("db stays with its data on h0"), "{warned}");
 
-    assert!(world.up(0, &model, "").1.contains("weft compose down cron"));
+    assert!(
+        world
+            .up(0, &model, "")
+            .1
+            .contains("weft compose rm --stop cron")
+    );
     world.down(0);
     assert_eq!(world.up(0, &model, "").0, "db");
 }
@@ -200,4 +205,17 @@ fn divided_copies_keep_their_clients_until_the_user_chooses() {
     world.start(0, "db");
     world.settle();
     assert!((0..3).all(|host| world.used_by(host) == data[1]));
+}
+
+#[test]
+fn copy_that_was_removed_before_the_upgrade_stays_unused() {
+    let mut world = World::new();
+    world.inherit(0, &["db"]);
+    world.hosts[1].data = Some(7);
+    world.inherit(1, &["web"]);
+    world.settle();
+
+    world.start(1, "db");
+    world.settle();
+    assert_eq!(world.used_by(1), BTreeSet::from_iter(world.hosts[0].data));
 }

@@ -309,10 +309,14 @@ impl World {
     }
 
     pub(super) fn vacate(&mut self, me: usize) {
-        self.hosts[me].ledger.vacate(&VacateRequest {
+        let request = VacateRequest {
             project: PROJECT.to_owned(),
             services: BTreeSet::new(),
             with_data: true,
-        });
+        };
+        let view = self.view(me);
+        self.hosts[me]
+            .ledger
+            .vacate(&request, &view, &BTreeSet::new());
     }
 }

@@ -268,6 +268,17 @@ impl Entry {
             .take_if(|copy| copy.state == CopyState::Removed && (with_data || !copy.has_data));
     }
 
+    /// Turns a home without containers into a spare, if its clients already use another copy.
+    pub(super) fn yield_to_group(&mut self, copies: &Copies) {
+        if let Some(own) = &mut self.copy
+            && own.state == CopyState::Removed
+            && other_homes(copies)
+                .any(|one| one.copy.group == own.group && one.copy.state == CopyState::Running)
+        {
+            own.role = CopyRole::Spare;
+        }
+    }
+
     pub(super) fn forget_loss(&mut self, view: &View) {
         if self.is_lost(view) {
             self.used = None;
