@@ -148,10 +148,12 @@ impl Model {
         let source: Value = serde_json::from_slice(json).context(failure)?;
         let mut model = Self::deserialize(&source).context(failure)?;
 
+        // Compose's output lacks the project's directory. The daemon reads it from the containers.
+        let directory = std::env::current_dir().unwrap_or_default();
         for (name, service) in &mut model.services {
             service.source = source["services"][name].clone();
             service.volumes.retain(|mount| match mount.r#type.as_str() {
-                "bind" => is_data_directory(mount.source.as_ref()),
+                "bind" => is_data_directory(mount.source.as_ref(), &directory),
                 kind => kind == "volume",
             });
         }

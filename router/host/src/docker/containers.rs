@@ -230,7 +230,11 @@ impl Driver {
         let path = format!("/containers/{id}/json");
         let mut inspected: Inspected = engine.get(&path).await?;
         let mounts = inspected.mounts.take().unwrap_or_default();
-        let data = tokio::task::spawn_blocking(|| mounts::with_data(mounts)).await?;
+        let mut labels = inspected.config.labels.iter();
+        let project = labels.find_map(|labels| labels.get(mounts::PROJECT_DIRECTORY_LABEL));
+        let project = project.cloned().unwrap_or_default();
+        let data = tokio::task::spawn_blocking(move || mounts::with_data(mounts, project.as_ref()))
+            .await?;
 
         let is_ours = |name: &str, id: &str| self.state.networks().is_on_weft(name, id);
         let mut container = inspected.private(is_ours);

@@ -5,25 +5,33 @@ use std::path::Path;
 use super::inspected::Mount;
 use crate::engine::summary::DataMount;
 
+/// Label with the directory of a container's Compose project.
+pub(super) const PROJECT_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Directories of the host that containers mount for other purposes than to store data.
 const SYSTEM_DIRECTORIES: [&str; 9] = [
     "/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/run",
 ];
 
-/// Whether a bind of this path can hold data. Docker creates a directory for a path that does not
-/// exist. Blocks.
-pub fn is_data_directory(path: &Path) -> bool {
-    let is_of_system = SYSTEM_DIRECTORIES.iter().any(|dir| path.starts_with(dir));
+/// Whether a bind of this path can hold data, for a project in the directory `project`. Docker
+/// creates a directory for a path that does not exist. Blocks.
+pub fn is_data_directory(path: &Path, project: &Path) -> bool {
+    // People keep projects in places such as /etc/docker/compose.
+    let is_of_project = |dir: &str| {
+        project.parent().is_some_and(|above| above.starts_with(dir)) && path.starts_with(project)
+    };
+    let is_of_system = SYSTEM_DIRECTORIES
+        .iter()
+        .any(|dir| path.starts_with(dir) && !is_of_project(dir));
     !is_of_system && path != Path::new("/") && path.metadata().map_or(true, |found| found.is_dir())
 }
 
 /// Blocks.
-pub(super) fn with_data(mounts: Vec<Mount>) -> Vec<DataMount> {
+pub(super) fn with_data(mounts: Vec<Mount>, project: &Path) -> Vec<DataMount> {
     let writable = mounts.into_iter().filter(|mount| mount.is_writable);
     let found = writable.filter_map(|mount| {
         let volume = match mount.r#type.as_str() {
             "volume" => Some(mount.name),
-            "bind" if is_data_directory(mount.source.as_ref()) => None,
+            "bind" if is_data_directory(mount.source.as_ref(), project) => None,
             _ => return None,
         };
         Some(DataMount {
@@ -46,13 +54,18 @@ mod tests {
             ("volume", "/var/lib/docker/volumes/db/_data", true, true),
             ("bind", "/srv/immich/postgres", true, true),
             ("bind", "/srv/immich/postgres", false, false),
+            ("bind", "/etc/compose/shop/data", true, true),
+            ("bind", "/etc/ssl", true, false),
             ("bind", "/var", true, true),
             ("bind", "/bin/sh", true, false),
             ("bind", "/var/run/docker.sock", true, false),
             ("tmpfs", "", true, false),
         ] {
             let mounts = json!([{"Type": kind, "Source": source, "RW": is_writable}]);
-            let found = with_data(serde_json::from_value(mounts).unwrap());
+            let found = with_data(
+                serde_json::from_value(mounts).unwrap(),
+                "/etc/compose/shop".as_ref(),
+            );
             assert_eq!(!found.is_empty(), has_data, "{source}");
         }
     }
