@@ -183,6 +183,19 @@ impl Model {
         own.filter_map(|mount| self.volumes.get(&mount.source)?["name"].as_str())
     }
 
+    /// Whether the file shows that the copies of a service would differ, by its own volumes or by
+    /// those of a service in its network namespace. An image can have further volumes.
+    pub(super) fn has_data(&self, name: &str) -> bool {
+        let own = &self.services[name];
+        let mode = Some(format!("service:{name}"));
+        let sidecars = self
+            .services
+            .values()
+            .filter(|other| other.network_mode == mode && !other.is_replicated());
+        let mut mounts = sidecars.chain([own]).flat_map(|service| &service.volumes);
+        !own.is_replicated() && mounts.any(|mount| !mount.read_only)
+    }
+
     /// Whether all hosts see the same files in a volume.
     pub(super) fn is_on_file_server(&self, mount: &Mount) -> bool {
         let volume = self.volumes.get(&mount.source);
@@ -291,11 +304,6 @@ impl Service {
         self.labels
             .get(REPLICATED_LABEL)
             .is_some_and(|value| value == "true")
-    }
-
-    /// Whether the file shows that its copies would differ. Its image can have further volumes.
-    pub(super) fn has_data(&self) -> bool {
-        !self.is_replicated() && self.volumes.iter().any(|mount| !mount.read_only)
     }
 
     /// Whether the file asks for no container.

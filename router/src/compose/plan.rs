@@ -352,7 +352,7 @@ impl<'a> Planner<'a> {
         let homes = self.state.homes.as_ref();
         let mut step = Step {
             decision: Decision::Named,
-            has_data: (is_stored && !service.is_replicated()) || service.has_data(),
+            has_data: (is_stored && !service.is_replicated()) || self.model.has_data(name),
             allowed: homes.and_then(|homes| allowed_hosts(self.model, name, &homes.members)),
             copies,
         };

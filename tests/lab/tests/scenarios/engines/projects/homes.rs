@@ -236,3 +236,23 @@ fn terminal_is_asked_before_a_volume_is_split_or_projects_merge() {
     says(two.run("weft compose up -d backup"), "share volume data");
     wait_for_status(&engines, one, "backup on h2 and db on h1 share volume data");
 }
+
+#[test]
+fn directory_of_a_sidecar_is_data_that_outlasts_down_v() {
+    let engines = two_hosts("homes-sidecar");
+    let file = "services:
+      db: { image: server, command: vpn, environment: [PORTS=81], ports: ['5432:80'] }
+      app: { image: server, command: 'db-${HOST}', network_mode: 'service:db', volumes: ['./data:/data'] }
+      web: { image: server, command: web }";
+    let [one, two] = &on_both(&engines, "shop", file);
+    one.run("weft compose up -d").ok();
+    two.run("weft compose up -d; docker compose up -d").ok();
+    uses_only(&engines, two, "db-h1");
+
+    says(one.run("weft compose down -v"), "app keeps its home");
+    uses_only(&engines, two, "");
+    let guest = two.run("docker run --rm --network shop_default --entrypoint sh server -c 'nslookup x; probe-musl tcp:80:db'");
+    assert!(!guest.ok().contains("db-h2"));
+    one.run("weft compose up -d").ok();
+    uses_only(&engines, two, "db-h1");
+}
