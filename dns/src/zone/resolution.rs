@@ -78,8 +78,25 @@ impl Zone {
             ["host", "docker" | "containers", "internal"] => {
                 own_host().or_else(|| self.find(client_kind, labels))
             }
-            below => self.find(client_kind, below),
+            below => self
+                .find(client_kind, below)
+                .or_else(|| self.of_spare(client_kind, below)),
         }
+    }
+
+    /// Keeps the name of a spare copy from Docker's name server, which would answer with that copy.
+    fn of_spare(&self, client_kind: &ClientKind, labels: &[&str]) -> Option<Resolution<'_>> {
+        let (first, network) = labels.split_first()?;
+        let first = hyphenated(first);
+        let whole = labels.join(".");
+        let in_network = self
+            .index
+            .named(&self.view, &first)
+            .filter(|e| network.is_empty() || is_called(&e.network, &network.join(".")));
+        let mut named = in_network.chain(self.index.named(&self.view, &whole));
+        named
+            .any(|e| e.is_spare && client_kind.sees(&e.network))
+            .then(|| Target::Absent.by(Reason::Project))
     }
 
     /// Resolves the DNS name of an outside target for every client, so that none bypasses the

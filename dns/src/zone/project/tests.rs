@@ -123,3 +123,12 @@ fn container_in_two_networks_has_one_address() {
         at([10, 32, 0, 4])
     );
 }
+
+#[test]
+fn name_of_a_spare_copy_is_absent_for_all_clients() {
+    let mut view = cluster();
+    view.endpoints[0].is_spare = true;
+    for (project, name) in [("blog", "db"), ("proxy", "db"), ("proxy", "db.weft")] {
+        assert_eq!(ask(&view, &Project::named(project), name), Answer::Absent);
+    }
+}
