@@ -357,8 +357,16 @@ impl<'a> Planner<'a> {
             copies,
         };
 
+        let is_replica = step
+            .copies
+            .own()
+            .is_some_and(|own| own.copy.role == CopyRole::Replica);
         let unnamed = match step.own_home() {
             _ if self.request.on_bridges.contains(name) => Decision::FromBridge,
+            // The file has got a volume since this copy was added.
+            _ if is_replica && step.has_data && step.copies.primaries().next().is_some() => {
+                Decision::Spare
+            }
             Some(own) => self.at_home(name, &step, &own.copy),
             None => self.without_home(name, &step),
         };

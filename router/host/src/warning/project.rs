@@ -46,8 +46,7 @@ pub fn split_text(split: &SplitVolume) -> String {
     } = split;
     format!(
         "{service} on {node} and {other} on {other_node} share volume {volume}, but each host has \
-         its own; run both on one host. If all hosts have the same files there, give one of the \
-         services the label weft.replicated=true"
+         its own; run both on one host"
     )
 }
 

@@ -49,6 +49,8 @@ pub(in crate::compose) enum Kind {
     StoppedThere,
     /// The container here does not see their data.
     WithoutData,
+    /// Clients use their copy, and not the one that starts here.
+    Spare,
     /// They have the data, against the constraints.
     MisplacedData,
     /// The constraints exclude this host, which has containers without data.
@@ -165,7 +167,7 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
     let own = step.own_home();
     let is_divided = own.is_some_and(|own| {
         step.other_homes()
-            .any(|one| one.copy.group != own.copy.group)
+            .any(|one| one.copy.is_primary() && one.copy.group != own.copy.group)
     });
     let mut volumes = planner.model.volume_names(name);
     // Compose creates all volumes of the file, so only those from before weft indicate data.
@@ -174,12 +176,14 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
     let has_data_here = step.copies.own().is_some() || has_old_volume;
 
     let kind = match step.decision {
+        Decision::AtHome if step.other_homes().all(|one| !one.copy.is_primary()) => return None,
         Decision::Named if !works_there && (own.is_none() || is_divided) => Kind::Instead,
         Decision::Named | Decision::AtHome if is_divided => Kind::Divided,
         Decision::Named | Decision::AtHome => Kind::Beside,
         Decision::FromBridge => Kind::Divided,
         Decision::OneOff if own.is_some() => return None,
-        Decision::OneOff | Decision::Spare => Kind::WithoutData,
+        Decision::OneOff => Kind::WithoutData,
+        Decision::Spare => Kind::Spare,
         _ if has_data_here => Kind::UnusedHere,
         _ if step
             .other_homes()
@@ -286,8 +290,12 @@ impl Kind {
                  empty one here: {up}"
             ),
             Self::WithoutData => format!(
-                "the data of {service} is on {hosts}; the container here has its own volumes, and \
-                 no client uses it. For a copy on each host, give it the label {REPLICATED_LABEL}=true"
+                "the data of {service} is on {hosts}; this container gets neither that data nor \
+                 the service's names and ports"
+            ),
+            Self::Spare => format!(
+                "{service} has data on {hosts}, so no client uses the copy here. If clients can \
+                 use either copy's data, give it the label {REPLICATED_LABEL}=true"
             ),
             Self::MisplacedData => format!(
                 "{service} stays with its data on {hosts}, against its constraints; to move it, \

@@ -14,10 +14,10 @@ use crate::warning::project::ProjectWarning;
 pub fn warnings(view: &View) -> Vec<DaemonWarning> {
     let mut warnings = Vec::new();
     for (project, services) in view.copies() {
-        // A project that has left with its only host concerns nobody.
-        let has_rest = services.values().any(|copies| !copies.all.is_empty());
+        let files = view.files_of(project);
         for (service, copies) in &services {
-            if has_rest {
+            // Nobody misses lost data of a service that no host has in its file.
+            if !copies.all.is_empty() || files.values().flatten().any(|one| one.name == *service) {
                 warnings.extend(of_service(project, service, copies));
             }
         }
