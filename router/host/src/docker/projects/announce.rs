@@ -47,6 +47,7 @@ impl Driver {
                 self.update_sidecars(&self.private.summaries());
             }
 
+            let was_moving = self.is_moving();
             let failure = self
                 .announce(checks_volumes)
                 .await
@@ -64,6 +65,8 @@ impl Driver {
 
             tokio::time::sleep(PASS_INTERVAL).await;
             let needs_retry = logged.is_some()
+                || was_moving
+                || self.is_moving()
                 || self.state.projects().plans().len() > 0
                 || self.state.homes().ledger().has_timers()
                 || self.has_removed_services();
@@ -123,6 +126,7 @@ impl Driver {
         };
 
         let view = self.core.current_view()?;
+        let is_moving = self.is_moving();
         let wanted = {
             let mut projects = self.state.projects();
             let parts = match &containers {
@@ -138,6 +142,7 @@ impl Driver {
                 &view,
                 projects.held(),
                 containers.as_deref(),
+                is_moving,
                 volumes.as_ref(),
             );
             if !batch.is_empty() {
@@ -182,6 +187,10 @@ impl Driver {
                 self.disk.write(None, batch);
             }
         }
+    }
+
+    fn is_moving(&self) -> bool {
+        !self.state.projects().interrupted().is_empty()
     }
 
     fn has_removed_services(&self) -> bool {

@@ -54,6 +54,7 @@ impl Homes {
         view: &View,
         held: &BTreeMap<String, HeldProject>,
         containers: Option<&[Arc<Summary>]>,
+        is_moving: bool,
         volumes: Option<&BTreeSet<String>>,
     ) -> (Vec<Announcement>, Batch) {
         let found = containers.map(|all| by_service(all, held));
@@ -61,6 +62,7 @@ impl Homes {
             view,
             held,
             found: found.as_ref(),
+            is_moving,
             volumes,
             is_running: &is_running,
             now: Instant::now(),

@@ -29,6 +29,8 @@ pub struct Facts<'a> {
     pub held: &'a BTreeMap<String, HeldProject>,
     /// `None` while the engine does not answer.
     pub found: Option<&'a FoundProjects>,
+    /// Containers are stopped for a move, which can still be undone.
+    pub is_moving: bool,
     /// The engine's volumes, if they were listed after `found`.
     pub volumes: Option<&'a BTreeSet<String>>,
     /// Whether the process with this id exists.
@@ -110,7 +112,9 @@ impl Ledger {
 
         self.projects.retain(|name, project| {
             let mut entries = project.services.values();
-            managed.contains(name.as_str()) || entries.any(|e| e.has_timer() || e.is_lost(view))
+            managed.contains(name.as_str())
+                || facts.is_moving
+                || entries.any(|e| e.has_timer() || e.is_lost(view))
         });
         for name in managed {
             self.open(name, view, facts.held.get(name));
@@ -349,6 +353,7 @@ impl Project {
                 entry.observe_nothing();
             } else {
                 match found.and_then(|services| services.get(service)) {
+                    Some(found) if facts.is_moving && !found.is_on_weft => {}
                     Some(found) => entry.observe(found, copies, facts.new_group),
                     None => is_data_deleted |= entry.observe_absence(facts.volumes),
                 }

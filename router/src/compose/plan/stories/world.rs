@@ -212,6 +212,7 @@ impl World {
             view: &view,
             held: &held,
             found: Some(&found),
+            is_moving: false,
             volumes: Some(&volume(host.data.is_some())),
             is_running: &|_| false,
             now: self.now,
