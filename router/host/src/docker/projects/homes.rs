@@ -11,7 +11,6 @@ use weft_model::objects::{Announcement, ServiceState};
 use weft_model::view::View;
 
 use super::ledger::{Facts, FoundProjects, Ledger, Project};
-use super::parts::data_behind;
 use crate::docker::stored::{read_rows, replace_rows};
 use crate::engine::summary::Summary;
 
@@ -93,7 +92,15 @@ fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>)
         found.is_running |= container.state.is_running();
         found.is_waiting |= container.is_restarting || container.state == ServiceState::Created;
         found.is_replicated |= container.is_replicated();
-        for mount in data_behind(container, containers) {
+        let parent = container
+            .parent()
+            .and_then(|id| containers.iter().find(|c| c.is(id)));
+        if let Some(parent) = parent
+            && parent.project() == Some(project)
+        {
+            found.parent = parent.service().map(str::to_owned);
+        }
+        for mount in &container.data {
             found.storage.volumes.extend(mount.volume.clone());
             found.storage.has_directory |= mount.volume.is_none();
         }

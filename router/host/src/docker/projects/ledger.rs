@@ -203,10 +203,18 @@ impl Ledger {
         with_rest: &BTreeSet<String>,
     ) -> Vec<String> {
         let all = view.copies_of(&request.project);
-        let project = self.projects.get_mut(&request.project);
-        let entries = project
-            .into_iter()
-            .flat_map(|project| &mut project.services);
+        let Some(project) = self.projects.get_mut(&request.project) else {
+            return Vec::new();
+        };
+        let parents = with_rest
+            .iter()
+            .filter_map(|name| project.services.get(name)?.behind_parent());
+        let with_rest: BTreeSet<String> = parents
+            .map(|(name, _)| name)
+            .chain(with_rest)
+            .cloned()
+            .collect();
+        let entries = project.services.iter_mut();
 
         let mut kept = Vec::new();
         for (name, entry) in entries
@@ -337,8 +345,31 @@ impl Project {
         parts
     }
 
+    /// Adds the data of sidecars to their parents. Compose removes a sidecar first, and creates it
+    /// last, so the entries count too.
+    fn with_data_of_sidecars(&self, found: &BTreeMap<String, Found>) -> BTreeMap<String, Found> {
+        let present = found.values().filter(|one| !one.is_replicated);
+        let present = present.filter_map(|one| Some((one.parent.as_ref()?, &one.storage)));
+        let absent = self
+            .services
+            .iter()
+            .filter(|(name, _)| !found.contains_key(*name));
+
+        let mut all = found.clone();
+        for (parent, storage) in
+            present.chain(absent.filter_map(|(_, entry)| entry.behind_parent()))
+        {
+            if let Some(parent) = all.get_mut(parent) {
+                parent.storage.add(storage);
+            }
+        }
+        all
+    }
+
     fn update(&mut self, name: &str, all: &ProjectCopies, facts: &Facts<'_>) {
         let found = facts.found.and_then(|projects| projects.get(name));
+        let found = found.map(|services| self.with_data_of_sidecars(services));
+        let found = found.as_ref();
         let with_data = all.iter().filter(|(_, copies)| copies.has_data());
         let with_containers = found.into_iter().flat_map(BTreeMap::keys);
         for service in with_data.map(|(service, _)| service).chain(with_containers) {

@@ -7,7 +7,7 @@ use weft_model::compose::{HeldNetwork, HeldProject, PlanRequest};
 use weft_model::objects::{ProjectPart, ProjectService, ServiceState, query_name};
 use weft_model::view::View;
 
-use crate::engine::summary::{DataMount, Summary, is_ambiguous};
+use crate::engine::summary::{Summary, is_ambiguous};
 
 /// Most bytes in the aliases of one service, so that it fits into a record.
 const MAX_ALIAS_BYTES: usize = 400;
@@ -76,7 +76,7 @@ pub(super) fn data_of(
         .filter(|c| c.project() == Some(&project.name) && !c.is_one_off());
     for container in own {
         if let Some(service) = container.service() {
-            let lasting = data_behind(container, containers).filter(|mount| mount.is_lasting());
+            let lasting = container.data.iter().filter(|mount| mount.is_lasting());
             let paths = lasting.map(|mount| mount.path.clone());
             data.entry(service.to_owned()).or_default().extend(paths);
         }
@@ -88,20 +88,6 @@ pub(super) fn data_of(
     }
     data.retain(|_, paths| !paths.is_empty());
     data
-}
-
-/// Returns the data that clients reach by a container's names and ports: its own, and that of the
-/// services in its network namespace.
-pub(super) fn data_behind<'a>(
-    container: &'a Summary,
-    all: &'a [Arc<Summary>],
-) -> impl Iterator<Item = &'a DataMount> {
-    let inside = all
-        .iter()
-        .filter(|c| c.parent().is_some_and(|id| container.is(id)));
-    let sidecars =
-        inside.filter(|c| c.service().is_some() && !c.is_one_off() && !c.is_replicated());
-    container.data.iter().chain(sidecars.flat_map(|c| &c.data))
 }
 
 fn service_in(name: &str, state: ServiceState) -> ProjectService {

@@ -197,6 +197,7 @@ impl World {
                     is_on_weft: true,
                     is_running,
                     is_waiting: false,
+                    parent: None,
                     is_replicated: false,
                     storage,
                 },

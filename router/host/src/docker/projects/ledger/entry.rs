@@ -25,6 +25,8 @@ pub struct Found {
     pub is_waiting: bool,
     pub is_replicated: bool,
     pub storage: Storage,
+    /// The service whose network namespace they share.
+    pub parent: Option<String>,
 }
 
 /// The places in which containers store data.
@@ -39,6 +41,11 @@ pub struct Storage {
 }
 
 impl Storage {
+    pub(super) fn add(&mut self, other: &Self) {
+        self.volumes.extend(other.volumes.iter().cloned());
+        self.has_directory |= other.has_directory;
+    }
+
     pub fn is_empty(&self) -> bool {
         self.volumes.is_empty() && !self.has_directory
     }
@@ -51,6 +58,7 @@ pub(super) struct Entry {
     part: u8,
     copy: Option<ServiceCopy>,
     storage: Storage,
+    parent: Option<String>,
     claim: Option<PendingClaim>,
     used: Option<UsedGroup>,
     /// The highest rank that other groups had while this host's clients were using theirs. Only a
@@ -107,6 +115,12 @@ impl Entry {
 
     pub(super) fn has_volumes(&self) -> bool {
         self.copy.is_some() && !self.storage.volumes.is_empty()
+    }
+
+    /// Returns the service by whose names and ports clients reach this data, and the data.
+    pub(super) fn behind_parent(&self) -> Option<(&String, &Storage)> {
+        let parent = self.parent.as_ref()?;
+        self.copy?.has_data.then_some((parent, &self.storage))
     }
 
     pub(super) fn is_lost(&self, view: &View) -> bool {
@@ -224,6 +238,7 @@ impl Entry {
             self.claim = None;
         }
         self.storage.clone_from(&found.storage);
+        self.parent.clone_from(&found.parent);
         self.copy = Some(ServiceCopy {
             role,
             state,
