@@ -418,3 +418,37 @@ fn storage_at<'a>(paths: impl Iterator<Item = &'a String>) -> Storage {
     }
     storage
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_row_keeps_its_format() {
+        let row = include_str!("../../../../../tests/vectors/homes.json").trim();
+        let project: Project = serde_json::from_str(row).unwrap();
+        assert_eq!(serde_json::to_string(&project).unwrap(), row);
+    }
+
+    #[test]
+    fn entries_of_a_large_project_stay_in_their_parts() {
+        let mut project = Project::default();
+        let names = Vec::from_iter((0..200).map(|nth| format!("service-{nth}")));
+        let parts = Vec::from_iter(names.iter().map(|name| project.entry("shop", name).part()));
+
+        project.services.remove(&names[0]);
+        assert_eq!(project.entry("shop", &"added".to_owned()).part(), 0);
+        assert!(
+            names[1..]
+                .iter()
+                .map(|name| project.services[name].part())
+                .eq(parts[1..].iter().copied())
+        );
+        for entries in project.parts().values() {
+            assert!(ProjectHomes::has_room(
+                "shop",
+                entries.iter().map(|entry| &entry.service)
+            ));
+        }
+    }
+}
