@@ -17,6 +17,7 @@ jobs:
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
+      - uses: Swatinem/rust-cache@v2
       - run: cargo test --locked --workspace
 
   # Also checks security advisories. The scheduled run finds new advisories for unchanged dependencies.
@@ -38,8 +39,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup component add clippy rustfmt
+      - uses: Swatinem/rust-cache@v2
       - run: examples/demo
-      - run: tests/run
+      - run: .ci/run
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
@@ -59,7 +61,7 @@ jobs:
           - units kernel seeds fuzz
           - lab profiles released protocol large browser unattended
           - engines packages apps static
-          - stacks workflows
+          - stacks compose workflows
           - overload
           - vm old_nft arm64 twice
     steps:

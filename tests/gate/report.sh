@@ -79,6 +79,7 @@ report_summary() {
         [[ $result == ok ]] && continue
         echo "$name failed (${logs#"$PWD"/}/$name.log); to repeat it: $(repeat_command "$name")"
     done <"$work/results"
+    for name in "${left_out[@]}"; do echo "left out: $name"; done
     echo "$all_passed passed, $all_failed failed"
     ((all_failed == 0))
 }

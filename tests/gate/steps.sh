@@ -26,6 +26,8 @@ declare -A app_packages=(
 
 # Topics of scenarios that have a step of their own. All others belong to the step `lab`.
 separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page:: unattended::)
+# Topics with engines that test only weft's own decisions, which are the same with each version of an engine.
+versionless_topics=(engines::apply:: engines::projects::{exposure,generated,homes,layouts,stories}::)
 # Virtual environment with the Python packages of tests/protocol.
 venv=$target/tools/python
 # Number of scenarios that run in parallel.
@@ -87,6 +89,17 @@ step_kernel() {
     return "$code"
 }
 
+step_features() {
+    local names name all
+    names=$(grep '^[a-z]' tests/gate/quick.txt)
+    needs_root && packaging/need "${host_packages[@]}" && all=$("$(built scenarios)" --list) || return
+    for name in $names; do
+        grep -qxF "$name: test" <<<"$all" || { echo "tests/gate/quick.txt: no such scenario: $name" && return 1; }
+    done
+    # Some traits of hosts need a firewall.
+    WEFT_LAB_PROFILE=plain scenarios "$names" --test-threads "$lab_threads"
+}
+
 step_lab() {
     local slow
     mapfile -t slow < <(skip_slow)
@@ -106,6 +119,7 @@ step_engines() {
         # Each engine is a program of a hundred megabytes that waits for the disk.
         flags+=(--test-threads 2 --skip packages::)
         [[ -z $mode ]] || flags+=(--include-ignored)
+        [[ -z $mode || $suite == sid || -n ${WEFT_ENGINES:-} ]] || flags+=("${versionless_topics[@]/#/--skip=}")
         # Podman supports external network drivers since 4.5.
         [[ $suite != bookworm ]] || flags+=(--skip by_netavark)
         # Since 28, Docker has an nftables backend, and creates a container's namespace before it calls the driver.
@@ -287,6 +301,8 @@ python_environment() {
     /usr/bin/python3 -m venv --clear "$venv" || return
     "$venv/bin/pip" install --quiet --requirement "$requirements" && cp "$requirements" "$venv/requested"
 }
+
+has_namespaces() { ((EUID == 0)) && unshare --net --mount true 2>/dev/null; }
 
 needs_root() { ((EUID == 0)) || { echo "this step creates network namespaces: run it as root" && return 1; }; }
 
