@@ -413,10 +413,20 @@ impl Inner {
         };
 
         let name = name.to_lowercase();
+        let is_of_project = |network: &str, target: &str| {
+            container.summary.as_ref().is_some_and(|own| {
+                own.networks
+                    .get(network)
+                    .is_some_and(|joined| joined.is_on_weft)
+                    && self.projects.resolves_link(&own.details.id, &name, target)
+            })
+        };
         let has_name = |network: &&String| {
             let target = container.links.get(&((*network).clone(), name.clone()));
             self.owners(network, &name).next().is_some()
-                || target.is_some_and(|target| !self.is_outside(target, network))
+                || target.is_some_and(|target| {
+                    !self.is_outside(target, network) && !is_of_project(network, target)
+                })
         };
         let had_name = |network: &&String| {
             let last = self.removed.get(&((*network).clone(), name.clone()));

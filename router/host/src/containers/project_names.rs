@@ -38,6 +38,8 @@ pub(crate) struct ProjectNames {
     restored: BTreeMap<String, Remembered>,
     /// The aliases of `links` by project and service.
     links: BTreeMap<(String, String), BTreeMap<String, String>>,
+    /// Names of the held projects.
+    held: BTreeSet<String>,
     /// The names that held projects have for the cluster's networks.
     pub(crate) networks: BTreeMap<NetworkName, String>,
 }
@@ -49,6 +51,20 @@ impl ProjectNames {
 
     pub(crate) fn of(&self, container: &str) -> Option<Arc<Project>> {
         Some(self.clients.get(container)?.project.clone())
+    }
+
+    /// Whether weft resolves the alias of a link instead of Docker. Docker ties a link to the
+    /// container on this host, which can be a spare copy, or be gone since its service has moved.
+    pub(crate) fn resolves_link(&self, container: &str, alias: &str, target: &str) -> bool {
+        let alias = query_name(alias);
+        self.clients
+            .get(container)
+            .is_some_and(|Client { project, .. }| {
+                let is_own = project.links.contains_key(&alias)
+                    || project.names.contains(&alias)
+                    || alias == query_name(target);
+                is_own && self.held.contains(&project.name)
+            })
     }
 
     /// Projects with a running container in one of weft's networks.
@@ -70,7 +86,9 @@ impl ProjectNames {
     pub(crate) fn set_held<'a>(&mut self, held: impl Iterator<Item = &'a HeldProject>) {
         self.links.clear();
         self.networks.clear();
+        self.held.clear();
         for project in held {
+            self.held.insert(project.name.clone());
             let networks = project.networks.iter();
             self.networks
                 .extend(networks.map(|held| (held.cluster_name(), held.name.clone())));
@@ -116,10 +134,20 @@ impl ProjectNames {
 
             let service = member.service().unwrap_or_default().to_owned();
             let links = self.links.get(&(project.to_owned(), service));
+            let mut links = links.cloned().unwrap_or_default();
+            // Compose adds further aliases, such as `db-1`.
+            for (alias, target) in member.on_weft().flat_map(|joined| &joined.links) {
+                if !names.contains(alias) && members.iter().any(|other| other.is(target)) {
+                    links
+                        .entry(alias.clone())
+                        .or_insert_with(|| query_name(target));
+                }
+            }
+
             let project = Arc::new(Project {
                 name: project.to_owned(),
                 names,
-                links: links.cloned().unwrap_or_default(),
+                links,
                 local: local.clone(),
             });
             let started = member.started.clone();

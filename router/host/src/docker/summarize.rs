@@ -19,6 +19,11 @@ pub(super) fn summarize(
 ) -> Summary {
     let settings = &container.network_settings;
     let networks = settings.networks.iter().flatten().map(|(name, joined)| {
+        let links = joined
+            .links
+            .iter()
+            .flatten()
+            .filter_map(|link| link.split_once(':'));
         let member = Membership {
             network_id: joined.network.clone(),
             is_on_weft: is_ours(name, &joined.network),
@@ -26,6 +31,9 @@ pub(super) fn summarize(
             prefix_len: joined.prefix_len,
             ip6: joined.ip6.parse().ok(),
             names: container.aliases(joined).map(query_name).collect(),
+            links: links
+                .map(|(target, alias)| (query_name(alias), target.to_owned()))
+                .collect(),
         };
         (name.clone(), member)
     });

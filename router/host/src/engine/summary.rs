@@ -69,6 +69,8 @@ pub(crate) struct Membership {
     pub(crate) ip6: Option<Ipv6Addr>,
     /// Its names there, as by [`query_name`].
     pub(crate) names: BTreeSet<String>,
+    /// The names of linked containers, by their aliases as by [`query_name`].
+    pub(crate) links: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

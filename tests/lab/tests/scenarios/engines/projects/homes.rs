@@ -256,3 +256,23 @@ fn directory_of_a_sidecar_is_data_that_outlasts_down_v() {
     one.run("weft compose up -d").ok();
     uses_only(&engines, two, "db-h1");
 }
+
+#[test]
+fn links_follow_the_home_and_never_lead_to_a_spare() {
+    let engines = two_hosts("homes-links");
+    let file = SHOP.replace("command: web", "command: web, links: [db, 'db:sql']");
+    let [one, two] = &on_both(&engines, "shop", &file);
+    one.run("weft compose up -d web").ok();
+    two.run("weft compose up -d web; docker compose up -d --force-recreate web db")
+        .ok();
+    uses_only(&engines, two, "db-h1");
+    assert_eq!(
+        ["sql", "db-1"].map(|name| two.finds("web", name)),
+        ["db-h1"; 2]
+    );
+
+    one.run("docker rm -f shop-db-1").ok();
+    two.run("weft compose up -d db").ok();
+    uses_only(&engines, one, "db-h2");
+    assert_eq!(one.finds("web", "sql"), "db-h2");
+}
