@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use weft_host::members::plain;
 use weft_host::warning::project::{joined, split_text};
 use weft_model::NodeName;
 use weft_model::compose::HomesState;
@@ -24,6 +25,12 @@ pub(in crate::compose) enum Concern {
         difference: Difference,
         /// This host is about to join a project that seems to be another one.
         is_merge: bool,
+    },
+    /// A service starts empty, while another host has data of a service that the file lacks.
+    Renamed {
+        service: String,
+        former: String,
+        host: NodeName,
     },
     SplitVolume {
         split: SplitVolume,
@@ -66,7 +73,9 @@ impl Concern {
     pub(in crate::compose) fn needs_consent(&self) -> bool {
         matches!(
             self,
-            Self::FilesDiffer { is_merge: true, .. } | Self::SplitVolume { is_new: true, .. }
+            Self::Renamed { .. }
+                | Self::FilesDiffer { is_merge: true, .. }
+                | Self::SplitVolume { is_new: true, .. }
         )
     }
 }
@@ -75,6 +84,7 @@ pub(super) fn find(planner: &Planner<'_>, plan: &Plan<'_>) -> Vec<Concern> {
     let mut concerns = Vec::new();
     if let Some(homes) = &planner.state.homes {
         concerns.extend(of_files(planner, homes));
+        concerns.extend(of_renaming(plan, homes));
         concerns.extend(of_volumes(planner, plan, homes));
     }
 
@@ -117,6 +127,27 @@ fn of_files(planner: &Planner<'_>, homes: &HomesState) -> Vec<Concern> {
             difference,
         });
     concerns.collect()
+}
+
+fn of_renaming(plan: &Plan<'_>, homes: &HomesState) -> Option<Concern> {
+    let is_empty = |name: &&&String| {
+        plan.steps[*name].has_data && plan.steps[*name].decision == Decision::First
+    };
+    let service = plan.here.iter().find(is_empty)?;
+    let mut dropped = homes
+        .copies
+        .iter()
+        .filter(|(name, _)| !plan.steps.contains_key(name));
+    dropped.find_map(|(former, copies)| {
+        let home = copies
+            .primaries()
+            .find(|one| !one.local && one.copy.has_data)?;
+        Some(Concern::Renamed {
+            service: (*service).clone(),
+            former: plain(former.clone()),
+            host: home.node.clone(),
+        })
+    })
 }
 
 fn of_volumes(planner: &Planner<'_>, plan: &Plan<'_>, homes: &HomesState) -> Vec<Concern> {
@@ -255,6 +286,15 @@ impl fmt::Display for Concern {
                 f,
                 "the project runs from another file on {hosts} ({difference}); after a change, run \
                  `up` on each host, first on those with the dependencies"
+            ),
+            Self::Renamed {
+                service,
+                former,
+                host,
+            } => write!(
+                f,
+                "{service} starts here without the data of {former}, which is on {host}; if you \
+                 have renamed that service, run there first: weft compose up -d {service}"
             ),
             Self::SplitVolume { split, .. } => f.write_str(&split_text(split)),
         }

@@ -219,3 +219,13 @@ fn copy_that_was_removed_before_the_upgrade_stays_unused() {
     world.settle();
     assert_eq!(world.used_by(1), BTreeSet::from_iter(world.hosts[0].data));
 }
+
+#[test]
+fn renamed_database_does_not_start_empty_in_silence() {
+    let (world, _) = shop();
+    let renamed = model(json!({"pg": {"volumes": volume()}, "web": {}, "cron": {}}));
+    for (host, asks) in [(0, false), (1, true)] {
+        let concerns = world.plan(host, &renamed, "").unwrap().concerns;
+        assert_eq!(concerns.iter().any(Concern::needs_consent), asks);
+    }
+}
