@@ -193,6 +193,7 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
         return None;
     }
 
+    let exists = |one: &HostCopy| one.copy.is_primary() && one.copy.state != CopyState::Planned;
     let is_working = |one: &HostCopy| one.is_active() || one.copy.state == CopyState::Planned;
     let works_there = step.other_homes().any(is_working);
     let own = step.own_home();
@@ -207,7 +208,7 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
     let has_data_here = step.copies.own().is_some() || has_old_volume;
 
     let kind = match step.decision {
-        Decision::AtHome if step.other_homes().all(|one| !one.copy.is_primary()) => return None,
+        Decision::AtHome if !step.other_homes().any(exists) => return None,
         Decision::Named if !works_there && (own.is_none() || is_divided) => Kind::Instead,
         Decision::Named | Decision::AtHome if is_divided => Kind::Divided,
         Decision::Named | Decision::AtHome => Kind::Beside,
@@ -316,7 +317,7 @@ impl Kind {
             ),
             Self::Divided => format!(
                 "{service} has other data on {hosts}, and each copy keeps its clients; to choose \
-                 one, see: weft status"
+                 this one, stop the other, and then run here: {up}"
             ),
             Self::UnusedThere => {
                 format!("{service} has earlier data on {hosts}, which the copy here does not get")
