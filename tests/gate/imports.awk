@@ -25,6 +25,10 @@ test_end != "" {
 
 {
     lines[module]++
+    # A line after a backslash continues a string, even if it begins with "use".
+    is_text = is_continued
+    is_continued = /\\$/
+    if (is_text) next
     sub(/\/\/.*/, "")
     statement = statement $0
     if (statement ~ /^ *(pub[^ ]* )?use /) {
@@ -66,7 +70,8 @@ function absolute(path,    base) {
 
 function join(base, name) { return base == "" ? name : base "::" name }
 
-function parent(path) { sub(/(^|::)[^:]*$/, "", path); return path }
+# The result is shorter than any `path` that is not empty, so that each walk to the root ends.
+function parent(path) { return sub(/::[^:]*$/, "", path) ? path : "" }
 
 function is_in_test(path) { return path != "" && (path in is_test || is_in_test(parent(path))) }
 
