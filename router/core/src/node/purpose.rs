@@ -94,7 +94,7 @@ pub(super) enum Purpose {
     /// Creates a network from a block of addresses.
     Network {
         command: u64,
-        request: NetworkRequest,
+        request: Box<NetworkRequest>,
         net: Ipv4Net,
     },
 }

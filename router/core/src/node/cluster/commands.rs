@@ -528,7 +528,7 @@ impl Cluster {
         let owners = other_owners(&block, &self.replica.id());
         let purpose = Purpose::Network {
             command,
-            request,
+            request: Box::new(request),
             net,
         };
         let sent = self.send_request(now, owners, &Request::Block(net), purpose);

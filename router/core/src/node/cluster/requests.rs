@@ -306,7 +306,7 @@ impl Cluster {
                 command,
                 request,
                 net,
-            } => self.block_failed(now, command, request, net, last, out),
+            } => self.block_failed(now, command, *request, net, last, out),
             Purpose::SeparateServices { tried } => self.request_separate_vips(now, tried),
             Purpose::FirstSpace => self.space.delay_first_space(now),
             Purpose::Share(_) => {}
@@ -381,7 +381,7 @@ impl Cluster {
                 request,
                 net,
             } if self.space.allocator().is_own_block(&net) => {
-                self.store_network(now, command, request, net, out);
+                self.store_network(now, command, *request, net, out);
                 Ok(())
             }
             Purpose::SeparateServices { .. }
