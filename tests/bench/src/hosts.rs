@@ -49,7 +49,7 @@ pub(crate) fn measure(options: &Options) -> String {
         let to = containers[(n + 1) % containers.len()].ip().to_string();
         number_after(&from.run(&["ping", "-c1", &to]).stdout, "time=")
     };
-    let rows = [
+    let mut rows = vec![
         (
             "CPU time of a daemon, % of a processor",
             values(pids.iter().zip(before).map(percent)),
@@ -71,11 +71,16 @@ pub(crate) fn measure(options: &Options) -> String {
             containers.iter().enumerate().map(first_ping).collect(),
         ),
     ];
-    let table = format!(
-        "{}\n{}",
-        report::medians_and_maxima(&rows),
-        over_long_link(&hosts, &containers)
-    );
+    // The command establishes sessions with all hosts, so it comes after the first pings.
+    let first_pings = over_long_link(&hosts, &containers);
+    for (title, silent) in [
+        ("`weft status --cluster`, s", 0),
+        ("the same, just after ten hosts became silent, s", 10),
+    ] {
+        let time = |round| cluster_status(&lab, &hosts, round as usize, silent);
+        rows.push((title, values(options.rounds().map(time))));
+    }
+    let table = format!("{}\n{first_pings}", report::medians_and_maxima(&rows));
     drop(containers);
     drop(options.end_if_interrupted((hosts, lab)));
     let about = format!(
@@ -104,6 +109,28 @@ fn over_long_link(hosts: &[Host], containers: &[Container]) -> String {
         }
     }
     long_links::first_pings(host, from, &targets)
+}
+
+/// Returns the seconds until host `asking` has shown all hosts, of which the last ones are silent.
+fn cluster_status(lab: &Lab, hosts: &[Host], asking: usize, silent: usize) -> f64 {
+    let (answering, silent) = hosts.split_at(hosts.len() - silent);
+    lab.wait_members(hosts);
+    lab.becomes_true(30, is_idle);
+    silent.iter().for_each(Host::isolate);
+
+    let begun = Instant::now();
+    let rows = answering[asking % answering.len()].weft(&["status", "--cluster", "--json"]);
+    let seconds = begun.elapsed().as_secs_f64();
+    silent.iter().for_each(Host::reconnect);
+
+    let rows = rows.json();
+    let rows = rows.as_array().expect("it prints a list");
+    let answered = rows.iter().filter(|row| row["version"].is_string());
+    assert_eq!(
+        [rows.len(), answered.count()],
+        [hosts.len(), answering.len()]
+    );
+    seconds
 }
 
 /// Whether the machine uses less than one processor for a moment.
