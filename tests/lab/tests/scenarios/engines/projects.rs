@@ -85,7 +85,7 @@ pub(crate) fn server_at(client: &Host, address: &str, port: u16) -> String {
 /// Returns the first server's name in a line of the probe.
 fn server_in(line: &str) -> String {
     let answer = line.split_once('\t').unwrap_or_default().1;
-    answer.split(['@', ' ']).next().unwrap().to_owned()
+    answer.split(['@', ' ', '\n']).next().unwrap().to_owned()
 }
 
 /// The directory of a project on one host.

@@ -109,10 +109,10 @@ impl Story<'_> {
             ];
             for answer in answers.into_iter().filter(|answer| !answer.is_empty()) {
                 let before = last.replace(answer.clone());
-                let is_kept = before.is_none_or(|before| before == answer);
+                let is_kept = before.as_ref().is_none_or(|before| *before == answer);
                 assert!(
                     is_kept || self.asked.contains(&answer),
-                    "{} changed its data",
+                    "{} changed from {before:?} to {answer:?}",
                     part.host.name()
                 );
                 self.answers += 1;
