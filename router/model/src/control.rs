@@ -216,6 +216,8 @@ pub enum SubjectKind {
     Project,
     Service,
     Network,
+    /// A name bound with `weft dns`.
+    Name,
     Rule,
     Node,
     File,

@@ -182,18 +182,22 @@ pub enum Named {
     /// A name bound with `weft dns`.
     Name(BoundName),
     Network(NetworkName),
-    /// An object of a kind without names.
-    Other,
+    Rule(String),
 }
 
-impl From<&Object> for Named {
-    fn from(object: &Object) -> Self {
-        match object {
+impl Named {
+    /// Returns the user's object that a record belongs to. Other records have no name.
+    pub fn of(object: &Object) -> Option<Self> {
+        Some(match object {
             Object::Service(service) => Named::Service(service.name.clone()),
+            Object::ServiceExtras(extras) => Named::Service(extras.name.clone()),
             Object::Name(name) => Named::Name(name.name.clone()),
+            Object::MoreAddresses(more) => Named::Name(more.name.clone()),
             Object::Network(network) => Named::Network(network.name.clone()),
-            _ => Named::Other,
-        }
+            Object::NetworkExtras(extras) => Named::Network(extras.name.clone()),
+            Object::Rule(rule) => Named::Rule(rule.to_string()),
+            _ => return None,
+        })
     }
 }
 
@@ -203,7 +207,7 @@ impl fmt::Display for Named {
             Named::Service(name) => write!(f, "service \"{name}\""),
             Named::Name(name) => write!(f, "name \"{name}\""),
             Named::Network(name) => write!(f, "network \"{name}\""),
-            Named::Other => write!(f, "an object"),
+            Named::Rule(rule) => write!(f, "rule \"{rule}\""),
         }
     }
 }
@@ -383,9 +387,9 @@ impl fmt::Display for ClusterWarning {
             }
             ClusterWarning::CreatedTwice { object, kept, lost } => write!(
                 f,
-                "{object} was created twice while the nodes were disconnected: the one of node \
-                 {kept} is in effect, the one of node {lost} is not; update or remove it to \
-                 resolve this"
+                "{object} was created twice, at the same moment or while the nodes were \
+                 disconnected: the one of node {kept} is in effect, the one of node {lost} is \
+                 not; update or remove it to resolve this"
             ),
             ClusterWarning::ServicesParted {
                 first,

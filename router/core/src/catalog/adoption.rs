@@ -96,12 +96,9 @@ fn object_of(record: &Record) -> Slot {
 pub(crate) fn names_of(records: &[Record]) -> Vec<String> {
     let objects = records.iter().filter_map(decode);
     let names = objects.map(|(object, _)| match object {
-        Object::Rule(rule) => format!("rule \"{rule}\""),
         Object::RevokedKey(key) => format!("revocation of the key {key}"),
         Object::NetworkExtras(extras) => format!("settings of network \"{}\"", extras.name),
-        Object::ServiceExtras(extras) => Named::Service(extras.name.clone()).to_string(),
-        Object::MoreAddresses(more) => Named::Name(more.name.clone()).to_string(),
-        object => Named::from(object).to_string(),
+        object => Named::of(object).map_or("an object".to_owned(), |named| named.to_string()),
     });
     let names: BTreeSet<String> = names.collect();
     names.into_iter().collect()

@@ -308,6 +308,39 @@ fn two_objects_created_under_one_name_in_a_split_are_reported_until_resolved() {
 }
 
 #[test]
+fn companion_records_are_duplicates_only_if_something_is_lost() {
+    use weft_model::objects::{Network, NetworkSettings};
+    use weft_model::warning::Named;
+
+    let roster = roster(2);
+    let (mut one, mut two) = (catalog(1, &roster), catalog(2, &roster));
+    let create = |catalog: &mut Catalog, n: u8| {
+        let (me, wall) = (identity(n), later(n.into()));
+        let network = Network {
+            name: label("back"),
+            net: "10.40.0.0/20".parse().unwrap(),
+        };
+        let settings = NetworkSettings {
+            internal: true,
+            ..NetworkSettings::default()
+        };
+        let mut written = catalog.put_network(&network, settings, &me, wall).unwrap();
+        for (name, last) in [("same", 9), ("other", n)] {
+            let ips = [last, 100].map(|last| IpAddr::from([192, 0, 2, last]));
+            let bound = catalog.bind(&name.parse().unwrap(), &ips, &me, wall);
+            written = written.and(bound.unwrap());
+        }
+        written.records
+    };
+    create(&mut one, 1);
+    insert_all(&mut one, &create(&mut two, 2), &roster, later(3));
+
+    let lost = one.duplicates().into_iter();
+    let lost: Vec<_> = lost.map(|lost| Named::of(&lost.object)).collect();
+    assert_eq!(lost, [Some(Named::Name("other".parse().unwrap()))]);
+}
+
+#[test]
 fn records_of_unknown_revoked_and_unauthorised_writers_are_refused() {
     let mut roster = roster(2);
     let subject = identity(3);

@@ -8,7 +8,7 @@ use super::replica::Replica;
 use crate::catalog::{Duplicate, Written};
 use crate::clocks::{Clocks, TOLERANCE};
 use weft_model::objects::{OccupiedPort, PublishConflict, conflict_key};
-use weft_model::warning::ClusterWarning;
+use weft_model::warning::{ClusterWarning, Named};
 use weft_model::{Now, Proto};
 
 /// How often checks of the whole catalog run while it changes.
@@ -116,8 +116,12 @@ impl Upkeep {
         out: &mut Vec<Output>,
     ) {
         for duplicate in all {
+            // Of two secrets, one is used. A user has nothing to resolve.
+            let Some(object) = Named::of(&duplicate.object) else {
+                continue;
+            };
             let warning = ClusterWarning::CreatedTwice {
-                object: (&duplicate.object).into(),
+                object,
                 kept: replica.describe_node(&duplicate.winner),
                 lost: replica.describe_node(&duplicate.lost),
             };

@@ -114,7 +114,12 @@ fn object_state(view: &View, warning: &ClusterWarning) -> Option<String> {
             let found = view.network(name.as_str());
             found.map(|network| format!("{network:?}"))
         }
-        Named::Other => Some(String::new()),
+        Named::Rule(rule) => {
+            // The two rules differ only in having - for _, and either can be in force.
+            let plain = |text: &str| text.replace('_', "-");
+            let mut rules = view.rules.iter().map(ToString::to_string);
+            rules.find(|other| plain(other) == plain(rule))
+        }
     }
 }
 

@@ -83,6 +83,13 @@ pub(super) fn severity(code: &str) -> Severity {
 }
 
 pub(super) fn subject(fields: &BTreeMap<String, String>) -> Option<Subject> {
+    // The fields of a `Named`.
+    if let Some((kind, name)) = fields.get("object_kind").zip(fields.get("object_name")) {
+        let kind = serde_json::from_value(kind.as_str().into()).ok()?;
+        let name = name.clone();
+        return Some(Subject { kind, name });
+    }
+
     SUBJECTS.into_iter().find_map(|(field, kind)| {
         let name = fields.get(field)?.clone();
         Some(Subject { kind, name })
@@ -92,6 +99,17 @@ pub(super) fn subject(fields: &BTreeMap<String, String>) -> Option<Subject> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn object_that_was_created_twice_is_the_subject() {
+        let named = weft_model::warning::Named::Name("nas.lan".parse().unwrap());
+        let mut fields = BTreeMap::new();
+        let value = serde_json::json!({ "object": named });
+        crate::warning::flatten("", &value, &mut fields);
+
+        let Subject { kind, name } = subject(&fields).unwrap();
+        assert_eq!((kind, name.as_str()), (SubjectKind::Name, "nas.lan"));
+    }
 
     #[test]
     fn classified_codes_are_in_the_manual() {
