@@ -1,32 +1,36 @@
 //! Repairs common mistakes in TOML: typographic quotes and spaces, values without quotes, and
 //! colons.
 
-use toml::de::DeValue;
+use toml::de::{DeTable, DeValue};
 
 /// Repairs each line that has only one possible meaning.
 pub(super) fn mended(text: &str) -> String {
-    let letters = text.chars().map(|letter| match letter {
-        '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' => '"',
-        '\u{2018}' | '\u{2019}' => '\'',
-        '\n' => '\n',
-        blank if blank.is_whitespace() => ' ',
-        other => other,
-    });
-    let text: String = letters
-        .filter(|c| !matches!(c, '\u{200b}' | '\u{feff}'))
-        .collect();
-
     let lines: Vec<String> = text.split('\n').map(line).collect();
     lines.join("\n")
 }
 
 fn line(line: &str) -> String {
-    quoted(line).unwrap_or_else(|| line.to_owned())
+    // A text in a valid line may contain typographic quotes.
+    if DeTable::parse(line).is_ok() {
+        return line.to_owned();
+    }
+
+    let letters = line.chars().map(|letter| match letter {
+        '\u{201c}' | '\u{201d}' | '\u{201e}' | '\u{201f}' => '"',
+        '\u{2018}' | '\u{2019}' => '\'',
+        blank if blank.is_whitespace() => ' ',
+        other => other,
+    });
+    let line: String = letters
+        .filter(|c| !matches!(c, '\u{200b}' | '\u{feff}'))
+        .collect();
+    quoted(&line).unwrap_or(line)
 }
 
 /// Returns `None` if the line is not a key with a value, or is already valid.
 fn quoted(line: &str) -> Option<String> {
-    let end = line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, ' ' | '-' | '_'))?;
+    let end =
+        line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, ' ' | '-' | '_' | '.'))?;
     let (key, rest) = line.split_at(end);
     let value = rest.strip_prefix(['=', ':'])?;
     let value = value.split(" #").next().unwrap_or_default().trim();
@@ -77,6 +81,11 @@ mod tests {
                 "allow-ports = [\"443\", \"8000-8010\"]",
             ),
             ("name = \"db-1", "name = \"db-1"),
+            ("nas.lan = 192.0.2.1", "nas.lan = \"192.0.2.1\""),
+            (
+                "a = 1.2.3\nb = \"Jo’s “shop”\"",
+                "a = \"1.2.3\"\nb = \"Jo’s “shop”\"",
+            ),
             ("# name: x", "# name: x"),
             ("[publish]\nport", "[publish]\nport"),
         ] {
