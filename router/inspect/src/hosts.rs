@@ -15,10 +15,10 @@ use weft_model::objects::{Abilities, Liveness};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 
-/// Time for all answers of one host.
+/// Time for all answers of all hosts. The command must end within 5 s.
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for all hosts, including those that wait for a slot. The command must end within 5 s.
-const TOTAL_TIMEOUT: Duration = Duration::from_secs(4);
+/// Time before a host that has refused a query, or has not answered it, is asked again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Number of warnings after which a host is not asked for more.
 const MAX_WARNINGS: usize = 100;
 
@@ -62,9 +62,7 @@ impl HostStatus {
 
 /// Asks all members in parallel. `own` is this host's status.
 pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> {
-    let end = Instant::now() + TOTAL_TIMEOUT;
-    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
-    let mut queries = JoinSet::new();
+    let mut others = Vec::new();
     let mut hosts = Vec::new();
 
     for member in &view.members {
@@ -87,37 +85,67 @@ pub async fn collect(core: &Core, view: &View, own: &Status) -> Vec<HostStatus> 
         } else if !view.understands(&id, Abilities::STATUS) {
             host.state = HostState::TooOld;
         } else {
-            let core = core.clone();
-            let slots = slots.clone();
-            queries.spawn(async move {
-                let _slot = slots.acquire().await;
-                let deadline = end.min(Instant::now() + TIMEOUT);
-                // The row keeps the parts that arrive in time.
-                let _ = timeout_at(deadline, ask(&core, id, &mut host)).await;
-                host
-            });
+            others.push((id, host));
             continue;
         }
         hosts.push(host);
     }
 
-    hosts.extend(queries.join_all().await);
+    let core = core.clone();
+    let query = move |id, skip| {
+        let core = core.clone();
+        async move {
+            core.ask_with_retry(id, &Question::Status { skip })
+                .await
+                .ok()
+        }
+    };
+    hosts.extend(ask_all(others, TIMEOUT, query).await);
     sort(&mut hosts);
     hosts
+}
+
+/// Fills in the rows of these hosts. `query` asks a host for its warnings after the first ones.
+async fn ask_all<F: Future<Output = Option<StatusPart>> + Send>(
+    hosts: Vec<(NodeId, HostStatus)>,
+    timeout: Duration,
+    query: impl Fn(NodeId, usize) -> F + Clone + Send + 'static,
+) -> Vec<HostStatus> {
+    let deadline = Instant::now() + timeout;
+    let slots = Arc::new(Semaphore::new(MAX_CONCURRENT));
+    let mut tasks = JoinSet::new();
+
+    for (id, mut host) in hosts {
+        let (slots, query) = (slots.clone(), query.clone());
+        tasks.spawn(async move {
+            // The row keeps the parts that arrive in time.
+            let asked = ask(&mut host, &slots, move |skip| query(id, skip));
+            let _ = timeout_at(deadline, asked).await;
+            host
+        });
+    }
+    tasks.join_all().await
 }
 
 pub fn sort(hosts: &mut [HostStatus]) {
     hosts.sort_by(|a, b| (a.state, &a.name).cmp(&(b.state, &b.name)));
 }
 
-async fn ask(core: &Core, id: NodeId, host: &mut HostStatus) {
+async fn ask<F: Future<Output = Option<StatusPart>>>(
+    host: &mut HostStatus,
+    slots: &Semaphore,
+    query: impl Fn(usize) -> F,
+) {
     while host.warnings.len() < MAX_WARNINGS {
         let skip = host.warnings.len();
-        let Ok(part) = core
-            .ask_with_retry::<StatusPart>(id, &Question::Status { skip })
-            .await
-        else {
-            return;
+        let slot = slots.acquire().await;
+        let answer = query(skip).await;
+        drop(slot);
+
+        // A query expires while it waits for a slow handshake.
+        let Some(part) = answer else {
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
         };
 
         let mut warnings = std::mem::take(&mut host.warnings);
@@ -179,6 +207,49 @@ mod tests {
         let golden = include_str!("../../../tests/vectors/host-status.json").trim();
         let read: (Question, StatusPart) = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), golden);
+    }
+
+    fn hosts(count: u8) -> Vec<(NodeId, HostStatus)> {
+        let host = |n| HostStatus {
+            name: format!("h{n}").parse().unwrap(),
+            node: String::new(),
+            me: false,
+            state: HostState::NoAnswer,
+            version: None,
+            warnings: Vec::new(),
+            omitted: 0,
+        };
+        (0..count).map(|n| (NodeId([n; 32]), host(n))).collect()
+    }
+
+    #[tokio::test]
+    async fn fifty_hosts_are_asked_at_once_and_again_after_a_lost_query() {
+        let all_wait = Arc::new(tokio::sync::Barrier::new(50));
+        let asked = Arc::new(parking_lot::Mutex::new(std::collections::BTreeSet::new()));
+        let query = move |id, _| {
+            let is_first = asked.lock().insert(id);
+            let all_wait = all_wait.clone();
+            async move {
+                all_wait.wait().await;
+                (!is_first).then(|| StatusPart {
+                    version: "1.0.0".to_owned(),
+                    total: 0,
+                    warnings: Vec::new(),
+                })
+            }
+        };
+
+        let rows = ask_all(hosts(50), Duration::from_secs(60), query).await;
+        let states: Vec<_> = rows.iter().map(|row| row.state).collect();
+        assert_eq!(states, [HostState::Ok; 50]);
+    }
+
+    #[tokio::test]
+    async fn deadline_also_ends_the_wait_for_a_slot() {
+        let silent = |_, _| std::future::pending();
+        let rows = ask_all(hosts(200), Duration::from_millis(1), silent).await;
+        let states: Vec<_> = rows.iter().map(|row| row.state).collect();
+        assert_eq!(states, [HostState::NoAnswer; 200]);
     }
 
     #[test]
