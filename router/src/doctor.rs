@@ -136,10 +136,7 @@ pub(crate) fn words(diagnosis: &Diagnosis) -> String {
     let mut text = String::new();
     for finding in &diagnosis.findings {
         text += &format!("{}: {}\n", finding.code, finding.text);
-        // Most texts contain the remedy already.
-        if let Some(remedy) = &finding.remedy
-            && !finding.text.contains(remedy)
-        {
+        if let Some(remedy) = further_remedy(finding) {
             text += &format!("    {remedy}\n");
         }
     }
@@ -156,4 +153,10 @@ pub(crate) fn words(diagnosis: &Diagnosis) -> String {
         (several, _) => format!("\n{several} problems found"),
     };
     text
+}
+
+/// Returns the remedy to print below a text. Most texts contain it already.
+pub(crate) fn further_remedy(warning: &Warning) -> Option<&str> {
+    let remedy = warning.remedy.as_deref()?;
+    (!warning.text.contains(remedy)).then_some(remedy)
 }

@@ -28,6 +28,8 @@ struct ClusterDiagnosis {
     #[serde(flatten)]
     own: Diagnosis,
     hosts: Vec<HostStatus>,
+    /// Hosts that have reported only the warnings of `weft status`, or nothing.
+    unchecked: Vec<String>,
 }
 
 pub(super) fn status(args: &StatusArgs, client: &Client) -> anyhow::Result<()> {
@@ -70,12 +72,32 @@ pub(super) fn diagnose_cluster(
     }
     hosts::sort(&mut hosts);
 
-    let all = ClusterDiagnosis { own, hosts };
+    let others = hosts.iter().filter(|host| !host.me);
+    let mut unchecked: Vec<_> = others.map(|host| host.name.to_string()).collect();
+    unchecked.sort();
+
+    let all = ClusterDiagnosis {
+        own,
+        hosts,
+        unchecked,
+    };
     show::data(json, &all, |all| match all.hosts.is_empty() {
         true => doctor::words(&all.own),
-        false => text(&all.hosts),
+        false => text(&all.hosts) + &unchecked_text(&all.unchecked),
     });
     all.own.well
+}
+
+fn unchecked_text(hosts: &[String]) -> String {
+    if hosts.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nchecked only on this host: configuration file, kernel features, pending restart, name \
+         server,\npacket loss, published ports in the firewall. To check the others: weft --on {} \
+         doctor",
+        hosts.join(",")
+    )
 }
 
 fn text(hosts: &[HostStatus]) -> String {
@@ -102,17 +124,23 @@ fn text(hosts: &[HostStatus]) -> String {
     let mut reporters = BTreeMap::<_, Vec<&str>>::new();
     for host in hosts {
         for warning in &host.warnings {
-            let key = (warning.severity, &warning.code, &warning.text);
+            let key = (
+                warning.severity,
+                &warning.code,
+                &warning.text,
+                doctor::further_remedy(warning),
+            );
             reporters.entry(key).or_default().push(host.name.as_str());
         }
     }
-    for ((severity, code, warning), names) in reporters {
+    for ((severity, code, warning, remedy), names) in reporters {
         let label = show::colour::state(match severity {
             Some(Severity::Error) => "error",
             Some(Severity::Warning) | None => "warning",
             Some(Severity::Note) => "note",
         });
         text += &format!("\n{label} on {} ({code}): {warning}", names.join(", "));
+        text.extend(remedy.map(|command| format!("\n    {command}")));
     }
 
     for host in hosts

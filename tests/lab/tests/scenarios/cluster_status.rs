@@ -43,6 +43,12 @@ fn one_host_shows_the_warnings_of_all_and_the_worst_first() {
         found.stdout.contains("warning on h2 (label-ignored)"),
         "{found}"
     );
+    assert!(
+        found
+            .stdout
+            .contains("To check the others: weft --on h2 doctor"),
+        "{found}"
+    );
     found.fails_with(1);
 
     h2.isolate();
