@@ -47,8 +47,8 @@ pub use cluster::deviate::Deviation;
 pub use entry::meta::{MetaError, cluster_of, range_of};
 pub use entry::moving::{holds, is_removed};
 pub use io::{
-    Command, CommandError, Input, JoinFailure, Named, NodeConfig, Output, Reply, Start, TableSize,
-    Tunnel,
+    Command, CommandError, Input, JoinFailure, Named, NodeConfig, Output, Rehearsal, Reply, Start,
+    TableSize, Tunnel,
 };
 
 #[cfg(feature = "fuzz")]

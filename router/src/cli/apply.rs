@@ -11,10 +11,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use clap::Args;
 use serde::Serialize;
-use weft_host::services::objects::Objects;
+use weft_host::services::objects::{Objects, Refusal};
 use weft_model::objects::{PolicyChange, PolicyView};
 
 use self::file::ClusterFile;
@@ -97,9 +97,8 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
     };
     let changes = match args.dry_run {
         true => plan.steps.iter().flat_map(Step::describe).collect(),
-        false => {
-            execute(plan.steps, |step| step.execute(client), replan).inspect_err(print_progress)?
-        }
+        false => execute(plan.steps, |step| step.execute(client), replan)
+            .inspect_err(|stopped| eprint!("{}", progress_text(stopped)))?,
     };
 
     let report = Report {
@@ -113,17 +112,36 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
 
 fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
     let file = ClusterFile::parse(text)?;
-    let objects: Objects = client.get_recent("/v1/objects")?;
-    let policy: PolicyView = client.get("/v1/policy")?;
-    let plan = Plan::new(&file, &objects, &PolicyFile::of(policy.clone()), args.prune)?;
 
-    for (line, spec) in file.services.iter().flatten() {
-        if objects.service(&spec.name) != Some(spec) {
-            let checked = client.post::<serde_json::Value>("/v1/objects/check", spec);
-            checked.with_context(|| format!("line {line}"))?;
+    // A refusal can mean that another run was faster. Then the next plan is shorter.
+    let mut refused_length = usize::MAX;
+    loop {
+        let objects: Objects = client.get_recent("/v1/objects")?;
+        let policy: PolicyView = client.get("/v1/policy")?;
+        let plan = Plan::new(&file, &objects, &PolicyFile::of(policy.clone()), args.prune)?;
+
+        let changes: Vec<_> = plan.steps.iter().map(Step::change).collect();
+        let Some(Refusal { index, error }) = client.post("/v1/objects/check", &changes)? else {
+            check_rules(&plan, &objects, &policy, args, client)?;
+            return Ok(plan);
+        };
+        if changes.len() >= refused_length {
+            let step = plan.steps.get(index).context("unexpected answer")?;
+            bail!("{}: {error}", step.origin(&file));
         }
+        refused_length = changes.len();
+        std::thread::sleep(REPLAN_DELAY);
     }
+}
 
+/// Checks and warns as `weft policy apply` does.
+fn check_rules(
+    plan: &Plan,
+    objects: &Objects,
+    policy: &PolicyView,
+    args: &ApplyArgs,
+    client: &Client,
+) -> Result<()> {
     for step in &plan.steps {
         let Step::Policy(changes) = step else {
             continue;
@@ -135,12 +153,12 @@ fn checked_plan(text: &str, args: &ApplyArgs, client: &Client) -> Result<Plan> {
         });
 
         let rules = policy::submit(&changes, true, client).context("[policy]")?;
-        policy::note_weakening(&policy, &changes);
+        policy::note_weakening(policy, &changes);
         if args.dry_run {
             policy::warn_of(rules);
         }
     }
-    Ok(plan)
+    Ok(())
 }
 
 /// Returns the changes that this run has made.
@@ -184,14 +202,16 @@ fn execute(
     Ok(applied)
 }
 
-fn print_progress(stopped: &Stopped) {
+fn progress_text(stopped: &Stopped) -> String {
+    let mut text = String::new();
     for change in &stopped.applied {
-        eprintln!("applied: {change}");
+        text += &format!("applied: {change}\n");
     }
-    eprintln!("failed: {}", stopped.step);
+    text += &format!("failed: {}\n", stopped.step);
     for change in &stopped.remaining {
-        eprintln!("not applied: {change}");
+        text += &format!("not applied: {change}\n");
     }
+    text
 }
 
 fn report_text(report: &Report) -> String {

@@ -1,7 +1,7 @@
 //! Decoded objects from the catalog's records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
@@ -318,6 +318,24 @@ impl Catalog {
         let mut all: Vec<ManualName> = firsts.chain(more).collect();
         all.sort_by(|a, b| a.name.cmp(&b.name));
         all
+    }
+
+    /// Addresses of one of [`Self::names`].
+    pub(crate) fn addresses_of(&self, name: &BoundName) -> Vec<IpAddr> {
+        let mut ips = Vec::new();
+        if let Some(Object::Name(first)) = self.shared_object(Kind::NAME, &name.key())
+            && first.name == *name
+        {
+            ips.push(first.ip);
+        }
+        if let Some(Object::MoreAddresses(more)) =
+            self.shared_object(Kind::MORE_ADDRESSES, &name.key())
+            && more.name == *name
+            && more.of == self.birth_of(name)
+        {
+            ips.extend(more.ips);
+        }
+        ips
     }
 
     /// When a bound name was created; `None` if there is none.

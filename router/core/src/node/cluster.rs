@@ -11,6 +11,7 @@ mod containment;
 pub(super) mod deviate;
 mod events;
 mod members;
+mod rehearsal;
 mod requests;
 mod secret;
 mod upkeep;

@@ -41,6 +41,7 @@ pub(super) fn check_rights(command: &Command, rights: Rights) -> Result<(), Comm
         | Command::RemoveNetwork(_)
         | Command::ChangePolicy(_)
         | Command::CheckPolicy(_)
+        | Command::Rehearse(..)
         | Command::RevokeKey(_)
         | Command::SetMulticast(..) => (
             Rights::PUBLISH,

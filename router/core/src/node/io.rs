@@ -8,6 +8,7 @@ use std::time::Duration;
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::carriers::{Devices, Esp};
+use crate::catalog::Catalog;
 use crate::crypto::{Cipher, Random};
 use crate::store::Batch;
 use crate::sync::Past;
@@ -366,6 +367,9 @@ pub enum Command {
     ChangePolicy(Vec<PolicyChange>),
     /// Only check that they can be made.
     CheckPolicy(Vec<PolicyChange>),
+    /// Only check a change of a network, a service, a name or the policy, as if the earlier
+    /// changes of this rehearsal had been made.
+    Rehearse(Rehearsal, Box<Command>),
     /// Forbid all hosts to serve the WireGuard device with this key.
     RevokeKey(PublicKey),
     /// Enable or disable multicast in a network.
@@ -401,6 +405,23 @@ pub enum Command {
     LeaveForGood,
 }
 
+/// The effects of changes that were only checked. The default has none.
+#[derive(Clone, Default)]
+pub struct Rehearsal {
+    /// Its new records must never be stored or sent, because real ones get the same sequences.
+    pub(super) catalog: Option<Box<Catalog>>,
+    /// Blocks of the new networks.
+    pub(super) blocks: Vec<Ipv4Net>,
+    /// Number of new services.
+    pub(super) services: u64,
+}
+
+impl std::fmt::Debug for Rehearsal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Rehearsal").finish_non_exhaustive()
+    }
+}
+
 /// Answer to a successful command.
 #[derive(Clone, Debug)]
 pub enum Reply {
@@ -410,6 +431,8 @@ pub enum Reply {
     Service(Service),
     /// Answer to `CreateNetwork`.
     Network(NetworkView),
+    /// Answer to `Rehearse`, for the next change.
+    Rehearsed(Rehearsal),
     /// Answer to `MintToken`: the token's text, which is a secret.
     Token(String),
     /// Answer to `RemoveNode`, once all addresses of the node are free again, and to

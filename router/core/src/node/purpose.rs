@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
+use super::io::Rehearsal;
 use crate::session::join::JoinHandle;
 use weft_model::in_use::InUse;
 use weft_model::objects::{EndpointKind, NetworkSettings, RequestedBlock, Service};
@@ -73,6 +74,12 @@ pub(super) enum Purpose {
     },
     /// Stores a service once all nodes have checked its published ports.
     Publish { command: u64, service: Box<Service> },
+    /// Continues a rehearsal once all nodes have checked a service's published ports.
+    Rehearse {
+        command: u64,
+        service: Box<Service>,
+        rehearsal: Rehearsal,
+    },
     /// Admits a joining node once the token's issuer has counted the use.
     CountUse { handle: JoinHandle },
     /// Gives a new virtual IP to a service that shares one with another service.

@@ -24,7 +24,7 @@ use weft_host::address_owner::node_name;
 use weft_host::config::settings;
 use weft_host::error::ApiError;
 use weft_host::lost;
-use weft_host::services::objects::Objects;
+use weft_host::services::objects::{Change, Objects};
 use weft_host::system::clients::Clients;
 use weft_host::warning::to_warning;
 use weft_inspect::bench;
@@ -49,6 +49,8 @@ use crate::Daemon;
 use crate::handover::PROTOCOL;
 
 const CLIENTS: Clients = Clients::of("control socket", 64);
+/// The changes of a file are many times as long as its text.
+const MAX_CHANGES_BODY: usize = 16 * MAX_BODY;
 
 type Shared = State<Arc<Daemon>>;
 type Answer = Result<Response, ApiError>;
@@ -172,7 +174,10 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/policy/explain", post(explain))
         .route("/v1/down", post(down))
         .route("/v1/objects", get(objects))
-        .route("/v1/objects/check", post(check_service))
+        .route(
+            "/v1/objects/check",
+            post(rehearse).layer(DefaultBodyLimit::max(MAX_CHANGES_BODY)),
+        )
         .route("/v1/config", get(config))
         .route("/v1/asked", get(requested))
         .route("/v1/handover", post(handover))
@@ -545,9 +550,8 @@ async fn objects(daemon: Shared) -> Answer {
     json(Objects::of(&*daemon.core.current_view()?))
 }
 
-async fn check_service(daemon: Shared, Body(spec): Body<ServiceSpec>) -> Answer {
-    daemon.services().check_service(&spec).await?;
-    json(Empty {})
+async fn rehearse(daemon: Shared, Body(changes): Body<Vec<Change>>) -> Answer {
+    json(daemon.services().rehearse(changes).await)
 }
 
 async fn config(daemon: Shared) -> Answer {

@@ -3,13 +3,15 @@
 
 use std::net::IpAddr;
 
-use weft_core::node::{Command, Reply};
+use weft_core::node::{Command, Rehearsal, Reply};
 use weft_model::Label;
+use weft_model::in_use::InUse;
 use weft_model::objects::{
     BoundName, MulticastSpec, NameRow, NameSpec, NetworkRow, NetworkSpec, Service, ServiceSpec,
 };
 
 use super::Services;
+use super::objects::{Change, Refusal};
 use crate::error::{ApiError, unexpected};
 use crate::rows;
 
@@ -26,14 +28,45 @@ impl Services {
         self.finish_service(reply).await
     }
 
-    /// Checks a service's published ports against containers and this host's programs.
-    pub async fn check_service(&self, spec: &ServiceSpec) -> Result<(), ApiError> {
-        let view = self.core.current_view()?;
-        let old = view.service(spec.name.as_str()).map(|old| &old.spec);
-        spec.check()
-            .and_then(|()| spec.check_containers(old, view.endpoints.iter()))
-            .map_err(|error| ApiError::new(error.kind(), error.to_string()))?;
-        self.publisher.admit_service(spec).await
+    /// Checks changes in their order, and makes none. Returns the first that would be refused.
+    pub async fn rehearse(&self, changes: Vec<Change>) -> Option<Refusal> {
+        let mut rehearsal = Rehearsal::default();
+        for (index, change) in changes.into_iter().enumerate() {
+            match self.rehearse_one(rehearsal, change).await {
+                Ok(next) => rehearsal = next,
+                Err(ApiError(cause)) => {
+                    let error = cause.text;
+                    return Some(Refusal { index, error });
+                }
+            }
+        }
+        None
+    }
+
+    async fn rehearse_one(&self, before: Rehearsal, change: Change) -> Result<Rehearsal, ApiError> {
+        if let Change::CreateService(spec) | Change::UpdateService(spec) = &change {
+            self.publisher.admit_service(spec).await?;
+        }
+        let command = Box::new(match change {
+            Change::CreateNetwork(spec) => Command::CreateNetwork(spec, self.in_use(&[]).await?),
+            Change::RemoveNetwork(name) => Command::RemoveNetwork(name),
+            Change::SetMulticast(spec) => Command::SetMulticast(spec.network, spec.multicast),
+            Change::CreateService(spec) => Command::CreateService(spec),
+            Change::UpdateService(spec) => Command::UpdateService(spec),
+            Change::RemoveService(name) => Command::RemoveService(name),
+            Change::AddName(spec) => Command::AddName(spec),
+            Change::RemoveName(spec) => Command::RemoveName(spec.name, Some(spec.ip)),
+            Change::Policy(changes) => Command::ChangePolicy(changes),
+        });
+
+        match self
+            .core
+            .command(Command::Rehearse(before, command))
+            .await?
+        {
+            Reply::Rehearsed(after) => Ok(after),
+            other => Err(unexpected(&other)),
+        }
     }
 
     pub async fn remove_service(&self, name: Label) -> Result<(), ApiError> {
@@ -51,6 +84,15 @@ impl Services {
         spec: NetworkSpec,
         leaving: &[ipnet::IpNet],
     ) -> Result<NetworkRow, ApiError> {
+        let command = Command::CreateNetwork(spec, self.in_use(leaving).await?);
+        match self.core.command(command).await? {
+            Reply::Network(network) => Ok(rows::network_row(&*self.core.current_view()?, &network)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Returns the addresses that a new network must not cover.
+    async fn in_use(&self, leaving: &[ipnet::IpNet]) -> Result<Vec<InUse>, ApiError> {
         let host = self.host.clone();
         let in_use = tokio::task::spawn_blocking(move || host.in_use()).await;
         let in_use = in_use.map_err(anyhow::Error::from)?;
@@ -61,12 +103,7 @@ impl Services {
                 .any(|net| net.contains(&ipnet::IpNet::from(used.net)))
         });
         in_use.extend(self.core.current_view()?.external_addresses());
-
-        let command = Command::CreateNetwork(spec, in_use);
-        match self.core.command(command).await? {
-            Reply::Network(network) => Ok(rows::network_row(&*self.core.current_view()?, &network)),
-            other => Err(unexpected(&other)),
-        }
+        Ok(in_use)
     }
 
     pub async fn set_multicast(&self, spec: MulticastSpec) -> Result<MulticastSpec, ApiError> {

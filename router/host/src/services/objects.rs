@@ -1,39 +1,53 @@
 //! The objects that users have created, for `weft export` and `weft apply`.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
-use weft_model::objects::{NameRow, NetworkView, ServiceSpec};
+use weft_model::objects::{
+    MulticastSpec, NameRow, NameSpec, NetworkSpec, NetworkView, PolicyChange, ServiceSpec,
+};
 use weft_model::view::View;
-use weft_model::{AddressPlan, Label, NetworkName};
+use weft_model::{Label, NetworkName};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Objects {
-    pub plan: AddressPlan,
     pub networks: Vec<NetworkUse>,
     /// Without the services that containers declare.
     pub services: Vec<ServiceSpec>,
     pub names: Vec<NameRow>,
-    /// Names of containers and other endpoints.
-    pub endpoint_names: BTreeSet<Label>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NetworkUse {
     pub network: NetworkView,
-    pub has_endpoints: bool,
     /// A Compose project has it in its file.
     pub is_of_project: bool,
 }
 
+/// A change to check in advance.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Change {
+    CreateNetwork(NetworkSpec),
+    RemoveNetwork(NetworkName),
+    SetMulticast(MulticastSpec),
+    CreateService(ServiceSpec),
+    UpdateService(ServiceSpec),
+    RemoveService(Label),
+    AddName(NameSpec),
+    RemoveName(NameSpec),
+    Policy(Vec<PolicyChange>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Refusal {
+    /// Position of the refused change, from 0.
+    pub index: usize,
+    pub error: String,
+}
+
 impl Objects {
     pub fn of(view: &View) -> Self {
-        let away = view.away.iter().map(|away| &away.endpoint);
-        let endpoints: Vec<_> = view.endpoints.iter().chain(away).collect();
-
         let networks = view.networks.iter().map(|network| NetworkUse {
             network: network.clone(),
-            has_endpoints: endpoints.iter().any(|e| e.network == network.name),
             is_of_project: view
                 .projects
                 .iter()
@@ -42,11 +56,9 @@ impl Objects {
 
         let created = view.services.iter().filter(|service| service.is_created());
         Self {
-            plan: view.plan,
             networks: networks.collect(),
             services: created.map(|service| service.spec.clone()).collect(),
             names: view.names.clone(),
-            endpoint_names: endpoints.iter().flat_map(|e| e.names.clone()).collect(),
         }
     }
 

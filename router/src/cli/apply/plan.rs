@@ -1,16 +1,16 @@
 //! Compares a file with the cluster, and orders the steps that make the cluster follow the file.
+//! The daemon checks the steps.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use anyhow::Result;
-use ipnet::Ipv4Net;
 use weft_host::services::objects::Objects;
+use weft_model::NetworkName;
 use weft_model::objects::{
-    MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service, ServiceSpec,
-    default_network,
+    MAX_ADDRESSES, MulticastSpec, NameSpec, NetworkSpec, NetworkView, PolicyMode, Service,
+    ServiceSpec, default_network,
 };
-use weft_model::{Label, NetworkName};
 
 use super::export::{addresses_by_name, service_fields};
 use super::file::{ClusterFile, Listed, Name, at};
@@ -23,18 +23,10 @@ enum Conflict {
         "the {1} of network {0} can't change; correct the file, or first run: weft network rm {0}"
     )]
     Fixed(NetworkName, &'static str),
-    #[error("{0} overlaps network {1}; choose another subnet")]
-    Overlap(Ipv4Net, NetworkName),
-    #[error(
-        "--prune would delete network {0}, which has containers; detach them, or add [networks.{0}]"
-    )]
-    InUse(NetworkName),
     #[error(
         "there would be no network {0}; start its Compose project first, or add [networks.{0}]"
     )]
     NoNetwork(NetworkName),
-    #[error("a service or container has the name {0}; choose another name")]
-    NameTaken(Label),
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +54,7 @@ impl Plan {
         let mut old_networks = Vec::new();
         if let Some(wanted) = &file.networks {
             plan.put_networks(wanted, now)?;
-            old_networks = plan.pruned_networks(wanted, now)?;
+            old_networks = plan.pruned_networks(wanted, now);
         }
         for (line, set) in &file.modes {
             let is_listed = file
@@ -76,11 +68,10 @@ impl Plan {
             }
         }
 
-        let mut services: Vec<_> = now.services.iter().map(without_address).collect();
         let mut old_services = Vec::new();
         if let Some(wanted) = &file.services {
             old_services = plan.pruned_services(wanted, now);
-            services = resulting_services(wanted, &old_services, now)?;
+            let services = resulting_services(wanted, &old_services, now)?;
             plan.put_services(wanted, &mut old_services, now, &services);
         }
 
@@ -89,7 +80,7 @@ impl Plan {
             .extend(old_services.into_iter().map(Step::RemoveService));
         // After the services, because a name can replace one.
         if let Some(wanted) = &file.names {
-            plan.put_names(wanted, now, &services)?;
+            plan.put_names(wanted, now);
         }
         plan.steps
             .extend(old_networks.into_iter().map(Step::RemoveNetwork));
@@ -110,41 +101,20 @@ impl Plan {
     }
 
     fn put_networks(&mut self, wanted: &Listed<NetworkSpec>, now: &Objects) -> Result<()> {
-        let present = now.networks.iter().map(|used| &used.network);
-        let mut taken: Vec<_> = present
-            .map(|network| (network.net, &network.name))
-            .collect();
-
         // A network without a subnet could take the subnet of a later one.
         let mut wanted: Vec<_> = wanted.iter().collect();
         wanted.sort_by_key(|(_, spec)| spec.subnet.is_none());
 
         for (line, spec) in wanted {
-            if let Some(present) = now.network(&spec.name) {
-                self.steps.extend(at(*line, network_update(spec, present))?);
-                continue;
+            match now.network(&spec.name) {
+                Some(present) => self.steps.extend(at(*line, network_update(spec, present))?),
+                None => self.steps.push(Step::CreateNetwork(spec.clone())),
             }
-
-            at(*line, spec.block(&now.plan))?;
-            if let Some(net) = spec.subnet {
-                let other = taken
-                    .iter()
-                    .find(|(other, _)| other.contains(&net) || net.contains(other));
-                if let Some((_, other)) = other {
-                    return at(*line, Err(Conflict::Overlap(net, (*other).clone())));
-                }
-                taken.push((net, &spec.name));
-            }
-            self.steps.push(Step::CreateNetwork(spec.clone()));
         }
         Ok(())
     }
 
-    fn pruned_networks(
-        &mut self,
-        wanted: &Listed<NetworkSpec>,
-        now: &Objects,
-    ) -> Result<Vec<NetworkName>, Conflict> {
+    fn pruned_networks(&mut self, wanted: &Listed<NetworkSpec>, now: &Objects) -> Vec<NetworkName> {
         let absent = now.networks.iter().filter(|used| {
             let name = &used.network.name;
             !used.is_of_project
@@ -152,15 +122,8 @@ impl Plan {
                 && !wanted.iter().any(|(_, spec)| spec.name == *name)
         });
 
-        let mut pruned = Vec::new();
-        for used in self.prune(absent, |used| format!("network {}", used.network.name)) {
-            let name = used.network.name.clone();
-            if used.has_endpoints {
-                return Err(Conflict::InUse(name));
-            }
-            pruned.push(name);
-        }
-        Ok(pruned)
+        let absent = absent.map(|used| used.network.name.clone());
+        self.prune(absent, |name| format!("network {name}"))
     }
 
     fn pruned_services(&mut self, wanted: &Listed<ServiceSpec>, now: &Objects) -> Vec<ServiceSpec> {
@@ -249,32 +212,24 @@ impl Plan {
         }
     }
 
-    fn put_names(
-        &mut self,
-        wanted: &Listed<Name>,
-        now: &Objects,
-        services: &[Arc<Service>],
-    ) -> Result<()> {
+    fn put_names(&mut self, wanted: &Listed<Name>, now: &Objects) {
         let mut present = addresses_by_name(now);
-        for (line, Name { name, ips }) in wanted {
+        for (_, Name { name, ips }) in wanted {
             let old = present.remove(name).unwrap_or_default();
-            if let Some(label) = name.label()
-                && !ips.is_subset(&old)
-                && (now.endpoint_names.contains(&label)
-                    || services.iter().any(|service| service.spec.name == label))
-            {
-                return at(*line, Err(Conflict::NameTaken(label)));
-            }
-
-            // Additions come first, so that the name always resolves.
             let spec = |&ip| NameSpec {
                 name: name.clone(),
                 ip,
             };
-            self.steps
-                .extend(ips.difference(&old).map(spec).map(Step::AddName));
-            self.steps
-                .extend(old.difference(ips).map(spec).map(Step::RemoveName));
+            let mut removals = old.difference(ips).map(spec).map(Step::RemoveName);
+
+            // Additions come first while the name has room, so that it always resolves.
+            for (count, ip) in (old.len()..).zip(ips.difference(&old)) {
+                if count >= MAX_ADDRESSES {
+                    self.steps.extend(removals.next());
+                }
+                self.steps.push(Step::AddName(spec(ip)));
+            }
+            self.steps.extend(removals);
         }
 
         for (name, ips) in self.prune(present, |(name, _)| format!("name {name}")) {
@@ -284,7 +239,6 @@ impl Plan {
             });
             self.steps.extend(specs.map(Step::RemoveName));
         }
-        Ok(())
     }
 }
 

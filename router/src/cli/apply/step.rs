@@ -1,12 +1,14 @@
 //! One request to the daemon, with enough data to describe it.
 
 use serde_json::Value;
+use weft_host::services::objects::Change;
 use weft_model::NetworkName;
 use weft_model::objects::{
     Check, HealthCheck, MulticastSpec, NameSpec, NetworkSpec, PolicyChange, ServiceSpec,
 };
 
 use super::export::service_fields;
+use super::file::{ClusterFile, Listed};
 use crate::cli::policy;
 use crate::client::Client;
 
@@ -46,6 +48,40 @@ impl Step {
         Ok(())
     }
 
+    pub(super) fn change(&self) -> Change {
+        match self.clone() {
+            Self::CreateNetwork(spec) => Change::CreateNetwork(spec),
+            Self::RemoveNetwork(name) => Change::RemoveNetwork(name),
+            Self::SetMulticast(spec) => Change::SetMulticast(spec),
+            Self::CreateService(spec) => Change::CreateService(spec),
+            Self::UpdateService { new, .. } => Change::UpdateService(explicit(&new)),
+            Self::RemoveService(spec) => Change::RemoveService(spec.name),
+            Self::AddName(spec) => Change::AddName(spec),
+            Self::RemoveName(spec) => Change::RemoveName(spec),
+            Self::Policy(changes) => Change::Policy(changes),
+        }
+    }
+
+    /// Names the part of the file that causes this step.
+    pub(super) fn origin(&self, file: &ClusterFile) -> String {
+        let line = match self {
+            Self::CreateNetwork(NetworkSpec { name, .. })
+            | Self::SetMulticast(MulticastSpec { network: name, .. }) => {
+                line_of(&file.networks, |spec| spec.name == *name)
+            }
+            Self::CreateService(new) => line_of(&file.services, |spec| spec.name == new.name),
+            Self::UpdateService { new, .. } => {
+                line_of(&file.services, |spec| spec.name == new.name)
+            }
+            Self::AddName(spec) | Self::RemoveName(spec) => {
+                line_of(&file.names, |bound| bound.name == spec.name)
+            }
+            Self::RemoveNetwork(_) | Self::RemoveService(_) => None,
+            Self::Policy(_) => return "[policy]".to_owned(),
+        };
+        line.map_or("--prune".to_owned(), |line| format!("line {line}"))
+    }
+
     /// Returns a line for each difference.
     pub(super) fn describe(&self) -> Vec<String> {
         let line = match self {
@@ -77,6 +113,12 @@ impl Step {
         };
         vec![line]
     }
+}
+
+fn line_of<T>(section: &Option<Listed<T>>, is_wanted: impl Fn(&T) -> bool) -> Option<usize> {
+    let mut objects = section.iter().flatten();
+    let (line, _) = objects.find(|(_, object)| is_wanted(object))?;
+    Some(*line)
 }
 
 fn differences(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {

@@ -1,7 +1,6 @@
 use weft_host::services::objects::NetworkUse;
 use weft_host::system::saved_text;
-use weft_model::objects::NetworkView;
-use weft_model::{AddressPlan, ClusterId};
+use weft_model::objects::{MAX_ADDRESSES, NameRow, NetworkView};
 
 use super::*;
 
@@ -11,18 +10,15 @@ const EXAMPLE: &str = include_str!("../../../../examples/cluster.toml");
 fn cluster() -> Result<(Objects, PolicyFile)> {
     let network = |name: &str, net: &str, is_of_project| NetworkUse {
         network: NetworkView::new(name.parse().unwrap(), net.parse().unwrap()),
-        has_endpoints: false,
         is_of_project,
     };
     let objects = Objects {
-        plan: AddressPlan::new(AddressPlan::DEFAULT_RANGE, &ClusterId([0; 16]))?,
         networks: vec![
             network("default", "10.32.0.0/16", false),
             network("shop", "10.33.0.0/20", true),
         ],
         services: Vec::new(),
         names: Vec::new(),
-        endpoint_names: ["box".parse()?].into(),
     };
     let policy = PolicyFile::parse("allow a b\nenforce default")?;
     Ok((objects, policy))
@@ -97,16 +93,8 @@ fn mistake_names_its_line() {
         ),
         ("[networks.a]\n[networks.A]", "line 2: \"a\" is given twice"),
         (
-            "[networks.a]\nsubnet = '10.33.0.0/20'",
-            "line 1: 10.33.0.0/20 overlaps",
-        ),
-        (
             "[networks.shop]\ninternal = true",
             "line 1: the setting internal",
-        ),
-        (
-            "[names]\nbox = '192.0.2.1'",
-            "line 2: a service or container",
         ),
         ("[policy]\nallow = [\n'web',\n]", "line 3: write a rule"),
         (
@@ -135,6 +123,32 @@ fn failed_step_ends_the_run_only_if_a_new_plan_needs_it() {
     assert_eq!(applied, ["network create a", "dns add nas 192.0.2.1"]);
 
     let stopped = execute(steps.clone(), send, || Ok(steps[1..].to_vec())).unwrap_err();
-    assert_eq!(stopped.applied, ["network create a"]);
-    assert_eq!(stopped.remaining, ["dns add nas 192.0.2.1"]);
+    assert_eq!(
+        progress_text(&stopped),
+        "applied: network create a\nfailed: service create db: port [\"1\"]\n\
+         not applied: dns add nas 192.0.2.1\n"
+    );
+}
+
+#[test]
+fn full_name_gets_new_addresses_and_always_resolves() {
+    let (mut objects, policy) = cluster().unwrap();
+    let ips = |net: &'static str| (0..MAX_ADDRESSES).map(move |last| format!("{net}.{last}"));
+    objects.names.extend(ips("192.0.2").map(|ip| NameRow {
+        name: "nas".parse().unwrap(),
+        ip: ip.parse().unwrap(),
+    }));
+    let text = format!("[names]\nnas = {:?}", ips("198.51.100").collect::<Vec<_>>());
+    let file = ClusterFile::parse(&text).unwrap();
+    let steps = Plan::new(&file, &objects, &policy, false).unwrap().steps;
+    assert_eq!(steps.len(), 2 * MAX_ADDRESSES);
+
+    let mut count = MAX_ADDRESSES;
+    for step in steps {
+        match step {
+            Step::AddName(_) => count += 1,
+            _ => count -= 1,
+        }
+        assert!((1..=MAX_ADDRESSES).contains(&count), "{step:?}");
+    }
 }

@@ -224,7 +224,9 @@ fn reference_lists_exactly_the_routes() {
         let parts = Vec::from_iter(call[..end.unwrap()].split('"'));
         let path = parts[1].replace("{name}", "NAME");
         let words = parts[2].split_inclusive(|c: char| !c.is_alphanumeric() && c != '_');
-        let methods = words.filter_map(|word| word.strip_suffix('('));
+        // A layer follows the methods.
+        let calls = words.filter_map(|word| word.strip_suffix('('));
+        let methods = calls.take_while(|call| *call != "layer");
         routes.extend(methods.map(|method| format!("{} {path}", method.to_uppercase())));
     }
     assert!(routes.contains("GET /v1/status"), "no routes in {ROUTES}");

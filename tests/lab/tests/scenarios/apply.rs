@@ -81,31 +81,94 @@ fn exported_file_rebuilds_the_cluster_and_prunes_only_on_request() {
 }
 
 #[test]
-fn refused_change_ends_the_run_and_the_applied_ones_are_named() {
+fn refusal_comes_before_the_first_change_also_in_a_dry_run() {
     let lab = Lab::new("apply-refused");
     let [h1, h2] = lab.pair();
     let _program = program_on_port_9000(&lab, &h2);
-    h1.publish_web();
+    h1.paste(
+        "weft network create used --subnet 10.40.0.0/20
+        ip link add lan type veth peer name lan2; ip link set lan up; ip link set lan2 up
+        ip address add 10.41.0.1/24 dev lan",
+    )
+    .ok();
+    let _box = h1.serve_in("used", "box");
     let before = export(&h1);
-    let file = "[networks.blue]\n[services.web]\nport = 81\n[services.late]\npublish = '9000:80'";
+    lab.wait("h2 has the network", 20, || export(&h2) == before);
 
-    let here = apply(&h2, file, &["--dry-run"]).fails_with(1);
-    assert!(here.contains("line 4: can't publish 9000"), "{here}");
-    assert_eq!(export(&h1), before);
-
-    let elsewhere = apply(&h1, &format!("{file}\n[names]\nnas = '192.0.2.1'"), &[]);
-    assert!(!elsewhere.is_ok(), "{elsewhere}");
-    for start in [
-        "applied: network create blue",
-        "failed: service create late",
-        "not applied: dns add nas",
+    let long: Vec<_> = (0..40)
+        .map(|n| format!("label-number-{n}=some-long-value"))
+        .collect();
+    let large = format!("[services.a]\nport = 1\nselect = {long:?}");
+    let late = "[services.late]\npublish = '9000:80'";
+    for (host, text, wanted) in [
+        (
+            &h2,
+            late,
+            "line 3: can't publish 9000/tcp: in use on this host",
+        ),
+        (&h1, late, "line 3: can't publish 9000/tcp: on node h2"),
+        (
+            &h1,
+            "[networks.node]",
+            "line 3: the name \"node\" is reserved",
+        ),
+        (
+            &h1,
+            "[networks.a]\nsubnet = '10.40.0.0/20'",
+            "line 3: 10.40.0.0/20 overlaps network \"used\"",
+        ),
+        (
+            &h1,
+            "[networks.a]\nsubnet = '10.42.0.0/20'\n[networks.b]\nsubnet = '10.42.0.0/19'",
+            "line 5: 10.42.0.0/19 overlaps network \"a\"",
+        ),
+        (
+            &h1,
+            "[networks.a]\nsubnet = '10.41.0.0/20'",
+            "line 3: 10.41.0.0/20 is in use on this host",
+        ),
+        (
+            &h1,
+            "[names]\nbox = '192.0.2.1'",
+            "line 4: the name \"box\" already belongs to an endpoint",
+        ),
+        (
+            &h1,
+            "[services.a]\nport = 1\n[names]\na = '192.0.2.1'",
+            "line 6: the name \"a\" already belongs to a service",
+        ),
+        (&h1, large.as_str(), "line 3: names, labels and ports"),
     ] {
-        assert!(
-            elsewhere.stderr.lines().any(|line| line.starts_with(start)),
-            "{elsewhere}"
-        );
+        let file = format!("[networks.blue]\n[networks.used]\n{text}");
+        for flags in [&["--dry-run"][..], &[]] {
+            let error = apply(host, &file, flags).fails_with(1);
+            assert!(error.contains(wanted), "{text}: {error}");
+        }
     }
-    assert!(export(&h1).contains("[networks.blue]"));
+    let error = apply(&h1, "[networks.blue]", &["--prune"]).fails_with(1);
+    assert!(
+        error.contains("--prune: network \"used\" is in use by box"),
+        "{error}"
+    );
+    assert_eq!(export(&h1), before);
+    assert_eq!(export(&h2), before);
+
+    // The checks have reserved neither a block nor a name.
+    let file = "[networks.a]\nsubnet = '10.42.0.0/20'\n[names]\na = '192.0.2.1'";
+    apply(&h1, file, &[]).ok();
+    lab.wait("h2 has the changes", 20, || export(&h2) == export(&h1));
+}
+
+#[test]
+fn worker_learns_in_a_dry_run_that_it_may_change_nothing() {
+    let lab = Lab::new("apply-worker");
+    let [h1, h2] = lab.two();
+    h1.up(&[]);
+    h2.join_with(&h1.token(&["--worker"])).ok();
+
+    let error = apply(&h2, "[networks.blue]", &["--dry-run"]).fails_with(1);
+    assert!(error.contains("without the right to change"), "{error}");
+    assert_eq!(apply(&h2, &export(&h1), &[]).json()["changes"], json!([]));
 }
 
 #[test]
@@ -114,7 +177,7 @@ fn parallel_runs_succeed_and_keep_all_objects() {
     let [h1, h2] = lab.pair();
 
     for round in 0..4 {
-        let file = format!("[networks.n{round}]\n[services.s{round}]\nport = 80");
+        let file = format!("[networks.n{round}]\ninternal = true\n[services.s{round}]\nport = 80");
         let run = |host: &Host| host.weft_with(&["apply", "-f", "-"], file.as_bytes()).ok();
         std::thread::scope(|scope| {
             scope.spawn(|| run(&h1));
@@ -126,6 +189,11 @@ fn parallel_runs_succeed_and_keep_all_objects() {
                 apply(host, &file, &["--dry-run"]).json()["changes"] == json!([])
             });
         }
+    }
+
+    for warning in h1.status()["warning_details"].as_array().unwrap() {
+        let is_named = warning["subject"]["name"].is_string();
+        assert!(warning["code"] != "created-twice" || is_named, "{warning}");
     }
 
     apply(&h1, "[networks.a]\n[policy]\nenforce = 'a'", &[]).ok();

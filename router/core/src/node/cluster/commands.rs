@@ -196,6 +196,9 @@ impl Cluster {
                 PolicyEdits::prepare(&changes, time, &self.replica, &self.peers)?;
                 out.push(Output::Reply(id, Ok(Reply::Done)));
             }
+            Command::Rehearse(rehearsal, change) => {
+                self.rehearse(now, id, rehearsal, *change, out)?;
+            }
             Command::RevokeKey(key) => self.put(now, &Object::RevokedKey(key), done, out)?,
             Command::SetMulticast(network, on) => {
                 let written = set_multicast(&network, on, time, &mut self.replica)?;
@@ -428,14 +431,17 @@ impl Cluster {
         if is_requested {
             return Ok(());
         }
+        Err(self.no_vip())
+    }
 
+    pub(super) fn no_vip(&self) -> CommandError {
         let cause = self
             .space
             .owners_down(&self.replica.plan.vips(), &self.replica, &self.peers)
             .map_or(String::new(), |text| format!(": {text}"));
-        Err(CommandError::unavailable(format!(
+        CommandError::unavailable(format!(
             "this host has no free virtual IP, and no other node is up to grant one{cause}"
-        )))
+        ))
     }
 
     /// Has all live nodes check the published ports, and then stores the service.

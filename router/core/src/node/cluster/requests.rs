@@ -295,6 +295,19 @@ impl Cluster {
                 // report conflicts.
                 _ => self.store_service(now, command, *service, out),
             },
+            Purpose::Rehearse {
+                command,
+                service,
+                rehearsal,
+            } => {
+                let result = match last {
+                    Some((node, Answer::Held(owner))) => {
+                        Err(port_in_use(&service, &self.replica.name_of(&node), &owner))
+                    }
+                    _ => Ok(Reply::Rehearsed(rehearsal)),
+                };
+                out.push(Output::Reply(command, result));
+            }
             Purpose::CountUse { handle } => self.admissions.on_issuer_answer(handle, answer),
             Purpose::Attach(attach) => self.attach_failed(now, attach, last, out),
             Purpose::Vip {

@@ -22,7 +22,7 @@ pub(in crate::node) fn add_name(
         return Err(CommandError::conflict(text));
     }
 
-    let mut ips = addresses_of(&spec.name, replica);
+    let mut ips = replica.catalog.addresses_of(&spec.name);
     if !ips.contains(&spec.ip) {
         ips.push(spec.ip);
     }
@@ -44,7 +44,7 @@ pub(in crate::node) fn remove_name(
     time: WallMicros,
     replica: &mut Replica,
 ) -> Result<Written, CommandError> {
-    let mut ips = addresses_of(name, replica);
+    let mut ips = replica.catalog.addresses_of(name);
     if ips.is_empty() {
         return Err(CommandError::no_such("name", name));
     }
@@ -58,12 +58,6 @@ pub(in crate::node) fn remove_name(
         }
     }
     Ok(replica.catalog.bind(name, &ips, &replica.me, time)?)
-}
-
-fn addresses_of(name: &BoundName, replica: &Replica) -> Vec<IpAddr> {
-    let bound = replica.catalog.names().into_iter();
-    let bound = bound.filter(|bound| bound.name == *name);
-    bound.map(|bound| bound.ip).collect()
 }
 
 /// Kind of object that already has this name, if any.
