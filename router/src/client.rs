@@ -27,7 +27,7 @@ const MAX_ANSWER: usize = 64 << 20;
 const READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// Timeout of requests that change something. Other nodes may have to agree or release addresses,
 /// and a daemon that has just started may wait half a minute for them before it writes anything.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time after which the user is told what a request waits for.
 const NOTICE_AFTER: Duration = Duration::from_secs(1);
 

@@ -26,7 +26,7 @@ use super::program::Compose;
 use super::rows::rows_of;
 use super::services::examine;
 use super::waiting::{Verdict, Waiter, verdict, whereabouts};
-use crate::client::Client;
+use crate::client::{Client, WRITE_TIMEOUT};
 use crate::show;
 
 /// Time that containers may take to stop when they move, besides the usual timeout.
@@ -114,7 +114,10 @@ pub(super) fn start(
 
 impl<'a> Start<'a> {
     fn run(&self, mut request: Request<'a>) -> Result<ExitCode> {
-        let engine: EngineState = self.client.get("/v1/compose/engine")?;
+        // A daemon that has just started asks the engine only once it may write.
+        let engine: EngineState = self
+            .client
+            .get_within(WRITE_TIMEOUT, "/v1/compose/engine")?;
         self.compose.check_engine(&engine.id)?;
         let candidates = request.candidates(self.model);
         let (project, _) = examine(self.model, &engine, &candidates);

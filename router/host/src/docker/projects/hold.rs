@@ -38,6 +38,9 @@ const FREE_INTERVAL: Duration = Duration::from_millis(100);
 impl Driver {
     /// Returns the engine once all of its containers are known.
     pub(super) async fn listed_engine(&self) -> Result<Engine, ApiError> {
+        // A daemon that waits for other members after its start has not asked the engine yet.
+        self.core.may_write().await;
+
         let mut changes = self.private.changes();
         let listed = async {
             while self.private.listing() != Listing::Complete {
