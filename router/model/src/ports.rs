@@ -11,7 +11,7 @@
 //!
 //! INVARIANT: the winner at an address of a host does not depend on the host's programs or
 //! configuration, which only close a cell. So other hosts can [predict](predicted) it, which they
-//! need to enforce policies. They don't know the ports that only a container's own host serves.
+//! need to enforce policies. They don't know its loopback ports and its pods' `hostPort`s.
 
 mod admission;
 mod assign;

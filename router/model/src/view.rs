@@ -91,6 +91,9 @@ pub struct View {
     /// Published ports that this host can't forward, as services without a virtual address: ranges
     /// without room on the containers' address, and ports that a declared service's record lacks.
     pub unrouted_ports: Vec<Service>,
+    /// Ports that other hosts serve only for their own containers (`mode: host`), as services
+    /// without a virtual address. This host applies policies to its clients of these ports.
+    pub remote_ports: Vec<Service>,
     /// DNS names that users have bound, in order.
     pub names: Vec<ManualName>,
     /// Networks in the order of their names, `default` first.
@@ -186,6 +189,7 @@ impl View {
             services: Vec::new(),
             container_ports: Vec::new(),
             unrouted_ports: Vec::new(),
+            remote_ports: Vec::new(),
             names: Vec::new(),
             networks: Vec::new(),
             rules: Vec::new(),
@@ -209,17 +213,19 @@ impl View {
         }
     }
 
-    /// Computes `container_ports` and `unrouted_ports` from the other fields.
+    /// Computes `container_ports`, `unrouted_ports` and `remote_ports` from the other fields.
     pub fn derive_ports(&mut self) {
         let vip = self.plan.container_ports4();
         let reservations: Vec<_> = self.reservations_of(self.me).collect();
-        let mut all = services_of_containers(&self.me, vip, &self.endpoints, &reservations);
+        let services = services_of_containers(&self.me, vip, &self.endpoints, &reservations);
+        let mut all = services.here;
         all.extend(unrecorded_services(self.own_endpoints(), |name| {
             let service = self.service(name.as_str());
             service.map_or_else(Vec::new, |service| service.spec.published_spans())
         }));
 
         (self.container_ports, self.unrouted_ports) = all.into_iter().partition(Service::is_routed);
+        self.remote_ports = services.remote;
     }
 
     /// All services that packets are balanced for. Those that users created come before ports of

@@ -263,6 +263,7 @@ impl Cluster {
             members: view::members(lifecycle.generation(), replica, peers, ring),
             container_ports: Vec::new(),
             unrouted_ports: Vec::new(),
+            remote_ports: Vec::new(),
             away: view::away(&hidden, replica, ring, lifecycle),
             awaited: view::validated(awaited, replica, ring, lifecycle),
             may_be_cut_off: peers.outages().may_be_cut_off(),

@@ -278,7 +278,8 @@ impl<'a> Destination<'a> {
                 .map(|first| number - first)
         };
 
-        let mut services = view.balanced().filter(|s| s.spec.name == *name);
+        let services = view.balanced().chain(&view.remote_ports);
+        let mut services = services.filter(|s| s.spec.name == *name);
         let found = services.find_map(|service| {
             let mut ports = service.spec.ports.iter();
             let (port, nth) = ports.find_map(|port| Some((port, nth(port)?)))?;
@@ -299,7 +300,11 @@ impl<'a> Destination<'a> {
         }
 
         let all: Vec<String> = self.to.iter().map(|e| parties::place(view, e)).collect();
-        let mut text = format!("{} forwards to {}", service.vip, all.join(", "));
+        let front = match service.is_routed() {
+            true => service.vip.to_string(),
+            false => "the port".to_owned(),
+        };
+        let mut text = format!("{front} forwards to {}", all.join(", "));
         if self.to.iter().all(|e| view.is_draining(e)) {
             text += ", which are being drained, but no other backend is healthy";
         }

@@ -12,9 +12,7 @@ use crate::objects::{
 
 /// Decides about all claims on one host. Their order is irrelevant.
 pub fn assign<'a>(claims: &[Claim<'a>], host: &HostFacts) -> PortTable<'a> {
-    let claims = claims
-        .iter()
-        .filter(|claim| host.is_own || claim.by.is_known_on(host.node));
+    let claims = claims.iter().filter(|claim| claim.by.is_known_on(host));
     let ranges: Vec<_> = claims.clone().filter(|c| c.place.is_range()).collect();
 
     let mut claims = Sweep::new(claims.map(|claim| (claim.place.span(), claim)));

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use super::HostFacts;
 use crate::objects::{
     Application, Endpoint, ForwardedPorts, PROJECT_LABEL, Published, Service, Span,
 };
@@ -25,16 +26,21 @@ pub struct Claim<'a> {
 pub struct Claimant<'a> {
     pub service: &'a Service,
     view: &'a View,
+    /// The service is one of [`View::remote_ports`].
+    is_remote: bool,
     /// Selected on demand, because only contested ports need them.
     containers: OnceLock<Vec<&'a Endpoint>>,
 }
 
-/// Returns all claims that this host knows.
+/// Returns the claims on all hosts, as far as this host knows them.
 pub fn claims(view: &View) -> Vec<Claim<'_>> {
-    let services = view.publishing().chain(&view.unrouted_ports);
-    services
-        .flat_map(|service| claims_of(view, service, OnceLock::new()))
-        .collect()
+    let own = view.publishing().chain(&view.unrouted_ports);
+    let own = own.map(|service| Claimant::new(view, service));
+    let remote = view.remote_ports.iter().map(|service| Claimant {
+        is_remote: true,
+        ..Claimant::new(view, service)
+    });
+    own.chain(remote).flat_map(Claimant::into_claims).collect()
 }
 
 /// Returns the claims of a container that the view lacks, and those that compete with them.
@@ -46,26 +52,13 @@ pub(super) fn claims_beside<'a>(
     let spans = service.spec.published_spans();
     let mut all = claims(view);
     all.retain(|claim| spans.iter().any(|s| s.meets(&claim.place.span()).is_some()));
-    all.extend(claims_of(view, service, OnceLock::from(vec![container])));
-    all
-}
 
-fn claims_of<'a>(
-    view: &'a View,
-    service: &'a Service,
-    containers: OnceLock<Vec<&'a Endpoint>>,
-) -> impl Iterator<Item = Claim<'a>> {
-    let by = Arc::new(Claimant {
-        service,
-        view,
-        containers,
-    });
-    let published = service.spec.published();
-    published.map(move |(place, forwarded)| Claim {
-        place,
-        forwarded,
-        by: by.clone(),
-    })
+    let newcomer = Claimant {
+        containers: OnceLock::from(vec![container]),
+        ..Claimant::new(view, service)
+    };
+    all.extend(newcomer.into_claims());
+    all
 }
 
 impl Claim<'_> {
@@ -101,6 +94,25 @@ impl Claim<'_> {
 }
 
 impl<'a> Claimant<'a> {
+    fn new(view: &'a View, service: &'a Service) -> Self {
+        Self {
+            service,
+            view,
+            is_remote: false,
+            containers: OnceLock::new(),
+        }
+    }
+
+    fn into_claims(self) -> impl Iterator<Item = Claim<'a>> {
+        let published = self.service.spec.published();
+        let by = Arc::new(self);
+        published.map(move |(place, forwarded)| Claim {
+            place,
+            forwarded,
+            by: by.clone(),
+        })
+    }
+
     pub fn containers(&self) -> &[&'a Endpoint] {
         self.containers
             .get_or_init(|| self.view.selected(self.service))
@@ -115,14 +127,24 @@ impl<'a> Claimant<'a> {
         self.containers_on(host).next().is_some()
     }
 
-    /// Whether a host other than this one has the same claims.
-    pub(super) fn is_known_on(&self, host: NodeId) -> bool {
-        if !self.service.is_of_containers() {
+    /// Whether the host has these claims, as far as this host can tell.
+    pub(super) fn is_known_on(&self, host: &HostFacts) -> bool {
+        if self.is_remote {
+            !host.is_own && self.runs_on(host.node)
+        } else if host.is_own {
+            true
+        } else if self.service.is_of_containers() {
+            !self.service.stays_on_host()
+        } else {
             // Only a container's own host knows a port that its service's record lacks.
-            return self.service.is_routed();
+            self.service.is_routed()
         }
-        let stays_on_host = self.service.spec.choice.is_some();
-        !stays_on_host || self.runs_on(host)
+    }
+
+    /// Returns the only hosts that have these claims, or `None` if they are for all hosts.
+    pub fn only_hosts(&self) -> Option<impl Iterator<Item = NodeId>> {
+        let hosts = || self.containers().iter().map(|container| container.node);
+        self.service.stays_on_host().then(hosts)
     }
 
     /// Whether it has a container whose names and project are known.

@@ -5,7 +5,7 @@ use super::*;
 use crate::Proto;
 use crate::objects::{Abilities, ClosedAt, ClosedPorts, Obstacle, Program, Span};
 use cluster::Kind::{Container, Created, Declared, Project};
-use cluster::{Cluster, FLOATING, HERE, LOOPBACK, OTHER, app, node};
+use cluster::{Cluster, FLOATING, HERE, LOOPBACK, OTHER, app, node, server_in};
 
 fn port(number: u16) -> Span {
     Span::new(Proto::Tcp, number, 1)
@@ -303,4 +303,37 @@ fn exposure_names_the_public_hosts_that_would_serve_a_new_port() {
 
     cluster.start(&db);
     assert_eq!(hosts(&cluster.view), [""; 0], "it is open already");
+}
+
+#[test]
+fn other_hosts_predict_a_port_that_stays_on_its_host() {
+    for (hosts, is_spare) in [(&[2][..], false), (&[HERE, 2], false), (&[HERE, 2], true)] {
+        let mut cluster = Cluster::new();
+        cluster.start(&app("web", Container, 3, "9100:80"));
+        for &host in hosts {
+            let agent = app("agent", Container, host, "9100:80");
+            cluster.start(&agent);
+            let container = cluster.view.endpoints.last_mut().unwrap();
+            container.set_local_ports(&[agent.ports]);
+            container.is_spare = is_spare && host == 2;
+        }
+        cluster.view.reservations.clear();
+
+        for observer in 1..=3 {
+            let view = cluster.view_of(observer);
+            for host in 1..=3 {
+                let expected = if hosts.contains(&host) {
+                    "agent"
+                } else {
+                    "web"
+                };
+                let table = predicted(&view, node(host));
+                assert_eq!(
+                    server_in(&table, OTHER, 9100),
+                    expected,
+                    "{observer} about {host}"
+                );
+            }
+        }
+    }
 }

@@ -75,7 +75,10 @@ impl View {
     /// that stay on its host.
     pub fn selected(&self, service: &Service) -> Vec<&Endpoint> {
         let mut selected = self.selection.of(&self.endpoints, service);
-        selected.retain(|e| !e.is_spare || (e.node == self.me && service.stays_on_host()));
+        // A service without an address forwards nothing here, so it can describe other hosts.
+        let is_own_port =
+            |e: &Endpoint| service.stays_on_host() && (e.node == self.me || !service.is_routed());
+        selected.retain(|e| !e.is_spare || is_own_port(e));
         selected.sort_by_key(|endpoint| endpoint.ip);
         selected
     }

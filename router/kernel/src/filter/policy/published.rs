@@ -30,18 +30,18 @@ pub(super) fn add(table: &mut Table, view: &View, admissions: &Admissions) -> Ve
     let mut chains = Table::default();
     let claims = claims(view);
     let table_of = |node| assign(&claims, &HostFacts::of(view, node));
-    // Unless services compete for a port, all hosts publish the same ports.
-    let own = table_of(view.me);
-    let is_common = own.refused.is_empty() && view.reservations.is_empty();
-    let common = is_common.then(|| ports_chain(&mut chains, view, admissions, &own));
+    // Unless services compete for a port, hosts differ only in the ports that stay on them.
+    let is_contested = !table_of(view.me).refused.is_empty() || !view.reservations.is_empty();
+    let special = claims.iter().filter_map(|claim| claim.by.only_hosts());
+    let special: BTreeSet<_> = special.flatten().collect();
 
     let mut by_node = BTreeMap::new();
     let mut jumps = Vec::new();
     for (ip, node) in view.member_addresses() {
-        let chain = by_node.entry(node).or_insert_with(|| match &common {
-            Some(chain) => chain.clone(),
-            None => ports_chain(&mut chains, view, admissions, &table_of(node)),
-        });
+        let key = (is_contested || special.contains(&node)).then_some(node);
+        let chain = by_node
+            .entry(key)
+            .or_insert_with(|| ports_chain(&mut chains, view, admissions, &table_of(node)));
         if let Some(chain) = chain {
             jumps.push((ip, chain.clone()));
         }

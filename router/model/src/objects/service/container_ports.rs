@@ -284,6 +284,8 @@ struct Group<'a> {
     project: Option<&'a str>,
     ports: Vec<ContainerPorts>,
     stays_on_host: bool,
+    /// One of the containers is on another host, and is no pod.
+    has_remote_container: bool,
 }
 
 fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
@@ -308,7 +310,8 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
             ports,
             ports.stay_on_host_of(endpoint),
         );
-        let member = (endpoint.id, endpoint.node == *me, seniority(endpoint));
+        let is_here = endpoint.node == *me;
+        let member = (endpoint.id, is_here, endpoint.is_pod(), seniority(endpoint));
         members.entry(key).or_default().push(member);
     }
 
@@ -323,7 +326,10 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     let groups = shared
         .into_iter()
         .map(|((project, name, members, stays_on_host), ports)| Group {
-            is_elsewhere: !members.iter().any(|(_, is_here, _)| *is_here),
+            is_elsewhere: !members.iter().any(|(_, is_here, ..)| *is_here),
+            has_remote_container: members
+                .iter()
+                .any(|(_, is_here, is_pod, _)| !is_here && !is_pod),
             since: members
                 .iter()
                 .fold(u64::MAX, |min, (.., since)| min.min(*since)),
@@ -340,15 +346,23 @@ fn groups<'a>(me: &NodeId, endpoints: &'a [Endpoint]) -> BTreeSet<Group<'a>> {
     groups.collect()
 }
 
-/// Returns the services for the containers' ports. Ports that find no room on the virtual address
-/// have a service without an address. `reservations` are those of this host.
+/// The services that stand for the containers' ports.
+pub(crate) struct ContainerServices {
+    /// Ports that find no room on the virtual address have a service without an address.
+    pub(crate) here: Vec<Service>,
+    /// See [`View::remote_ports`](crate::view::View).
+    pub(crate) remote: Vec<Service>,
+}
+
+/// `reservations` are those of this host.
 pub(crate) fn services_of_containers(
     me: &NodeId,
     vip: Ipv4Addr,
     endpoints: &[Endpoint],
     reservations: &[&PortReservation],
-) -> Vec<Service> {
+) -> ContainerServices {
     let mut groups = groups(me, endpoints);
+    let remote = groups.iter().filter_map(Group::remote_service).collect();
     groups.retain(|group| !(group.is_elsewhere && group.stays_on_host));
 
     let mut shared = SharedVip::default();
@@ -380,7 +394,10 @@ pub(crate) fn services_of_containers(
             }
         }
     }
-    services
+    ContainerServices {
+        here: services,
+        remote,
+    }
 }
 
 /// Returns the service that a container would have without any other containers.
@@ -394,12 +411,28 @@ pub(crate) fn service_of_container(container: &Endpoint, vip: Ipv4Addr) -> Servi
         project: container.project(),
         ports: ports.to_vec(),
         stays_on_host: false,
+        has_remote_container: false,
     };
     let ports = ports.iter().map(|ports| ports.behind(ports.port));
     group.spec(ports.collect()).at(vip)
 }
 
 impl Group<'_> {
+    /// Returns the ports that other hosts serve for their own containers, and that this host's
+    /// containers can reach. Only a NetworkPolicy restricts the `hostPort` of a pod.
+    fn remote_service(&self) -> Option<Service> {
+        if !self.stays_on_host || !self.has_remote_container {
+            return None;
+        }
+
+        let reachable = self
+            .ports
+            .iter()
+            .filter(|ports| !ports.addr.is_some_and(|ip| ip.is_loopback()));
+        let ports: Vec<_> = reachable.map(|ports| ports.behind(ports.port)).collect();
+        (!ports.is_empty()).then(|| self.spec(ports).at(Ipv4Addr::UNSPECIFIED))
+    }
+
     /// Returns the numbers on the virtual address that this group leaves to others. The host's
     /// rules and the balancer change one after the other. In between, the port of an application
     /// that stops must not lead to its rival.
@@ -507,7 +540,7 @@ mod tests {
             container(2, OTHER, "web", "8080:80"),
             container(3, OTHER, "web", "9090:80"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]).here;
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             chosen.map(|e| e.id.0[0]).collect::<Vec<_>>()
@@ -524,7 +557,7 @@ mod tests {
             container(1, ME, "web", "8080-8081:80-81"),
             container(2, OTHER, "web", "9002:82,8080:80,65535:1"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]).here;
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             let ports = service.spec.published().map(|(place, _)| place.port);
@@ -558,7 +591,7 @@ mod tests {
             replica(3, ["blog-web-1", "web"], "blog"),
             container(4, ME, "web", "8080:80"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]).here;
         let behind = |service: &Service| {
             let chosen = endpoints.iter().filter(|e| service.selects(e));
             chosen.map(|e| e.id.0[0]).collect::<Vec<_>>()
@@ -571,7 +604,7 @@ mod tests {
     fn a_loopback_port_is_published_only_on_the_container_s_host() {
         let endpoints = [container(1, ME, "web", "127.0.0.1:8081:80,8080:80")];
         let open = |host| {
-            let services = services_of_containers(&host, VIP, &endpoints, &[]);
+            let services = services_of_containers(&host, VIP, &endpoints, &[]).here;
             services.iter().flat_map(|s| s.spec.published()).count()
         };
         assert_eq!((open(ME), open(OTHER)), (2, 1));
@@ -583,7 +616,7 @@ mod tests {
         web.set_local_ports(&["81:81".parse().unwrap()]);
         let endpoints = [web];
         let open = |host| -> Vec<(u16, bool)> {
-            let services = services_of_containers(&host, VIP, &endpoints, &[]);
+            let services = services_of_containers(&host, VIP, &endpoints, &[]).here;
             let services = services.iter();
             services
                 .map(|s| (s.spec.ports[0].port, s.spec.choice.is_some()))
@@ -599,7 +632,7 @@ mod tests {
             container(1, OTHER, "a", "8080:80"),
             container(2, ME, "b", "8080:81,192.0.2.1:8080:82"),
         ];
-        let services = services_of_containers(&ME, VIP, &endpoints, &[]);
+        let services = services_of_containers(&ME, VIP, &endpoints, &[]).here;
         let first = &services[0];
         assert_eq!(first.spec.name.as_str(), "b");
         let inside: BTreeSet<u16> = services
@@ -607,7 +640,7 @@ mod tests {
             .flat_map(|s| s.spec.ports.iter().map(|p| p.port))
             .collect();
         assert_eq!(inside.len(), 3);
-        let elsewhere = services_of_containers(&OTHER, VIP, &endpoints, &[]);
+        let elsewhere = services_of_containers(&OTHER, VIP, &endpoints, &[]).here;
         assert_eq!(elsewhere[0].spec.name.as_str(), "a");
     }
 }

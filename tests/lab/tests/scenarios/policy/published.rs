@@ -38,6 +38,31 @@ fn a_container_gets_one_verdict_through_every_host() {
 }
 
 #[test]
+fn a_policy_applies_to_a_port_that_stays_on_another_host() {
+    let lab = Lab::new("policy-local-port");
+    let [h1, h2] = lab.pair();
+    h1.weft(&["network", "create", "blue"]).ok();
+    // The label that `mode: host` sets.
+    let local = "weft.publish-local=8080:80";
+    let _db = h2.serve_with("db", &["-p", "8080:80", "--label", local]);
+    let (web, guest) = (h1.serve("web", &[]), h1.serve_in("blue", "guest"));
+    let to = format!("{}:8080", h2.v4());
+    lab.wait("without a policy", 20, || reaches(&guest, &to));
+    assert!(!reaches(&guest, &format!("{}:8080", h1.v4())));
+
+    h1.weft(&["policy", "allow", "web", "db:80"]).ok();
+    h1.weft(&["policy", "enforce", "default"]).ok();
+    lab.wait("with a rule", 20, || reaches(&web, &to));
+    assert!(!reaches(&guest, &to));
+    assert_eq!(
+        refused_by(&h1, "guest", &to),
+        "weft policy allow guest db:80"
+    );
+    let why = h1.weft(&["why", "web", &to]).ok();
+    assert!(!why.contains("0.0.0.0"), "{why}");
+}
+
+#[test]
 fn a_published_port_admits_only_the_listed_clients() {
     let lab = Lab::new("publish-from");
     let hosts = lab.two();
