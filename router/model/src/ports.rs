@@ -19,12 +19,13 @@ mod claims;
 mod exposure;
 mod facts;
 mod ranking;
+mod records;
 mod released;
 pub mod rows;
 mod starts;
 mod table;
 
-pub use admission::{Rejection, admit, newcomer};
+pub use admission::{Rejection, admit, in_use, newcomer};
 pub use assign::assign;
 pub use claims::{Claim, Claimant, claims};
 pub use exposure::{Exposure, ExposureRequest, exposures};

@@ -53,7 +53,6 @@ impl Daemon {
         others.extend(weft_host::docker::projects::warnings(&view));
         let ports = self.publisher().publishing().await.table(&view);
         others.extend(weft_host::publish::warnings(&view, &ports));
-        others.extend(weft_host::services::declared::warnings(&view));
         let of_pods = self.pod_warnings(&view).await;
         others.extend(of_pods.into_iter().map(DaemonWarning::Stack));
         others.extend(relays.warnings());

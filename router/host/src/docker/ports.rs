@@ -6,9 +6,8 @@ use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
-use weft_model::objects::{
-    ContainerPorts, Labels, PROJECT_LABEL, SERVICE_LABEL, ServiceSpec, Span, declared_services,
-};
+use weft_model::objects::{ContainerPorts, Labels, PROJECT_LABEL, SERVICE_LABEL, Span};
+use weft_model::ports::in_use;
 use weft_model::view::View;
 use weft_model::{Label, Proto};
 
@@ -54,7 +53,7 @@ pub(super) fn requested(
     bindings: &[PortBinding],
     is_free: impl Fn(Proto, u16) -> bool,
 ) -> Result<Vec<ContainerPorts>, BindingError> {
-    let taken = LazyCell::new(|| taken_in(view));
+    let taken = LazyCell::new(|| in_use(view));
     let mut chosen: BTreeSet<(Proto, u16)> = bindings
         .iter()
         .filter_map(|binding| Some((protocol(binding).ok()?, fixed_port(binding)?)))
@@ -96,31 +95,6 @@ pub(super) fn with_identity(mut labels: Labels, of_container: &Labels) -> Labels
         .and_then(|name| Label::near(name).ok());
     labels.extend(service.map(|name| (SERVICE_LABEL.to_owned(), name.to_string())));
     labels
-}
-
-/// Returns the ports that the cluster uses, each with its owner.
-fn taken_in(view: &View) -> Vec<(Span, String)> {
-    // A service is created a moment after a container has declared it.
-    let declared: Vec<ServiceSpec> = declared_services(&view.endpoints)
-        .into_iter()
-        .map(|(name, ports)| ServiceSpec::new(name, ports))
-        .collect();
-    let services = view
-        .publishing()
-        .chain(&view.unrouted_ports)
-        .map(|service| &service.spec);
-    let published = services.chain(&declared).flat_map(|spec| {
-        let ports = spec.published();
-        ports.map(|(port, _)| (port.span(), spec.name.to_string()))
-    });
-
-    // A host without the right to publish could otherwise reserve all ports of the cluster.
-    let reserved = view
-        .reservations
-        .iter()
-        .filter(|(host, _)| *host == view.me || view.may_publish(host));
-    let reserved = reserved.map(|(_, reserved)| (reserved.ports, reserved.holder.to_string()));
-    published.chain(reserved).collect()
 }
 
 /// Returns the ports in the options as the user wrote them, or `None` if the options lack them.
@@ -308,7 +282,7 @@ mod tests {
                 holder: Application::Project("shop".to_owned()),
             };
             view.reservations.push((host, reservation));
-            assert_eq!(taken_in(&view).len(), taken);
+            assert_eq!(in_use(&view).len(), taken);
         }
     }
 
@@ -323,13 +297,16 @@ mod tests {
 
     #[test]
     fn ports_of_a_declared_service_are_not_selected_before_it_is_created() {
-        let mut view = empty_view();
-        let mut endpoint = Endpoint::new(EndpointId([1; 8]), view.me, [10, 32, 0, 2].into());
-        let labels = [(SERVICE_LABEL, "web"), (PORTS_LABEL, "61000:80")];
-        endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-        view.endpoints = vec![endpoint];
+        for host in [empty_view().me, NodeId([1; 32])] {
+            let mut view = empty_view();
+            let mut endpoint = Endpoint::new(EndpointId([1; 8]), host, [10, 32, 0, 2].into());
+            let labels = [(SERVICE_LABEL, "web"), (PORTS_LABEL, "61000:80")];
+            endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+            view.endpoints = vec![endpoint];
+            view.derive_ports();
 
-        let any = format!("[{}]", port(6, "", (0, 0)));
-        assert_eq!(converted_in(&view, &any).unwrap(), ["61002:80"]);
+            let any = format!("[{}]", port(6, "", (0, 0)));
+            assert_eq!(converted_in(&view, &any).unwrap(), ["61002:80"]);
+        }
     }
 }

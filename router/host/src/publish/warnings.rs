@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use weft_model::Label;
+use weft_model::objects::{
+    Endpoint, SERVICE_LABEL, ServiceSpec, declared_selector, declared_services,
+};
 use weft_model::ports::{Claimant, PortTable, Precedence, Refusal, Refused};
 use weft_model::view::View;
 
@@ -21,8 +24,46 @@ pub fn warnings(view: &View, table: &PortTable<'_>) -> Vec<DaemonWarning> {
         }
     }
 
-    let lost = lost.into_values().map(DaemonWarning::Stack);
-    lost.chain(unheld_addresses(view)).collect()
+    let own = lost.into_values().chain(unrecorded(view, table));
+    own.map(DaemonWarning::Stack)
+        .chain(unheld_addresses(view))
+        .collect()
+}
+
+/// Warns of this host's containers whose declared service can't get a record with their ports.
+fn unrecorded(view: &View, table: &PortTable<'_>) -> Vec<StackWarning> {
+    let claimants = table.refused.iter().map(|refused| &refused.claim.by);
+    let waiting = claimants.filter(|by| by.service.is_declared() && !by.service.is_routed());
+    let containers: BTreeMap<_, _> = waiting
+        .flat_map(|by| by.containers_on(view.me))
+        .map(|container| (container.id, container))
+        .collect();
+    containers
+        .into_values()
+        .filter_map(|container| refused_record(view, container))
+        .collect()
+}
+
+/// Returns `None` if the record is only late, or if it lacks the port of another container.
+fn refused_record(view: &View, container: &Endpoint) -> Option<StackWarning> {
+    let (name, ports) = declared_services([container]).pop_first()?;
+    let label = view
+        .service(name.as_str())
+        .map_or(SERVICE_LABEL, |_| "a published port");
+    let wanted = ServiceSpec {
+        selector: declared_selector(&name),
+        ..ServiceSpec::new(name, ports)
+    };
+
+    // A container without a name may still declare this service.
+    let rivals = view.endpoints.iter();
+    let rivals = rivals.filter(|e| !e.names.is_empty() && view.answers(&e.node));
+    let conflict = wanted.check_record(&view.services, rivals).err()?;
+    Some(StackWarning::LabelIgnored {
+        container: container.called(),
+        label: label.to_owned(),
+        why: conflict.to_string(),
+    })
 }
 
 /// Warns if a port leads to another application, although users expect this one here.
@@ -115,9 +156,7 @@ fn unheld_addresses(view: &View) -> Vec<DaemonWarning> {
 mod tests {
     use std::sync::Arc;
 
-    use weft_model::objects::{
-        Endpoint, PORTS_LABEL, PUBLISH_LABEL, SERVICE_LABEL, ServiceSpec, declared_services,
-    };
+    use weft_model::objects::{PORTS_LABEL, PUBLISH_LABEL, Service, read_declared_ports};
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 
     use super::*;
@@ -183,6 +222,37 @@ mod tests {
         let start = "port 8080/tcp of container two leads to container one;";
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with(start), "{found:?}");
+    }
+
+    #[test]
+    fn service_that_cannot_get_its_port_is_reported() {
+        let found = |name: &str, services: &[Arc<Service>]| {
+            let mut view = view_of(&[(HERE, name, "")]);
+            let labels = [(SERVICE_LABEL, name), (PORTS_LABEL, "8080:80")];
+            view.endpoints[0].labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+            view.services = services.to_vec();
+            warnings_in(view)
+        };
+        let record = |name: &str, ports: &str| {
+            let name = Label::parse(name).unwrap();
+            let spec = ServiceSpec {
+                selector: declared_selector(&name),
+                ..ServiceSpec::new(name, read_declared_ports(ports).unwrap())
+            };
+            Arc::new(spec.at([10, 47, 0, 1].into()))
+        };
+        let taken = "has no effect: port 8080/tcp is already published by service \"web\"";
+
+        assert_eq!(found("web", &[]), [""; 0]);
+        assert_eq!(found("web", &[record("web", "8080:80")]), [""; 0]);
+        assert_eq!(
+            found("api", &[record("web", "8080:80")]),
+            [format!("weft.service of container api {taken}")]
+        );
+        assert_eq!(
+            found("api", &[record("api", "80"), record("web", "8080:80")]),
+            [format!("a published port of container api {taken}")]
+        );
     }
 
     #[test]

@@ -5,16 +5,14 @@ use std::time::Duration;
 
 use tracing::{info, warn};
 use weft_model::objects::{
-    Endpoint, HealthCheck, Liveness, SERVICE_LABEL, ServicePort, ServiceSpec, declared_check,
-    declared_selector, declared_services, is_declared,
+    Endpoint, HealthCheck, Liveness, ServicePort, ServiceSpec, declared_check, declared_selector,
+    declared_services, is_declared,
 };
 use weft_model::view::View;
 use weft_model::{NodeId, ServiceName};
 
 use super::Services;
 use crate::error::ApiError;
-use crate::warning::DaemonWarning;
-use crate::warning::stack::StackWarning;
 
 /// Changes within this time are handled together, because containers of one deployment start on
 /// several hosts at once.
@@ -152,52 +150,12 @@ fn deciding_host(view: &View, name: &ServiceName) -> Option<NodeId> {
         .min()
 }
 
-/// Warns of containers on this host whose service can't get their published ports.
-pub fn warnings(view: &View) -> Vec<DaemonWarning> {
-    let containers = view.own_endpoints();
-    let warnings = containers.filter_map(|container| port_conflict(view, container));
-    warnings.map(DaemonWarning::Stack).collect()
-}
-
-fn port_conflict(view: &View, container: &Endpoint) -> Option<StackWarning> {
-    let (name, ports) = declared_services(std::slice::from_ref(container)).pop_first()?;
-    let existing = view.service(name.as_str()).map(|service| &service.spec);
-    let wanted = ServiceSpec {
-        selector: declared_selector(&name),
-        ..ServiceSpec::new(name, ports)
-    };
-
-    let is_published = |port| {
-        let mut published = existing.into_iter().flat_map(ServiceSpec::published);
-        published.any(|(other, _)| other == port)
-    };
-    if wanted.published().all(|(port, _)| is_published(port)) {
-        return None;
-    }
-
-    // A container without a name may still declare this service.
-    let rivals = view
-        .endpoints
-        .iter()
-        .filter(|e| !e.names.is_empty() && view.answers(&e.node));
-    let conflict = wanted
-        .check_published(&view.services)
-        .and_then(|()| wanted.check_containers(existing, rivals))
-        .err()?;
-    let label = existing.map_or(SERVICE_LABEL, |_| "a published port");
-    Some(StackWarning::LabelIgnored {
-        container: container.called(),
-        label: label.to_owned(),
-        why: conflict.to_string(),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use weft_model::objects::{Member, PORTS_LABEL};
+    use weft_model::objects::{Member, PORTS_LABEL, SERVICE_LABEL};
     use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, Label, PeerNumber, Proto};
 
     use super::*;
@@ -234,42 +192,6 @@ mod tests {
         let labels = [(SERVICE_LABEL, "web"), (PORTS_LABEL, "80")];
         endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
         endpoint
-    }
-
-    #[test]
-    fn service_that_cannot_get_its_port_is_reported() {
-        let declaring = |node, service: &str, ports: &str| {
-            let mut endpoint = web(node);
-            let labels = [(SERVICE_LABEL, service), (PORTS_LABEL, ports)];
-            endpoint.labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-            endpoint.names = vec![Label::parse(service).unwrap()];
-            endpoint
-        };
-        let texts = |view: &View| Vec::from_iter(warnings(view).iter().map(ToString::to_string));
-        let taken = "has no effect: port 8080/tcp is already published by service \"web\"";
-
-        let mut view = view(ONE, vec![declaring(ONE, "web", "8080:80")]);
-        assert_eq!(texts(&view), [""; 0]);
-
-        let Some(Step::Create(spec)) = steps(&view).pop() else {
-            panic!("no service is created");
-        };
-        view.services.push(Arc::new(spec.at([10, 47, 0, 1].into())));
-        assert_eq!(texts(&view), [""; 0]);
-
-        view.endpoints = vec![declaring(ONE, "api", "8080:80")];
-        assert_eq!(
-            texts(&view),
-            [format!("weft.service of container api {taken}")]
-        );
-
-        let spec = ServiceSpec::new(Label::parse("api").unwrap(), Vec::new());
-        view.services
-            .insert(0, Arc::new(spec.at([10, 47, 0, 2].into())));
-        assert_eq!(
-            texts(&view),
-            [format!("a published port of container api {taken}")]
-        );
     }
 
     #[test]

@@ -3,8 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::claims::claims_beside;
-use super::{Claim, Claimant, HostFacts, Refusal, assign};
-use crate::objects::{ClosedPorts, Endpoint, Labels, Span, service_of_container};
+use super::{Claim, Claimant, HostFacts, Refusal, assign, claims};
+use crate::objects::{
+    ClosedPorts, Endpoint, Labels, ServiceSpec, Span, declared_services, service_of_container,
+};
 use crate::view::View;
 use crate::{EndpointId, Label};
 
@@ -34,6 +36,26 @@ pub fn newcomer(view: &View, names: Option<&[Label]>, labels: Labels) -> Endpoin
         container.set_details_revision(u64::MAX);
     }
     container
+}
+
+/// Returns the ports that weft must not select for a container, each with its owner. A port that
+/// is left to weft must contest no claim, whichever would win.
+pub fn in_use(view: &View) -> Vec<(Span, String)> {
+    let claimed = claims(view).into_iter();
+    let claimed = claimed.map(|claim| (claim.place.span(), claim.by.service.spec.name.to_string()));
+
+    // Another host's declaration is no claim until its service is created, a moment later.
+    let declared = declared_services(view.endpoints.iter().filter(|e| e.node != view.me));
+    let declared = declared.into_iter().flat_map(|(name, ports)| {
+        let spans = ServiceSpec::new(name.clone(), ports).published_spans();
+        spans.into_iter().map(move |span| (span, name.to_string()))
+    });
+
+    // A host without the right to publish could otherwise reserve all ports of the cluster.
+    let reserved = view.reservations.iter();
+    let reserved = reserved.filter(|(host, _)| *host == view.me || view.may_publish(host));
+    let reserved = reserved.map(|(_, reserved)| (reserved.ports, reserved.holder.to_string()));
+    claimed.chain(declared).chain(reserved).collect()
 }
 
 /// Checks the ports of a new container of this host. It must neither lose a port to a created

@@ -17,8 +17,8 @@ pub(in crate::node) fn new_service(
 ) -> Result<Service, CommandError> {
     let services = possible_conflicts(&spec, replica);
     spec.check()?;
-    spec.check_new(&services)?;
-    check_containers(&spec, None, replica, peers)?;
+    spec.check_name(&services)?;
+    check_record(&spec, &services, replica, peers)?;
 
     let service = spec.over(None).at(Ipv4Addr::UNSPECIFIED);
     check_enforceable(&service.spec, None, replica, peers)?;
@@ -35,8 +35,7 @@ pub(in crate::node) fn updated_service(
     let Some(old) = services.iter().find(|old| old.spec.name == spec.name) else {
         return Err(CommandError::no_such("service", &spec.name));
     };
-    spec.check_published(&services)?;
-    check_containers(&spec, Some(&old.spec), replica, peers)?;
+    check_record(&spec, &services, replica, peers)?;
 
     let service = spec.over(Some(&old.spec)).at(old.vip);
     check_enforceable(&service.spec, Some(&old.spec), replica, peers)?;
@@ -95,9 +94,9 @@ fn possible_conflicts(spec: &ServiceSpec, replica: &mut Replica) -> Vec<Arc<Serv
     }
 }
 
-fn check_containers(
+fn check_record(
     spec: &ServiceSpec,
-    old: Option<&ServiceSpec>,
+    services: &[Arc<Service>],
     replica: &Replica,
     peers: &Peers,
 ) -> Result<(), ServiceError> {
@@ -106,7 +105,7 @@ fn check_containers(
     let containers = nodes
         .iter()
         .flat_map(|node| replica.catalog.endpoints_of(node));
-    spec.check_containers(old, containers)
+    spec.check_record(services, containers)
 }
 
 /// Fails if a member would publish the service's ports for more clients than the service lists.

@@ -1,6 +1,5 @@
 //! Validation of services, alone and beside the existing ones.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
@@ -11,7 +10,6 @@ use super::{
     Check, CheckError, Choice, MAX_WEIGHT, Service, ServicePort, ServiceSpec, Span, WhenUnready,
 };
 use crate::ErrorKind;
-use crate::objects::Endpoint;
 use crate::{EndpointName, Proto, ServiceName};
 
 /// Most ports of a service, with a range counted as one: they share two records of 1,000 bytes.
@@ -145,61 +143,10 @@ impl ServiceSpec {
         check_description(self.description.as_deref().unwrap_or_default())
     }
 
-    /// Validates it as a new service beside the existing ones.
-    pub fn check_new(&self, services: &[Arc<Service>]) -> Result<(), ServiceError> {
+    /// Checks that none of the existing services has its name.
+    pub fn check_name(&self, services: &[Arc<Service>]) -> Result<(), ServiceError> {
         if services.iter().any(|other| other.spec.name == self.name) {
             return Err(ServiceError::NameTaken(self.name.clone()));
-        }
-        self.check_published(services)
-    }
-
-    /// Checks that no other service publishes the same host port.
-    pub fn check_published(&self, services: &[Arc<Service>]) -> Result<(), ServiceError> {
-        let wanted = self.published_spans();
-        if wanted.is_empty() {
-            return Ok(());
-        }
-
-        for other in services.iter().filter(|other| other.spec.name != self.name) {
-            for span in other.spec.published_spans() {
-                if let Some(port) = wanted.iter().find_map(|wanted| wanted.meets(&span)) {
-                    return Err(ServiceError::PortTaken {
-                        proto: span.proto,
-                        port,
-                        service: other.spec.name.clone(),
-                    });
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that no container publishes a host port that is new to this service (`old` is its
-    /// present state). Ports that are forwarded to the same containers anyway are allowed.
-    pub fn check_containers<'a>(
-        &self,
-        old: Option<&ServiceSpec>,
-        containers: impl Iterator<Item = &'a Endpoint>,
-    ) -> Result<(), ServiceError> {
-        let before = old.map(ServiceSpec::published_spans).unwrap_or_default();
-        let mut wanted = self.published_spans();
-        wanted.retain(|span| !before.contains(span));
-        if wanted.is_empty() {
-            return Ok(());
-        }
-
-        let service = self.clone().at(Ipv4Addr::UNSPECIFIED);
-        for container in containers.filter(|e| !service.selects(e)) {
-            for port in container.published_ports() {
-                let span = Span::new(port.proto, port.port, port.count);
-                if let Some(port) = wanted.iter().find_map(|wanted| wanted.meets(&span)) {
-                    return Err(ServiceError::PortOfContainer {
-                        proto: span.proto,
-                        port,
-                        container: container.called(),
-                    });
-                }
-            }
         }
         Ok(())
     }
@@ -313,7 +260,7 @@ fn check_description(text: &str) -> Result<(), ServiceError> {
 mod tests {
     use super::super::{HealthCheck, ServicePort};
     use super::*;
-    use crate::{EndpointId, Label, NodeId};
+    use crate::Label;
     use Proto::{Tcp, Udp};
 
     fn spec(name: &str, ports: &[ServicePort]) -> ServiceSpec {
@@ -390,7 +337,7 @@ mod tests {
         let there = [web.clone().at([10, 47, 0, 2].into()).into()];
         let name = web.name.clone();
         let taken = ServiceError::NameTaken(name.clone());
-        assert_eq!(web.check_new(&there), Err(taken));
+        assert_eq!(web.check_name(&there), Err(taken));
         assert_eq!(web.check_published(&there), Ok(()), "its own port");
         let other = spec("api", &[http.clone().published(None, 8080)]);
         let taken = ServiceError::PortTaken {
@@ -398,37 +345,13 @@ mod tests {
             port: 8080,
             service: name,
         };
-        assert_eq!(other.check_new(&there), Err(taken.clone()));
+        assert_eq!(other.check_published(&there), Err(taken.clone()));
         assert_eq!(taken.kind(), ErrorKind::Conflict);
         let udp = ServicePort::new(Udp, 80).published(None, 8080);
-        assert_eq!(spec("api", &[http, udp]).check_new(&there), Ok(()));
+        assert_eq!(spec("api", &[http, udp]).check_published(&there), Ok(()));
         let range = ServicePort::new(Tcp, 8000).times(100).published(None, 8000);
-        let taken = spec("ftp", &[range]).check_new(&there).unwrap_err();
+        let taken = spec("ftp", &[range]).check_published(&there).unwrap_err();
         assert!(matches!(taken, ServiceError::PortTaken { port: 8080, .. }));
-    }
-
-    #[test]
-    fn a_port_that_a_container_publishes_is_refused() {
-        let mut container =
-            Endpoint::new(EndpointId([1; 8]), NodeId([1; 32]), [10, 32, 0, 1].into());
-        container.names = vec![Label::parse("shop").unwrap()];
-        let label = (
-            crate::objects::PUBLISH_LABEL.to_owned(),
-            "8080:80".to_owned(),
-        );
-        container.labels.extend([label]);
-        let check =
-            |spec: &ServiceSpec, old| spec.check_containers(old, std::iter::once(&container));
-        let port = ServicePort::new(Tcp, 80).published(None, 8080);
-        let web = spec("web", std::slice::from_ref(&port));
-        let taken = ServiceError::PortOfContainer {
-            proto: Tcp,
-            port: 8080,
-            container: container.called(),
-        };
-        assert_eq!(check(&web, None), Err(taken));
-        assert_eq!(check(&web, Some(&web)), Ok(()), "published before");
-        assert_eq!(check(&spec("shop", &[port]), None), Ok(()), "its own");
     }
 
     #[test]
