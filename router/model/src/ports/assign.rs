@@ -136,31 +136,50 @@ type Row<'a> = Vec<(Option<IpAddr>, Option<Claim<'a>>)>;
 
 struct Decision<'a> {
     served: Option<Claim<'a>>,
-    /// `None` if the cell's reservation, or lack of one, remains.
-    new_holder: Option<Application>,
+    reservation: Option<NextReservation>,
+}
+
+/// The reservation that a cell has from now on.
+struct NextReservation {
+    holder: Application,
+    /// Ports of the claim or reservation that it comes from. Its cells form one reservation.
+    origin: Span,
+    /// The cell had no reservation, or one for another application.
+    is_new: bool,
 }
 
 #[derive(Default)]
 struct Builder<'a> {
     rows: Vec<(Span, Row<'a>)>,
     refused: Vec<Refused<'a>>,
-    /// Reservations by their address, and the ports of the claim or reservation that they come from.
-    reserved: BTreeMap<(Option<IpAddr>, Span), Vec<PortReservation>>,
+    reservations: Vec<PortReservation>,
+    /// Position of the last reservation that comes from a range at an address.
+    last_parts: BTreeMap<(Option<IpAddr>, Span), usize>,
 }
 
 impl<'a> Builder<'a> {
     fn add(&mut self, piece: &Piece<'_, 'a>) {
         let Decision {
             served: wildcard,
-            new_holder,
+            reservation,
         } = self.decide(piece, None, None);
+        let new_holder = reservation
+            .as_ref()
+            .filter(|next| next.is_new)
+            .map(|next| &next.holder);
+
         let mut row = Row::new();
         for addr in piece.addresses() {
-            let served = self.decide(piece, Some(addr), new_holder.as_ref()).served;
+            let Decision {
+                served,
+                reservation,
+            } = self.decide(piece, Some(addr), new_holder);
+            self.reserve(piece.ports.at(Some(addr)), reservation);
             if !is_same(served.as_ref(), wildcard.as_ref()) {
                 row.push((Some(addr), served));
             }
         }
+        self.reserve(piece.ports.at(None), reservation);
         if wildcard.is_some() {
             row.push((None, wildcard));
         }
@@ -173,7 +192,7 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Records the refusals and the reservation of one cell.
+    /// Decides about one cell, and records its refusals.
     fn decide(
         &mut self,
         piece: &Piece<'_, 'a>,
@@ -212,31 +231,55 @@ impl<'a> Builder<'a> {
         }
 
         let obstacle = closed.as_ref().map(|closed| &closed.obstacle);
-        let new_holder = winner.and_then(|winner| contest.new_holder(winner, obstacle));
-        if let Some((winner, holder)) = winner.zip(new_holder.clone()) {
-            self.reserve(place, winner.place.span(), holder);
-        } else if let Some(kept) = contest.reservation.filter(|r| r.addr == addr)
-            && released::can_reserve_at(addr, piece.host)
-        {
-            self.reserve(place, kept.ports, kept.holder.clone());
-        }
+        let new = winner.and_then(|winner| {
+            Some(NextReservation {
+                holder: contest.new_holder(winner, obstacle)?,
+                origin: winner.place.span(),
+                is_new: true,
+            })
+        });
+        let reservation = new.or_else(|| {
+            let kept = contest.reservation.filter(|r| r.addr == addr)?;
+            released::can_reserve_at(addr, piece.host).then(|| NextReservation {
+                holder: kept.holder.clone(),
+                origin: kept.ports,
+                is_new: false,
+            })
+        });
 
         let served = if closed.is_some() {
             None
         } else {
             winner.cloned()
         };
-        Decision { served, new_holder }
+        Decision {
+            served,
+            reservation,
+        }
     }
 
-    fn reserve(&mut self, place: Published, origin: Span, holder: Application) {
-        let parts = self.reserved.entry((place.addr, origin)).or_default();
-        match parts.last_mut() {
-            Some(last) if last.ports.precedes(&place.span()) && last.holder == holder => {
+    fn reserve(&mut self, place: Published, next: Option<NextReservation>) {
+        let Some(NextReservation { holder, origin, .. }) = next else {
+            return;
+        };
+
+        // Only a range has several cells.
+        if origin.count() > 1 {
+            let key = (place.addr, origin);
+            let last = self
+                .last_parts
+                .get(&key)
+                .map(|nth| &mut self.reservations[*nth]);
+            if let Some(last) = last
+                && last.ports.precedes(&place.span())
+                && last.holder == holder
+            {
                 last.ports.last = place.span().last;
+                return;
             }
-            _ => parts.push(PortReservation::new(&place, holder)),
+            self.last_parts.insert(key, self.reservations.len());
         }
+        self.reservations.push(PortReservation::new(&place, holder));
     }
 
     fn finish(self) -> PortTable<'a> {
@@ -244,7 +287,7 @@ impl<'a> Builder<'a> {
             let cells = row.into_iter();
             cells.map(move |(addr, claim)| (ports.at(addr), claim))
         });
-        let mut reservations: Vec<_> = self.reserved.into_values().flatten().collect();
+        let mut reservations = self.reservations;
         reservations.sort_by_key(|r| (r.ports, r.addr));
 
         PortTable {

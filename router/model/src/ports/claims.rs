@@ -1,5 +1,6 @@
 //! Requests for ports of the hosts.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -172,17 +173,44 @@ impl<'a> Claimant<'a> {
     }
 
     pub(super) fn application(&self) -> Application {
-        let name = &self.service.spec.name;
         if !self.service.is_of_containers() {
-            return Application::Service(name.clone());
+            return Application::Service(self.service.spec.name.clone());
         }
         if let Some(project) = self.project() {
             return Application::Project(project.to_owned());
         }
 
+        let mut names = BTreeSet::new();
+        for name in self.names() {
+            if !names.contains(name) {
+                names.insert(name.clone());
+            }
+        }
+        Application::Containers(names)
+    }
+
+    /// Like [`Application::is`] for [`Self::application`], but allocates nothing. Each contested or
+    /// reserved port asks this several times.
+    pub(super) fn is(&self, application: &Application) -> bool {
+        let is_of_containers = self.service.is_of_containers();
+        match application {
+            Application::Service(name) => !is_of_containers && *name == self.service.spec.name,
+            Application::Project(name) => self.project() == Some(name),
+            Application::Containers(names) => {
+                is_of_containers
+                    && self.project().is_none()
+                    && self.names().any(|name| names.contains(name))
+            }
+            Application::Program(_) => false,
+        }
+    }
+
+    /// Returns the names by which a reservation recognizes containers without a project.
+    fn names(&self) -> impl Iterator<Item = &Label> {
         let names = self.containers().iter().flat_map(|e| &e.names);
-        let names = std::iter::once(name).chain(names);
-        Application::Containers(names.take(MAX_NAMES).cloned().collect())
+        std::iter::once(&self.service.spec.name)
+            .chain(names)
+            .take(MAX_NAMES)
     }
 
     /// Identifies it within its project. Only first names count, because other projects have the

@@ -146,9 +146,8 @@ impl<'c, 'a> Contest<'c, 'a> {
         let mut rivals = others.filter(|by| by.is_described() && by.is_rival_of(&winner.by));
 
         // A reservation for a project would not keep its own services apart.
-        let is_local_sibling = |rival: &Claimant<'_>| {
-            rival.runs_on(self.host.node) && rival.application().is(&application)
-        };
+        let is_local_sibling =
+            |rival: &Claimant<'_>| rival.runs_on(self.host.node) && rival.is(&application);
         if self.host.precedence == Precedence::Current
             && winner.by.project().is_some()
             && rivals.clone().any(|rival| is_local_sibling(rival))
@@ -161,7 +160,7 @@ impl<'c, 'a> Contest<'c, 'a> {
         let takes_over = self
             .reservation
             .is_some_and(|r| !holds(&winner.by, &r.holder));
-        let is_contested = rivals.any(|rival| !rival.application().is(&application))
+        let is_contested = rivals.any(|rival| !rival.is(&application))
             || self
                 .next_wildcard
                 .is_some_and(|next| !next.is(&application));
@@ -187,8 +186,7 @@ impl<'c, 'a> Contest<'c, 'a> {
 }
 
 fn holds(claimant: &Claimant<'_>, holder: &Application) -> bool {
-    holder.is(&claimant.application())
-        || (claimant.project().is_some() && holder.is(&claimant.part_of_project()))
+    claimant.is(holder) || (claimant.project().is_some() && holder.is(&claimant.part_of_project()))
 }
 
 /// Orders claims of equal rank alike on all hosts.

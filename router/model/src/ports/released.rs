@@ -63,7 +63,7 @@ fn bar_of_host(claim: &Claim<'_>, host: &HostFacts) -> Option<Obstacle> {
 
     let place = LazyCell::new(|| unit(claim));
     let mut overlapping = host.reservations.iter().filter(|r| r.overlaps(&place));
-    let reservation = overlapping.find(|r| !r.holder.is(&by.application()))?;
+    let reservation = overlapping.find(|r| !by.is(&r.holder))?;
     let is_exempt = by.service.is_created() || by.runs_on(host.node);
     (!is_exempt).then(|| Obstacle::Reserved(reservation.holder.clone()))
 }
