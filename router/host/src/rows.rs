@@ -164,7 +164,8 @@ pub fn service_row(view: &View, down: &Down, service: &Service) -> ServiceRow {
             .map(|endpoint| backend_row(view, service, endpoint))
             .chain(lost)
             .collect(),
-        conflicts: ports_held(view, service, |_| true)
+        conflicts: ports_held(view, [service], |_| true)
+            .into_iter()
             .map(|warning| warning.to_string())
             .collect(),
     }

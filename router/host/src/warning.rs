@@ -1,6 +1,7 @@
 //! Warnings of this node, for people, programs and the log.
 
 mod class;
+mod held_ports;
 pub mod policy;
 pub mod project;
 pub mod stack;
@@ -18,13 +19,14 @@ use serde::Serialize;
 use serde_json::Value;
 use weft_kernel::KernelWarning;
 use weft_model::control::Warning;
-use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Obstacle, Rate, Service};
+use weft_model::objects::{Abilities, ClosedPorts, Liveness, Member, Rate};
 use weft_model::view::{Blocked, View};
 use weft_model::waits::{Usage, Wait};
 use weft_model::warning::{ClusterWarning, Node, Remedy};
 use weft_model::{EndpointId, Label, NodeId, NodeName, Proto, ServiceName};
 
 use crate::address_owner::node_name;
+pub(crate) use held_ports::ports_held;
 use policy::PolicyWarning;
 
 const SAVE_NODE: &str =
@@ -232,7 +234,7 @@ pub fn causes(
     cluster_warnings.retain(|warning| !matches!(warning, ClusterWarning::NetworkNearlyFull { .. }));
     let low = view.networks.iter().filter(|network| network.low);
     let publishing = view.publishing().chain(&view.unrouted_ports);
-    let conflict = publishing.flat_map(|s| ports_held(view, s, |obstacle| !obstacle.is_intended()));
+    let conflict = ports_held(view, publishing, |obstacle| !obstacle.is_intended());
 
     let mut all = found_at_start.to_vec();
     all.extend(kernel_warnings.into_iter().map(DaemonWarning::Kernel));
@@ -305,29 +307,6 @@ pub fn name_shared(view: &View) -> Option<DaemonWarning> {
     Some(DaemonWarning::NameShared {
         name: name.clone(),
         node: other.id.short(),
-    })
-}
-
-/// Warnings for published ports of a service that some host closes for a selected reason.
-pub(crate) fn ports_held<'a>(
-    view: &'a View,
-    service: &'a Service,
-    is_selected: fn(&Obstacle) -> bool,
-) -> impl Iterator<Item = DaemonWarning> + 'a {
-    let closed = view
-        .closed_ports
-        .iter()
-        .filter(move |(_, closed)| is_selected(&closed.obstacle));
-    closed.flat_map(|(node, closed)| {
-        closed
-            .of_service(service)
-            .map(|port| DaemonWarning::PortHeld {
-                service: service.spec.name.clone(),
-                node: named(view, node),
-                port,
-                proto: closed.ports.proto,
-                owner: closed.clone(),
-            })
     })
 }
 

@@ -190,6 +190,20 @@ impl Service {
         !self.vip.is_unspecified()
     }
 
+    /// Returns the published range that has this port of the hosts, or else the port alone. For
+    /// containers it is the range that they asked for, which `spec.ports` can have in pieces.
+    pub fn range_around(&self, proto: Proto, port: u16) -> Span {
+        let ranges = match self.spec.selector.get(PUBLISH_LABEL) {
+            Some(label) => {
+                let requested = read_container_ports(label).unwrap_or_default();
+                requested.iter().map(ContainerPorts::span).collect()
+            }
+            None => self.spec.published_spans(),
+        };
+        let range = ranges.into_iter().find(|range| range.has(proto, port));
+        range.unwrap_or(Span::new(proto, port, 1))
+    }
+
     /// Whether `endpoint` is one of its backends.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub fn selects(&self, endpoint: &Endpoint) -> bool {
