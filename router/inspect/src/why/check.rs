@@ -299,7 +299,9 @@ impl End {
         let (ip, bytes) = tunnel.longest?;
         let host = tunnel.host.clone();
         Some(self.blocking(move |end| {
-            let probe = || probe::echoes(ip, bytes);
+            // A lost ping says something about its length only if short ones are answered.
+            let probe =
+                || is_answered(&probe::ask(ip, Traffic::Echo)).then(|| probe::echoes(ip, bytes));
             // A policy may keep a container from pinging other hosts. The host's own packets take
             // the same tunnel.
             let arrive = match end.view.has_policy() || end.endpoint.is_pod() {
@@ -307,10 +309,16 @@ impl End {
                 false => end.namespace.run(probe).ok(),
             };
 
-            if arrive == Some(false) {
-                return Fault::LongPacketsLost { host, bytes }.at(Stage::Length, &end.place);
-            }
-            let text = format!("packets of {bytes} bytes reach {host} and return");
+            let unknown =
+                |why| format!("unknown whether packets of {bytes} bytes reach {host}: {why}");
+            let text = match arrive {
+                Some(Some(true)) => format!("packets of {bytes} bytes reach {host} and return"),
+                Some(Some(false)) => {
+                    return Fault::LongPacketsLost { host, bytes }.at(Stage::Length, &end.place);
+                }
+                Some(None) => unknown("short pings get no answer either"),
+                None => unknown("weft can't enter the sender's namespace"),
+            };
             Stage::Length.fine(&end.place, text)
         }))
     }

@@ -260,6 +260,20 @@ fn why_names_changes_on_a_host() {
     lab.wait("the way out is open once more", 10, works);
 }
 
+#[test]
+fn why_does_not_take_dropped_pings_for_a_narrow_path() {
+    let scene = Scene::new("why-no-icmp");
+    scene.h2.netns().nft(
+        "table inet mine { chain in { type filter hook input priority 0; ip protocol icmp drop; }; }",
+    );
+
+    let steps = scene.works("client", "db:80")["steps"].to_string();
+    assert!(
+        steps.contains("short pings get no answer either"),
+        "{steps}"
+    );
+}
+
 /// The routes are narrower than the tunnel for a moment after a change of the path.
 #[test]
 fn why_reports_no_loss_if_the_sender_learns_the_path_mtu() {
