@@ -8,6 +8,7 @@
 //! Docker's bridge is the reference: a client that can't reach a port there must not reach weft's.
 
 pub(crate) mod advice;
+pub(crate) mod bypassed;
 pub(crate) mod diagnosis;
 mod evaluate;
 mod matching;

@@ -30,49 +30,61 @@ pub(super) fn of_service(service: &ServiceSpec) -> Vec<Publication> {
     all.collect()
 }
 
-/// Published ports that the firewall's INPUT rules would block.
+/// Returns notes on the published ports that the firewall's INPUT rules block, or would block.
 pub(super) fn past_firewall(ports: Vec<Publication>) -> Vec<DoctorWarning> {
-    // The first port of a range stands for all.
-    let first = |of: &Publication| (of.ports.proto, of.ports.first);
     let requested: BTreeSet<(Proto, u16)> = ports.iter().map(first).collect();
     if requested.is_empty() {
         return Vec::new();
     }
 
-    let read = Host::current()
-        .and_then(|host| Ok((host.relays_published()?, host.blocked_ports(&requested)?)));
-    let Ok((is_relayed, blocked)) = read else {
-        return Vec::new();
-    };
+    let found = Host::current().and_then(|host| {
+        Ok(if host.relays_published()? {
+            dropped(&ports, &host.blocked_relayed_ports(&requested)?)
+        } else {
+            bypassing(&ports, &host.restricted_by_input(&requested)?)
+        })
+    });
 
     let mut notes = Vec::new();
+    for note in found.unwrap_or_default() {
+        if !notes.contains(&note) {
+            notes.push(note);
+        }
+    }
+    notes
+}
+
+/// The first port of a range stands for all.
+fn first(of: &Publication) -> (Proto, u16) {
+    (of.ports.proto, of.ports.first)
+}
+
+fn dropped(ports: &[Publication], blocked: &[KernelWarning]) -> Vec<DoctorWarning> {
+    let mut notes = Vec::new();
     for problem in blocked {
-        let KernelWarning::PortDropped {
+        if let KernelWarning::PortDropped {
             proto,
             port,
             advice,
         } = problem
-        else {
-            continue;
-        };
-        for of in ports.iter().filter(|of| first(of) == (proto, port)) {
-            let note = if is_relayed {
-                DoctorWarning::RelayedPortDropped {
-                    ports: of.ports,
-                    allow: advice.allow.clone(),
-                }
-            } else {
-                DoctorWarning::PublishedPastFirewall {
-                    service: of.leads_to.clone(),
-                    is_container: of.service.is_none(),
-                    proto,
-                    port,
-                }
-            };
-            if !notes.contains(&note) {
-                notes.push(note);
-            }
+        {
+            let concerned = ports.iter().filter(|of| first(of) == (*proto, *port));
+            notes.extend(concerned.map(|of| DoctorWarning::RelayedPortDropped {
+                ports: of.ports,
+                allow: advice.allow.clone(),
+            }));
         }
     }
     notes
+}
+
+fn bypassing(ports: &[Publication], restricted: &BTreeSet<(Proto, u16)>) -> Vec<DoctorWarning> {
+    let concerned = ports.iter().filter(|of| restricted.contains(&first(of)));
+    let notes = concerned.map(|of| DoctorWarning::PublishedPastFirewall {
+        service: of.leads_to.clone(),
+        is_container: of.service.is_none(),
+        proto: of.ports.proto,
+        port: of.ports.first,
+    });
+    notes.collect()
 }

@@ -38,7 +38,7 @@ pub(super) enum DoctorWarning {
     RangeInUse {
         why: String,
     },
-    /// Note: the firewall's INPUT rules block a published port, but don't see its IPv4 clients.
+    /// Note: the firewall's INPUT rules restrict a published port, but don't see its IPv4 clients.
     PublishedPastFirewall {
         service: String,
         #[serde(skip)]
@@ -109,7 +109,7 @@ impl fmt::Display for DoctorWarning {
                 port,
             } => write!(
                 f,
-                "the firewall's INPUT rules block port {port}/{proto} of container {service}, but \
+                "the firewall's INPUT rules restrict port {port}/{proto} of container {service}, but \
                  IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
                  --respect-firewall. To see what is open: weft port ls"
             ),
@@ -120,7 +120,7 @@ impl fmt::Display for DoctorWarning {
                 ..
             } => write!(
                 f,
-                "the firewall's INPUT rules block port {port}/{proto} of service {service}, but \
+                "the firewall's INPUT rules restrict port {port}/{proto} of service {service}, but \
                  IPv4 clients of published ports bypass INPUT. To apply these rules: weft up \
                  --respect-firewall. To allow only one network: weft service update {service} \
                  --publish-from 192.0.2.0/24"

@@ -54,7 +54,11 @@ impl<'a> Diagnosis<'a> {
     pub(crate) fn check(&mut self, needs: &Needs) {
         for &(proto, port) in &needs.open {
             let traffic = Traffic::FromContainers(proto, port);
-            for advice in self.closed_port(Some(HOST_VETH), proto, port, traffic) {
+            let packet = Packet {
+                from: Some(HOST_VETH.to_owned()),
+                ..Packet::to_host(None, proto, port)
+            };
+            for advice in self.closed_port(&packet, traffic) {
                 self.warn(KernelWarning::HostPortDropped {
                     proto,
                     port,
@@ -83,10 +87,23 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Checks ports of the host that other machines must reach.
+    /// Checks ports of the host that other hosts must reach. They may use any device, so a drop
+    /// for one device is no fault.
     pub(crate) fn check_ports(&mut self, ports: &HostPorts) {
+        self.check_ports_at(None, ports);
+    }
+
+    /// Checks ports of the host that outside clients must reach through each uplink.
+    pub(crate) fn check_relayed_ports(&mut self, ports: &HostPorts) {
+        for uplink in uplinks(self.devices) {
+            self.check_ports_at(uplink, ports);
+        }
+    }
+
+    fn check_ports_at(&mut self, from: Option<&Device>, ports: &HostPorts) {
         for &(proto, port) in ports {
-            for advice in self.closed_port(None, proto, port, Traffic::Port(proto, port)) {
+            let packet = Packet::to_host(from, proto, port);
+            for advice in self.closed_port(&packet, Traffic::Port(proto, port)) {
                 self.warn(KernelWarning::PortDropped {
                     proto,
                     port,
@@ -104,22 +121,14 @@ impl<'a> Diagnosis<'a> {
     }
 
     /// Returns a command for each base chain that closes a port in all its IP versions.
-    fn closed_port(
-        &self,
-        from: Option<&str>,
-        proto: Proto,
-        port: u16,
-        traffic: Traffic,
-    ) -> Vec<Advice> {
+    fn closed_port(&self, packet: &Packet, traffic: Traffic) -> Vec<Advice> {
         let mut found = Vec::new();
         for table in self.tables {
             for base in table.bases(Hook::Input) {
                 let commands = table.family.versions().iter().map(|&is_v6| {
                     let packet = Packet {
-                        from: from.map(str::to_owned),
                         is_v6,
-                        port: Some((proto.number(), port)),
-                        ..Packet::default()
+                        ..packet.clone()
                     };
                     let fate = table.rules.fate(base, &packet, Checks::Passed);
                     Some(

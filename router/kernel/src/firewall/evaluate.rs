@@ -72,6 +72,8 @@ impl Fate {
 pub(super) enum Checks {
     /// The chain sorts out unusual packets, and weft's pass it.
     Passed,
+    /// Lists of addresses apply, and weft's packets pass all other conditions.
+    OfClients,
     /// Only the listed clients pass it.
     Applied,
 }
@@ -127,7 +129,7 @@ impl Walk<'_> {
                 self.fate.has_exceptions |= found.verdicts != [Verdict::Drop];
                 // A return from a base chain ends at its policy.
                 is_check |=
-                    self.checks == Checks::Passed && *verdict == Verdict::Return && depth > 0;
+                    self.checks != Checks::Applied && *verdict == Verdict::Return && depth > 0;
                 continue;
             }
 
@@ -169,7 +171,7 @@ impl Walk<'_> {
 
     fn applies(&self, found: &Match) -> bool {
         let is_for_all = !found.has_exemptions && found.clients == Ranges::all();
-        !found.is_uncertain && (is_for_all || self.checks == Checks::Applied)
+        !found.is_uncertain && (is_for_all || self.checks != Checks::Passed)
     }
 }
 

@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 
+use weft_model::Proto;
 use weft_model::layout::HOST_VETH;
 
+use super::needs::Device;
 use super::ranges::bytes_of;
 use super::{Field, padded_name};
 
@@ -43,6 +45,16 @@ impl Packet {
             from: from.map(str::to_owned),
             to: Some(HOST_VETH.to_owned()),
             is_v6,
+            ..Self::default()
+        }
+    }
+
+    /// Returns a packet to a port of the host. `from`: `None` for an unknown device.
+    pub(super) fn to_host(from: Option<&Device>, proto: Proto, port: u16) -> Self {
+        Self {
+            from: from.map(|device| device.name.clone()),
+            from_index: from.map(|device| device.index),
+            port: Some((proto.number(), port)),
             ..Self::default()
         }
     }

@@ -498,3 +498,37 @@ fn only_source_nat_makes_a_network_masqueraded() {
         Ranges::of_net("fd07::/64".parse().unwrap())
     );
 }
+
+#[test]
+fn a_drop_for_the_uplink_closes_a_relayed_port_but_not_weft_s_own() {
+    let ports = [(Proto::Tcp, 8080)].into();
+    for (device, relayed) in [("eth0", 1), ("eth1", 0)] {
+        let tables = [table("ACCEPT", &format!("INPUT -i {device} -j DROP"))];
+        let (devices, files) = (uplink(), BootFiles::default());
+        let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
+        diagnosis.check_ports(&ports);
+        assert_eq!(diagnosis.report.warnings, []);
+        diagnosis.check_relayed_ports(&ports);
+        assert_eq!(diagnosis.report.warnings.len(), relayed, "{device}");
+    }
+}
+
+#[test]
+fn a_list_of_clients_in_input_restricts_a_port_and_a_ban_does_not() {
+    let only_local = "INPUT -j mine; mine --dst-type LOCAL -j RETURN; mine -j DROP";
+    for (rules, is_restricted) in [
+        ("INPUT -i eth0 -j DROP", true),
+        ("INPUT ! -s 192.0.2.0/24 --dport 8080 -j DROP", true),
+        (
+            "INPUT -s 192.0.2.0/24 --dport 8080 -j ACCEPT; INPUT -j DROP",
+            true,
+        ),
+        ("INPUT --dport 8080 -j ACCEPT; INPUT -j DROP", false),
+        ("INPUT -s 192.0.2.7/32 -j DROP", false),
+        (only_local, false),
+    ] {
+        let ports = [(Proto::Tcp, 8080)].into();
+        let found = bypassed::restricted_by_input(&[table("ACCEPT", rules)], &uplink(), &ports);
+        assert_eq!(!found.is_empty(), is_restricted, "{rules}");
+    }
+}

@@ -205,6 +205,22 @@ impl Host {
         self.run(|| host_firewall::blocked_ports(ports, &host_firewall::boot_files()))?
     }
 
+    /// Like [`Self::blocked_ports`], for published ports that the daemon relays.
+    pub fn blocked_relayed_ports(
+        &self,
+        ports: &BTreeSet<(Proto, u16)>,
+    ) -> Result<Vec<KernelWarning>> {
+        self.with(|ns| host_firewall::blocked_relayed_ports(&ns.rtnl, ports))
+    }
+
+    /// Returns those of these ports that the rules for incoming traffic close for most IPv4 clients.
+    pub fn restricted_by_input(
+        &self,
+        ports: &BTreeSet<(Proto, u16)>,
+    ) -> Result<BTreeSet<(Proto, u16)>> {
+        self.with(|ns| host_firewall::restricted_by_input(&ns.rtnl, ports))
+    }
+
     /// Brings the host to the plan. `ports` are weft's own ports, which must be reachable. `save`
     /// stores the state durably; it is called before each change that can only be undone with that
     /// state.

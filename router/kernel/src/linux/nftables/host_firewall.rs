@@ -9,13 +9,13 @@ use weft_model::layout::NFT_TABLE;
 use weft_model::objects::HostPorts;
 
 use crate::error::{Doing, Result};
-use crate::firewall::Chains;
 use crate::firewall::advice::{BootFiles, IP6TABLES_FILES, IPTABLES_FILES, NFTABLES_FILES};
 use crate::firewall::diagnosis::{Diagnosis, FirewallReport};
 use crate::firewall::needs::{Device, Needs};
 use crate::firewall::openings::{DOCKER_BRIDGES, DOCKER_USER, Openings};
 use crate::firewall::published::Protection;
 use crate::firewall::table::{Base, Hook, Table, TableFamily};
+use crate::firewall::{Chains, bypassed};
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::rtnl::Rtnl;
 use crate::linux::netlink::uplinks;
@@ -165,6 +165,26 @@ pub(crate) fn blocked_ports(ports: &HostPorts, files: &BootFiles) -> Result<Vec<
     let mut diagnosis = Diagnosis::new(&tables, &[], files);
     diagnosis.check_ports(ports);
     Ok(diagnosis.report.warnings)
+}
+
+/// Like `blocked_ports`, for published ports that the daemon relays.
+pub(crate) fn blocked_relayed_ports(rtnl: &Rtnl, ports: &HostPorts) -> Result<Vec<KernelWarning>> {
+    let (tables, devices) = read_once(rtnl).doing(reading)?;
+    let files = boot_files();
+    let mut diagnosis = Diagnosis::new(&tables, &devices, &files);
+    diagnosis.check_relayed_ports(ports);
+    Ok(diagnosis.report.warnings)
+}
+
+pub(crate) fn restricted_by_input(rtnl: &Rtnl, ports: &HostPorts) -> Result<HostPorts> {
+    let (tables, devices) = read_once(rtnl).doing(reading)?;
+    Ok(bypassed::restricted_by_input(&tables, &devices, ports))
+}
+
+fn read_once(rtnl: &Rtnl) -> io::Result<(Vec<Table>, Vec<Device>)> {
+    let mut firewall = HostFirewall::default();
+    firewall.refresh(rtnl, &Needs::default())?;
+    Ok((firewall.tables, firewall.devices))
 }
 
 /// Like `blocked_ports`, for the firewall inside a container.

@@ -163,8 +163,10 @@ fn list_shows_all_hosts_and_an_excluded_port_is_no_warning() {
 fn doctor_names_the_rule_that_a_relayed_port_needs() {
     let lab = Lab::new("port-relayed-rule");
     let [h1, h2] = lab.pair_with(&lab.subnet("a"), [&["--respect-firewall"], &[]]);
-    h1.run(&words("iptables -A INPUT -p tcp --dport 8080 -j DROP"))
-        .ok();
+    h1.run(&words(
+        "iptables -A INPUT -i eth0 -p tcp --dport 8080 -j DROP",
+    ))
+    .ok();
     let _web = h1.serve_with("web", &words("-p 8080:80"));
 
     let doctor = h1.weft(&["doctor"]).stdout;
@@ -173,6 +175,23 @@ fn doctor_names_the_rule_that_a_relayed_port_needs() {
         "{doctor}"
     );
     assert_eq!(server(&h2, "tcp", &format!("{}:8080", h1.v4())), "");
+}
+
+#[test]
+fn doctor_notes_a_list_of_clients_that_a_published_port_bypasses() {
+    let lab = Lab::new("port-input-list");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    host.paste("iptables -A INPUT -i eth0 ! -s 203.0.113.0/24 -p tcp --dport 8080 -j DROP")
+        .ok();
+    let _web = host.serve_with("web", &words("-p 8080:80 -p 8081:80"));
+
+    let doctor = host.weft(&["doctor"]).stdout;
+    assert!(
+        doctor.contains("restrict port 8080/tcp of container web"),
+        "{doctor}"
+    );
+    assert!(!doctor.contains("8081"), "{doctor}");
 }
 
 #[test]
