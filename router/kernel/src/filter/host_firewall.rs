@@ -15,7 +15,8 @@ use crate::firewall::published::{Entrance, Limit, Protection};
 pub(super) fn limits(table: &mut Table, protection: &Protection) -> Vec<String> {
     rules![
         entrances(table, "base_limits", &protection.input),
-        entrances(table, "base_port_limits", &protection.forward)
+        entrances(table, "base_port_limits", &protection.forward),
+        entrances(table, "base_user_limits", &protection.docker_user)
     ]
 }
 

@@ -159,13 +159,9 @@ impl Openings {
     /// Protects published ports at boot, when the firewall has filled `DOCKER-USER` and weft runs
     /// before Docker.
     fn link_docker_user(&mut self, rules: &Chains, bases: &mut Vec<Base>) {
-        let has_rules = rules
-            .chains
-            .get(DOCKER_USER)
-            .is_some_and(|rules| !rules.is_empty());
-        if !has_rules || rules.leads_to(FORWARD, DOCKER_USER, &Packet::default()) {
+        let Some(docker_user) = unlinked_docker_user(rules) else {
             return;
-        }
+        };
 
         let first = rules.chains.get(FORWARD).and_then(|rules| rules.first());
         let at = Position {
@@ -173,11 +169,7 @@ impl Openings {
             rule: first.map(|rule| rule.handle),
         };
         self.wanted.insert((at, Opening::DockerUser));
-        bases.push(Base {
-            name: DOCKER_USER.to_owned(),
-            hook: Hook::Forward,
-            drops: false,
-        });
+        bases.push(docker_user);
     }
 
     /// Whether the table has exactly the wanted rules.
@@ -202,6 +194,17 @@ impl Openings {
         present.sort();
         present.iter().eq(&self.wanted)
     }
+}
+
+/// Returns `DOCKER-USER` as a base chain, if it has rules that no packet reaches yet.
+pub(super) fn unlinked_docker_user(rules: &Chains) -> Option<Base> {
+    let has_rules = !rules.chains.get(DOCKER_USER)?.is_empty();
+    let is_unlinked = has_rules && !rules.leads_to(FORWARD, DOCKER_USER, &Packet::default());
+    is_unlinked.then(|| Base {
+        name: DOCKER_USER.to_owned(),
+        hook: Hook::Forward,
+        drops: false,
+    })
 }
 
 /// Returns the packets that the host forwards for weft, each with the rule that would accept it.

@@ -4,6 +4,8 @@
 //!   traffic decide. weft forwards these clients, and applies the same decision itself ([`Limit`]).
 //! * Rules for forwarded traffic see the container's port. weft translates to a port of a virtual
 //!   IP, which can have another number. Such packets are *renumbered* while they pass these rules.
+//! * Until Docker starts, no packet reaches `DOCKER-USER`. weft can't link that chain in
+//!   iptables-legacy, so it applies the chain's decision itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,6 +15,7 @@ use weft_model::objects::Span;
 
 use super::Packet;
 use super::needs::{Device, Forwarded, Needs};
+use super::openings::unlinked_docker_user;
 use super::packet::OTHER_DEVICE;
 use super::ranges::{Ranges, aligned, bytes_of};
 use super::table::{Hook, Table, bases, fates};
@@ -24,6 +27,8 @@ pub(crate) struct Protection {
     pub(crate) input: Vec<Entrance>,
     /// Limits from rules for forwarded traffic that name the port that the kernel does not show.
     pub(crate) forward: Vec<Entrance>,
+    /// Limits from the chain `DOCKER-USER` of iptables-legacy, while Docker has not linked it.
+    pub(crate) docker_user: Vec<Entrance>,
     /// The containers' port for a port of a virtual IP.
     pub(crate) renumbered: BTreeMap<(Proto, IpAddr, u16), u16>,
 }
@@ -281,6 +286,7 @@ impl Protection {
         Self {
             input: input_entrances(tables, needs, devices),
             forward,
+            docker_user: docker_user_entrances(tables, needs, devices),
             renumbered: renumbered
                 .iter()
                 .map(|port| (port.key(), port.target))
@@ -302,6 +308,27 @@ fn input_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<E
             })
         },
     )
+}
+
+fn docker_user_entrances(tables: &[Table], needs: &Needs, devices: &[Device]) -> Vec<Entrance> {
+    let legacy = tables.iter().filter(|table| table.is_legacy);
+    let unlinked = legacy.filter_map(|table| {
+        Some(Table {
+            bases: vec![unlinked_docker_user(&table.rules)?],
+            ..table.clone()
+        })
+    });
+    let unlinked: Vec<Table> = unlinked.collect();
+    if unlinked.is_empty() {
+        return Vec::new();
+    }
+
+    let groups = Named::at(&unlinked, Hook::Forward).groups(needs.published.iter());
+    entrances(devices, &[], |device, _| {
+        limits(&groups, |port| {
+            admitted(&unlinked, Hook::Forward, &port.forms(device, needs).applied)
+        })
+    })
 }
 
 /// Returns one limit for all ports that admit the same clients.

@@ -532,3 +532,27 @@ fn a_list_of_clients_in_input_restricts_a_port_and_a_ban_does_not() {
         assert_eq!(!found.is_empty(), is_restricted, "{rules}");
     }
 }
+
+#[test]
+fn weft_applies_docker_user_of_iptables_legacy_until_docker_links_it() {
+    let list = "DOCKER-USER -s 192.0.2.0/24 -j RETURN; DOCKER-USER -i eth0 --dport 80 -j DROP";
+    let clients = |rules: &str, is_legacy| {
+        let tables = [Table {
+            is_legacy,
+            ..table("ACCEPT", rules)
+        }];
+        let found = Protection::of(&tables, &publishing("10.47.0.2"), &uplink());
+        found
+            .docker_user
+            .first()
+            .map(|first| first.limits[0].clients.clone())
+    };
+
+    let office = Ranges::of_net("192.0.2.0/24".parse().unwrap());
+    assert_eq!(clients(list, true), Some(office));
+    assert_eq!(clients(list, false), None);
+    assert_eq!(
+        clients(&format!("FORWARD -j DOCKER-USER; {list}"), true),
+        None
+    );
+}

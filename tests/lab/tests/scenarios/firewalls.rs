@@ -205,6 +205,36 @@ fn saved_docker_user_applies_without_docker_and_loses_stale_rules() {
 }
 
 #[test]
+fn docker_user_of_iptables_legacy_applies_without_docker() {
+    let Scene {
+        lab,
+        h1,
+        h2,
+        outside,
+        ..
+    } = &Scene::new("legacy-user");
+    let rules = format!(
+        "*filter\n:DOCKER-USER - [0:0]
+-A DOCKER-USER -s {} -j RETURN
+-A DOCKER-USER -i eth0 -j DROP\nCOMMIT\n",
+        h2.v4()
+    );
+    h1.run_with(&["iptables-legacy-restore"], rules.as_bytes())
+        .ok();
+    h1.up(&[]);
+    let web = h1.serve("web", &[]);
+    h1.publish_web();
+
+    let ask = ["ask", "tcp", &format!("{}:8080", h1.v4()), "--wait", "1"];
+    lab.wait("the listed client is served", 20, || h2.tool(&ask).is_ok());
+    assert!(!outside.tool(&ask).is_ok());
+    web.ask("tcp", &format!("{}:80", outside.v4())).ok();
+
+    h1.paste("iptables-legacy -F DOCKER-USER").ok();
+    lab.wait("all clients are served", 20, || outside.tool(&ask).is_ok());
+}
+
+#[test]
 fn one_rule_for_the_container_s_port_applies_to_remote_backends() {
     for is_unprivileged in [false, true] {
         let lab = Lab::new(if is_unprivileged {
