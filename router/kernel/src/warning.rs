@@ -69,6 +69,8 @@ pub enum KernelWarning {
     },
     /// weft can't apply a drop for incoming traffic to the IPv6 clients of published ports.
     InputRuleSkipped { chain: String },
+    /// A drop names one of Docker's bridges or its addresses, so it misses weft's published ports.
+    BridgeRuleSkipped { chain: String, bridge: String },
     /// A drop names a port that forwarded packets don't have, and weft can't apply it either.
     ForwardRuleSkipped {
         proto: Proto,
@@ -331,6 +333,11 @@ impl KernelWarning {
                 f,
                 "IPv6 clients of published ports bypass rules in chain {chain} that weft can't \
                  evaluate; to apply all rules: {RESPECT_FIREWALL}"
+            ),
+            KernelWarning::BridgeRuleSkipped { chain, bridge } => write!(
+                f,
+                "clients of published ports bypass a rule in chain {chain} that names {bridge} or \
+                 its addresses; to protect these ports too, repeat the rule for {HOST_VETH}"
             ),
             KernelWarning::ForwardRuleSkipped { proto, port, chain } => write!(
                 f,

@@ -48,6 +48,7 @@ const ERRORS: &[&str] = &[
     "tunnel-dropped",
 ];
 const NOTES: &[&str] = &[
+    "bridge-rule-skipped",
     "input-rule-skipped",
     "no-fast-path",
     "node-drained",

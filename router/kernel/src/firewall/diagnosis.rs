@@ -14,7 +14,7 @@ use super::openings::{Opening, Openings};
 use super::published::{Forms, Named, to_socket};
 use super::ranges::Ranges;
 use super::table::{Hook, Owner, Table, TableFamily, fates};
-use super::{Packet, RULE_COMMENT, saved};
+use super::{Packet, RULE_COMMENT, bypassed, saved};
 use crate::warning::{Advice, KernelWarning};
 
 /// Kubernetes' default range.
@@ -73,6 +73,10 @@ impl<'a> Diagnosis<'a> {
 
         self.check_skipped_input(needs);
         self.check_skipped_forward(needs);
+        for (chain, bridge) in bypassed::drops_for_bridges(self.tables, self.devices, needs) {
+            let note = KernelWarning::BridgeRuleSkipped { chain, bridge };
+            self.report.notes.push(note);
+        }
 
         let mut is_opened = true;
         for table in self.tables {

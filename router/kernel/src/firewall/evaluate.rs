@@ -28,7 +28,8 @@ pub(super) struct Dropped {
 /// The result of a base chain. Rules with unknown conditions count as not matching.
 #[derive(Debug, Default)]
 pub(super) struct Fate {
-    drops: Vec<(Dropped, Ranges)>,
+    /// Each drop with its clients.
+    pub(super) drops: Vec<(Dropped, Ranges)>,
     /// Rules with an unknown condition that can lead to a drop.
     pub(super) skipped: BTreeSet<Position>,
     /// Whether a rule with an unknown condition lets some of the dropped packets pass.

@@ -81,18 +81,32 @@ fn lower_bound(bounds: &BTreeSet<u128>, value: u128) -> u128 {
 
 impl Named {
     pub(super) fn at(tables: &[Table], hook: Hook) -> Self {
+        let packet = match hook {
+            Hook::Forward => Packet {
+                is_translated: true,
+                ..Packet::to_cluster(None, false)
+            },
+            _ => Packet::default(),
+        };
+        Self::for_packets(tables, hook, &packet)
+    }
+
+    /// Includes the rules for traffic that is forwarded to other devices than `weft0`.
+    pub(super) fn for_any_device(tables: &[Table]) -> Self {
+        let packet = Packet {
+            is_translated: true,
+            ..Packet::default()
+        };
+        Self::for_packets(tables, Hook::Forward, &packet)
+    }
+
+    fn for_packets(tables: &[Table], hook: Hook, like: &Packet) -> Self {
         let mut ports = BTreeSet::new();
         let mut destinations = BTreeSet::new();
         for is_v6 in [false, true] {
-            let packet = match hook {
-                Hook::Forward => Packet {
-                    is_translated: true,
-                    ..Packet::to_cluster(None, is_v6)
-                },
-                _ => Packet {
-                    is_v6,
-                    ..Packet::default()
-                },
+            let packet = Packet {
+                is_v6,
+                ..like.clone()
             };
             for (table, base) in bases(tables, hook, is_v6) {
                 for found in table.rules.reachable(&base.name, &packet) {
@@ -244,7 +258,7 @@ pub(super) fn to_socket(device: Option<&Device>, address: Option<IpAddr>, ports:
     }
 }
 
-fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges {
+pub(super) fn admitted(tables: &[Table], hook: Hook, packet: &Packet) -> Ranges {
     let fates = fates(tables, hook, packet).into_iter();
     fates.fold(Ranges::all(), |clients, (_, fate)| {
         clients.intersection(&fate.admitted())

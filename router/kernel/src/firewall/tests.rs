@@ -556,3 +556,43 @@ fn weft_applies_docker_user_of_iptables_legacy_until_docker_links_it() {
         None
     );
 }
+
+#[test]
+fn a_drop_that_names_only_a_bridge_is_a_note() {
+    let [uplink] = uplink();
+    let bridge = Device {
+        name: "br-1f2e3d4c5b6a".to_owned(),
+        addresses: vec!["172.18.0.1/16".parse().unwrap()],
+        ..Device::default()
+    };
+    let devices = [uplink, bridge];
+    let of_docker = "FORWARD -j DOCKER-USER; FORWARD -j DOCKER; FORWARD -o weft0 -j ACCEPT; \
+                     DOCKER ! -i docker0 -o docker0 -j DROP";
+    let list = "! -s 192.0.2.0/24 -j DROP";
+
+    for (rules, expected) in [
+        (format!("-o docker0 {list}"), "docker0"),
+        (format!("-o docker0 --dport 80 {list}"), "docker0"),
+        (format!("-o br-+ {list}"), "br-1f2e3d4c5b6a"),
+        (format!("-d 172.18.0.0/16 {list}"), "br-1f2e3d4c5b6a"),
+        (
+            "-o docker0 --match-set bans src -j DROP".to_owned(),
+            "docker0",
+        ),
+        (format!("-o docker0 --dport 443 {list}"), ""),
+        (
+            format!("-o docker0 {list}; DOCKER-USER -o weft0 {list}"),
+            "",
+        ),
+        (format!("-i eth0 {list}"), ""),
+        ("-i docker0 -j DROP".to_owned(), ""),
+    ] {
+        let table = table("DROP", &format!("{of_docker}; DOCKER-USER {rules}"));
+        let notes = diagnose(table, &publishing("10.47.0.2"), &devices, "").notes;
+        let bridges = notes.iter().filter_map(|note| match note {
+            KernelWarning::BridgeRuleSkipped { bridge, .. } => Some(bridge.as_str()),
+            _ => None,
+        });
+        assert_eq!(bridges.collect::<String>(), expected, "{rules}");
+    }
+}

@@ -235,6 +235,30 @@ fn docker_user_of_iptables_legacy_applies_without_docker() {
 }
 
 #[test]
+fn doctor_notes_a_drop_for_docker0_until_weft0_has_it_too() {
+    let lab = Lab::new("bridge-rule");
+    let host = lab.host("h1", &lab.subnet("a"));
+    let restrict = |device: &str| {
+        host.paste(&format!(
+            "iptables -A FORWARD -i eth0 -o {device} ! -s 203.0.113.0/24 -j DROP"
+        ))
+        .ok();
+    };
+    let is_noted = || {
+        host.weft(&["doctor", "--json"])
+            .stdout
+            .contains("bridge-rule-skipped")
+    };
+
+    restrict("docker0");
+    host.up(&[]);
+    let _web = host.serve_with("web", &["-p", "8080:80"]);
+    lab.wait("doctor has the note", 20, is_noted);
+    restrict("weft0");
+    lab.wait("the note ends", 20, || !is_noted());
+}
+
+#[test]
 fn one_rule_for_the_container_s_port_applies_to_remote_backends() {
     for is_unprivileged in [false, true] {
         let lab = Lab::new(if is_unprivileged {
