@@ -94,13 +94,9 @@ pub(super) fn notes(name: &str, service: &Service, members: &BTreeSet<NodeName>)
         }
     }
 
-    let keys = |mapping: &Value| {
-        Vec::from_iter(
-            mapping
-                .as_object()
-                .into_iter()
-                .flat_map(|m| m.keys().cloned()),
-        )
+    let keys = |mapping: &Value| -> Vec<String> {
+        let entries = mapping.as_object().into_iter().flatten();
+        entries.map(|(key, _)| key.clone()).collect()
     };
     let deploy = &service.source["deploy"];
     let mut ignored = keys(deploy);
