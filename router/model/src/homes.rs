@@ -17,6 +17,22 @@ use crate::{NodeId, NodeName};
 
 /// The copies of a project's services, by service.
 pub type ProjectCopies = BTreeMap<String, Copies>;
+/// The services in each member's file of a project.
+pub type ProjectFiles = BTreeMap<NodeId, Vec<ServiceDefinition>>;
+
+/// The hosts whose containers of a service this host's clients must not use.
+#[derive(Debug)]
+pub struct Spares {
+    announced: BTreeMap<HostPrefix, bool>,
+    /// For a host that has not announced its copy yet.
+    otherwise: bool,
+}
+
+impl Spares {
+    pub fn contains(&self, host: HostPrefix) -> bool {
+        *self.announced.get(&host).unwrap_or(&self.otherwise)
+    }
+}
 
 /// The copies of one service, as this host knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,14 +163,17 @@ impl Copies {
         if groups.is_empty() { first } else { None }
     }
 
-    /// Whether this host's clients must not use the containers on `host`.
-    pub fn is_spare(&self, host: HostPrefix) -> bool {
-        // The host may not have announced its copy yet.
-        let Some(HostCopy { copy, .. }) = self.all.iter().find(|one| one.host == host) else {
-            return self.has_data();
-        };
-        let is_used = copy.is_primary() && self.used_group() == Some(copy.group);
-        (copy.has_data || self.has_data()) && !is_used
+    pub fn spares(&self) -> Spares {
+        let has_data = self.has_data();
+        let used = self.used_group();
+        let announced = self.all.iter().map(|HostCopy { host, copy, .. }| {
+            let is_used = copy.is_primary() && used == Some(copy.group);
+            (*host, (copy.has_data || has_data) && !is_used)
+        });
+        Spares {
+            announced: announced.collect(),
+            otherwise: has_data,
+        }
     }
 }
 
@@ -172,9 +191,11 @@ impl View {
     fn copies_where(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<&str, ProjectCopies> {
         let mut projects: BTreeMap<&str, ProjectCopies> = BTreeMap::new();
         let mut announced = BTreeSet::new();
+        let members: BTreeMap<&NodeId, &Member> = self.members.iter().map(|m| (&m.id, m)).collect();
+        let prefixes: BTreeSet<HostPrefix> = members.keys().map(|id| (*id).into()).collect();
 
         for (node, part) in self.homes.iter().filter(|(_, p)| is_selected(&p.project)) {
-            let Some(member) = self.member(node) else {
+            let Some(member) = members.get(node) else {
                 continue;
             };
             announced.insert((node, &part.project));
@@ -188,7 +209,7 @@ impl View {
                 copies.uses.extend(entry.used.map(|used| HostUse {
                     local: *node == self.me,
                     used,
-                    is_lost: !self.has_member(used.host),
+                    is_lost: !prefixes.contains(&used.host),
                 }));
             }
         }
@@ -201,7 +222,7 @@ impl View {
             .filter(|(_, p)| is_selected(&p.project))
         {
             if !announced.contains(&(node, &part.project))
-                && let Some(member) = self.member(node)
+                && let Some(member) = members.get(node)
             {
                 let services = projects.entry(&part.project).or_default();
                 for service in part
@@ -224,29 +245,37 @@ impl View {
             .any(|member| member.id.0.starts_with(&host.0))
     }
 
-    /// Returns the services in each member's file of a project.
-    pub fn files_of(&self, project: &str) -> BTreeMap<NodeId, Vec<ServiceDefinition>> {
-        let mut files: BTreeMap<NodeId, Vec<ServiceDefinition>> = BTreeMap::new();
-        for (node, part) in self.files.iter().filter(|(_, p)| p.project == project) {
+    pub fn files_of(&self, project: &str) -> ProjectFiles {
+        let mut selected = self.files_where(|name| name == project);
+        selected.remove(project).unwrap_or_default()
+    }
+
+    /// Returns the files of the selected projects, by project.
+    pub fn files_where(&self, is_selected: impl Fn(&str) -> bool) -> BTreeMap<&str, ProjectFiles> {
+        let mut projects: BTreeMap<&str, ProjectFiles> = BTreeMap::new();
+        for (node, part) in self.files.iter().filter(|(_, p)| is_selected(&p.project)) {
+            let files = projects.entry(&part.project).or_default();
             files
                 .entry(*node)
                 .or_default()
                 .extend(part.services.iter().cloned());
         }
-        files
+        projects
     }
 
     /// Sets [`Endpoint::is_spare`](crate::objects::Endpoint) from the other fields. Projects that
     /// never used `weft compose` have no spares.
     pub fn mark_spares(&mut self) {
+        if self.homes.is_empty() {
+            return;
+        }
+
         let with_homes: BTreeSet<&str> = self.homes.iter().map(|(_, p)| &*p.project).collect();
         let mut by_tag = BTreeMap::new();
         for (project, services) in self.copies_where(|name| with_homes.contains(name)) {
-            let tagged = services.into_iter();
-            by_tag.extend(tagged.map(|(name, copies)| (service_tag(project, &name), copies)));
-        }
-        if by_tag.is_empty() {
-            return;
+            for (name, copies) in services {
+                by_tag.insert(service_tag(project, &name), copies.spares());
+            }
         }
 
         let away = self.away.iter_mut().map(|away| &mut away.endpoint);
@@ -256,12 +285,12 @@ impl View {
             .chain(&mut self.awaited)
             .chain(away)
         {
-            let copies = endpoint
+            let spares = endpoint
                 .labels
                 .get(SERVICE_TAG_LABEL)
                 .and_then(|tag| by_tag.get(tag));
             endpoint.is_spare =
-                copies.is_some_and(|copies| copies.is_spare((&endpoint.node).into()));
+                spares.is_some_and(|spares| spares.contains((&endpoint.node).into()));
         }
     }
 
@@ -278,7 +307,7 @@ impl View {
             .map(|service| service.name.as_str())
             .chain([name])
             .filter_map(|service| copies.get(service))
-            .any(|copies| copies.is_spare((&self.me).into()))
+            .any(|copies| copies.spares().contains((&self.me).into()))
     }
 }
 

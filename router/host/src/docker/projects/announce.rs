@@ -173,9 +173,16 @@ impl Driver {
         let held: Vec<HeldProject> = self.state.projects().held().values().cloned().collect();
         let changed = tokio::task::spawn_blocking(move || {
             let exists = |path: &str| Path::new(path).try_exists().unwrap_or(true);
-            let all = held
-                .into_iter()
-                .map(|project| (data_of(&project, &containers, exists), project));
+            let mut by_project: BTreeMap<_, Vec<_>> = BTreeMap::new();
+            for container in &containers {
+                let own = by_project.entry(container.project()).or_default();
+                own.push(container.clone());
+            }
+
+            let all = held.into_iter().map(|project| {
+                let own = by_project.get(&Some(project.name.as_str())).cloned();
+                (data_of(&project, &own.unwrap_or_default(), exists), project)
+            });
             all.filter(|(data, project)| *data != project.data)
                 .collect::<Vec<_>>()
         });

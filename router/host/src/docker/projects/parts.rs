@@ -63,18 +63,15 @@ pub(super) fn parts<'a>(
     parts.collect()
 }
 
-/// Returns the data of a project's services: that of their containers, and for services without
-/// any, the earlier directories that still exist.
+/// Returns the data of a project's services: that of the project's `containers`, and for services
+/// without any, the earlier directories that still exist.
 pub(super) fn data_of(
     project: &HeldProject,
     containers: &[Arc<Summary>],
     exists: impl Fn(&str) -> bool,
 ) -> BTreeMap<String, BTreeSet<String>> {
     let mut data: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    let own = containers
-        .iter()
-        .filter(|c| c.project() == Some(&project.name) && !c.is_one_off());
-    for container in own {
+    for container in containers.iter().filter(|c| !c.is_one_off()) {
         if let Some(service) = container.service() {
             let lasting = container.data.iter().filter(|mount| mount.is_lasting());
             let paths = lasting.map(|mount| mount.path.clone());

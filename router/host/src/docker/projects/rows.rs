@@ -47,6 +47,9 @@ fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOn
     let endpoints = view.endpoints.iter();
     let endpoints: Vec<&Endpoint> = endpoints.filter(|e| e.project() == Some(project)).collect();
 
+    let spares = copies.iter().map(|(name, all)| (name, all.spares()));
+    let spares: BTreeMap<_, _> = spares.collect();
+
     let mut rows = Vec::new();
     for (node, part) in view.parts_of(project) {
         let is_down = view
@@ -64,9 +67,9 @@ fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOn
                 },
                 has_volume: service.has_volume,
                 spare: service.state != ServiceState::Planned
-                    && copies
+                    && spares
                         .get(&service.name)
-                        .is_some_and(|copies| copies.is_spare(node.into())),
+                        .is_some_and(|spares| spares.contains(node.into())),
                 containers: containers(&endpoints, node, &service.name),
             });
         }

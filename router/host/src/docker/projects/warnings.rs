@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_model::NodeName;
-use weft_model::homes::{Copies, HostCopy, ProjectCopies, split_volumes};
+use weft_model::homes::{Copies, HostCopy, ProjectCopies, ProjectFiles, split_volumes};
 use weft_model::objects::CopyState;
 use weft_model::view::View;
 
@@ -13,15 +13,16 @@ use crate::warning::project::ProjectWarning;
 
 pub fn warnings(view: &View) -> Vec<DaemonWarning> {
     let mut warnings = Vec::new();
+    let mut all_files = view.files_where(|_| true);
     for (project, services) in view.copies() {
-        let files = view.files_of(project);
+        let files = all_files.remove(project).unwrap_or_default();
         for (service, copies) in &services {
             // Nobody misses lost data of a service that no host has in its file.
             if !copies.all.is_empty() || files.values().flatten().any(|one| one.name == *service) {
                 warnings.extend(of_service(project, service, copies));
             }
         }
-        warnings.extend(of_volumes(view, project, &services));
+        warnings.extend(of_volumes(files, project, &services));
     }
     warnings.into_iter().map(DaemonWarning::Project).collect()
 }
@@ -52,9 +53,10 @@ fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWa
         .filter(has_containers)
         .filter(|one| one.copy.has_data);
     let others = copies.all.iter().filter(|one| !one.copy.is_primary());
+    let unused = copies.spares();
     let spares = others
         .filter(has_containers)
-        .filter(|one| copies.is_spare(one.host));
+        .filter(|one| unused.contains(one.host));
 
     let spare = names(spares.clone());
     (is_divided || in_use.count() > 1 || !spare.is_empty()).then(|| ProjectWarning::SecondCopy {
@@ -66,7 +68,7 @@ fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWa
     })
 }
 
-fn of_volumes(view: &View, project: &str, services: &ProjectCopies) -> Vec<ProjectWarning> {
+fn of_volumes(files: ProjectFiles, project: &str, services: &ProjectCopies) -> Vec<ProjectWarning> {
     let hosts_of = |service: &str| {
         let homes = services.get(service).into_iter().flat_map(Copies::homes);
         homes
@@ -74,8 +76,9 @@ fn of_volumes(view: &View, project: &str, services: &ProjectCopies) -> Vec<Proje
             .map(|one| one.node.clone())
             .collect()
     };
-    let files = view.files_of(project).into_values();
-    let split = files.flat_map(|file| split_volumes(&file, hosts_of));
+    let mut files: Vec<_> = files.into_values().collect();
+    files.dedup();
+    let split = files.iter().flat_map(|file| split_volumes(file, hosts_of));
     let by_volume: BTreeMap<String, _> = split.map(|one| (one.volume.clone(), one)).collect();
 
     let warnings = by_volume.into_values().map(|mut split| {
