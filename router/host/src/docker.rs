@@ -8,7 +8,7 @@
 //! | `containers.rs`, `inspected.rs` | names and labels of containers, which requests lack |
 //! | `default_route.rs` | finds out through which of its networks a container reaches other hosts |
 //! | `scopes.rs`, `default_address.rs` | the addresses and hosts at which a container's ports open |
-//! | `stopped.rs`, `successors.rs` | addresses of stopped and of recreated containers |
+//! | `kept_addresses.rs`, `successors.rs` | addresses of stopped and of recreated containers |
 //! | `summarize.rs`, `sidecars.rs` | containers without an endpoint of their own |
 //! | `mounts.rs` | the mounts that hold data |
 //! | `projects.rs` | Compose projects: their networks, and their services on all hosts |
@@ -26,6 +26,7 @@ mod driver;
 pub mod engine;
 mod hosts_file;
 mod inspected;
+mod kept_addresses;
 mod messages;
 mod mounts;
 mod networks;
@@ -35,7 +36,6 @@ pub mod projects;
 mod scopes;
 mod sidecars;
 mod state;
-mod stopped;
 mod stored;
 mod successors;
 mod summarize;

@@ -12,8 +12,8 @@ use weft_model::{EndpointId, NetworkName};
 
 use super::Driver;
 use super::engine::Engine;
+use super::kept_addresses::ENDPOINT_NAME;
 use super::messages::Options;
-use super::stopped::ENDPOINT_NAME;
 use crate::containers::DriverEndpoints;
 
 /// How long the engine can take to answer for the containers that it is not starting.
