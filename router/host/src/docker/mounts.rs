@@ -8,9 +8,26 @@ use crate::engine::summary::DataMount;
 /// Label with the directory of a container's Compose project.
 pub(super) const PROJECT_DIRECTORY_LABEL: &str = "com.docker.compose.project.working_dir";
 /// Directories of the host that containers mount for other purposes than to store data.
-const SYSTEM_DIRECTORIES: [&str; 9] = [
-    "/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/tmp", "/usr", "/var/run",
+const SYSTEM_DIRECTORIES: [&str; 16] = [
+    "/dev",
+    "/etc",
+    "/lib",
+    "/proc",
+    "/run",
+    "/sys",
+    "/tmp",
+    "/usr/bin",
+    "/usr/include",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/libexec",
+    "/usr/sbin",
+    "/usr/share",
+    "/usr/src",
+    "/var/run",
 ];
+/// Directory in which udisks mounts disks.
+const MOUNTED_DISKS: &str = "/run/media";
 
 /// Whether a bind of this path can hold data, for a project in the directory `project`. Docker
 /// creates a directory for a path that does not exist. Blocks.
@@ -22,7 +39,8 @@ pub fn is_data_directory(path: &Path, project: &Path) -> bool {
     let is_of_system = SYSTEM_DIRECTORIES
         .iter()
         .any(|dir| path.starts_with(dir) && !is_of_project(dir));
-    !is_of_system && path != Path::new("/") && path.metadata().map_or(true, |found| found.is_dir())
+    let is_possible = path.starts_with(MOUNTED_DISKS) || (!is_of_system && path != Path::new("/"));
+    is_possible && path.metadata().map_or(true, |found| found.is_dir())
 }
 
 /// Blocks.
@@ -56,6 +74,9 @@ mod tests {
             ("bind", "/srv/immich/postgres", false, false),
             ("bind", "/etc/compose/shop/data", true, true),
             ("bind", "/etc/ssl", true, false),
+            ("bind", "/usr/share/zoneinfo", true, false),
+            ("bind", "/usr/local/mysql/data", true, true),
+            ("bind", "/run/media/ann/disk/postgres", true, true),
             ("bind", "/var", true, true),
             ("bind", "/bin/sh", true, false),
             ("bind", "/var/run/docker.sock", true, false),
