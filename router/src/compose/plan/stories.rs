@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use serde_json::json;
 
+use super::tests::up;
+use crate::compose::arguments::StartKind;
 use crate::compose::model::Model;
 use world::{HOSTS, World, model};
 
@@ -20,11 +22,16 @@ enum Act {
     FailedUp(&'static str),
     /// `up` without names, together with the next host.
     Race,
+    /// `scale db=1`, which is no request for a copy.
+    Scale,
     PlainUp,
     Stop,
     Down,
     DownWithVolumes,
     PlainDownWithVolumes,
+    Release,
+    RestartDaemon,
+    RestartEngine,
     SwitchOff,
     SwitchOn,
     Remove,
@@ -33,7 +40,7 @@ enum Act {
     Wait,
 }
 
-const ACTS: [Act; 20] = [
+const ACTS: [Act; 24] = [
     Act::Up(""),
     Act::Up(""),
     Act::Up("web"),
@@ -41,12 +48,16 @@ const ACTS: [Act; 20] = [
     Act::FailedUp(""),
     Act::FailedUp("db"),
     Act::Race,
+    Act::Scale,
     Act::PlainUp,
     Act::PlainUp,
     Act::Stop,
     Act::Down,
     Act::DownWithVolumes,
     Act::PlainDownWithVolumes,
+    Act::Release,
+    Act::RestartDaemon,
+    Act::RestartEngine,
     Act::SwitchOff,
     Act::SwitchOn,
     Act::SwitchOn,
@@ -60,6 +71,8 @@ const ACTS: [Act; 20] = [
 struct Judge {
     /// The data that a user has named, or has added a copy to, and that has not become stale.
     asked: BTreeSet<u32>,
+    /// All data that a user has ever named.
+    named: BTreeSet<u32>,
     /// The data that the clients of each host have last got.
     last: [BTreeSet<u32>; HOSTS],
 }
@@ -82,6 +95,21 @@ impl Judge {
         );
     }
 
+    /// Checks that clients still get their running copy, unless a user has named another one.
+    fn check_service(&self, world: &World, host: usize) {
+        let used = world.used_by(host);
+        for (at, other) in world.hosts.iter().enumerate() {
+            if let Some(data) = other.data
+                && other.runs_db()
+                && world.reaches(host, at)
+                && self.last[host].contains(&data)
+                && self.named.iter().all(|named| *named == data)
+            {
+                assert!(used.contains(&data), "clients of h{host} lost h{at}");
+            }
+        }
+    }
+
     /// Clients begin again if a user deletes their data, or the copy that was to replace it.
     fn delete(&mut self, data: u32) {
         for last in &mut self.last {
@@ -102,6 +130,7 @@ impl Story {
     fn settle(&mut self) {
         self.world
             .settle_with(|world, host| self.judge.check(world, host));
+        (0..HOSTS).for_each(|host| self.judge.check_service(&self.world, host));
     }
 
     fn up(&mut self, hosts: &[usize], named: &str, succeeds: bool) {
@@ -140,11 +169,20 @@ impl Story {
         if named == "db" {
             let own = world.hosts[hosts[0]].data;
             judge.asked.extend(beside.into_iter().chain(own));
+            judge.named.extend(own);
             assert!(
                 !succeeds || world.used_by(hosts[0]).contains(&own.unwrap()),
                 "the named copy is not used"
             );
         }
+    }
+
+    fn scale(&mut self, host: usize) {
+        let mut request = up(&self.model, "db");
+        request.kind = StartKind::Scale;
+        let plan = self.world.plan_of(host, &self.model, &request).unwrap();
+        assert!(self.world.claim(host, &plan));
+        self.world.start(host, "db");
     }
 
     fn wait(&mut self) {
@@ -181,6 +219,23 @@ impl Story {
             }
             _ if host.is_off => {}
             Act::SwitchOff => host.is_off = true,
+            Act::RestartDaemon => host.restart_daemon(),
+            Act::RestartEngine => {
+                host.is_engine_away = true;
+                self.settle();
+                // Unlike in `wait`, no copy becomes stale beside one whose state is unknown.
+                self.world.pass_time();
+                self.settle();
+                self.world.hosts[at].is_engine_away = false;
+            }
+            Act::Release => {
+                if let Some(data) = host.data {
+                    self.judge.delete(data);
+                }
+                self.judge.last[at].clear();
+                self.world.release(at);
+            }
+            Act::Scale => self.scale(at),
             Act::Split => host.side = 1,
             Act::Race if is_next_on => self.up(&[at, next], "", true),
             Act::Race => {}
@@ -211,7 +266,8 @@ impl Story {
 }
 
 fn run_stories(count: u32) {
-    let acts = prop::collection::vec((0..HOSTS, prop::sample::select(&ACTS[..])), 1..30);
+    let order = Just(Vec::from_iter(0..HOSTS)).prop_shuffle();
+    let acts = prop::collection::vec((0..HOSTS, prop::sample::select(&ACTS[..]), order), 1..36);
     let config = ProptestConfig {
         failure_persistence: None,
         ..ProptestConfig::with_cases(count)
@@ -223,7 +279,8 @@ fn run_stories(count: u32) {
             judge: Judge::default(),
             model: model(json!({"db": {"volumes": [{"type": "volume", "source": "data"}]}, "web": web})),
         };
-        for (host, act) in acts {
+        for (host, act, order) in acts {
+            story.world.order = order;
             story.act(host, act);
         }
     });

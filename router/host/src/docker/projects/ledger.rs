@@ -18,7 +18,7 @@ use weft_model::view::View;
 use entry::Entry;
 pub use entry::{Found, STALE_AFTER, Storage};
 
-/// Most projects of removed hosts that a host announces without having a part of them.
+/// Most projects with a missing home that a host announces without having a part of them.
 const MAX_LOST_PROJECTS: usize = 32;
 
 /// This host's containers by project and service.
@@ -264,12 +264,13 @@ impl Ledger {
             // A host that only forwards the project's ports has nothing to say, as long as all
             // hosts would make the same choice.
             if !is_held && !is_claiming && !project.has_copies() {
-                let is_lost = project.services.values().any(|entry| entry.is_lost(view));
+                let all = copies.get(name.as_str());
+                let mut entries = project.services.iter();
+                let is_lost = entries.any(|(service, entry)| {
+                    entry.misses_home(all.and_then(|all| all.get(service)))
+                });
                 lost_projects += usize::from(is_lost);
-                let mut services = copies
-                    .get(name.as_str())
-                    .into_iter()
-                    .flat_map(BTreeMap::values);
+                let mut services = all.into_iter().flat_map(BTreeMap::values);
                 let has_rivals = services.any(|one| one.has_data() && one.groups().len() > 1);
                 if !(has_rivals || (is_lost && lost_projects <= MAX_LOST_PROJECTS)) {
                     continue;
@@ -391,7 +392,7 @@ impl Project {
                 entry.expire_claim(facts.now, facts.is_running);
                 entry.retire_if_stale(copies, facts.now);
             }
-            entry.choose(copies, facts.view);
+            entry.choose(copies, facts.view, facts.now);
         }
 
         // That is all that the daemon sees of a plain `docker compose down -v`.

@@ -84,7 +84,7 @@ fn copies_from_before_the_upgrade_stay_in_use() {
     let mut world = World::new();
     world.inherit(0, &["db"]);
     world.inherit(1, &["db", "web"]);
-    world.settle_with(|world, host| assert_eq!(world.used_by(host).len(), 2));
+    world.settle_with(|world, host| assert_eq!(world.used_among(host, |_| true).len(), 2));
 
     world.down(0);
     world.pass_time();
@@ -227,5 +227,28 @@ fn renamed_database_does_not_start_empty_in_silence() {
     for (host, asks) in [(0, false), (1, true)] {
         let concerns = world.plan(host, &renamed, "").unwrap().concerns;
         assert_eq!(concerns.iter().any(Concern::needs_consent), asks);
+    }
+}
+
+#[test]
+fn returning_host_gets_the_requested_copy_in_any_order_of_records() {
+    let model = model(json!({"db": {"volumes": volume()}}));
+    for order in [[0, 2, 1, 3], [2, 0, 1, 3], [1, 2, 0, 3]] {
+        let mut world = World::new();
+        world.hosts[2].side = 1;
+        world.up(0, &model, "");
+        world.up(2, &model, "");
+        world.hosts[3].is_off = true;
+        world.down(0);
+        world.settle();
+        world.up(1, &model, "db");
+
+        world.hosts[2].side = 0;
+        world.settle();
+        world.hosts[3].is_off = false;
+        world.order = order.into();
+        let requested = BTreeSet::from_iter(world.hosts[1].data);
+        world.settle_with(|world, _| assert!(world.used_by(3).is_subset(&requested)));
+        assert_eq!(world.used_by(3), requested);
     }
 }

@@ -16,7 +16,7 @@ use weft_model::{AddressPlan, ClusterId, EndpointId, Generation, NodeId, PeerNum
 
 use crate::compose::model::Model;
 use crate::compose::plan::tests::up;
-use crate::compose::plan::{Plan, Refusal};
+use crate::compose::plan::{Plan, Refusal, Request};
 
 pub(super) const HOSTS: usize = 4;
 const PROJECT: &str = "shop";
@@ -32,6 +32,7 @@ pub(super) fn model(services: Value) -> Model {
 
 #[derive(Clone, Default, PartialEq)]
 struct Records {
+    version: u32,
     homes: Vec<ProjectHomes>,
     files: Vec<ProjectFile>,
     parts: Vec<ProjectPart>,
@@ -52,10 +53,14 @@ pub(super) struct Host {
     pub(super) side: usize,
     pub(super) is_off: bool,
     pub(super) is_removed: bool,
+    /// Its engine does not answer, although the containers run.
+    pub(super) is_engine_away: bool,
 }
 
 pub(super) struct World {
     pub(super) hosts: [Host; HOSTS],
+    /// The order in which the hosts' records arrive.
+    pub(super) order: Vec<usize>,
     now: Instant,
     counter: u32,
 }
@@ -99,6 +104,7 @@ impl World {
     pub(super) fn new() -> Self {
         Self {
             hosts: Default::default(),
+            order: (0..HOSTS).collect(),
             now: Instant::now(),
             counter: 0,
         }
@@ -146,11 +152,22 @@ impl World {
         view
     }
 
-    /// Returns the data that the clients of a host get. Endpoints spread faster than other records.
+    /// Whether a host has the last records of another one.
+    fn is_up_to_date(&self, me: usize, other: usize) -> bool {
+        self.hosts[me].known[other] == self.hosts[other].known[other]
+    }
+
+    /// Returns the data that the clients of a host get. A host writes the records of its endpoints
+    /// before its next pass.
     pub(super) fn used_by(&self, me: usize) -> BTreeSet<u32> {
+        self.used_among(me, |other| self.is_up_to_date(me, other))
+    }
+
+    /// `is_known` selects the hosts whose endpoints have arrived.
+    pub(super) fn used_among(&self, me: usize, is_known: impl Fn(usize) -> bool) -> BTreeSet<u32> {
         let mut view = self.view(me);
         for (at, host) in self.hosts.iter().enumerate() {
-            if host.runs_db() && self.reaches(me, at) {
+            if host.runs_db() && self.reaches(me, at) && is_known(at) {
                 let mut endpoint =
                     Endpoint::new(EndpointId([0; 8]), node(at), host.data.unwrap().into());
                 endpoint
@@ -212,7 +229,7 @@ impl World {
         host.ledger.update(&Facts {
             view: &view,
             held: &held,
-            found: Some(&found),
+            found: (!host.is_engine_away).then_some(&found),
             is_moving: false,
             volumes: Some(&volume(host.data.is_some())),
             is_running: &|_| false,
@@ -220,12 +237,24 @@ impl World {
             new_group,
         });
 
-        let records = Records {
+        let mut records = Records {
+            version: host.known[me].version,
             homes: host.ledger.homes(&view, &held, None),
             files: host.ledger.files(),
             parts: host.parts(),
         };
-        records != std::mem::replace(&mut host.known[me], records.clone())
+        let has_changed = records != host.known[me];
+        records.version += u32::from(has_changed);
+        host.known[me] = records;
+        has_changed
+    }
+
+    /// Returns newer records of `writer` from any host in reach, because gossip passes them on.
+    fn newer_records(&self, me: usize, writer: usize) -> Option<Records> {
+        let peers = (0..HOSTS).filter(|peer| self.reaches(me, *peer));
+        let all = peers.map(|peer| &self.hosts[peer].known[writer]);
+        let newest = all.max_by_key(|records| records.version)?;
+        (newest.version > self.hosts[me].known[writer].version).then(|| newest.clone())
     }
 
     /// Runs all daemons until nothing changes. `check` gets each host whose view has changed.
@@ -233,7 +262,13 @@ impl World {
         for _ in 0..10 {
             let mut has_changed = false;
             for host in 0..HOSTS {
-                self.receive(host);
+                for other in self.order.clone() {
+                    if let Some(records) = self.newer_records(host, other) {
+                        self.hosts[host].known[other] = records;
+                        check(self, host);
+                        has_changed |= self.pass(host);
+                    }
+                }
                 check(self, host);
                 has_changed |= self.pass(host);
             }
@@ -257,6 +292,7 @@ impl World {
         self.hosts[me].is_held = true;
         services.iter().for_each(|name| self.start(me, name));
         self.hosts[me].known[me].parts = self.hosts[me].parts();
+        (0..HOSTS).for_each(|host| self.receive(host));
     }
 
     pub(super) fn start(&mut self, me: usize, service: &str) {
@@ -273,7 +309,16 @@ impl World {
         model: &'a Model,
         named: &str,
     ) -> Result<Plan<'a>, Refusal> {
-        up(model, named).plan(model, &project_state(&self.view(me), PROJECT, true))
+        self.plan_of(me, model, &up(model, named))
+    }
+
+    pub(super) fn plan_of<'a>(
+        &self,
+        me: usize,
+        model: &'a Model,
+        request: &Request<'a>,
+    ) -> Result<Plan<'a>, Refusal> {
+        request.plan(model, &project_state(&self.view(me), PROJECT, true))
     }
 
     /// Returns false if the plan is outdated.
@@ -308,6 +353,17 @@ impl World {
     pub(super) fn down(&mut self, me: usize) {
         self.hosts[me].containers.clear();
         self.pass(me);
+    }
+
+    /// Takes a host's containers and data to a bridge, where the story does not follow them.
+    pub(super) fn release(&mut self, me: usize) {
+        let view = self.view(me);
+        let host = &mut self.hosts[me];
+        host.is_held = false;
+        host.data = None;
+        host.containers.clear();
+        self.pass(me);
+        self.hosts[me].ledger.release(PROJECT, &view);
     }
 
     pub(super) fn vacate(&mut self, me: usize) {

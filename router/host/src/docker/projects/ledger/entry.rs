@@ -12,6 +12,9 @@ use weft_model::view::View;
 /// How long a copy can be stopped while clients write to another one of its group. A restart takes
 /// less.
 pub const STALE_AFTER: Duration = Duration::from_secs(5);
+/// How long clients wait for the record of the copy that has made theirs spare. The records of two
+/// hosts arrive in any order.
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a claim outlasts its command. The engine's events can arrive after the command's end.
 const CLAIM_GRACE: Duration = Duration::from_secs(2);
 
@@ -66,6 +69,9 @@ pub(super) struct Entry {
     withstood: u32,
     #[serde(skip)]
     outdated_since: Option<Instant>,
+    /// When the copy of this host's clients became spare, while its successor is unknown.
+    #[serde(skip)]
+    abandoned_since: Option<Instant>,
 }
 
 /// The copy that a command is about to start.
@@ -110,7 +116,7 @@ impl Entry {
     }
 
     pub(super) fn has_timer(&self) -> bool {
-        self.claim.is_some() || self.outdated_since.is_some()
+        self.claim.is_some() || self.outdated_since.is_some() || self.abandoned_since.is_some()
     }
 
     pub(super) fn has_volumes(&self) -> bool {
@@ -125,6 +131,13 @@ impl Entry {
 
     pub(super) fn is_lost(&self, view: &View) -> bool {
         self.used.is_some_and(|used| !view.has_member(used.host))
+    }
+
+    /// Whether this host's clients wait for a group that has no home.
+    pub(super) fn misses_home(&self, copies: Option<&Copies>) -> bool {
+        let mut homes = copies.into_iter().flat_map(Copies::primaries);
+        self.used
+            .is_some_and(|used| homes.all(|one| one.copy.group != used.group))
     }
 
     pub(super) fn home(&self) -> Option<ServiceCopy> {
@@ -321,7 +334,8 @@ impl Entry {
     }
 
     /// Selects the group for this host's clients.
-    pub(super) fn choose(&mut self, copies: &Copies, view: &View) {
+    pub(super) fn choose(&mut self, copies: &Copies, view: &View, now: Instant) {
+        let since = self.abandoned_since.take().unwrap_or(now);
         if let Some(UsedGroup { group, .. }) = self.used
             && self.claim.is_none()
         {
@@ -358,10 +372,19 @@ impl Entry {
                 let present = own.max_by_key(order);
                 let rank = present.map_or(used.rank, |one| one.copy.rank);
                 let requested = latest.filter(|one| one.copy.rank > rank.max(self.withstood));
+                let is_given_up =
+                    |one: &HostCopy| !one.copy.is_primary() && one.copy.group == used.group;
+                let is_successor_due = copies.all.iter().any(is_given_up)
+                    && latest.is_none_or(|one| one.copy.rank <= used.rank)
+                    && now - since < SUCCESSOR_TIMEOUT;
                 match present {
                     Some(_) => requested.or(present),
                     // Nobody has given this data up, so only a request replaces it.
                     None if self.is_lost(view) && requested.is_none() => return,
+                    None if is_successor_due => {
+                        self.abandoned_since = Some(since);
+                        return;
+                    }
                     None => latest,
                 }
             }
