@@ -79,6 +79,11 @@ impl ServiceCopy {
         }
     }
 
+    /// Whether neither containers nor data are left of it.
+    pub fn is_vacant(&self) -> bool {
+        self.state == CopyState::Removed && !self.has_data
+    }
+
     /// Whether it is a home even if the service has data.
     pub fn is_primary(&self) -> bool {
         matches!(self.role, CopyRole::First | CopyRole::Requested)
@@ -140,6 +145,14 @@ impl Copies {
             Some(group) if groups.contains(&group) => false,
             _ => lost.any(|one| one.local || groups.is_empty()),
         }
+    }
+
+    /// Whether `own` has containers without data, and the other hosts have only vacant homes. Such
+    /// a copy becomes the home if the service gets data, because clients have no other.
+    pub fn is_last_in_use(&self, own: &ServiceCopy) -> bool {
+        let has_containers = !matches!(own.state, CopyState::Planned | CopyState::Removed);
+        let mut others = self.primaries().filter(|one| !one.local);
+        has_containers && !own.has_data && !self.is_lost() && others.all(|one| one.copy.is_vacant())
     }
 
     /// Returns the group that this host's clients use. Of several groups, they use none until this

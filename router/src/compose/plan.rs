@@ -357,10 +357,9 @@ impl<'a> Planner<'a> {
             copies,
         };
 
-        let is_replica = step
-            .copies
-            .own()
-            .is_some_and(|own| own.copy.role == CopyRole::Replica);
+        let is_replica = step.copies.own().is_some_and(|own| {
+            own.copy.role == CopyRole::Replica && !step.copies.is_last_in_use(&own.copy)
+        });
         let unnamed = match step.own_home() {
             _ if self.request.on_bridges.contains(name) => Decision::FromBridge,
             // The file has got a volume since this copy was added.

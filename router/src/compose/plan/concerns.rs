@@ -193,13 +193,14 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
         return None;
     }
 
-    let exists = |one: &HostCopy| one.copy.is_primary() && one.copy.state != CopyState::Planned;
+    let is_rival = |one: &HostCopy| one.copy.is_primary() && !one.copy.is_vacant();
+    let exists = |one: &HostCopy| is_rival(one) && one.copy.state != CopyState::Planned;
     let is_working = |one: &HostCopy| one.is_active() || one.copy.state == CopyState::Planned;
     let works_there = step.other_homes().any(is_working);
     let own = step.own_home();
     let is_divided = own.is_some_and(|own| {
         step.other_homes()
-            .any(|one| one.copy.is_primary() && one.copy.group != own.copy.group)
+            .any(|one| is_rival(one) && one.copy.group != own.copy.group)
     });
     let mut volumes = planner.model.volume_names(name);
     // Compose creates all volumes of the file, so only those from before weft indicate data.
@@ -240,6 +241,7 @@ fn of_place(planner: &Planner<'_>, step: &Step) -> Option<(Kind, String)> {
     if step.has_data {
         let misplaced = step
             .other_homes()
+            .filter(|one| !one.copy.is_vacant() || !step.decision.starts_here())
             .map(|one| &one.node)
             .filter(|host| !step.allows(host));
         let hosts = if is_excluded {

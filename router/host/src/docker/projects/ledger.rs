@@ -390,6 +390,7 @@ impl Project {
                     None => is_data_deleted |= entry.observe_absence(facts.volumes),
                 }
                 entry.expire_claim(facts.now, facts.is_running);
+                entry.yield_to_data(copies);
                 entry.retire_if_stale(copies, facts.now);
             }
             entry.choose(copies, facts.view, facts.now);

@@ -45,7 +45,7 @@ fn of_service(project: &str, service: &str, copies: &Copies) -> Option<ProjectWa
 
     let homes = copies
         .primaries()
-        .filter(|one| one.copy.state != CopyState::Planned);
+        .filter(|one| one.copy.state != CopyState::Planned && !one.copy.is_vacant());
     let groups: BTreeSet<u32> = homes.clone().map(|one| one.copy.group).collect();
     let is_divided = copies.has_data() && groups.len() > 1;
     let in_use = homes

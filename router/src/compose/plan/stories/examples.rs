@@ -252,3 +252,29 @@ fn returning_host_gets_the_requested_copy_in_any_order_of_records() {
         assert_eq!(world.used_by(3), requested);
     }
 }
+
+#[test]
+fn service_that_has_moved_without_data_keeps_its_clients_when_it_gets_a_volume() {
+    for (deploy, is_first_host_off) in [(json!({}), false), (json!({}), true), (on("== h1"), false)]
+    {
+        let mut world = World::new();
+        world.has_volume = false;
+        world.up(0, &model(json!({"db": {}})), "");
+        world.down(0);
+        world.settle();
+        world.up(1, &model(json!({"db": {"deploy": deploy}})), "");
+
+        world.hosts[0].is_off = is_first_host_off;
+        world.has_volume = true;
+        let model = model(json!({"db": {"volumes": volume(), "deploy": deploy}}));
+        assert_eq!(world.up(1, &model, ""), ("db".to_owned(), String::new()));
+        assert_eq!(status(&world), "");
+        let data = BTreeSet::from_iter(world.hosts[1].data);
+        assert!((1..3).all(|host| world.used_by(host) == data));
+
+        world.hosts[0].is_off = false;
+        world.settle();
+        assert_eq!(world.up(0, &model, "").0, "");
+        assert_eq!(world.used_by(0), data);
+    }
+}

@@ -59,6 +59,8 @@ pub(super) struct Host {
 
 pub(super) struct World {
     pub(super) hosts: [Host; HOSTS],
+    /// New containers of `db` get a volume.
+    pub(super) has_volume: bool,
     /// The order in which the hosts' records arrive.
     pub(super) order: Vec<usize>,
     now: Instant,
@@ -90,7 +92,7 @@ impl Host {
             name: name.to_owned(),
             aliases: Vec::new(),
             state,
-            has_volume: name == "db" && state != ServiceState::Removed,
+            has_volume: name == "db" && self.data.is_some() && state != ServiceState::Removed,
         });
         if self.is_held {
             ProjectPart::split(PROJECT, [], services)
@@ -104,6 +106,7 @@ impl World {
     pub(super) fn new() -> Self {
         Self {
             hosts: Default::default(),
+            has_volume: true,
             order: (0..HOSTS).collect(),
             now: Instant::now(),
             counter: 0,
@@ -205,7 +208,7 @@ impl World {
         let volume = |exists: bool| BTreeSet::from_iter(exists.then(|| "data".to_owned()));
         let services = host.containers.iter().map(|(name, &is_running)| {
             let storage = Storage {
-                volumes: volume(name == "db"),
+                volumes: volume(name == "db" && host.data.is_some()),
                 has_directory: false,
             };
             (
@@ -298,7 +301,7 @@ impl World {
     pub(super) fn start(&mut self, me: usize, service: &str) {
         let empty = self.number();
         self.hosts[me].containers.insert(service.to_owned(), true);
-        if service == "db" {
+        if service == "db" && self.has_volume {
             self.hosts[me].data.get_or_insert(empty);
         }
     }

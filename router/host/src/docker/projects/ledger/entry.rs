@@ -230,6 +230,9 @@ impl Entry {
         let role = match known.map(|copy| copy.role) {
             _ if found.is_replicated => CopyRole::Requested,
             Some(role @ (CopyRole::First | CopyRole::Requested)) => role,
+            _ if has_data && self.copy.is_some_and(|own| copies.is_last_in_use(&own)) => {
+                CopyRole::First
+            }
             // Its data is empty or stale, whatever has become of the home.
             Some(CopyRole::Spare) if has_data => CopyRole::Spare,
             _ if !is_taken => CopyRole::First,
@@ -307,6 +310,16 @@ impl Entry {
         }
     }
 
+    /// Ends a home of which nothing is left, once the service has data on another host.
+    pub(super) fn yield_to_data(&mut self, copies: &Copies) {
+        let mut others = other_homes(copies).map(|one| one.copy);
+        if self.storage.is_empty()
+            && others.any(|copy| copy.has_data && copy.state != CopyState::Planned)
+        {
+            self.copy.take_if(|own| own.is_vacant());
+        }
+    }
+
     pub(super) fn forget_loss(&mut self, view: &View) {
         if self.is_lost(view) {
             self.used = None;
@@ -364,7 +377,8 @@ impl Entry {
 
         let homes = other_homes(copies).filter(|one| one.copy.state != CopyState::Planned);
         let order = |one: &&HostCopy| (one.copy.rank, one.copy.group, one.host);
-        let latest = homes.clone().max_by_key(order);
+        let occupied = homes.clone().filter(|one| !one.copy.is_vacant());
+        let latest = occupied.max_by_key(order);
         let chosen = match self.used {
             None => latest,
             Some(used) => {
