@@ -51,12 +51,15 @@ pub(crate) struct DataMount {
 }
 
 impl DataMount {
-    /// Whether a new container of its service would get it again. The engine names an anonymous
-    /// volume by a random id.
+    /// Whether a new container of its service would get it again.
     pub(crate) fn is_lasting(&self) -> bool {
-        let is_id = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
-        !self.volume.as_deref().is_some_and(is_id)
+        !self.volume.as_deref().is_some_and(is_anonymous)
     }
+}
+
+/// The engine names an anonymous volume by a random id.
+pub(crate) fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// A container in one of the engine's networks.

@@ -109,7 +109,7 @@ impl Driver {
         self.announce(false).await
     }
 
-    async fn announce(&self, checks_volumes: bool) -> Result<(), ApiError> {
+    pub(super) async fn announce(&self, checks_volumes: bool) -> Result<(), ApiError> {
         let _one_at_a_time = self.state.announcing.lock().await;
         let containers = match self.private.listing() {
             Listing::Pending => return Ok(()),

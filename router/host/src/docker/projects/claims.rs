@@ -143,7 +143,7 @@ impl Driver {
             ));
         }
 
-        self.announce_projects().await?;
+        self.announce(true).await?;
         let view = self.core.current_view()?;
         let held = self.state.projects().held().get(&request.project).cloned();
         let with_rest = held.unwrap_or_default().data.into_keys().collect();

@@ -195,7 +195,8 @@ impl Ledger {
     }
 
     /// Returns the services that keep their home although the request is for their data too.
-    /// `with_rest` are those whose data still exists, as that in directories does.
+    /// `with_rest` are those whose directories still exist. The last update must have had the
+    /// engine's volumes, because those of a plugin have no directory.
     pub fn vacate(
         &mut self,
         request: &VacateRequest,
@@ -220,7 +221,8 @@ impl Ledger {
         for (name, entry) in entries
             .filter(|(name, _)| request.services.is_empty() || request.services.contains(*name))
         {
-            entry.vacate(request.with_data && !with_rest.contains(name));
+            let has_rest = with_rest.contains(name) || entry.has_named_volume();
+            entry.vacate(request.with_data && !has_rest);
             if let Some(copies) = all.get(name) {
                 entry.yield_to_group(copies);
             }

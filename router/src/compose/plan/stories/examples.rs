@@ -278,3 +278,12 @@ fn service_that_has_moved_without_data_keeps_its_clients_when_it_gets_a_volume()
         assert_eq!(world.used_by(0), data);
     }
 }
+
+#[test]
+fn external_volume_of_a_plugin_keeps_its_home_through_down_v() {
+    let (mut world, model) = shop();
+    world.down(0);
+    world.vacate(0);
+    world.settle();
+    assert_eq!(world.up(1, &model, "").0, "cron web");
+}

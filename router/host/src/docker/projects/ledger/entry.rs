@@ -9,6 +9,8 @@ use weft_model::homes::{Copies, HostCopy};
 use weft_model::objects::{CopyRole, CopyState, ServiceCopy, UsedGroup};
 use weft_model::view::View;
 
+use crate::engine::summary::is_anonymous;
+
 /// How long a copy can be stopped while clients write to another one of its group. A restart takes
 /// less.
 pub const STALE_AFTER: Duration = Duration::from_secs(5);
@@ -121,6 +123,10 @@ impl Entry {
 
     pub(super) fn has_volumes(&self) -> bool {
         self.copy.is_some() && !self.storage.volumes.is_empty()
+    }
+
+    pub(super) fn has_named_volume(&self) -> bool {
+        !self.storage.volumes.iter().all(|name| is_anonymous(name))
     }
 
     /// Returns the service by whose names and ports clients reach this data, and the data.
