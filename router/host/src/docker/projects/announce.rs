@@ -272,10 +272,37 @@ fn own_records(view: &View) -> Vec<Announcement> {
 }
 
 fn with_unknown_states(mut parts: Vec<ProjectPart>) -> Vec<ProjectPart> {
+    // The next daemon would take such a row for a copy of an older weft, and so for a home.
+    for part in &mut parts {
+        part.services.retain(|s| s.state != ServiceState::Planned);
+    }
     for service in parts.iter_mut().flat_map(|part| &mut part.services) {
         if service.state != ServiceState::Removed {
             service.state = ServiceState::Unknown;
         }
     }
     parts
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_model::objects::ProjectService;
+
+    use super::*;
+
+    #[test]
+    fn planned_service_does_not_count_as_existing_while_the_engine_is_away() {
+        let states = [ServiceState::Planned, ServiceState::Running];
+        let services = ["db", "web"].into_iter().zip(states);
+        let services = services.map(|(name, state)| ProjectService {
+            name: name.to_owned(),
+            aliases: Vec::new(),
+            state,
+            has_volume: false,
+        });
+
+        let parts = with_unknown_states(ProjectPart::split("shop", [], services));
+        let rows = Vec::from_iter(parts[0].services.iter().map(|s| (&*s.name, s.state)));
+        assert_eq!(rows, [("web", ServiceState::Unknown)]);
+    }
 }
