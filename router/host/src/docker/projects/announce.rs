@@ -170,7 +170,8 @@ impl Driver {
     /// `docker compose down`.
     async fn remember_data(&self) {
         let containers = self.private.summaries();
-        let held: Vec<HeldProject> = self.state.projects().held().values().cloned().collect();
+        let mut held: Vec<HeldProject> = self.state.projects().held().values().cloned().collect();
+        held.retain(|project| !project.is_released);
         let changed = tokio::task::spawn_blocking(move || {
             let exists = |path: &str| Path::new(path).try_exists().unwrap_or(true);
             let mut by_project: BTreeMap<_, Vec<_>> = BTreeMap::new();
@@ -189,7 +190,9 @@ impl Driver {
 
         for (data, HeldProject { name, .. }) in changed.await.unwrap_or_default() {
             let mut state = self.state.projects();
-            if let Some(project) = state.held().get(&name).cloned() {
+            if let Some(project) = state.held().get(&name).cloned()
+                && !project.is_released
+            {
                 let batch = state.set_held(&name, Some(HeldProject { data, ..project }));
                 self.disk.write(None, batch);
             }

@@ -11,6 +11,7 @@ use weft_model::objects::{Announcement, ServiceState};
 use weft_model::view::View;
 
 use super::ledger::{Facts, FoundProjects, Ledger, Project};
+use super::parts::is_in_cluster;
 use crate::docker::stored::{read_rows, replace_rows};
 use crate::engine::summary::Summary;
 
@@ -88,7 +89,7 @@ fn by_service(containers: &[Arc<Summary>], held: &BTreeMap<String, HeldProject>)
         let services = projects.entry(project.to_owned()).or_default();
         let found = services.entry(service.to_owned()).or_default();
 
-        found.is_on_weft |= container.on_weft().next().is_some() || held.contains_key(project);
+        found.is_on_weft |= is_in_cluster(container, held);
         found.is_running |= container.state.is_running();
         found.is_waiting |= container.is_restarting || container.state == ServiceState::Created;
         found.is_replicated |= container.is_replicated();

@@ -14,8 +14,14 @@ const MAX_ALIAS_BYTES: usize = 400;
 
 type Services<'a> = BTreeMap<&'a str, ProjectService>;
 
-/// Returns the records for all containers that are in one of weft's networks, or belong to a held
-/// project.
+/// Whether a container counts for its project on all hosts. In a held project, that includes those
+/// without one of weft's networks, such as sidecars.
+pub(super) fn is_in_cluster(container: &Summary, held: &BTreeMap<String, HeldProject>) -> bool {
+    let project = container.project().and_then(|name| held.get(name));
+    container.on_weft().next().is_some() || project.is_some_and(|project| !project.is_released)
+}
+
+/// Returns the records for all containers that are [in the cluster](is_in_cluster).
 pub(super) fn parts<'a>(
     containers: &'a [Arc<Summary>],
     held: &'a BTreeMap<String, HeldProject>,
@@ -26,7 +32,7 @@ pub(super) fn parts<'a>(
 
     for container in containers.iter().filter(|c| !c.is_one_off()) {
         if let Some((project, name)) = container.project().zip(container.service())
-            && (container.on_weft().next().is_some() || held.contains_key(project))
+            && is_in_cluster(container, held)
         {
             let service = projects.entry(project).or_default().entry(name);
             add_container(
@@ -186,6 +192,19 @@ mod tests {
         db.networks.clear();
         assert_eq!(states(vec![db.clone()], &[], &[]), [""; 0]);
         assert_eq!(states(vec![db], &["shop"], &[]), ["db exited (3)"]);
+    }
+
+    #[test]
+    fn release_ends_the_homes_on_bridges_although_a_shared_network_stays() {
+        let project = HeldProject {
+            is_released: true,
+            ..HeldProject::default()
+        };
+        let held = BTreeMap::from([("shop".to_owned(), project)]);
+        let mut db = Summary::of_service("shop", "db", ServiceState::Running);
+        assert!(is_in_cluster(&db, &held));
+        db.networks.clear();
+        assert!(!is_in_cluster(&db, &held));
     }
 
     #[test]

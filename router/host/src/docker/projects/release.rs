@@ -29,6 +29,7 @@ impl<'a> Release<'a> {
             kept: BTreeMap::new(),
             remaining: HeldProject {
                 name: request.project.clone(),
+                is_released: true,
                 ..HeldProject::default()
             },
         };
@@ -132,6 +133,7 @@ mod tests {
         let release = Release::of(&leave_shop(false), &held, &containers);
         assert!(release.bridges.is_empty());
         assert_eq!(release.remaining.networks.len(), 1);
+        assert!(release.remaining.is_released);
 
         let release = Release::of(&leave_shop(true), &held, &containers);
         assert!(release.bridges[network.as_str()].is_some());
