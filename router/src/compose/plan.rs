@@ -345,6 +345,14 @@ impl<'a> Planner<'a> {
             .is_none_or(|homes| step.allows(&homes.node))
     }
 
+    /// Whether the service moves from a bridge on which it had clients. A spare has none, also in a
+    /// bridge that plain Compose has created for a new network of the file.
+    fn brings_clients(&self, name: &String, step: &Step) -> bool {
+        let own = step.copies.own().map(|own| own.copy);
+        let is_spare = own.is_some_and(|own| own.role == CopyRole::Spare && own.has_data);
+        self.request.on_bridges.contains(name) && !is_spare
+    }
+
     fn step(&self, name: &String) -> Step {
         let service = &self.model.services[name];
         let copies = self.copies(name);
@@ -361,7 +369,7 @@ impl<'a> Planner<'a> {
             own.copy.role == CopyRole::Replica && !step.copies.is_last_in_use(&own.copy)
         });
         let unnamed = match step.own_home() {
-            _ if self.request.on_bridges.contains(name) => Decision::FromBridge,
+            _ if self.brings_clients(name, &step) => Decision::FromBridge,
             // The file has got a volume since this copy was added.
             _ if is_replica && step.has_data && step.copies.primaries().next().is_some() => {
                 Decision::Spare
@@ -466,7 +474,7 @@ impl<'a> Planner<'a> {
                 .is_some_and(|own| own.copy.state == CopyState::Planned);
             let role = match step.decision {
                 Decision::Named => CopyRole::Requested,
-                _ if self.request.on_bridges.contains(name) => CopyRole::First,
+                _ if self.brings_clients(name, step) => CopyRole::First,
                 Decision::First => CopyRole::First,
                 // The earlier command may fail, which ends its claim.
                 Decision::AtHome if is_planned => CopyRole::First,

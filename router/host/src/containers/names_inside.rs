@@ -523,7 +523,10 @@ impl OtherServers for OriginalServers {
             let server = self.podman_server().await?;
             return Some((name.to_owned(), (server, 53).into()));
         }
-        let network = self.private.find(self.number, name).await?;
+        let network = self
+            .private
+            .find(self.number, name, || (self.view)())
+            .await?;
         Some((format!("{name}.{network}"), (ENGINE_RESOLVER, 53).into()))
     }
 

@@ -13,6 +13,8 @@ use tokio::sync::watch;
 use weft_dns::zone::Project;
 use weft_model::Label;
 use weft_model::compose::HeldProject;
+use weft_model::objects::query_name;
+use weft_model::view::View;
 
 use super::project_names::{ProjectNames, Remembered};
 use crate::engine::summary::Summary;
@@ -50,6 +52,8 @@ struct Inner {
     destroyed: BTreeMap<String, u64>,
     listing: Listing,
     projects: ProjectNames,
+    /// Projects whose homes apply in all of their networks.
+    with_homes: BTreeSet<String>,
 }
 
 /// How much of the engine's containers is known.
@@ -114,24 +118,35 @@ impl PrivateNames {
 
     /// Waits until the result of [`Self::network_with`] is known. If the engine doesn't answer,
     /// returns `None` after a timeout.
-    pub(crate) async fn find(&self, netns: u64, name: &str) -> Option<String> {
+    pub(crate) async fn find(
+        &self,
+        netns: u64,
+        name: &str,
+        view: impl FnOnce() -> Arc<View>,
+    ) -> Option<String> {
         let mut changes = self.0.subscribe();
         let known = changes.wait_for(|inner| inner.network_with(netns, name).is_ready());
         let _ = tokio::time::timeout(INSPECTION_TIMEOUT, known).await;
 
-        match self.network_with(netns, name) {
-            Poll::Ready(network) => network,
-            Poll::Pending => None,
-        }
+        let Poll::Ready(Some(network)) = self.network_with(netns, name) else {
+            return None;
+        };
+        let view = view();
+        let is_spare = self.0.borrow().is_of_spare(&view, netns, &network, name);
+        (!is_spare).then_some(network)
     }
 
     /// Returns the private network in which a container finds this name, and the ids of the
     /// containers that have it there. Doesn't wait for inspections.
-    pub fn found(&self, netns: u64, name: &str) -> Option<(String, Vec<String>)> {
+    pub fn found(&self, netns: u64, name: &str, view: &View) -> Option<(String, Vec<String>)> {
         let inner = self.0.borrow();
         let Poll::Ready(Some(network)) = inner.network_with(netns, name) else {
             return None;
         };
+
+        if inner.is_of_spare(view, netns, &network, name) {
+            return None;
+        }
 
         let name = name.to_lowercase();
         let ids = inner.owners(&network, &name).cloned().collect();
@@ -208,7 +223,11 @@ impl PrivateNames {
 
     pub(crate) fn set_held<'a>(&self, held: impl Iterator<Item = &'a HeldProject>) {
         self.0.send_modify(|inner| {
-            inner.projects.set_held(held);
+            let held: Vec<&HeldProject> = held.collect();
+            let with_homes = held.iter().filter(|project| !project.is_released);
+            inner.with_homes = with_homes.map(|project| project.name.clone()).collect();
+
+            inner.projects.set_held(held.into_iter());
             for project in inner.projects.projects() {
                 inner.update_project(&project);
             }
@@ -446,6 +465,33 @@ impl Inner {
         } else {
             Poll::Pending
         }
+    }
+
+    /// Whether a name in a private network is that of a spare copy. A spare has no names in any
+    /// network, so the cluster's names apply.
+    fn is_of_spare(&self, view: &View, netns: u64, network: &str, name: &str) -> bool {
+        let id = self.namespaces.get(&netns);
+        let Some(client) = id.and_then(|id| self.containers.get(id)) else {
+            return false;
+        };
+        let is_spare = |project: Option<&str>, name: Option<&str>| {
+            project.zip(name).is_some_and(|(project, name)| {
+                self.with_homes.contains(project) && view.is_spare_here(project, name)
+            })
+        };
+
+        let name = name.to_lowercase();
+        let linked = client.links.get(&(network.to_owned(), name.clone()));
+        let name = linked.map_or(name, |target| target.to_lowercase());
+        let mut owners = self.owners(network, &name).peekable();
+        if owners.peek().is_none() {
+            // The container is removed.
+            return is_spare(client.project(), Some(&query_name(&name)));
+        }
+        owners.all(|id| {
+            let owner = self.containers.get(id).and_then(|c| c.summary.as_ref());
+            owner.is_some_and(|owner| is_spare(owner.project(), owner.service()))
+        })
     }
 
     /// Whether the container with this name is known not to be in a network. Compose sets a link in

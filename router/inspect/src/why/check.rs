@@ -437,7 +437,11 @@ impl End {
         };
 
         let netns = weft_kernel::netns_number(netns.as_fd()).ok()?;
-        let (network, ids) = self.tracer.names_inside.private.found(netns, name)?;
+        let (network, ids) = self
+            .tracer
+            .names_inside
+            .private
+            .found(netns, name, &self.view)?;
         let receiver = endpoint_at(&self.view, to);
         let receiver =
             receiver.and_then(|endpoint| self.tracer.containers.driver.container(&endpoint.id));

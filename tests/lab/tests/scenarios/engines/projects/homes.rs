@@ -276,3 +276,25 @@ fn links_follow_the_home_and_never_lead_to_a_spare() {
     uses_only(&engines, one, "db-h2");
     assert_eq!(one.finds("web", "sql"), "db-h2");
 }
+
+#[test]
+fn spare_gets_no_clients_through_the_bridge_of_a_new_network() {
+    let engines = two_hosts("homes-new-network");
+    let [_, two] = &shop(&engines);
+    let file = SHOP.replace(
+        "image: server,",
+        "image: server, networks: [default, back],",
+    );
+    // Docker would try to publish the spare's port on the bridge, and not start it.
+    let file = file.replace(", ports: ['5432:80']", "");
+    let file = format!("{file}\nnetworks: {{ default: {{}}, back: {{}} }}");
+    Project::new(&two.host, "shop", &file);
+
+    two.run("docker compose up -d").ok();
+    assert_eq!(two.driver("back"), "bridge");
+    uses_only(&engines, two, "db-h1");
+
+    two.run("weft compose up -d").ok();
+    assert_eq!(two.driver("back"), "weft");
+    uses_only(&engines, two, "db-h1");
+}
