@@ -16,10 +16,11 @@ use weft_model::compose::{
     LeaveRequest, Left, Moved,
 };
 use weft_model::objects::compose_network;
+use weft_model::ports::{assign, claims};
 use weft_model::{ErrorKind, NetworkName};
 
 use super::moving::{Move, strangers};
-use super::release::Release;
+use super::release::{Release, check_ports};
 use super::snapshot::Snapshot;
 use crate::containers::private_names::Listing;
 use crate::docker::Driver;
@@ -276,6 +277,8 @@ impl Driver {
         });
         let names = replaced.iter().map(|found| found.name.as_str()).collect();
         let containers = Move::of(&names, &all, &request.project, &request.dependencies)?;
+        self.check_ports_on_bridges(&containers, &names).await?;
+
         let changed = replaced.iter().map(|found| found.name.clone()).collect();
         let before = Snapshot::take(self, &engine, &request.project, changed, &listed).await?;
         let replacing = self.replace_by_bridges(&engine, remaining, &replaced, &bridges);
@@ -307,6 +310,19 @@ impl Driver {
             }
         }
         Ok(left)
+    }
+
+    async fn check_ports_on_bridges(
+        &self,
+        containers: &Move,
+        networks: &BTreeSet<&str>,
+    ) -> Result<(), ApiError> {
+        let publishing = self.publisher.publishing().await;
+        let view = self.core.current_view()?;
+        let table = assign(&claims(&view), &publishing.facts(&view));
+        let containers = containers.containers().map(|container| &**container);
+        check_ports(containers, networks, &view, &table)
+            .map_err(|conflict| ApiError::conflict(conflict.to_string()))
     }
 
     /// `remaining` is the project with the networks that stay on weft.

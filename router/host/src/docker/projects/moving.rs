@@ -92,7 +92,7 @@ impl Move {
         Ok(Self(stages))
     }
 
-    fn containers(&self) -> impl Iterator<Item = &Arc<Summary>> {
+    pub(super) fn containers(&self) -> impl Iterator<Item = &Arc<Summary>> {
         self.0.iter().flatten()
     }
 

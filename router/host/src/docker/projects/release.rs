@@ -1,11 +1,16 @@
-//! Decides which networks of a project go back to bridges. No I/O.
+//! Decides which networks of a project go back to bridges, and whether Docker can publish its ports
+//! there. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use weft_model::compose::{BridgeSpec, HeldNetwork, HeldProject, LeaveRequest};
+use weft_model::objects::{ContainerPorts, Endpoint, Published};
+use weft_model::ports::PortTable;
+use weft_model::view::View;
 
 use super::moving::strangers;
+use crate::address_owner::node_name;
 use crate::engine::summary::Summary;
 
 pub(super) struct Release<'a> {
@@ -68,6 +73,88 @@ impl<'a> Release<'a> {
         }
         release
     }
+}
+
+/// A port that Docker could not bind for a container on a bridge.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PortConflict {
+    #[error(
+        "nothing was moved: {0} and {1} both publish {2}, which a bridge does not permit; stop one \
+         of them"
+    )]
+    Shared(String, String, Published),
+    #[error(
+        "nothing was moved: on a bridge, {container} can't publish {port}, because weft also \
+         publishes it for {holder}; stop one of them"
+    )]
+    Served {
+        container: String,
+        port: Published,
+        holder: String,
+    },
+}
+
+/// Checks the ports of containers that leave weft's `networks`. `table` has this host's ports.
+pub(super) fn check_ports<'a>(
+    containers: impl Iterator<Item = &'a Summary>,
+    networks: &BTreeSet<&str>,
+    view: &View,
+    table: &PortTable<'_>,
+) -> Result<(), PortConflict> {
+    let mut leaving = BTreeSet::new();
+    let mut wanted: BTreeMap<Published, &String> = BTreeMap::new();
+    for container in containers {
+        let mut joined = container.networks.iter();
+        // weft may still publish the ports of a container that stays in one of its networks.
+        if joined.any(|(name, member)| member.is_on_weft && !networks.contains(name.as_str())) {
+            continue;
+        }
+
+        let name = &container.details.name;
+        let ips = container.on_weft().filter_map(|member| member.ip);
+        for endpoint in ips.filter_map(|ip| view.endpoint_at(ip)) {
+            leaving.insert(endpoint.id);
+            for port in fixed_ports(container, endpoint) {
+                if let Some(other) = wanted.insert(port, name)
+                    && other != name
+                {
+                    return Err(PortConflict::Shared(other.clone(), name.clone(), port));
+                }
+            }
+        }
+    }
+
+    // weft has no sockets for ranges.
+    for (port, claim) in table.served().filter(|(port, _)| !port.is_range()) {
+        let Some(container) = wanted.get(&port) else {
+            continue;
+        };
+        let mut backends = claim.by.containers().iter();
+        let holder = match backends.find(|e| !leaving.contains(&e.id)) {
+            _ if claim.by.service.is_created() => claim.by.to_string(),
+            Some(other) if other.node != view.me => {
+                format!("{} on {}", other.called(), node_name(view, &other.node))
+            }
+            // A container of this host can have a second address, which leaves with it.
+            _ => continue,
+        };
+        return Err(PortConflict::Served {
+            container: (*container).clone(),
+            port,
+            holder,
+        });
+    }
+    Ok(())
+}
+
+/// Returns the ports of an endpoint that its container has asked for by number.
+fn fixed_ports(container: &Summary, endpoint: &Endpoint) -> Vec<Published> {
+    let is_fixed = |ports: &&ContainerPorts| {
+        let mut requested = container.requested_ports.iter().flatten();
+        requested.any(|r| (r.proto, r.port, r.target) == (ports.proto, ports.port, ports.target))
+    };
+    let fixed = endpoint.published_ports().iter().filter(is_fixed);
+    fixed.flat_map(|ports| ports.host_ports()).collect()
 }
 
 /// Returns the file's bridge, or the one that the network has replaced, or a plain one.

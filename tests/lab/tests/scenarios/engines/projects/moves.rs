@@ -75,20 +75,56 @@ fn move_that_fails_is_undone() {
     assert_eq!(cluster_networks(&project.host), 1);
 
     // The old web still can't start on weft, but now Compose replaces it.
-    project
-        .run("docker rm -f guest; weft compose up -d --scale web=2")
-        .ok();
+    project.run("docker rm -f guest; weft compose up -d").ok();
     works_on("weft");
 
-    // Only weft lets replicas share a port.
-    let error = project.run("weft compose release").fails_with(1);
+    // The bridge has room for one container.
+    let small = "networks: { default: { ipam: { config: [{ subnet: 172.28.0.0/30 }] } } }";
+    std::fs::write(project.dir.join("small.yaml"), small).unwrap();
+    let error = project
+        .run("weft compose -f compose.yaml -f small.yaml release")
+        .fails_with(1);
     assert!(error.contains("previous networks"), "{error}");
     works_on("weft");
-    assert_eq!(project.run("docker compose ps -q").ok().lines().count(), 3);
+    assert_eq!(project.run("docker compose ps -q").ok().lines().count(), 2);
     project
         .run("docker compose down; docker compose up -d")
         .ok();
     works_on("weft");
+}
+
+#[test]
+fn release_restarts_nothing_if_a_bridge_could_not_have_a_port() {
+    let engines = two_hosts("project-release-ports");
+    let file = "services: { web: { image: server, command: web, ports: ['8080:80', '81'] } }";
+    let [one, two] = &Project::on_both(&engines, "shop", file);
+    let is_refused = |cause: &str| {
+        let started = "docker inspect -f '{{.State.StartedAt}}' shop-web-1";
+        let before = one.run(started).ok();
+        let error = one.run("weft compose release").fails_with(1);
+        assert!(error.contains(cause), "{error}");
+        assert_eq!(one.run(started).ok(), before);
+    };
+    let wait_for_ports = |count: usize| {
+        engines.scene.lab.wait("h1 knows the ports", 20, || {
+            one.run("weft compose ps").ok().matches("8080").count() == count
+        });
+    };
+
+    one.run("weft compose up -d --scale web=2").ok();
+    wait_for_ports(2);
+    is_refused("both publish 8080/tcp");
+
+    one.run("docker rm -f shop-web-2").ok();
+    wait_for_ports(1);
+    two.run("weft compose up -d web").ok();
+    wait_for_ports(2);
+    is_refused("also publishes it for shop-web-1 on h2");
+
+    two.run("weft compose down").ok();
+    wait_for_ports(1);
+    one.run("weft compose release").ok();
+    assert_eq!(one.driver("default"), "bridge");
 }
 
 #[test]
