@@ -17,6 +17,7 @@ pub mod probe;
 pub mod saved_text;
 pub mod service_manager;
 pub mod signals;
+pub mod silence;
 pub mod socket_timeout;
 pub mod spool;
 pub mod threads;

@@ -1,11 +1,11 @@
 //! Follows the events of container engines while any of their containers is attached.
 
-use std::process::Output;
+use std::process::{Output, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::Command;
+use tokio::io::{AsyncBufReadExt, BufReader, Lines};
+use tokio::process::{Child, ChildStdout, Command};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 use weft_model::Backoff;
@@ -13,9 +13,13 @@ use weft_model::objects::Engine;
 
 use super::Attacher;
 use crate::engine::{self, Event, presence};
+use crate::system::silence::Silence;
 
 /// Timeout for commands of an engine, which may still be starting.
 const TIMEOUT: Duration = Duration::from_secs(20);
+/// Silence after which the program that prints events is replaced, because it may hang. This takes
+/// a command for each container, and podman may search the whole journal.
+const MAX_SILENCE: Duration = Duration::from_secs(300);
 /// Delay before reconnecting to an engine.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
@@ -32,7 +36,7 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
 
         let begun = Instant::now();
         match listen(&attacher, engine, &mut changes).await {
-            // No container is attached. Without a pause, no event of the next one is missed.
+            // Without a pause, no event is missed.
             Ok(()) => {
                 pause = RECONNECT.first;
                 continue;
@@ -55,7 +59,7 @@ pub async fn watch(attacher: Attacher, engine: Engine) {
     }
 }
 
-/// Returns when the engine stops sending events, or none of its containers is attached any more.
+/// Returns when the engine is silent for long, or none of its containers is attached any more.
 async fn listen(
     attacher: &Attacher,
     engine: Engine,
@@ -65,32 +69,59 @@ async fn listen(
         bail!("it is stopped, and a query would start it");
     }
 
-    let mut child = Command::from(engine::events(engine))
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::null())
-        .kill_on_drop(true)
-        .spawn()?;
-    let stdout = child.stdout.take().context("its output is missing")?;
-    let mut lines = BufReader::new(stdout).lines();
+    let mut events = Events::start(engine::events(engine), MAX_SILENCE)?;
 
     // Catches up on changes before the first event.
     inspect_all(attacher, engine).await?;
     loop {
         tokio::select! {
-            line = lines.next_line() => {
-                let line = line?.context("its event stream ended")?;
-                match engine::event(&line) {
-                    Some(Event::Started(id)) => inspect_container(attacher, engine, &id).await,
-                    Some(Event::Removed(id)) => attacher.removed(engine, &id).await,
-                    None => {}
-                }
-            }
+            event = events.next() => match event? {
+                Some(Event::Started(id)) => inspect_container(attacher, engine, &id).await,
+                Some(Event::Removed(id)) => attacher.removed(engine, &id).await,
+                None => return Ok(()),
+            },
             changed = changes.changed() => {
                 if changed.is_err() || !attacher.containers.lock().needs_events(engine) {
                     return Ok(());
                 }
             }
         }
+    }
+}
+
+/// The output of a program that prints events. Dropping it ends the program.
+struct Events {
+    lines: Lines<BufReader<ChildStdout>>,
+    silence: Silence,
+    _program: Child,
+}
+
+impl Events {
+    fn start(command: std::process::Command, max_silence: Duration) -> Result<Self> {
+        let mut program = Command::from(command)
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()?;
+        let stdout = program.stdout.take().context("its output is missing")?;
+        Ok(Self {
+            lines: BufReader::new(stdout).lines(),
+            silence: Silence::new(max_silence),
+            _program: program,
+        })
+    }
+
+    /// Returns `None` if the program is silent for too long.
+    ///
+    /// Cancel safety: data that was read is kept for the next call.
+    async fn next(&mut self) -> Result<Option<Event>> {
+        while let Ok(line) = self.silence.read(self.lines.next_line()).await {
+            let line = line?.context("its event stream ended")?;
+            if let Some(event) = engine::event(&line) {
+                return Ok(Some(event));
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -136,5 +167,27 @@ pub(super) async fn output(command: std::process::Command) -> Result<Output> {
     match tokio::time::timeout(TIMEOUT, command.kill_on_drop(true).output()).await {
         Ok(output) => Ok(output?),
         Err(_) => bail!("no answer within {} s", TIMEOUT.as_secs()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn events_of(script: &str, max_silence: Duration) -> Events {
+        let mut command = std::process::Command::new("sh");
+        command.args(["-c", script]);
+        Events::start(command, max_silence).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_program_that_hangs_is_told_from_one_that_ends() {
+        let mut hanging = events_of("exec sleep 60", Duration::from_millis(50));
+        assert_eq!(hanging.next().await.unwrap(), None);
+
+        let mut ending = events_of("echo died abc; echo start abc", MAX_SILENCE);
+        let started = Event::Started("abc".to_owned());
+        assert_eq!(ending.next().await.unwrap(), Some(started));
+        assert!(ending.next().await.is_err());
     }
 }

@@ -1,6 +1,8 @@
 //! Client for the parts of the Docker Engine API that weft needs. Each request has its own
 //! connection.
 
+mod events;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,18 +12,17 @@ use hyper::{Method, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::net::UnixStream;
 
 use crate::engine::presence;
-use crate::system::http::{self, LineError, Lines, Response};
+use crate::system::http::{self, Response};
+pub use events::Events;
 
 /// While an engine starts a container, it does not answer requests about it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Limit for the size of an answer. A list of a thousand containers has some MiB.
 const MAX_ANSWER: usize = 64 << 20;
-/// Limit for the length of an event.
-const MAX_EVENT: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
 pub struct Engine {
@@ -130,23 +131,7 @@ impl Engine {
 
     /// Subscribes to events of containers and networks.
     pub async fn events(&self) -> Result<Events> {
-        let filters = json!({
-            "type": ["container", "network", "volume"],
-            "event": [
-                "create", "start", "rename", "die", "destroy", "connect", "disconnect",
-                "health_status", "pause", "unpause",
-            ],
-        });
-        let path = format!("/events?filters={}", encoded(&filters));
-
-        let answer = self.exchange(Method::GET, &path, None).await?;
-        if !answer.status().is_success() {
-            bail!(
-                "can't subscribe to Docker's events: HTTP status {}",
-                answer.status()
-            );
-        }
-        Ok(Events(answer.lines(MAX_EVENT)))
+        Events::subscribe(self.clone(), events::MAX_SILENCE).await
     }
 
     /// Returns the names of all volumes. Fails if a volume driver does not answer.
@@ -215,9 +200,6 @@ pub(super) fn escaped(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Stream of events, one per line.
-pub struct Events(Lines);
-
 /// Event of a container or network.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -225,6 +207,9 @@ pub struct Event {
     pub(super) r#type: String,
     pub(super) action: String,
     pub(super) actor: Actor,
+    /// Nanoseconds since 1970.
+    #[serde(rename = "timeNano")]
+    time: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -255,19 +240,5 @@ impl Event {
                 .map_or("", String::as_str),
             _ => &self.actor.id,
         }
-    }
-}
-
-impl Events {
-    /// Returns the next event, or an error when the engine ends.
-    ///
-    /// Cancel safety: data that was read is kept for the next call.
-    pub async fn next(&mut self) -> Result<Event> {
-        let line = match self.0.next().await {
-            Ok(line) => line.context("Docker has stopped")?,
-            Err(LineError::TooLong) => bail!("an event of Docker has more than {MAX_EVENT} bytes"),
-            Err(LineError::Connection(error)) => return Err(error.into()),
-        };
-        serde_json::from_slice(&line).context("can't read an event of Docker")
     }
 }

@@ -105,7 +105,7 @@ async fn watch_engines(driver: &Arc<Driver>) {
     }
 }
 
-/// Returns when the engine ends.
+/// Returns when the engine ends, or events may have been lost.
 async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     // Subscribes first, so that no change is missed.
     let mut events = engine.events().await?;
@@ -134,7 +134,10 @@ async fn watch_events(driver: &Arc<Driver>, engine: &Engine) -> Result<()> {
     loop {
         tokio::select! {
             event = events.next() => {
-                let event = event?;
+                let Some(event) = event? else {
+                    events.renew().await?;
+                    continue;
+                };
                 if event.changes_networks() {
                     // `docker system prune` removes networks that no container uses.
                     driver.sync_networks().await?;

@@ -10,6 +10,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 
+use super::silence::{Silence, Silent};
+
 /// Sends a request with HTTP/1.1, and waits for the head of the response.
 pub async fn send(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -22,6 +24,7 @@ pub async fn send(
     let message = sender.send_request(request.map(Full::new)).await?;
     Ok(Response {
         message,
+        silence: None,
         _connection: task,
     })
 }
@@ -39,6 +42,7 @@ pub(crate) async fn send_http2(
     let message = sender.send_request(request.map(Full::new)).await?;
     Ok(Response {
         message,
+        silence: None,
         _connection: task,
     })
 }
@@ -46,6 +50,7 @@ pub(crate) async fn send_http2(
 /// A response whose body is not read yet. Dropping it closes the connection.
 pub struct Response {
     message: hyper::Response<Incoming>,
+    silence: Option<Silence>,
     _connection: JoinSet<hyper::Result<()>>,
 }
 
@@ -59,7 +64,7 @@ impl Response {
         self.message.status()
     }
 
-    pub(crate) fn headers(&self) -> &HeaderMap {
+    pub fn headers(&self) -> &HeaderMap {
         self.message.headers()
     }
 
@@ -67,6 +72,35 @@ impl Response {
     pub async fn read_body(&mut self, max_bytes: usize) -> Result<Collected<Bytes>, BodyError> {
         let body = Limited::new(self.message.body_mut(), max_bytes);
         body.collect().await.map_err(BodyError)
+    }
+
+    /// Makes [`Self::read_data`] and [`Self::lines`] fail if the server is silent for too long.
+    pub fn with_limit(mut self, silence: Silence) -> Self {
+        self.silence = Some(silence);
+        self
+    }
+
+    /// Reads the whole body without its trailers.
+    pub async fn read_data(&mut self, max_bytes: usize) -> Result<Vec<u8>, ReadError> {
+        let mut body = Vec::new();
+        while let Some(data) = self.next_data().await? {
+            if body.len() + data.len() > max_bytes {
+                return Err(ReadError::TooLong(max_bytes));
+            }
+            body.extend_from_slice(&data);
+        }
+        Ok(body)
+    }
+
+    /// Returns `None` at the end of the body.
+    async fn next_data(&mut self) -> Result<Option<Bytes>, ReadError> {
+        let frame = self.message.body_mut().frame();
+        let frame = match &mut self.silence {
+            Some(silence) => silence.read(frame).await?,
+            None => frame.await,
+        };
+        let frame = frame.transpose()?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
     }
 
     /// Reads a body that has no end, line by line.
@@ -92,9 +126,11 @@ pub struct Lines {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum LineError {
-    #[error("a line is too long")]
-    TooLong,
+pub enum ReadError {
+    #[error("a message has more than {0} bytes")]
+    TooLong(usize),
+    #[error(transparent)]
+    Silent(#[from] Silent),
     #[error(transparent)]
     Connection(#[from] hyper::Error),
 }
@@ -103,7 +139,7 @@ impl Lines {
     /// Returns the next complete line, or `None` if the server has ended the body.
     ///
     /// Cancel safety: data that was read is kept for the next call.
-    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, LineError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, ReadError> {
         let mut searched = 0;
         loop {
             let unsearched = &self.buffer[searched..];
@@ -112,15 +148,13 @@ impl Lines {
             }
             searched = self.buffer.len();
             if searched > self.max_line_bytes {
-                return Err(LineError::TooLong);
+                return Err(ReadError::TooLong(self.max_line_bytes));
             }
 
-            let Some(frame) = self.response.message.body_mut().frame().await else {
+            let Some(data) = self.response.next_data().await? else {
                 return Ok(None);
             };
-            if let Some(data) = frame?.data_ref() {
-                self.buffer.extend_from_slice(data);
-            }
+            self.buffer.extend_from_slice(&data);
         }
     }
 }
