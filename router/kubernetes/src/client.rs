@@ -1,68 +1,79 @@
 //! A client of Kubernetes' API server, with the credentials of a service account.
+//!
+//! It follows client-go's rules for retries (`rest/with_retry.go`), pages (`tools/pager`) and
+//! compression. An answer may take any time while bytes arrive.
 
+mod error;
+mod events;
+mod server;
+
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
-use std::{env, io};
 
+use flate2::read::GzDecoder;
 use hyper::body::Bytes;
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
-use hyper::{Method, Request, StatusCode, Uri};
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HOST, RETRY_AFTER,
+    USER_AGENT,
+};
+use hyper::http::request::Builder;
+use hyper::{Method, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
-use weft_host::system::host_addresses::resolve_async;
-use weft_host::system::http::{self, Lines, Response};
+use tokio::time::timeout;
+use weft_host::system::http::{self, ReadError, Response};
+use weft_host::system::silence::Silence;
+use weft_model::Backoff;
 
-use crate::objects::{Object, Unread};
+pub use self::error::RequestError;
+use self::error::Status;
+pub(crate) use self::events::{Event, Events};
+use self::server::{Server, server_of_pod};
 
 /// Where kubelet puts the files of a pod's service account.
 pub const POD_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-const TIMEOUT: Duration = Duration::from_secs(10);
-/// Time after which the server ends a watch.
-const WATCH_SECONDS: u64 = 300;
+/// Longest time for which weft pauses at the server's demand.
+pub(crate) const MAX_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Number of objects in one answer of a list.
 const PAGE_SIZE: usize = 200;
 /// Longest object in bytes. etcd stores at most 1.5 MiB, and JSON is longer.
 const MAX_OBJECT: usize = 8 << 20;
 const MAX_ANSWER: usize = 64 << 20;
-/// Notices within 20 seconds that the server of a quiet watch is gone.
-const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
-    .with_time(Duration::from_secs(10))
-    .with_interval(Duration::from_secs(3))
-    .with_retries(3);
 
-#[derive(Debug, thiserror::Error)]
-pub enum RequestError {
-    #[error("can't read {}: {error}", path.display())]
-    Account { path: PathBuf, error: io::Error },
-    #[error("the API server's address is unknown outside of a pod; write it to {}", .0.display())]
-    NoServer(PathBuf),
-    #[error("\"{0:.100}\" is no address of an API server; write it as https://HOST:PORT")]
-    InvalidServer(String),
-    #[error("no answer from the API server at {0}; check that kube-proxy runs on this node")]
-    Timeout(String),
-    #[error("can't use the API server at {server}: {why}")]
-    Connection { server: String, why: String },
-    #[error("the API server answers {status}: {message:.300}")]
-    Refused { status: StatusCode, message: String },
-    #[error("can't decode the API server's answer: {0}")]
-    Undecodable(#[from] serde_json::Error),
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timing {
+    /// Limit for TCP's handshake, and for that of TLS.
+    pub(crate) connect: Duration,
+    /// Limit for the time without a byte of an answer that is due. A busy server queues a request
+    /// for up to 15 seconds.
+    pub(crate) silence: Duration,
+    /// Duration of a watch, to which up to a quarter is added at random. With `silence`, a watch
+    /// that hangs is replaced within 45 seconds.
+    pub(crate) watch: Duration,
+    /// Duration of a watch after a failure. Its end shows that the failure is over.
+    pub(crate) trial_watch: Duration,
+    /// A watch that ends sooner has failed.
+    pub(crate) min_watch: Duration,
+    /// How long a collection may be without a working watch before weft warns.
+    pub(crate) overdue: Duration,
+    /// Pauses between failed watches. client-go's grow to a minute, but new pods wait for these.
+    pub(crate) retries: Backoff,
 }
 
-impl RequestError {
-    /// Whether the server has answered with this status.
-    pub fn is(&self, wanted: StatusCode) -> bool {
-        matches!(self, Self::Refused { status, .. } if *status == wanted)
-    }
+impl Timing {
+    pub(crate) const DEFAULT: Self = Self {
+        connect: Duration::from_secs(10),
+        silence: Duration::from_secs(20),
+        watch: Duration::from_secs(20),
+        trial_watch: Duration::from_secs(2),
+        min_watch: Duration::from_secs(1),
+        overdue: Duration::from_secs(5),
+        retries: Backoff::new(Duration::from_millis(500), Duration::from_secs(5)),
+    };
 }
 
 /// All objects of a collection.
@@ -86,56 +97,20 @@ struct PageMetadata {
     r#continue: String,
 }
 
-/// Address of the API server.
-#[derive(Debug, PartialEq, Eq)]
-struct Server {
-    /// Host and port.
-    authority: String,
-    /// Name in its certificate. `None` without TLS.
-    name: Option<ServerName<'static>>,
-}
-
-impl Server {
-    /// Accepts `http` only for loopback addresses, as `kubectl proxy` has.
-    fn parse(url: &str) -> Option<Self> {
-        let uri: Uri = url.parse().ok().filter(|uri: &Uri| uri.path() == "/")?;
-        let host = uri.host()?;
-        let bare_host = host.trim_matches(['[', ']']);
-        let is_loopback = bare_host
-            .parse::<std::net::IpAddr>()
-            .is_ok_and(|ip| ip.is_loopback());
-
-        let (name, default_port) = match uri.scheme_str()? {
-            "https" => (Some(bare_host.to_owned().try_into().ok()?), 443),
-            "http" if is_loopback => (None, 80),
-            _ => return None,
-        };
-        Some(Self {
-            authority: format!("{host}:{}", uri.port_u16().unwrap_or(default_port)),
-            name,
-        })
-    }
-
-    fn failure(&self, why: impl ToString) -> RequestError {
-        RequestError::Connection {
-            server: self.authority.clone(),
-            why: why.to_string(),
-        }
-    }
-}
-
 /// Each request has its own connection.
 #[derive(Clone, Debug)]
 pub struct ApiClient {
     /// Directory with the files `token` and `ca.crt`, and outside of a pod also `server`. They are
     /// read for each request, because kubelet replaces them.
     account: PathBuf,
+    pub(crate) timing: Timing,
 }
 
 impl ApiClient {
     pub fn new(account: &Path) -> Self {
         Self {
             account: account.to_owned(),
+            timing: Timing::DEFAULT,
         }
     }
 
@@ -146,13 +121,13 @@ impl ApiClient {
 
     /// Reads one object.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RequestError> {
-        self.call(Method::GET, path, Bytes::new()).await
+        self.call(Method::GET, path, None).await
     }
 
     /// Applies a JSON merge patch (RFC 7386), and returns the changed object.
     pub async fn patch(&self, path: &str, patch: &Value) -> Result<Value, RequestError> {
-        self.call(Method::PATCH, path, patch.to_string().into())
-            .await
+        let body = ("application/merge-patch+json", patch);
+        self.call(Method::PATCH, path, Some(body)).await
     }
 
     /// Reads all pages of a collection. `path` may have a query.
@@ -162,7 +137,14 @@ impl ApiClient {
         let mut next = String::new();
         loop {
             let query = format!("limit={PAGE_SIZE}&continue={}", escaped(&next));
-            let page: Page<T> = self.get(&format!("{path}{separator}{query}")).await?;
+            let page: Page<T> = match self.get(&format!("{path}{separator}{query}")).await {
+                // The version of the first page has expired. New pages would be as slow.
+                Err(error) if error.is(StatusCode::GONE) && !next.is_empty() => {
+                    items.clear();
+                    self.get(path).await?
+                }
+                page => page?,
+            };
             items.extend(page.items.into_iter().flatten());
 
             next = page.metadata.r#continue;
@@ -173,85 +155,115 @@ impl ApiClient {
         }
     }
 
-    /// Starts to watch the changes of a collection after this resource version.
-    pub async fn watch(&self, path: &str, version: &str) -> Result<Events, RequestError> {
+    /// Starts to watch the changes of a collection after this resource version. The server ends the
+    /// watch after the whole seconds of `duration`.
+    pub(crate) async fn watch(
+        &self,
+        path: &str,
+        version: &str,
+        duration: Duration,
+    ) -> Result<Events, RequestError> {
         let server = self.server().await?;
-        let path = format!(
-            "{path}?watch=true&allowWatchBookmarks=true&timeoutSeconds={WATCH_SECONDS}&\
-             resourceVersion={}",
+        let request = Request::get(format!(
+            "{path}?watch=true&allowWatchBookmarks=true&timeoutSeconds={}&resourceVersion={}",
+            duration.as_secs(),
             escaped(version)
-        );
+        ));
 
-        let response = self.send(&server, Method::GET, &path, Bytes::new());
-        let response = within(TIMEOUT, &server, response).await?;
+        let response = self.send(&server, request, Bytes::new()).await?;
+        let silence = Silence::after(duration, self.timing.silence);
         Ok(Events {
-            lines: response.lines(MAX_OBJECT),
+            lines: response.with_limit(silence).lines(MAX_OBJECT),
             server,
         })
     }
 
+    /// Repeats a request if that is safe and may help. `body` has a media type and the content.
     async fn call<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
-        body: Bytes,
+        body: Option<(&str, &Value)>,
     ) -> Result<T, RequestError> {
-        let server = self.server().await?;
-        let exchange = async {
-            let mut response = self.send(&server, method, path, body).await?;
-            let body = response.read_body(MAX_ANSWER).await;
-            Ok(body.map_err(|error| server.failure(error))?.to_bytes())
-        };
+        let mut retries = 0;
+        let mut paused = Duration::ZERO;
+        loop {
+            let error = match self.call_once(&method, path, body).await {
+                Ok(answer) => return Ok(serde_json::from_slice(&answer)?),
+                Err(error) => error,
+            };
 
-        let body = within(TIMEOUT, &server, exchange).await?;
-        Ok(serde_json::from_slice(&body)?)
+            let delay = error.retry_delay(&method, retries);
+            let delay = delay.filter(|delay| paused + *delay <= MAX_RETRY_AFTER);
+            let delay = delay.ok_or(error)?;
+            tokio::time::sleep(delay).await;
+            paused += delay;
+            retries += 1;
+        }
+    }
+
+    async fn call_once(
+        &self,
+        method: &Method,
+        path: &str,
+        body: Option<(&str, &Value)>,
+    ) -> Result<Vec<u8>, RequestError> {
+        let server = self.server().await?;
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(ACCEPT_ENCODING, "gzip");
+        let mut bytes = Bytes::new();
+        if let Some((media_type, content)) = body {
+            request = request.header(CONTENT_TYPE, media_type);
+            bytes = content.to_string().into();
+        }
+
+        let response = self.send(&server, request, bytes).await?;
+        read_body(&server, response, MAX_ANSWER).await
     }
 
     /// Returns a response only if its status is a success.
     async fn send(
         &self,
         server: &Server,
-        method: Method,
-        path: &str,
+        request: Builder,
         body: Bytes,
     ) -> Result<Response, RequestError> {
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
+        let mut request = request
             .header(HOST, &server.authority)
             .header(USER_AGENT, concat!("weft/", env!("CARGO_PKG_VERSION")))
-            .header(CONTENT_TYPE, "application/merge-patch+json");
+            .header(ACCEPT, "application/json");
         if server.name.is_some() {
             let token = self.read("token").await?;
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         let request = request.body(body).map_err(|error| server.failure(error))?;
 
-        let stream = connect(&server.authority).await;
-        let stream = stream.map_err(|error| server.failure(error))?;
+        let Timing {
+            connect, silence, ..
+        } = self.timing;
+        let stream = server.connect(connect).await?;
         let response = match &server.name {
             Some(name) => {
-                let connector = connector(&self.read("ca.crt").await?);
-                let connector = connector.map_err(|error| server.failure(error))?;
-                let stream = connector.connect(name.clone(), stream).await;
-                http::send(stream.map_err(|error| server.failure(error))?, request).await
+                let authorities = self.read("ca.crt").await?;
+                let stream = server.secure(stream, name, &authorities, connect).await?;
+                timeout(silence, http::send(stream, request)).await
             }
-            None => http::send(stream, request).await,
+            None => timeout(silence, http::send(stream, request)).await,
         };
+        let response = response.map_err(|_| server.silent())?;
+        let response = response.map_err(|error| server.read_failure(error.into()))?;
+        let response = response.with_limit(Silence::new(silence));
 
-        let mut response = response.map_err(|error| server.failure(error))?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
-
-        let body = response.read_body(MAX_OBJECT).await;
-        let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-        let message = serde_json::from_slice::<Status>(&body).unwrap_or_default();
-        Err(RequestError::Refused {
-            status,
-            message: message.message,
-        })
+        let retry_after = response.headers().get(RETRY_AFTER);
+        let retry_after = retry_after.and_then(|value| value.to_str().ok()?.parse().ok());
+        let body = read_body(server, response, MAX_OBJECT).await;
+        Err(Status::parse(&body.unwrap_or_default()).into_error(status, retry_after))
     }
 
     async fn server(&self) -> Result<Server, RequestError> {
@@ -275,62 +287,25 @@ impl ApiClient {
     }
 }
 
-/// The body of a failure.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Status {
-    code: u16,
-    message: String,
-}
+/// `max_bytes` applies before and after decompression.
+async fn read_body(
+    server: &Server,
+    mut response: Response,
+    max_bytes: usize,
+) -> Result<Vec<u8>, RequestError> {
+    let body = response.read_data(max_bytes).await;
+    let body = body.map_err(|error| server.read_failure(error))?;
+    let encoding = response.headers().get(CONTENT_ENCODING);
+    if encoding.is_none_or(|encoding| encoding != "gzip") {
+        return Ok(body);
+    }
 
-/// A change of a collection.
-#[derive(Debug)]
-pub enum Event<T> {
-    /// The object was created or changed.
-    Stored(T),
-    Deleted(T),
-    /// Nothing has changed until this resource version.
-    Bookmark(String),
-}
-
-#[derive(Deserialize)]
-#[serde(tag = "type", content = "object", rename_all = "UPPERCASE")]
-enum RawEvent<T> {
-    Added(T),
-    Modified(T),
-    Deleted(T),
-    Bookmark(Object<Unread>),
-    Error(Status),
-}
-
-/// A running watch.
-pub struct Events {
-    lines: Lines,
-    server: Server,
-}
-
-impl Events {
-    /// Returns `None` when the server ends the watch. If the resource version is too old, the error
-    /// has the status 410 (Gone).
-    pub async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<Event<T>>, RequestError> {
-        let Self { lines, server } = self;
-        let line = async { lines.next().await.map_err(|error| server.failure(error)) };
-        let limit = Duration::from_secs(WATCH_SECONDS) + TIMEOUT;
-        let Some(line) = within(limit, server, line).await? else {
-            return Ok(None);
-        };
-
-        match serde_json::from_slice(&line)? {
-            RawEvent::Added(object) | RawEvent::Modified(object) => Ok(Some(Event::Stored(object))),
-            RawEvent::Deleted(object) => Ok(Some(Event::Deleted(object))),
-            RawEvent::Bookmark(object) => {
-                Ok(Some(Event::Bookmark(object.metadata.resource_version)))
-            }
-            RawEvent::Error(Status { code, message }) => Err(RequestError::Refused {
-                status: StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR),
-                message,
-            }),
-        }
+    let mut plain = Vec::new();
+    let mut decoder = GzDecoder::new(&body[..]).take(max_bytes as u64 + 1);
+    match decoder.read_to_end(&mut plain) {
+        Ok(length) if length <= max_bytes => Ok(plain),
+        Ok(_) => Err(server.read_failure(ReadError::TooLong(max_bytes))),
+        Err(error) => Err(server.failure(format!("can't decompress its answer: {error}"))),
     }
 }
 
@@ -339,66 +314,5 @@ pub fn escaped(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
-/// Returns the URL from the variables that kubelet sets in each pod.
-fn server_of_pod() -> Option<String> {
-    let host = env::var("KUBERNETES_SERVICE_HOST").ok()?;
-    let port = env::var("KUBERNETES_SERVICE_PORT").ok()?;
-    if host.contains(':') {
-        Some(format!("https://[{host}]:{port}"))
-    } else {
-        Some(format!("https://{host}:{port}"))
-    }
-}
-
-async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let addresses = resolve_async(authority.to_owned()).await?;
-    let stream = TcpStream::connect(&addresses[..]).await?;
-    SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-fn connector(authorities: &str) -> Result<TlsConnector, Box<dyn std::error::Error + Send + Sync>> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
-        roots.add(certificate?)?;
-    }
-    if roots.is_empty() {
-        return Err("ca.crt contains no certificate in the PEM format".into());
-    }
-
-    let config = ClientConfig::builder_with_provider(weft_host::system::tls::provider())
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(Arc::new(config).into())
-}
-
-async fn within<T>(
-    limit: Duration,
-    server: &Server,
-    work: impl Future<Output = Result<T, RequestError>>,
-) -> Result<T, RequestError> {
-    let outcome = tokio::time::timeout(limit, work).await;
-    outcome.unwrap_or_else(|_| Err(RequestError::Timeout(server.authority.clone())))
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_loopback_servers_may_lack_tls() {
-        let parsed = |url| Server::parse(url).map(|at| (at.authority, at.name.is_some()));
-        let at = |authority: &str, has_tls| Some((authority.to_owned(), has_tls));
-        assert_eq!(parsed("https://api.example"), at("api.example:443", true));
-        assert_eq!(
-            parsed("https://[fd00::1]:6443/"),
-            at("[fd00::1]:6443", true)
-        );
-        assert_eq!(parsed("http://127.0.0.1:8001"), at("127.0.0.1:8001", false));
-        for invalid in ["http://192.0.2.1", "api.example:6443", "https://a/k8s", ""] {
-            assert_eq!(parsed(invalid), None, "{invalid}");
-        }
-    }
-}
+mod tests;

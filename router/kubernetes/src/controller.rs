@@ -123,13 +123,13 @@ impl Controller {
     ) -> Option<Decision> {
         let state = self.watcher.state().await;
         let decision = explain(state.cluster()?, view, pod, direction, peer, port);
-        let may_be_new = decision == Decision::UnknownPod && self.watcher.failure().is_some();
+        let may_be_new = decision == Decision::UnknownPod && self.watcher.staleness().is_some();
         (!may_be_new).then_some(decision)
     }
 
     pub async fn warnings(&self) -> Vec<StackWarning> {
         let mut warnings = Vec::new();
-        if let Some(why) = self.watcher.failure() {
+        if let Some(why) = self.watcher.staleness() {
             let effect = match self.attacher.kernel.isolation() {
                 None => "no NetworkPolicy is enforced yet",
                 Some(isolation) if isolation.pods.is_empty() => "no pod here has connections",

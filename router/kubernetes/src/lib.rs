@@ -12,6 +12,8 @@ mod cluster;
 mod compile;
 mod controller;
 mod explain;
+#[cfg(test)]
+mod mock;
 mod objects;
 pub mod saved;
 mod selector;

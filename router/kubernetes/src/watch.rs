@@ -1,17 +1,24 @@
 //! Keeps the copy of the cluster up to date: lists each collection, and then follows its changes.
+//!
+//! The rules follow client-go's reflector, but lists never come from an older cache, and watches
+//! are shorter. client-go watches for 5 to 10 minutes, and notices a dead connection within 45
+//! seconds by HTTP/2's pings. Here the end of each watch serves as the ping. That also works with
+//! HTTP/1.1, as `kubectl proxy` has it, and a proxy can't answer in place of a server that hangs.
+
+mod end;
+mod freshness;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hyper::StatusCode;
 use tokio::sync::{Mutex, MutexGuard, watch};
-use tracing::{debug, info, warn};
-use weft_model::Backoff;
 
-use crate::client::{ApiClient, Event, RequestError};
+use self::end::End;
+use self::freshness::Freshness;
+use crate::client::{ApiClient, Event, Events, RequestError};
 use crate::cluster::{Cluster, Namespace, Pod, Policy, Resource};
 
-const RETRIES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(5));
 /// Number of collections in a [`Cluster`].
 const COLLECTIONS: usize = 3;
 
@@ -19,8 +26,8 @@ pub(crate) struct Watcher {
     pub(crate) api: ApiClient,
     state: Mutex<State>,
     changes: watch::Sender<()>,
-    /// The last failure of each collection whose watch is broken now, by its path.
-    failures: parking_lot::Mutex<BTreeMap<&'static str, String>>,
+    /// By the path of the collection.
+    freshness: parking_lot::Mutex<BTreeMap<&'static str, Freshness>>,
 }
 
 #[derive(Default)]
@@ -43,7 +50,7 @@ impl Watcher {
             api,
             state: Mutex::default(),
             changes: watch::Sender::new(()),
-            failures: parking_lot::Mutex::default(),
+            freshness: parking_lot::Mutex::default(),
         }
     }
 
@@ -55,9 +62,17 @@ impl Watcher {
         self.changes.subscribe()
     }
 
-    /// Returns why changes don't arrive.
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.failures.lock().values().next().cloned()
+    /// Returns why the copy may be out of date.
+    pub(crate) fn staleness(&self) -> Option<String> {
+        let all = self.freshness.lock();
+        let (now, tolerance) = (Instant::now(), self.api.timing.overdue);
+        all.values().find_map(|one| one.staleness(now, tolerance))
+    }
+
+    /// Has a collection listed again, because the server has a change that its watch has not
+    /// brought.
+    pub(crate) fn on_missed_change<R: Resource>(&self) {
+        self.freshness::<R, _>(Freshness::on_missed_change);
     }
 
     /// Never returns.
@@ -73,48 +88,60 @@ impl Watcher {
         let mut version = None;
         let mut retries = 0;
         loop {
-            let begun = Instant::now();
-            match self.list_and_watch::<R>(&mut version).await {
-                Ok(()) => {}
-                Err(error) if error.is(StatusCode::GONE) => {
-                    debug!(path = R::PATH, "the watch is too old; listing again");
-                    version = None;
-                }
-                Err(error) => {
-                    // After a broken connection, the watch continues where it was.
-                    if matches!(
-                        error,
-                        RequestError::Refused { .. } | RequestError::Undecodable(_)
-                    ) {
-                        version = None;
-                    }
-                    self.note_failure(R::PATH, Some(error));
-                }
+            if self.freshness::<R, _>(Freshness::take_missed) {
+                version = None;
             }
 
-            if begun.elapsed() > RETRIES.max {
-                retries = 0;
+            let end = self.list_and_watch::<R>(&mut version).await;
+            if !end.can_resume() {
+                version = None;
             }
-            tokio::time::sleep(RETRIES.delay(retries)).await;
-            retries += 1;
+            self.freshness::<R, _>(|freshness| freshness.on_end(&end, Instant::now()));
+
+            if matches!(end, End::Complete | End::Cut) {
+                retries = 0;
+                continue;
+            }
+            let delay = end.delay(self.api.timing.retries, retries, rand::random());
+            tokio::time::sleep(delay).await;
+            retries = retries.saturating_add(1);
         }
     }
 
-    /// Returns when the server ends the watch. `version` is the last one that was applied.
-    async fn list_and_watch<R: Resource>(
-        &self,
-        version: &mut Option<String>,
-    ) -> Result<(), RequestError> {
-        // If no watch can be started, the version is forgotten. The server may return from a
-        // backup, and would then wait silently until it reaches that version.
-        let from = match version.take() {
+    /// `version` is the last one that was applied. Without one, the collection is listed first.
+    async fn list_and_watch<R: Resource>(&self, version: &mut Option<String>) -> End {
+        let version = match version {
             Some(version) => version,
-            None => self.list::<R>().await?,
+            None => match self.list::<R>().await {
+                Ok(listed) => version.insert(listed),
+                Err(error) => return End::NotStarted(error),
+            },
         };
-        let mut events = self.api.watch(R::PATH, &from).await?;
-        let version = version.insert(from);
-        self.note_failure(R::PATH, None);
 
+        let timing = &self.api.timing;
+        let duration = if self.freshness::<R, _>(|freshness| freshness.is_in_doubt()) {
+            timing.trial_watch
+        } else {
+            timing.watch.mul_f64(1.0 + rand::random::<f64>() / 4.0)
+        };
+        let begun = Instant::now();
+        let events = match self.api.watch(R::PATH, version, duration).await {
+            Ok(events) => events,
+            Err(error) if error.is(StatusCode::GONE) => return End::Expired,
+            Err(error) => return End::NotStarted(error),
+        };
+        self.freshness::<R, _>(|freshness| freshness.on_watch(Instant::now() + duration));
+
+        let outcome = self.apply::<R>(events, version).await;
+        End::of_watch(outcome, begun.elapsed() < timing.min_watch)
+    }
+
+    /// Returns when the server ends the watch.
+    async fn apply<R: Resource>(
+        &self,
+        mut events: Events,
+        version: &mut String,
+    ) -> Result<(), RequestError> {
         while let Some(event) = events.next::<R::Object>().await? {
             let (object, exists) = match event {
                 Event::Stored(object) => (object, true),
@@ -164,20 +191,12 @@ impl Watcher {
         self.changes.send_replace(());
     }
 
-    /// Logs when a watch breaks and when it works again.
-    fn note_failure(&self, path: &'static str, error: Option<RequestError>) {
-        let mut failures = self.failures.lock();
-        match error {
-            Some(error) => {
-                if failures.insert(path, error.to_string()).is_none() {
-                    warn!(path, %error, "can't watch Kubernetes; trying again");
-                }
-            }
-            None => {
-                if failures.remove(path).is_some() {
-                    info!(path, "watching Kubernetes again");
-                }
-            }
-        }
+    fn freshness<R: Resource, T>(&self, access: impl FnOnce(&mut Freshness) -> T) -> T {
+        let mut all = self.freshness.lock();
+        let new = || Freshness::new(R::PATH, Instant::now());
+        access(all.entry(R::PATH).or_insert_with(new))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::task::block_in_place;
+use tokio::time::{Instant, timeout, timeout_at};
 use weft_host::error::ApiError;
 use weft_model::PodId;
 use weft_model::objects::{AttachRequest, POD_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL};
@@ -10,16 +11,21 @@ use weft_model::{ErrorKind, Label};
 
 use super::{Controller, prefixed_labels};
 use crate::client::{RequestError, escaped};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Policy};
 use crate::objects::{Metadata, Object, Unread};
 
 /// How long a pod waits for the watches. kubelet tries again afterwards.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for the requests about a pod. With [`TIMEOUT`], it is below the 60 seconds for which the
+/// CNI plugin waits, so that kubelet learns the cause of a failure.
+const REQUESTS_TIMEOUT: Duration = Duration::from_secs(45);
 
 #[derive(Debug, thiserror::Error)]
 enum NotReady {
     #[error(transparent)]
     Request(#[from] RequestError),
+    #[error("the API server has not completed its answer within {} s", REQUESTS_TIMEOUT.as_secs())]
+    SlowAnswer,
     #[error("{0}")]
     WatchBroken(String),
     #[error("the API server has not reported this pod or its policies within {} s", TIMEOUT.as_secs())]
@@ -51,16 +57,20 @@ impl Controller {
             return Err(ApiError::new(ErrorKind::Invalid, text));
         };
 
+        let deadline = Instant::now() + REQUESTS_TIMEOUT;
         let uid = match request.labels.get(POD_UID_LABEL) {
             Some(uid) => uid.clone(),
-            None => self.uid_by_name(&namespace, &request.names).await?,
+            None => {
+                self.uid_by_name(&namespace, &request.names, deadline)
+                    .await?
+            }
         };
         let id = PodId::new(&namespace, &uid);
         request.labels.insert(POD_UID_LABEL.to_owned(), uid);
 
         let isolation = self.attacher.kernel.isolation();
         if !isolation.is_some_and(|isolation| isolation.pods.contains_key(&id)) {
-            self.wait_for(id, &namespace).await?;
+            self.wait_for(id, &namespace, deadline).await?;
             self.reconcile(Some(id)).await;
             // Otherwise the next daemon would cut the pod off until it has listed all objects.
             block_in_place(|| self.saved.flush());
@@ -75,9 +85,14 @@ impl Controller {
 
     /// Finds a pod's UID for runtimes that don't pass it, such as cri-dockerd. The copy of the
     /// cluster may still have an earlier pod of this name.
-    async fn uid_by_name(&self, namespace: &str, names: &[Label]) -> Result<String, NotReady> {
+    async fn uid_by_name(
+        &self,
+        namespace: &str,
+        names: &[Label],
+        deadline: Instant,
+    ) -> Result<String, NotReady> {
         let path = format!("/api/v1/namespaces/{}/pods", escaped(namespace));
-        let mut pods = self.api().list::<Object<Unread>>(&path).await?.items;
+        let mut pods = self.list(&path, deadline).await?;
         pods.retain(|pod| Label::near(&pod.metadata.name).is_ok_and(|name| names.contains(&name)));
 
         match &pods[..] {
@@ -88,20 +103,25 @@ impl Controller {
 
     /// Waits until the copy of the cluster has the pod, and the policies that its namespace has
     /// now. The watch of policies may be behind that of pods.
-    async fn wait_for(&self, id: PodId, namespace: &str) -> Result<(), NotReady> {
+    async fn wait_for(
+        &self,
+        id: PodId,
+        namespace: &str,
+        deadline: Instant,
+    ) -> Result<(), NotReady> {
         let path = format!(
             "/apis/networking.k8s.io/v1/namespaces/{}/networkpolicies",
             escaped(namespace)
         );
-        let policies = self.api().list::<Object<Unread>>(&path).await?.items;
+        let policies = self.list(&path, deadline).await?;
 
         let mut changes = self.watcher.changes();
-        let is_complete = |cluster: &Cluster| {
-            cluster.pods.contains_key(&id)
-                && policies
-                    .iter()
-                    .all(|one| has_policy(cluster, &one.metadata))
+        let has_policies = |cluster: &Cluster| {
+            let mut policies = policies.iter();
+            policies.all(|one| has_policy(cluster, &one.metadata))
         };
+        let is_complete =
+            |cluster: &Cluster| cluster.pods.contains_key(&id) && has_policies(cluster);
         let complete = async {
             while !self
                 .watcher
@@ -115,11 +135,22 @@ impl Controller {
             }
         };
 
-        let outcome = tokio::time::timeout(TIMEOUT, complete).await;
-        outcome.map_err(|_| {
-            let failure = self.watcher.failure();
-            failure.map_or(NotReady::Timeout, NotReady::WatchBroken)
-        })
+        if timeout(TIMEOUT, complete).await.is_ok() {
+            return Ok(());
+        }
+
+        // A missing pod proves nothing: it may be deleted, or a static pod without a mirror.
+        let state = self.watcher.state().await;
+        if state.cluster().map(has_policies) == Some(false) {
+            self.watcher.on_missed_change::<Policy>();
+        }
+        let staleness = self.watcher.staleness();
+        Err(staleness.map_or(NotReady::Timeout, NotReady::WatchBroken))
+    }
+
+    async fn list(&self, path: &str, deadline: Instant) -> Result<Vec<Object<Unread>>, NotReady> {
+        let list = timeout_at(deadline, self.api().list(path)).await;
+        Ok(list.map_err(|_| NotReady::SlowAnswer)??.items)
     }
 }
 

@@ -117,11 +117,7 @@ fn a_pod_is_found_by_name_if_the_runtime_passes_no_uid() {
 
     let requests = nodes.api.with(|api| api.requests.clone());
     let of_all_pods = requests.iter().filter(|path| *path == "/api/v1/pods");
-    assert_eq!(
-        of_all_pods.count(),
-        4,
-        "each node lists once and watches once"
-    );
+    assert_eq!(of_all_pods.count(), 2, "each node lists once");
 }
 
 #[test]

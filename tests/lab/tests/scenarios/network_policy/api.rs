@@ -6,6 +6,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use weft_lab::Host;
@@ -22,7 +23,11 @@ pub(crate) struct State {
     pub(crate) is_down: bool,
     /// The watches of this collection get no events.
     pub(crate) stalled: Option<&'static str>,
-    /// Paths and queries of all requests.
+    /// Number of watches so far.
+    watches: usize,
+    /// The watches up to this number send nothing, and stay open.
+    hanging: usize,
+    /// Paths of all lists.
     pub(crate) requests: Vec<String>,
     /// Paths of the requests that came while it was down.
     pub(crate) unanswered: Vec<String>,
@@ -32,6 +37,11 @@ impl State {
     /// Forgets all events, as etcd's compaction does.
     pub(crate) fn compact(&mut self) {
         self.oldest_version = self.events.len();
+    }
+
+    /// Makes the open watches hang, as behind a load balancer that has lost their server.
+    pub(crate) fn hang(&mut self) {
+        self.hanging = self.watches;
     }
 
     /// Sets the resource version back, as restoring etcd from a backup does.
@@ -164,34 +174,45 @@ impl Shared {
             state.unanswered.push(path.to_owned());
             return Ok(());
         }
-        state.requests.push(path.to_owned());
-        let page = match query.contains_key("watch") {
-            true => None,
-            false => Some(state.page(collection, namespace.as_deref(), &query)),
+        let page = if query.contains_key("watch") {
+            state.watches += 1;
+            None
+        } else {
+            state.requests.push(path.to_owned());
+            Some(state.page(collection, namespace.as_deref(), &query))
         };
+        let number = state.watches;
         drop(state);
 
         stream.set_nodelay(true)?;
         stream.write_all(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")?;
         match page {
             Some(page) => stream.write_all(page.to_string().as_bytes()),
-            None => self.watch(
-                stream,
-                collection,
-                query["resourceVersion"].parse().unwrap(),
-            ),
+            None => self.watch(stream, number, collection, &query),
         }
     }
 
-    fn watch(&self, mut stream: TcpStream, collection: &str, mut version: usize) -> io::Result<()> {
+    fn watch(
+        &self,
+        mut stream: TcpStream,
+        number: usize,
+        collection: &str,
+        query: &BTreeMap<&str, &str>,
+    ) -> io::Result<()> {
+        let mut version: usize = query["resourceVersion"].parse().unwrap();
+        let end = Instant::now() + Duration::from_secs(query["timeoutSeconds"].parse().unwrap());
         loop {
             let state = self.state.lock().unwrap();
             let is_idle = |state: &mut State| {
                 !state.is_down
                     && (state.events.len() <= version || state.stalled == Some(collection))
             };
-            let state = self.changed.wait_while(state, is_idle).unwrap();
-            if state.is_down {
+            let rest = end.saturating_duration_since(Instant::now());
+            let waited = self.changed.wait_timeout_while(state, rest, is_idle);
+            let (state, timeout) = waited.unwrap();
+            let hangs = |state: &mut State| !state.is_down && number <= state.hanging;
+            let state = self.changed.wait_while(state, hangs).unwrap();
+            if state.is_down || timeout.timed_out() {
                 return Ok(());
             }
             if version < state.oldest_version {

@@ -74,6 +74,39 @@ fn rules_outlast_the_api_server_and_the_daemon() {
 }
 
 #[test]
+fn watches_that_hang_cause_a_warning_and_are_replaced() {
+    let nodes = Nodes::new("netpol-hang");
+    let [server, client] = ["x/a", "x/b"].map(|name| nodes.pod(0, name));
+    nodes.admits(&client.site, &server.site, server.port(80));
+
+    nodes.api.with(|api| api.hang());
+    nodes.policy("x/p", only_from("a", "nobody"));
+    nodes.lab.wait("it warns", 40, || is_warned(&nodes));
+    nodes
+        .lab
+        .wait("the warning ends", 40, || !is_warned(&nodes));
+    nodes.refuses(&client.site, &server.site, server.port(80));
+    nodes.pod(0, "x/c");
+}
+
+#[test]
+fn a_watch_that_withholds_a_policy_causes_a_warning_and_a_list() {
+    let nodes = Nodes::new("netpol-withheld");
+    let [server, client] = ["x/a", "x/b"].map(|name| nodes.pod(0, name));
+    nodes.api.with(|api| api.stalled = Some("networkpolicies"));
+    nodes.policy("x/p", only_from("a", "nobody"));
+
+    let late = nodes.schedule(0, "x/late");
+    let refusal = late.call("ADD", &json!({}));
+    assert!(refusal.stdout.contains("has missed a change"), "{refusal}");
+    nodes
+        .lab
+        .wait("the warning ends", 40, || !is_warned(&nodes));
+    nodes.refuses(&client.site, &server.site, server.port(80));
+    late.start(&json!({}));
+}
+
+#[test]
 fn a_watch_that_has_missed_events_lists_again() {
     let nodes = Nodes::new("netpol-gone");
     nodes.policy("x/p", only_from("a", "nobody"));
