@@ -32,7 +32,7 @@ rules:
   - {apiGroups: [networking.k8s.io], resources: [networkpolicies], verbs: [get, list, watch]}
   - {apiGroups: [""], resources: [services], verbs: [get, list]}
   - {apiGroups: [discovery.k8s.io], resources: [endpointslices], verbs: [get, list]}
-  # Members annotate their Nodes, and are removed with them.
+  # Members annotate their Nodes, clear the condition NetworkUnavailable, and are removed with them.
   - {apiGroups: [""], resources: [nodes], verbs: [get, list]}
   - {apiGroups: [""], resources: [nodes/status], verbs: [patch]}
   # A new cluster avoids the addresses of services.

@@ -130,6 +130,12 @@ impl ApiClient {
         self.call(Method::PATCH, path, Some(body)).await
     }
 
+    /// Like [`Self::patch`], but merges lists by their keys, such as conditions by their type.
+    pub async fn patch_lists(&self, path: &str, patch: &Value) -> Result<Value, RequestError> {
+        let body = ("application/strategic-merge-patch+json", patch);
+        self.call(Method::PATCH, path, Some(body)).await
+    }
+
     /// Reads all pages of a collection. `path` may have a query.
     pub async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<List<T>, RequestError> {
         let separator = if path.contains('?') { '&' } else { '?' };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
+use std::time::SystemTime;
 
 use hyper::StatusCode;
 use serde::{Deserialize, Serialize};
@@ -11,6 +12,7 @@ use weft_kubernetes::client::{ApiClient, RequestError, escaped};
 
 /// Annotation of a Node with the short id of its member.
 pub(super) const MEMBER_ANNOTATION: &str = "weft.internal/member";
+const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 
 /// Identifies a Node object. A new Node of the same name has another uid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +28,8 @@ pub(super) struct Node {
     /// Short id of its member.
     pub(super) member: Option<String>,
     pub(super) is_ready: bool,
+    /// It has the condition `NetworkUnavailable`, so no pod is scheduled on it.
+    pub(super) lacks_network: bool,
     pub(super) addresses: Vec<IpAddr>,
 }
 
@@ -53,12 +57,16 @@ struct RawStatus {
 
 impl From<RawNode> for Node {
     fn from(mut raw: RawNode) -> Self {
-        let mut conditions = raw.status.conditions.iter();
+        let has = |condition: &str| {
+            let mut conditions = raw.status.conditions.iter();
+            conditions.any(|c| c["type"] == condition && c["status"] == "True")
+        };
         let addresses = raw.status.addresses.iter();
         Self {
             id: raw.metadata.id,
             member: raw.metadata.annotations.remove(MEMBER_ANNOTATION),
-            is_ready: conditions.any(|c| c["type"] == "Ready" && c["status"] == "True"),
+            is_ready: has("Ready"),
+            lacks_network: has(NETWORK_UNAVAILABLE),
             addresses: addresses
                 .filter_map(|entry| entry["address"].as_str()?.parse().ok())
                 .collect(),
@@ -89,11 +97,36 @@ pub(super) async fn annotate(
     member: Option<&str>,
 ) -> Result<(), RequestError> {
     if node.member.as_deref() != member {
-        let path = format!("/api/v1/nodes/{}/status", escaped(&node.id.name));
         let patch = json!({"metadata": {"annotations": {MEMBER_ANNOTATION: member}}});
-        api.patch(&path, &patch).await?;
+        api.patch(&status_path(node), &patch).await?;
     }
     Ok(())
+}
+
+/// Clears the condition `NetworkUnavailable`. Calico sets it when it stops, and kubelet leaves it to
+/// the pod network.
+pub(super) async fn set_network_available(
+    api: &ApiClient,
+    node: &Node,
+) -> Result<(), RequestError> {
+    if node.lacks_network {
+        let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let condition = json!({
+            "type": NETWORK_UNAVAILABLE,
+            "status": "False",
+            "reason": "WeftIsUp",
+            "message": "weft is running on this node",
+            "lastHeartbeatTime": now,
+            "lastTransitionTime": now,
+        });
+        let patch = json!({"status": {"conditions": [condition]}});
+        api.patch_lists(&status_path(node), &patch).await?;
+    }
+    Ok(())
+}
+
+fn status_path(node: &Node) -> String {
+    format!("/api/v1/nodes/{}/status", escaped(&node.id.name))
 }
 
 /// A pod with an address of the pod network.
@@ -130,4 +163,53 @@ pub(super) async fn pods(api: &ApiClient, node: &str) -> Result<Vec<Pod>, Reques
             })
         });
     Ok(pods.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn node(status: &str) -> Node {
+        let conditions = json!([{"type": "NetworkUnavailable", "status": status}]);
+        let metadata = json!({"name": "n0", "uid": "first"});
+        let node = json!({"metadata": metadata, "status": {"conditions": conditions}});
+        serde_json::from_value(node).unwrap()
+    }
+
+    #[tokio::test]
+    async fn network_unavailable_is_cleared_without_replacing_other_conditions() {
+        let account = tempfile::tempdir().unwrap();
+        let api = ApiClient::new(account.path());
+        // A request would fail, because the server's address is missing.
+        set_network_available(&api, &node("False")).await.unwrap();
+
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        std::fs::write(account.path().join("server"), url).unwrap();
+        let server = tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"]}}") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            let answer = b"HTTP/1.1 200 OK\r\n\r\n{}";
+            stream.write_all(answer).await.unwrap();
+            String::from_utf8(request).unwrap()
+        });
+
+        let marked = node("True");
+        assert!(marked.lacks_network);
+        set_network_available(&api, &marked).await.unwrap();
+        let request = server.await.unwrap();
+        let (head, body) = request.split_once("\r\n\r\n").unwrap();
+        assert!(head.starts_with("PATCH /api/v1/nodes/n0/status "), "{head}");
+        assert!(head.contains("strategic-merge-patch+json"), "{head}");
+        let patch: Value = serde_json::from_str(body).unwrap();
+        let condition = &patch["status"]["conditions"][0];
+        assert_eq!(condition["type"], "NetworkUnavailable");
+        assert_eq!(condition["status"], "False");
+    }
 }

@@ -66,6 +66,7 @@ pub(crate) fn node(name: &str, member: Option<u8>) -> Node {
         },
         member: member.map(id),
         is_ready: false,
+        lacks_network: false,
         addresses: Vec::new(),
     }
 }

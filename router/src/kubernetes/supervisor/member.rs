@@ -106,6 +106,7 @@ impl Supervisor<'_> {
 
         if let Some(node) = node {
             nodes::annotate(&self.api, node, Some(&own.me.node)).await?;
+            nodes::set_network_available(&self.api, node).await?;
         }
         let now = seconds(SystemTime::now());
         departures::remove(&self.api, &self.secret, own, &content.entries, now).await

@@ -26,6 +26,7 @@ fn members_follow_the_nodes() {
     start_pod(&cluster, "server", "n0");
 
     check_deleted_plugin(&cluster);
+    check_network_unavailable(&cluster);
     check_reinstall(&mut cluster, &manifest);
     check_removed_node(&cluster);
     check_theft(&cluster);
@@ -92,6 +93,18 @@ fn check_deleted_plugin(cluster: &Cluster) {
     cluster.nodes[1].sh(&format!("rm {files}")).ok();
     cluster.wait("the plugin is back", || {
         cluster.nodes[1].sh(&format!("ls {files}")).is_ok()
+    });
+}
+
+fn check_network_unavailable(cluster: &Cluster) {
+    let condition = r#"{"type": "NetworkUnavailable", "status": "True", "reason": "CalicoIsDown"}"#;
+    let patch = format!(r#"'{{"status": {{"conditions": [{condition}]}}}}'"#);
+    cluster
+        .kubectl(&format!("patch node n1 --subresource status -p {patch}"))
+        .ok();
+    cluster.wait("the condition is cleared", || {
+        let wait = "wait node n1 --for condition=NetworkUnavailable=False --timeout 5s";
+        cluster.kubectl(wait).is_ok()
     });
 }
 
