@@ -14,6 +14,7 @@ mod down;
 mod external;
 mod fault;
 mod group;
+mod load_balancer;
 mod names;
 mod namespace;
 mod network_policy;
@@ -261,6 +262,13 @@ impl Tracer {
             node_port::find(kubernetes, view, &sender, receiver.address, traffic).await
         {
             return Ok(port.trace(view, &facts, &sender, &receiver, traffic));
+        }
+
+        if let Sender::Outside(client) = sender
+            && let Some(trace) =
+                load_balancer::trace(kubernetes, view, client, receiver.address, traffic).await
+        {
+            return Ok(trace);
         }
 
         let lan = match sender {

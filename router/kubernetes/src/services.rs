@@ -40,6 +40,8 @@ pub struct Route {
     pub service: String,
     /// `None` for a service without a ClusterIP, whose name stands for its backends.
     pub address: Option<IpAddr>,
+    /// The address is an external IP or that of a load balancer, so other machines can use it.
+    pub is_external: bool,
     /// All ports of the service.
     pub ports: Vec<Port>,
     /// The port that the client uses. `None` if the service lacks the requested one.
@@ -193,6 +195,7 @@ fn select<'a>(
         let route = Route {
             service: format!("{}/{}", service.metadata.namespace, service.metadata.name),
             address,
+            is_external: address.is_some_and(|ip| is_external(service, ip)),
             ports: ports.filter_map(|port| port.as_port(false)).collect(),
             port,
             external_name: service.spec.external_name.clone(),

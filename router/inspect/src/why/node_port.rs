@@ -129,30 +129,30 @@ impl NodePort<'_> {
         whole.steps.push(step);
 
         let ends = self.backends.iter();
-        let ends = ends.filter_map(|backend| self.ingress(view, sender, *backend, traffic));
+        let ends = ends.filter_map(|backend| ingress(view, self.node, sender, *backend, traffic));
         whole.pod_ends.extend(ends);
         whole
     }
+}
 
-    /// A pod on another node sees the node that the client used. A host stands for its containers.
-    fn ingress(
-        &self,
-        view: &View,
-        sender: &Sender<'_>,
-        backend: SocketAddr,
-        traffic: Traffic,
-    ) -> Option<PodEnd> {
-        let pod = endpoint_at(view, backend.ip()).filter(|e| e.is_pod())?;
-        let address_of = |host: &Member| {
-            let own = host_endpoint(view, host)?;
-            Some(Family::of(backend.ip()).address(&view.plan, own.ip))
-        };
+/// A pod on another node sees the `node` that the client used. A host stands for its containers.
+pub(super) fn ingress(
+    view: &View,
+    node: &Member,
+    sender: &Sender<'_>,
+    backend: SocketAddr,
+    traffic: Traffic,
+) -> Option<PodEnd> {
+    let pod = endpoint_at(view, backend.ip()).filter(|e| e.is_pod())?;
+    let address_of = |host: &Member| {
+        let own = host_endpoint(view, host)?;
+        Some(Family::of(backend.ip()).address(&view.plan, own.ip))
+    };
 
-        let peer = match sender {
-            _ if pod.node != self.node.id => address_of(self.node)?,
-            Sender::Endpoint(from) => address_of(view.member(&from.node)?)?,
-            Sender::Outside(ip) => *ip,
-        };
-        Some(PodEnd::ingress(pod, peer, at_port_of(backend, traffic)))
-    }
+    let peer = match sender {
+        _ if pod.node != node.id => address_of(node)?,
+        Sender::Endpoint(from) => address_of(view.member(&from.node)?)?,
+        Sender::Outside(ip) => *ip,
+    };
+    Some(PodEnd::ingress(pod, peer, at_port_of(backend, traffic)))
 }

@@ -246,6 +246,38 @@ fn why_follows_the_ports_of_nodes() {
 }
 
 #[test]
+fn why_follows_an_outside_client_through_a_load_balancer() {
+    let nodes = Nodes::new("netpol-why-balancer");
+    let server = nodes.pod(0, "x/a");
+    nodes.service(&server, "10.96.0.20");
+    nodes.api.change("services", "x", "a", |service| {
+        service["status"] = json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.9"}]}});
+    });
+    let why = |to| nodes.why(0, "198.51.100.7", to);
+
+    let open = why("203.0.113.9:80");
+    assert!(open["fault"].is_null(), "{open}");
+    assert!(open.to_string().contains("x/a forwards to"), "{open}");
+    for closed in ["203.0.113.9:82", "10.96.0.20:80"] {
+        assert_eq!(why(closed)["fault"], "not-published", "{closed}");
+    }
+
+    // The other node replaces the client's address, unless it forwards nothing.
+    let mut spec = only_from("a", "");
+    spec["ingress"][0]["from"] = json!([{"ipBlock": {"cidr": "198.51.100.7/32"}}]);
+    nodes.policy("x/p", spec);
+    nodes.lab.wait("the policy refuses", 20, || {
+        why("203.0.113.9:80")["fault"] == "network-policy"
+    });
+    nodes.api.change("services", "x", "a", |service| {
+        service["spec"]["externalTrafficPolicy"] = json!("Local");
+    });
+    let local = why("203.0.113.9:80");
+    assert!(local["fault"].is_null(), "{local}");
+    assert!(local.to_string().contains("x/p allows"), "{local}");
+}
+
+#[test]
 fn advice_for_a_pod_does_not_admit_its_namesakes() {
     let nodes = Nodes::new("netpol-advice");
     let [h1, h2] = &nodes.hosts;
