@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use nix::net::if_::if_nametoindex;
 use nix::sys::resource::{Resource, getrlimit};
 use tracing::warn;
 use weft_core::node::{Command, Reply};
@@ -29,6 +30,8 @@ use crate::handover::Successor;
 
 /// How long a request to replace the cluster's secret waits for the other members.
 const REKEY_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interface to which kube-proxy assigns the addresses of services in its IPVS mode.
+const KUBE_PROXY_IPVS_DEVICE: &str = "kube-ipvs0";
 
 impl Daemon {
     pub(crate) async fn status(&self) -> Result<Status, ApiError> {
@@ -89,7 +92,11 @@ impl Daemon {
 
     async fn pod_warnings(&self, view: &View) -> Vec<StackWarning> {
         if let Some(kubernetes) = self.kubernetes.get() {
-            return kubernetes.warnings().await;
+            let mut warnings = kubernetes.warnings().await;
+            if if_nametoindex(KUBE_PROXY_IPVS_DEVICE).is_ok() {
+                warnings.push(StackWarning::KubeProxyIpvs);
+            }
+            return warnings;
         }
         if view.own_pods().next().is_none() {
             return Vec::new();

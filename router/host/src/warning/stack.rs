@@ -57,6 +57,8 @@ pub enum StackWarning {
     DefaultAddressIgnored { container: Label, address: IpAddr },
     /// This host has pods, but runs without `--kube-proxy`.
     KubeProxyOff,
+    /// This node has the interface of kube-proxy's IPVS mode.
+    KubeProxyIpvs,
     /// This host has pods, but runs without `--kubernetes`.
     NetworkPolicyOff,
     /// A part of a NetworkPolicy is invalid or unknown.
@@ -160,6 +162,11 @@ impl Display for StackWarning {
             Self::KubeProxyOff => f.write_str(
                 "pods on this host can't reach Kubernetes services; to forward them: weft up \
                  --kube-proxy",
+            ),
+            Self::KubeProxyIpvs => f.write_str(
+                "kube-proxy uses IPVS, with which weft can't apply NetworkPolicy objects to \
+                 services; set its mode to iptables or nftables, and then run: ip link del \
+                 kube-ipvs0",
             ),
             Self::NetworkPolicyOff => f.write_str(
                 "Kubernetes' NetworkPolicy objects have no effect on the pods of this host; to \

@@ -278,6 +278,16 @@ fn why_follows_an_outside_client_through_a_load_balancer() {
 }
 
 #[test]
+fn a_node_warns_of_kube_proxy_in_ipvs_mode() {
+    let nodes = Nodes::new("netpol-ipvs");
+    let [with, without] = &nodes.hosts;
+    let add = ["link", "add", "kube-ipvs0", "type", "bridge"];
+    with.netns().ip(&add).ok();
+    crate::labels::warns(&nodes.lab, with, "kube-proxy uses IPVS");
+    assert!(!without.status()["warnings"].to_string().contains("IPVS"));
+}
+
+#[test]
 fn advice_for_a_pod_does_not_admit_its_namesakes() {
     let nodes = Nodes::new("netpol-advice");
     let [h1, h2] = &nodes.hosts;
