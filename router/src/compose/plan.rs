@@ -108,10 +108,10 @@ pub(super) enum Refusal {
     )]
     Lost(String),
     #[error(
-        "{0} has no home, and this host's copy is a spare with old or no data, so nothing was \
-         started; to use this copy: weft compose up -d {0}"
+        "{service} has no home, and the copy on {hosts} is a spare with old or no data, so nothing \
+         was started; run on the host whose data it is to have: weft compose up -d {service}"
     )]
-    OnlySpare(String),
+    OnlySpare { service: String, hosts: String },
 }
 
 impl Decision {
@@ -130,6 +130,13 @@ impl Step {
 
     fn other_homes(&self) -> impl Iterator<Item = &HostCopy> + Clone {
         self.copies.homes().filter(|one| !one.local)
+    }
+
+    /// Returns the copies of a service without a home that may have its only data. A volume without
+    /// containers on another host is what a move leaves behind.
+    fn spares(&self) -> impl Iterator<Item = &HostCopy> {
+        let all = self.copies.all.iter();
+        all.filter(|one| one.local || (one.copy.has_data && one.copy.state != CopyState::Removed))
     }
 
     fn allows(&self, host: &NodeName) -> bool {
@@ -237,7 +244,12 @@ impl<'a> Plan<'a> {
                 Decision::Homeless if step.copies.is_lost() => {
                     return Err(Refusal::Lost(name.clone()));
                 }
-                Decision::Homeless => return Err(Refusal::OnlySpare(name.clone())),
+                Decision::Homeless => {
+                    return Err(Refusal::OnlySpare {
+                        service: name.clone(),
+                        hosts: joined(step.spares().map(|one| &one.node)),
+                    });
+                }
                 _ => {}
             }
         }
@@ -437,7 +449,7 @@ impl<'a> Planner<'a> {
             return Decision::Excluded;
         }
         if !has_home {
-            let has_spare = step.has_data && step.copies.own().is_some();
+            let has_spare = step.has_data && step.spares().next().is_some();
             return if has_spare {
                 Decision::Homeless
             } else {

@@ -76,16 +76,20 @@ impl Display for ProjectWarning {
                          run. If that is intended, give it the label weft.replicated=true. \
                          Otherwise run on the wrong host: weft compose rm --stop {service}"
                     )
-                } else {
-                    write!(f, "a spare copy on {}, which no client uses", joined(spare))?;
-                    if !homes.is_empty() {
-                        write!(f, "; its home is {homes}")?;
-                    }
+                } else if homes.is_empty() {
                     write!(
                         f,
-                        ". To remove the spare, run there: weft compose rm --stop {service}; to \
-                         use it instead, stop any other copy and run: weft compose up -d \
-                         {service}"
+                        "no home, only a spare copy on {}, which no client uses. To use its data, \
+                         run there: weft compose up -d {service}",
+                        joined(spare)
+                    )
+                } else {
+                    write!(
+                        f,
+                        "a spare copy on {}, which no client uses; its home is {homes}. To remove \
+                         the spare, run there: weft compose rm --stop {service}; to use it \
+                         instead, stop any other copy and run: weft compose up -d {service}",
+                        joined(spare)
                     )
                 }
             }

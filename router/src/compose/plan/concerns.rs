@@ -321,9 +321,10 @@ impl Kind {
                 "{service} has other data on {hosts}, and each copy keeps its clients; to choose \
                  this one, stop the other, and then run here: {up}"
             ),
-            Self::UnusedThere => {
-                format!("{service} has earlier data on {hosts}, which the copy here does not get")
-            }
+            Self::UnusedThere => format!(
+                "{service} has earlier data on {hosts}, which the copy here does not get; to use \
+                 that data, keep {service} stopped here, and run there: {up}"
+            ),
             Self::UnusedHere => format!(
                 "this host has data of {service} that is not used, because its home is {hosts}; to \
                  use it instead, stop {service} there, and run here: {up}"

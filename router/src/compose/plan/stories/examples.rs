@@ -287,3 +287,26 @@ fn external_volume_of_a_plugin_keeps_its_home_through_down_v() {
     world.settle();
     assert_eq!(world.up(1, &model, "").0, "cron web");
 }
+
+#[test]
+fn abandoned_move_brings_no_empty_database_beside_the_only_copy() {
+    let (mut world, model) = shop();
+    world.hosts[0].containers.insert("db".to_owned(), false);
+    world.settle();
+    world.up(1, &model, "db");
+    world.hosts[1].data = None;
+    world.down(1);
+    world.vacate(1);
+    world.start(0, "db");
+    world.settle();
+
+    let advice = "only a spare copy on h0, which no client uses. To use its data";
+    assert!(status(&world).contains(advice), "{}", status(&world));
+    for host in 0..3 {
+        let refusal = world.plan(host, &model, "").unwrap_err().to_string();
+        assert!(refusal.contains("the copy on h0 is a spare"), "{refusal}");
+    }
+
+    world.up(0, &model, "db");
+    assert_eq!(world.used_by(1), BTreeSet::from_iter(world.hosts[0].data));
+}
