@@ -78,7 +78,8 @@ pub(super) fn release(
     }
     if is_held && services.iter().any(|row| row.local) && services.iter().any(|row| !row.local) {
         eprintln!(
-            "weft: warning: the project's other hosts lose this host's services, and `up` there starts new ones"
+            "weft: warning: the project's containers here and on other hosts lose each other, and \
+             `up` there starts this host's services again, without their data"
         );
     }
     let basic = LeaveRequest {

@@ -54,6 +54,8 @@ pub(in crate::compose) enum Kind {
     UnusedHere,
     /// They have the data, and don't run the service.
     StoppedThere,
+    /// They have the data, and don't answer.
+    SilentThere,
     /// The container here does not see their data.
     WithoutData,
     /// Clients use their copy, and not the one that starts here.
@@ -218,6 +220,7 @@ fn of_data(planner: &Planner<'_>, name: &str, step: &Step) -> Option<(Kind, Stri
         Decision::OneOff => Kind::WithoutData,
         Decision::Spare => Kind::Spare,
         _ if has_data_here => Kind::UnusedHere,
+        _ if step.other_homes().all(|one| !one.is_alive) => Kind::SilentThere,
         _ if step
             .other_homes()
             .all(|one| !one.is_alive || one.copy.state == CopyState::Removed) =>
@@ -297,7 +300,8 @@ impl fmt::Display for Concern {
             } => write!(
                 f,
                 "{service} starts here without the data of {former}, which is on {host}; if you \
-                 have renamed that service, run there first: weft compose up -d {service}"
+                 have renamed that service, keep {service} stopped here, and run there: weft \
+                 compose up -d --remove-orphans {service}"
             ),
             Self::SplitVolume { split, .. } => f.write_str(&split_text(split)),
         }
@@ -332,6 +336,10 @@ impl Kind {
             Self::StoppedThere => format!(
                 "the data of {service} is on {hosts}, where it does not run; start it there. For an \
                  empty one here: {up}"
+            ),
+            Self::SilentThere => format!(
+                "the data of {service} is on {hosts}, which does not answer; clients get it again \
+                 when that host is back. Only to go on with empty data here: {up}"
             ),
             Self::WithoutData => format!(
                 "the data of {service} is on {hosts}; this container gets neither that data nor \

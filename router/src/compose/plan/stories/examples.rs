@@ -310,3 +310,11 @@ fn abandoned_move_brings_no_empty_database_beside_the_only_copy() {
     world.up(0, &model, "db");
     assert_eq!(world.used_by(1), BTreeSet::from_iter(world.hosts[0].data));
 }
+
+#[test]
+fn silent_home_is_not_reported_as_stopped() {
+    let (mut world, model) = shop();
+    world.hosts[0].is_off = true;
+    let (_, warned) = world.up(1, &model, "");
+    assert!(warned.contains("h0, which does not answer"), "{warned}");
+}
