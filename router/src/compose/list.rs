@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 use weft_model::compose::{ProjectState, ServiceOnHost};
+use weft_model::homes::Copies;
 use weft_model::objects::ContainerPorts;
 
 use super::arguments::Arguments;
@@ -78,19 +79,36 @@ pub(super) fn ps(
     } else {
         named.collect()
     };
-    show::data(arguments.has(&["--json"]), &rows, |rows| table(rows));
+    show::data(arguments.has(&["--json"]), &rows, |rows| {
+        table(&state, rows)
+    });
     Ok(Some(ExitCode::SUCCESS))
 }
 
-fn table(rows: &[&ServiceOnHost]) -> String {
+/// Says why this host's clients don't use a copy.
+fn remark(state: &ProjectState, row: &ServiceOnHost) -> &'static str {
+    let copies = state
+        .homes
+        .iter()
+        .filter_map(|homes| homes.copies.get(&row.service));
+    let mut homes = copies.flat_map(Copies::primaries);
+    if !row.spare {
+        ""
+    } else if homes.any(|one| one.node == row.node) {
+        ", for other clients"
+    } else {
+        ", spare"
+    }
+}
+
+fn table(state: &ProjectState, rows: &[&ServiceOnHost]) -> String {
     let mut lines = Vec::new();
     for row in rows {
         let here = if row.local { " *" } else { "" };
-        let spare = if row.spare { ", spare" } else { "" };
         let first = [
             row.service.clone(),
             format!("{}{here}", row.node),
-            format!("{}{spare}", row.state),
+            format!("{}{}", row.state, remark(state, row)),
         ];
         if row.containers.is_empty() {
             lines.push([first.clone(), ["-"; 3].map(str::to_owned)].concat());

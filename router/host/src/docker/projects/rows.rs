@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use weft_model::compose::{ContainerRow, HomesState, ProjectState, ServiceOnHost};
 use weft_model::homes::ProjectCopies;
-use weft_model::objects::{Abilities, Condition, Endpoint, Liveness, ServiceState, query_name};
+use weft_model::objects::{
+    Abilities, Condition, Endpoint, Liveness, SERVICE_TAG_LABEL, ServiceState, query_name,
+    service_tag,
+};
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
 
@@ -70,7 +73,7 @@ fn services(view: &View, project: &str, copies: &ProjectCopies) -> Vec<ServiceOn
                     && spares
                         .get(&service.name)
                         .is_some_and(|spares| spares.contains(node.into())),
-                containers: containers(&endpoints, node, &service.name),
+                containers: containers(&endpoints, node, project, &service.name),
             });
         }
     }
@@ -110,19 +113,30 @@ fn unannounced(view: &View, project: &str) -> Vec<ServiceOnHost> {
             state,
             has_volume: false,
             spare: false,
-            containers: containers(&endpoints, &endpoint.node, name.as_str()),
+            containers: containers(&endpoints, &endpoint.node, project, name.as_str()),
         };
         rows.insert((endpoint.node, name), row);
     }
     rows.into_values().collect()
 }
 
-/// A container has one endpoint in each of its networks, and the service's name in all.
-fn containers(endpoints: &[&Endpoint], node: &NodeId, service: &str) -> Vec<ContainerRow> {
+/// A container has one endpoint in each of its networks.
+fn containers(
+    endpoints: &[&Endpoint],
+    node: &NodeId,
+    project: &str,
+    service: &str,
+) -> Vec<ContainerRow> {
+    let tag = service_tag(project, service);
     let name = query_name(service);
+    let is_of_service = |endpoint: &Endpoint| match endpoint.labels.get(SERVICE_TAG_LABEL) {
+        Some(own) => *own == tag,
+        // An older weft sets no tag. There, another service's alias counts too.
+        None => endpoint.has_name(&name),
+    };
     let own = endpoints
         .iter()
-        .filter(|e| e.node == *node && e.has_name(&name));
+        .filter(|e| e.node == *node && is_of_service(e));
 
     let mut rows: BTreeMap<Label, ContainerRow> = BTreeMap::new();
     for endpoint in own {

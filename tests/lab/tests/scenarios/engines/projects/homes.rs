@@ -141,6 +141,8 @@ fn spare_is_adopted_while_the_home_is_away_and_each_side_keeps_its_copy() {
     wait_for_status(&engines, one, "choose one");
     uses_only(&engines, one, "db-h1");
     uses_only(&engines, two, "db-h2");
+    let listed = one.run("weft compose ps").ok();
+    assert!(listed.contains("running, for other clients"), "{listed}");
 
     one.run("docker compose down; weft compose up -d").ok();
     uses_only(&engines, one, "db-h1");
@@ -275,6 +277,22 @@ fn links_follow_the_home_and_never_lead_to_a_spare() {
     two.run("weft compose up -d db").ok();
     uses_only(&engines, one, "db-h2");
     assert_eq!(one.finds("web", "sql"), "db-h2");
+}
+
+#[test]
+fn alias_is_not_listed_as_the_service_of_that_name() {
+    let engines = two_hosts("homes-alias");
+    let file = "services:
+  db: { image: server, command: db }
+  pg: { image: server, command: pg, networks: { default: { aliases: [db] } } }";
+    let project = Project::new(&engines.scene.h1, "shop", file);
+    project.run("weft compose up -d").ok();
+
+    let listed = || project.run("weft compose ps").ok();
+    engines.scene.lab.wait("both are listed", 20, || {
+        listed().contains("shop-db-1") && listed().contains("shop-pg-1")
+    });
+    assert_eq!(listed().matches("shop-pg-1").count(), 1, "{}", listed());
 }
 
 #[test]
