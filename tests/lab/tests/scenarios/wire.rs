@@ -361,7 +361,8 @@ fn containers_reach_only_dns_on_their_host() {
 fn datagrams_keep_their_boundaries_their_octets_and_their_order() {
     const COUNT: u32 = 5000;
     let lab = Lab::new("datagrams");
-    let [h1, h2] = lab.pair();
+    // With a second path, the hosts could change to it, and later datagrams would overtake.
+    let [h1, h2] = lab.pair_by(&lab.subnet("a"), Host::use_ipv4_alone, [&[], &[]]);
     let thrower = h1.serve("thrower", &[]);
     let tool = Host::binary("lab-tool");
     for family in ["v4", "v6"] {
