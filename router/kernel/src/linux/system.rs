@@ -2,6 +2,7 @@
 
 pub(crate) mod bpf;
 pub(crate) mod netns;
+mod netns_names;
 pub(crate) mod sys;
 pub(crate) mod sysctl;
 pub(crate) mod unused;

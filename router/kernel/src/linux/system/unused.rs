@@ -2,7 +2,7 @@
 //! process that holds one on behalf of a container must notice the container's end by other means,
 //! and close the socket.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
@@ -10,9 +10,7 @@ use std::sync::Arc;
 use tokio::io::Interest;
 
 use crate::linux::system::netns::netns_number;
-use crate::linux::system::sys;
-
-const MOUNTS: &str = "/proc/self/mountinfo";
+use crate::linux::system::{netns_names, sys};
 
 /// Returns once only the calling process keeps this namespace alive. Must be called in a tokio
 /// runtime.
@@ -20,19 +18,21 @@ const MOUNTS: &str = "/proc/self/mountinfo";
 /// # Errors
 /// `/proc` can't be read or watched.
 pub async fn netns_unused(netns: Arc<OwnedFd>) -> io::Result<()> {
+    let number = netns_number(netns.as_fd())?;
+    let mut named = netns_names::follow()?;
     loop {
-        // poll(2) reports an exceptional condition when the mounts change. The watch starts before
-        // the check, so no change is missed.
-        let mounts = sys::awaitable(File::open(MOUNTS)?.into(), Interest::PRIORITY)?;
+        // Most namespaces have a name, so searching all processes is rarely needed.
+        let is_gone = named.wait_for(|named| !named.contains(&number)).await;
+        drop(is_gone.map_err(io::Error::other)?);
 
         let netns = netns.clone();
         match tokio::task::spawn_blocking(move || keeper(netns.as_fd())).await?? {
             Some(Keeper::Process(process)) => {
-                drop(mounts);
                 let process = sys::awaitable(process, Interest::READABLE)?;
                 drop(process.readable().await?);
             }
-            Some(Keeper::Name) => drop(mounts.ready(Interest::PRIORITY).await?),
+            // The name is newer than the list.
+            Some(Keeper::Name) => named.changed().await.map_err(io::Error::other)?,
             None => return Ok(()),
         }
     }
@@ -52,12 +52,7 @@ fn keeper(netns: BorrowedFd<'_>) -> io::Result<Option<Keeper>> {
         return Ok(Some(Keeper::Process(process)));
     }
 
-    let wanted = link_text(netns)?;
-    let mounts = fs::read_to_string(MOUNTS)?;
-    let is_mounted = mounts.lines().any(|line| {
-        // The fourth field is the root of the mount within its filesystem (proc_pid_mountinfo(5)).
-        line.contains(" - nsfs ") && line.split(' ').nth(3) == Some(&wanted)
-    });
+    let is_mounted = netns_names::read()?.contains(&netns_number(netns)?);
     Ok(is_mounted.then_some(Keeper::Name))
 }
 
