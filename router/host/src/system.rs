@@ -11,6 +11,7 @@ pub(crate) mod in_netns;
 pub mod listeners;
 pub mod lookup;
 pub mod machine_size;
+pub mod open_files;
 pub mod port_owner;
 pub mod priority;
 pub mod probe;

@@ -119,7 +119,7 @@ impl Daemon {
         all.push(weft_host::external::usage(view));
 
         if let Ok((max, _)) = getrlimit(Resource::RLIMIT_NOFILE) {
-            let used = std::fs::read_dir("/proc/self/fd").map_or(max, |open| open.count() as u64);
+            let used = weft_host::system::open_files::count().unwrap_or(max);
             all.push(Usage {
                 limit: Limit::OpenFiles,
                 used,

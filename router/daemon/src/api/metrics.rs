@@ -227,9 +227,8 @@ fn of_process(registry: &mut Registry) {
         "process_open_fds",
         "Open file descriptors of the daemon",
     );
-    if let Ok(descriptors) = fs::read_dir("/proc/self/fd") {
-        open.get_or_create(&Labels::new())
-            .set(descriptors.count() as f64);
+    if let Some(count) = weft_host::system::open_files::count() {
+        open.get_or_create(&Labels::new()).set(count as f64);
     }
 }
 
