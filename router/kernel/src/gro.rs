@@ -16,11 +16,12 @@ const QUIET_RATE: u64 = 5_000;
 /// How long an interface must be quiet before it loses its thread, so that short pauses of a sender
 /// change nothing.
 const QUIET_TIME: Duration = Duration::from_millis(50);
-/// Interval at which the counters are read.
-const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval while an interface has a thread, and for [`BUSY_TIME`] afterwards, in case its sender
-/// continues.
+/// Interval at which the counters are read while an interface has a thread, and for [`BUSY_TIME`]
+/// afterwards, in case its sender continues.
 const BUSY_INTERVAL: Duration = Duration::from_millis(25);
+const MAX_BUSY_INTERVAL: Duration = Duration::from_millis(250);
+/// At other times, the interval is so many times as long.
+const IDLE_FACTOR: u32 = 10;
 const BUSY_TIME: Duration = Duration::from_secs(2);
 /// Time by which each interface lengthens that interval, so that reading the counters of many stays
 /// cheap.
@@ -93,10 +94,13 @@ impl Gro {
 
     /// Time until the next update.
     pub(crate) fn interval(&self) -> Duration {
+        let busy =
+            (PER_INTERFACE * self.veths.len() as u32).clamp(BUSY_INTERVAL, MAX_BUSY_INTERVAL);
         if self.busy_for.is_zero() {
-            return IDLE_INTERVAL;
+            busy * IDLE_FACTOR
+        } else {
+            busy
         }
-        (PER_INTERFACE * self.veths.len() as u32).clamp(BUSY_INTERVAL, IDLE_INTERVAL)
     }
 }
 
@@ -177,7 +181,7 @@ mod tests {
             assert_eq!(gro.interval(), BUSY_INTERVAL);
             assert_eq!(after(&mut gro, 23_900, 64), []);
         }
-        assert_eq!(gro.interval(), IDLE_INTERVAL);
+        assert_eq!(gro.interval(), BUSY_INTERVAL * IDLE_FACTOR);
     }
 
     #[test]
@@ -192,7 +196,7 @@ mod tests {
         let mut gro = Gro::default();
         after(&mut gro, 0, 0);
         assert_eq!(after(&mut gro, 20_000, 64), thread(true));
-        assert_eq!(gro.update(IDLE_INTERVAL, &BTreeMap::new()), []);
+        assert_eq!(gro.update(BUSY_INTERVAL, &BTreeMap::new()), []);
         assert_eq!(after(&mut gro, 0, 0), [Change::Prepare("wv1".to_owned())]);
     }
 
