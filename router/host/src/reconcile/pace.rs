@@ -14,6 +14,8 @@ pub(super) const RESYNC_INTERVAL: Duration = Duration::from_secs(3);
 /// Interval of complete checks per member of a large cluster. The kernel reports most changes by
 /// other programs at once.
 const RESYNC_INTERVAL_PER_MEMBER: Duration = Duration::from_millis(200);
+/// The same per container of this host.
+const RESYNC_INTERVAL_PER_CONTAINER: Duration = Duration::from_millis(50);
 const MAX_RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Up to this many members, each change of the view is applied without a pause.
 const SMALL_CLUSTER: u32 = 8;
@@ -22,9 +24,11 @@ const SMALL_CLUSTER: u32 = 8;
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
 /// Returns the interval of complete checks.
-pub(super) fn resync_interval(members: usize) -> Duration {
-    let members = u32::try_from(members).unwrap_or(u32::MAX);
-    (RESYNC_INTERVAL_PER_MEMBER * members).clamp(RESYNC_INTERVAL, MAX_RESYNC_INTERVAL)
+pub(super) fn resync_interval(members: usize, containers: usize) -> Duration {
+    let [members, containers] = [members, containers].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
+    (RESYNC_INTERVAL_PER_MEMBER * members)
+        .max(RESYNC_INTERVAL_PER_CONTAINER * containers)
+        .clamp(RESYNC_INTERVAL, MAX_RESYNC_INTERVAL)
 }
 
 /// Returns the time from the end of a pass that took this long until the next complete check. A
@@ -82,15 +86,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_large_clusters_wait_longer() {
+    fn only_large_clusters_and_crowded_hosts_wait_longer() {
         let pass = Duration::from_millis(10);
         assert_eq!(
-            (resync_interval(8), pause(8, pass)),
+            (resync_interval(8, 60), pause(8, pass)),
             (RESYNC_INTERVAL, Duration::ZERO)
         );
-        assert_eq!(resync_interval(100), Duration::from_secs(20));
+        assert_eq!(resync_interval(2, 300), Duration::from_secs(15));
+        assert_eq!(resync_interval(100, 0), Duration::from_secs(20));
         assert_eq!(pause(100, pass), Duration::from_millis(460));
-        assert_eq!(resync_interval(4000), MAX_RESYNC_INTERVAL);
+        assert_eq!(resync_interval(4000, 0), MAX_RESYNC_INTERVAL);
         assert_eq!(pause(4000, pass), LONGEST_PAUSE);
         assert_eq!(pause(4000, pass * 100), Duration::from_secs(10));
     }

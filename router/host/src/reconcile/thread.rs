@@ -365,10 +365,10 @@ impl Worker {
             let begun = Instant::now();
             let outcome = self.reconcile();
 
-            let members = self.core.view().map_or(0, |view| view.members.len());
-            let interval = outcome
-                .as_ref()
-                .map_or(RESYNC_INTERVAL, |()| resync_interval(members));
+            let view = self.core.view().filter(|_| outcome.is_ok());
+            let interval = view.map_or(RESYNC_INTERVAL, |view| {
+                resync_interval(view.members.len(), view.own_endpoints().count())
+            });
             next = Instant::now() + resync_pause(interval, begun.elapsed());
             self.record_outcome(&outcome);
             let applied = &self.kernel.names_applied;
