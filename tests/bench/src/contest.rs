@@ -48,7 +48,11 @@ pub(crate) struct Options {
 impl Options {
     /// Numbers of the rounds, from 1, until the user interrupts them.
     pub(crate) fn rounds(&self) -> impl Iterator<Item = u32> {
-        (1..=self.rounds).take_while(|_| !self.interrupted.load(Ordering::Relaxed))
+        self.until_interrupted(1..=self.rounds)
+    }
+
+    pub(crate) fn until_interrupted<I: Iterator>(&self, steps: I) -> impl Iterator<Item = I::Item> {
+        steps.take_while(|_| !self.interrupted.load(Ordering::Relaxed))
     }
 
     pub(crate) fn duration(&self) -> Duration {

@@ -21,6 +21,7 @@ mod names;
 mod pair;
 mod published;
 mod report;
+mod starts;
 mod tunnels;
 
 use std::path::{Path, PathBuf};
@@ -96,7 +97,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 12] = [
+const SECTIONS: [Section; 14] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -146,6 +147,16 @@ const SECTIONS: [Section; 12] = [
         name: "failover",
         heading: "Failover",
         of: Of::Other(failover::measure),
+    },
+    Section {
+        name: "cni",
+        heading: "Starting containers by CNI",
+        of: Of::Other(starts::by_cni),
+    },
+    Section {
+        name: "docker",
+        heading: "Starting containers with Docker",
+        of: Of::Other(starts::by_docker),
     },
     Section {
         name: "many",
