@@ -238,7 +238,6 @@ impl Attacher {
             return Vec::new();
         };
 
-        let veths = veths.into_iter().map(|veth| veth.name).collect();
         let mut gone = mismatches::vanished(&self.containers.lock(), &veths);
         self.kernel
             .change(|inputs| gone.retain(|id| known.contains(id) && !inputs.leaving.contains(id)));

@@ -65,7 +65,7 @@ pub use linux::container::limits::LimitReport;
 pub use linux::container::routes::{
     apply_container_routes, container_defects, has_other_default_route, other_routes,
 };
-pub use linux::container::veth::{AttachedVeth, VethSpec, VethState};
+pub use linux::container::veth::{AttachedVeth, VethSpec};
 pub use linux::fast::fastpath::FastTable;
 pub use linux::fast::gro::GroThread;
 pub use linux::fast::published::{PublishedPath, PublishedPorts};

@@ -23,7 +23,6 @@ impl Attacher {
             return;
         };
 
-        let veths = veths.into_iter().map(|veth| veth.name).collect();
         let gone = mismatches::vanished(&self.containers.lock(), &veths);
         for id in gone {
             let Some((attachment, netns)) = self.living(&view, id) else {

@@ -166,10 +166,7 @@ impl Attacher {
         let id = attachment.attached.id;
         let veths = blocking(self.weft_netns.clone(), WeftNetns::veths).await;
         let veth = weft_kernel::veth_name(&id);
-        let has_interface = veths
-            .map_err(ApiError::conflict)?
-            .iter()
-            .any(|seen| seen.name == veth);
+        let has_interface = veths.map_err(ApiError::conflict)?.contains(&veth);
 
         let view = self.core.current_view()?;
         let known = view.endpoints.iter().find(|endpoint| endpoint.id == id);

@@ -41,6 +41,9 @@ const RULE6: u32 = group(19);
 const SYSCTLS: u32 = group(24) | group(25);
 const NEXT_HOP: u32 = group(32);
 const NFTABLES: u32 = group(7);
+/// Everything that weft manages by rtnetlink in its own namespace.
+pub(crate) const NETNS_GROUPS: u32 =
+    LINK | NEIGHBOUR | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | NEXT_HOP;
 
 /// A change in the kernel. weft's own changes are reported, too: the reconciliation that follows
 /// finds nothing to do.
@@ -156,10 +159,8 @@ pub fn watch(
 }
 
 fn netns_sources() -> io::Result<Vec<Source>> {
-    let groups =
-        LINK | NEIGHBOUR | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | NEXT_HOP;
     Ok(vec![
-        Source::routing(groups, KernelEvent::Netns, veth_gone)?,
+        Source::routing(NETNS_GROUPS, KernelEvent::Netns, veth_gone)?,
         Source::rules(KernelEvent::NetnsRules)?,
     ])
 }

@@ -97,7 +97,7 @@ fn limits_change_and_end_with_their_container() {
         // The interface of a container that has ended disappears without a call.
         let b = limited(lab, [10, 32, 0, 3]);
         b.run("ip link del eth0");
-        assert_eq!(lab.weft_netns().veths().unwrap(), vec![]);
+        assert_eq!(lab.weft_netns().veths().unwrap().len(), 0);
         lab.weft_netns().reconcile_limits(&BTreeMap::new()).unwrap();
         assert!(is_clean(lab));
     });

@@ -187,7 +187,7 @@ fn a_failed_attachment_leaves_nothing_behind() {
         a.run("ip link add eth0 type veth peer name other");
         let error = lab.attach(&a).unwrap_err();
         assert!(matches!(error, KernelError::InterfaceExists(_)), "{error}");
-        assert_eq!(lab.weft_netns().veths().unwrap(), vec![]);
+        assert_eq!(lab.weft_netns().veths().unwrap().len(), 0);
         a.run("ip link del eth0");
         let veth = lab.attach(&a).unwrap().veth;
         assert_eq!(veth, veth_name(&a.id));
@@ -195,7 +195,7 @@ fn a_failed_attachment_leaves_nothing_behind() {
         assert!(matches!(again, KernelError::InterfaceExists(_)), "{again}");
         lab.weft_netns().detach(&a.id).unwrap();
         lab.weft_netns().detach(&a.id).unwrap();
-        assert_eq!(lab.weft_netns().veths().unwrap(), vec![]);
+        assert_eq!(lab.weft_netns().veths().unwrap().len(), 0);
         for bad in ["", "lo", "a/b", "../x", "sixteen-letters-", "a b"] {
             let mut spec = lab.spec(&a);
             spec.ifname = bad;

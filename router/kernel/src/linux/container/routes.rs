@@ -63,11 +63,7 @@ pub fn container_defects(
             .iter()
             .filter(|link| !link.up && plan.neighbours.keys().any(|(name, _)| *name == link.name));
         let mut defects: Vec<Defect> = down.map(|link| Defect::link(&link.name)).collect();
-        defects.extend(
-            ns.missing_steps(&plan, &links)?
-                .iter()
-                .filter_map(Defect::of),
-        );
+        defects.extend(ns.missing_steps(&plan)?.iter().filter_map(Defect::of));
         Ok(defects)
     })
     .doing(|| "enter the container's namespace".into())?

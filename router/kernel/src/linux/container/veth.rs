@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd, BorrowedFd};
 
 use weft_model::host::{LocalVeth, Tracked};
-use weft_model::layout::{DEVICE_MTU, GATEWAY_MAC, VETH_PREFIX, container_mac};
+use weft_model::layout::{DEVICE_MTU, GATEWAY_MAC, container_mac};
 use weft_model::objects::{Limits, NetworkView};
 use weft_model::{AddressPlan, EndpointId, Proto};
 
@@ -47,15 +47,6 @@ pub struct AttachedVeth {
     /// IPv6 address in the container. `None` if the kernel has no IPv6.
     pub ip6: Option<Ipv6Addr>,
     pub mtu: u32,
-}
-
-/// State of a veth interface in weft's namespace.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VethState {
-    /// Interface name, which [`crate::veth_name`] derives from the endpoint.
-    pub name: String,
-    /// Whether both ends are up.
-    pub carrier: bool,
 }
 
 impl WeftNetns {
@@ -193,23 +184,6 @@ impl WeftNetns {
     pub fn flows(&self, proto: Proto) -> Result<Vec<Tracked>> {
         self.run(|| conntrack::flows(proto))?
             .doing(|| "list the tracked flows in weft's network namespace".into())
-    }
-
-    /// Returns all containers' interfaces in weft's namespace.
-    pub fn veths(&self) -> Result<Vec<VethState>> {
-        let links = self.with(|ns| {
-            ns.rtnl
-                .links()
-                .doing(|| "list the containers' interfaces".into())
-        })?;
-        Ok(links
-            .into_iter()
-            .filter(|l| l.name.starts_with(VETH_PREFIX))
-            .map(|l| VethState {
-                name: l.name,
-                carrier: l.carrier,
-            })
-            .collect())
     }
 
     /// Checks that the container's interface is intact at both ends.

@@ -6,15 +6,16 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use nix::sys::socket::SockProtocol;
-use weft_model::layout::{HOST_VETH, VETH_PREFIX, VXLAN_CARRIERS};
+use weft_model::layout::{HOST_VETH, VETH_PREFIX};
 
 use crate::diff::{Op, diff};
 use crate::error::{Doing, KernelError, Result};
+use crate::linux::namespace::lists::Lists;
 use crate::linux::netlink::nexthop;
 use crate::linux::netlink::raw::RawSocket;
 use crate::linux::netlink::rtnl::{Link, Rtnl};
 use crate::linux::system::sysctl;
-use crate::state::{Family, Kernel, Route, Via};
+use crate::state::{Kernel, Route, Via};
 
 /// Maximum number of attempts in one reconciliation.
 const MAX_PASSES: usize = 10;
@@ -73,47 +74,52 @@ impl Namespace {
         })
     }
 
-    fn links(&self) -> Result<Vec<Link>> {
-        self.rtnl.links().doing(|| "list the devices".into())
+    fn lists(&self, kind: NetnsKind) -> Result<Lists> {
+        Lists::read(self, kind).doing(reading)
     }
 
-    /// Brings the namespace to the wanted state. A container may end at any moment, and its devices
-    /// disappear with it. So if a step failed while devices came or went, the whole reconciliation
-    /// is repeated.
+    /// Brings the namespace to the wanted state.
     pub(crate) fn reconcile(&self, wanted: &Kernel, kind: NetnsKind) -> Result<Report> {
-        let mut links = self.links()?;
-        let mut report = self.pass(wanted, kind, &links)?;
+        self.reconcile_from(&mut self.lists(kind)?, wanted, kind)
+    }
+
+    /// Like [`Self::reconcile`], with the present lists. A container may end at any moment, and its
+    /// devices disappear with it. So if a step failed while devices came or went, the whole
+    /// reconciliation is repeated with new lists.
+    pub(super) fn reconcile_from(
+        &self,
+        lists: &mut Lists,
+        wanted: &Kernel,
+        kind: NetnsKind,
+    ) -> Result<Report> {
+        let mut report = self.pass(wanted, kind, lists)?;
 
         for _ in 1..MAX_PASSES {
             if report.failures.is_empty() {
                 break;
             }
-            let now = self.links()?;
-            if usable(&now) == usable(&links) {
+            let before = std::mem::replace(lists, self.lists(kind)?);
+            if usable(&before.links) == usable(&lists.links) {
                 break;
             }
 
-            links = now;
-            let earlier = std::mem::replace(&mut report, self.pass(wanted, kind, &links)?);
+            let earlier = std::mem::replace(&mut report, self.pass(wanted, kind, lists)?);
             report.changes += earlier.changes;
             report.steps.extend(earlier.steps);
         }
         Ok(report)
     }
 
-    fn pass(&self, wanted: &Kernel, kind: NetnsKind, links: &[Link]) -> Result<Report> {
-        let present = usable(links);
+    fn pass(&self, wanted: &Kernel, kind: NetnsKind, lists: &mut Lists) -> Result<Report> {
+        let present = usable(&lists.links);
         let wanted_here = wanted.on_devices(&present);
-        let observed = self
-            .observe(links, &wanted_here, kind)
-            .doing(|| "read routes, rules, neighbours and addresses".into())?;
+        let observed = self.observe(lists, &wanted_here, kind)?;
         let ops = diff(&wanted_here, &observed);
 
+        let absent = devices(wanted).filter(|device| !present.contains(*device));
+        let links = &lists.links;
         let mut report = Report {
-            absent: devices(wanted)
-                .into_iter()
-                .filter(|d| !present.contains(d))
-                .collect(),
+            absent: absent.map(str::to_owned).collect(),
             devices: links.iter().map(|l| (l.name.clone(), l.index)).collect(),
             ..Report::default()
         };
@@ -124,25 +130,30 @@ impl Namespace {
     /// Brings a container to the plan, using only the steps that `may` accepts. Devices may still
     /// lack carrier.
     pub(crate) fn apply_allowed(&self, wanted: &Kernel, may: impl Fn(&Op) -> bool) -> Result<()> {
-        let links = self.links()?;
-        let mut report = Report::default();
-        let mut ops = self.missing_steps(wanted, &links)?;
+        let mut lists = self.lists(NetnsKind::Container)?;
+        let observed = self.observe(&mut lists, wanted, NetnsKind::Container)?;
+        let mut ops = diff(wanted, &observed);
         ops.retain(may);
-        self.apply(&ops, &links, &mut report);
+
+        let mut report = Report::default();
+        self.apply(&ops, &lists.links, &mut report);
         report.into_result()
     }
 
     /// Returns the steps that would bring a container to the plan.
-    pub(crate) fn missing_steps(&self, wanted: &Kernel, links: &[Link]) -> Result<Vec<Op>> {
-        let observed = self
-            .observe(links, wanted, NetnsKind::Container)
-            .doing(|| "read the container's routes, rules and neighbours".into())?;
+    pub(crate) fn missing_steps(&self, wanted: &Kernel) -> Result<Vec<Op>> {
+        let mut lists = self.lists(NetnsKind::Container)?;
+        let observed = self.observe(&mut lists, wanted, NetnsKind::Container)?;
         Ok(diff(wanted, &observed))
     }
 
     /// Adds everything in `wanted` and removes nothing. Used while an interface is being set up.
     pub(crate) fn put(&self, wanted: &Kernel) -> Result<()> {
-        let links = self.links()?;
+        let mut links = Vec::new();
+        for name in devices(wanted).collect::<BTreeSet<_>>() {
+            links.extend(self.rtnl.link(name).doing(|| format!("find {name}"))?);
+        }
+
         let mut report = Report::default();
         self.apply(&diff(wanted, &Kernel::default()), &links, &mut report);
         report.into_result()
@@ -190,77 +201,72 @@ impl Namespace {
         }
     }
 
-    fn observe(&self, links: &[Link], wanted: &Kernel, kind: NetnsKind) -> io::Result<Kernel> {
-        let names: BTreeMap<u32, String> =
-            links.iter().map(|l| (l.index, l.name.clone())).collect();
-        let mut kernel = Kernel {
-            next_hops: match kind {
-                NetnsKind::Weft => nexthop::list(&self.raw, |i| names.get(&i).cloned())?,
-                NetnsKind::Host | NetnsKind::Container => BTreeMap::new(),
-            },
-            ..Kernel::default()
-        };
-
-        for family in Family::available(sysctl::ipv6_available()) {
-            kernel.rules.extend(self.rtnl.rules(*family)?);
-            let routes = self.rtnl.routes(*family)?;
-            kernel.routes.extend(
-                routes
-                    .iter()
-                    .filter(|r| r.is_ours())
-                    .filter_map(|r| r.planned(&names)),
-            );
+    /// Returns the listed objects that are wanted, or that weft may remove.
+    fn observe(&self, lists: &mut Lists, wanted: &Kernel, kind: NetnsKind) -> Result<Kernel> {
+        let kernel = observed(lists, wanted, kind);
+        let mut neighbours = wanted.neighbours.keys();
+        if neighbours.all(|key| kernel.neighbours.contains_key(key)) {
+            return Ok(kernel);
         }
-        kernel.routes.retain(|key, route| {
-            wanted.routes.contains_key(key)
-                || device_of(route).is_none_or(|d| !is_container_veth(d))
-        });
 
         // All namespaces share one table, and a list skips entries if others change it meanwhile.
         // A missing entry would be blamed on another program, so a second list must confirm it.
-        for _ in 0..2 {
-            for neighbour in self.rtnl.neighbours()? {
-                let Some(name) = names.get(&neighbour.device) else {
-                    continue;
-                };
-                let key = (name.clone(), neighbour.ip);
-                if wanted.neighbours.contains_key(&key) || is_ours(name, kind) {
-                    kernel.neighbours.insert(key, neighbour.mac);
-                }
-            }
-            if wanted
-                .neighbours
-                .keys()
-                .all(|key| kernel.neighbours.contains_key(key))
-            {
-                break;
-            }
-        }
-
-        if kind == NetnsKind::Weft
-            && links
-                .iter()
-                .any(|link| VXLAN_CARRIERS.contains(&link.name.as_str()))
-        {
-            let entries = self.rtnl.forwarding()?.into_iter();
-            let named = entries.filter_map(|entry| {
-                Some(((names.get(&entry.device)?.clone(), entry.mac), entry.to))
-            });
-            kernel.forwarding.extend(named);
-        }
-
-        for address in self.rtnl.addresses()? {
-            let Some(name) = names.get(&address.device) else {
-                continue;
-            };
-            let key = (name.clone(), address.net);
-            let removable = is_ours(name, kind) && !made_by_kernel(address.net.addr());
-            if wanted.addresses.contains(&key) || removable {
-                kernel.addresses.insert(key);
-            }
-        }
-        Ok(kernel)
+        let known = lists.neighbours.iter().map(|n| (n.device, n.ip));
+        let known: BTreeSet<(u32, IpAddr)> = known.collect();
+        let mut skipped = self.rtnl.neighbours().doing(reading)?;
+        skipped.retain(|n| !known.contains(&(n.device, n.ip)));
+        lists.neighbours.extend(skipped);
+        Ok(observed(lists, wanted, kind))
     }
+}
+
+pub(super) fn reading() -> String {
+    "read devices, routes, rules, neighbours and addresses".to_owned()
+}
+
+fn observed(lists: &Lists, wanted: &Kernel, kind: NetnsKind) -> Kernel {
+    let links = lists.links.iter();
+    let names: BTreeMap<u32, String> = links.map(|l| (l.index, l.name.clone())).collect();
+    let routes = lists.routes.iter().filter(|route| route.is_ours());
+    let routes = routes.filter_map(|route| route.planned(&names));
+    let mut kernel = Kernel {
+        next_hops: lists.next_hops.clone(),
+        rules: lists.rules.iter().copied().collect(),
+        routes: routes.collect(),
+        ..Kernel::default()
+    };
+    kernel.routes.retain(|key, route| {
+        wanted.routes.contains_key(key) || device_of(route).is_none_or(|d| !is_container_veth(d))
+    });
+
+    for neighbour in &lists.neighbours {
+        let Some(name) = names.get(&neighbour.device) else {
+            continue;
+        };
+        let key = (name.clone(), neighbour.ip);
+        if wanted.neighbours.contains_key(&key) || is_ours(name, kind) {
+            kernel.neighbours.insert(key, neighbour.mac);
+        }
+    }
+
+    for entry in &lists.forwarding {
+        if let Some(name) = names.get(&entry.device) {
+            let key = (name.clone(), entry.mac);
+            kernel.forwarding.insert(key, entry.to);
+        }
+    }
+
+    for address in &lists.addresses {
+        let Some(name) = names.get(&address.device) else {
+            continue;
+        };
+        let key = (name.clone(), address.net);
+        let removable = is_ours(name, kind) && !made_by_kernel(address.net.addr());
+        if wanted.addresses.contains(&key) || removable {
+            kernel.addresses.insert(key);
+        }
+    }
+    kernel
 }
 
 /// Whether a neighbour or address on this device may be removed if the plan does not have it. Never
@@ -274,7 +280,7 @@ fn is_ours(device: &str, kind: NetnsKind) -> bool {
     }
 }
 
-fn is_container_veth(device: &str) -> bool {
+pub(crate) fn is_container_veth(device: &str) -> bool {
     device.starts_with(VETH_PREFIX)
 }
 
@@ -303,7 +309,8 @@ fn usable(links: &[Link]) -> BTreeSet<String> {
         .collect()
 }
 
-fn devices(kernel: &Kernel) -> BTreeSet<String> {
+/// Returns the devices that the objects need, each as often as it is needed.
+fn devices(kernel: &Kernel) -> impl Iterator<Item = &str> {
     let hops = kernel.next_hops.values().map(|h| h.device.as_str());
     let routes = kernel.routes.values().filter_map(device_of);
     let neighbours = kernel.neighbours.keys().map(|k| k.0.as_str());
@@ -311,11 +318,7 @@ fn devices(kernel: &Kernel) -> BTreeSet<String> {
         .addresses
         .iter()
         .map(|a: &(String, IpNet)| a.0.as_str());
-    hops.chain(routes)
-        .chain(neighbours)
-        .chain(addresses)
-        .map(str::to_owned)
-        .collect()
+    hops.chain(routes).chain(neighbours).chain(addresses)
 }
 
 /// Sets sysctls in the calling thread's namespace.

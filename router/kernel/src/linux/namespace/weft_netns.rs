@@ -1,5 +1,6 @@
 //! weft's own network namespace: one per host, which contains the interfaces of all containers.
 
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,10 +12,14 @@ use nix::fcntl::{Flock, FlockArg};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{NSFS_MAGIC, statfs};
+use parking_lot::Mutex;
 
 use crate::error::{Doing, KernelError, Result};
-use crate::linux::namespace::apply::{Namespace, NetnsKind, Report, set_sysctls};
+use crate::linux::namespace::apply::{
+    Namespace, NetnsKind, Report, is_container_veth, reading, set_sysctls,
+};
 use crate::linux::namespace::fast_counters::FastCounters;
+use crate::linux::namespace::mirror::Mirror;
 use crate::linux::netlink::nft_subscription::Subscription;
 use crate::linux::system::netns::{NETNS_DIR, OWN, inside, is_netns_name, is_own};
 use crate::linux::system::sysctl;
@@ -36,6 +41,7 @@ pub struct WeftNetns {
     pub(crate) fast: FastCounters,
     /// Notifications about changes of the namespace's nft tables.
     pub(crate) subscription: Subscription,
+    mirror: Mutex<Mirror>,
 }
 
 pub(crate) fn path_of(name: &str) -> PathBuf {
@@ -83,6 +89,7 @@ impl WeftNetns {
             namespace,
             fast: FastCounters::default(),
             subscription: Subscription::default(),
+            mirror: Mutex::default(),
         })
     }
 
@@ -139,10 +146,23 @@ impl WeftNetns {
         self.with(|ns| {
             let mut switches = Report::default();
             set_sysctls(&plan.sysctls, &mut switches);
-            let mut report = ns.reconcile(&plan.kernel, NetnsKind::Weft)?;
+
+            let mut mirror = self.mirror.lock();
+            let lists = mirror.refresh(ns).doing(reading)?;
+            let mut report = ns.reconcile_from(lists, &plan.kernel, NetnsKind::Weft)?;
             report.changes += switches.changes;
             report.failures.append(&mut switches.failures);
             Ok(report)
+        })
+    }
+
+    /// Returns the names of all containers' interfaces ([`crate::veth_name`]).
+    pub fn veths(&self) -> Result<BTreeSet<String>> {
+        self.with(|ns| {
+            let mut mirror = self.mirror.lock();
+            let links = &mirror.refresh(ns).doing(reading)?.links;
+            let veths = links.iter().filter(|link| is_container_veth(&link.name));
+            Ok(veths.map(|link| link.name.clone()).collect())
         })
     }
 }

@@ -28,15 +28,17 @@ const BUFFER: usize = 64 << 10;
 /// Bytes that every socket can send at once without a larger buffer.
 const MIN_SEND_BUFFER: usize = 64 << 10;
 
-/// A message: its type, and the body after the netlink header.
+/// A message: its type and flags, and the body after the netlink header.
 pub(crate) struct Message {
     pub(crate) kind: u16,
+    pub(crate) flags: u16,
     pub(crate) body: Vec<u8>,
 }
 
 /// A message that borrows from the receive buffer.
 pub(crate) struct Answer<'a> {
     kind: u16,
+    flags: u16,
     pub(crate) body: &'a [u8],
 }
 
@@ -44,6 +46,7 @@ impl Answer<'_> {
     fn into_message(self) -> Message {
         Message {
             kind: self.kind,
+            flags: self.flags,
             body: self.body.to_vec(),
         }
     }
@@ -260,11 +263,12 @@ fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u32, Answer<'_>)> {
         let header = bytes.get(..HEADER)?;
         let length = u32::from_ne_bytes(bytes_at(header, 0)?) as usize;
         let kind = u16::from_ne_bytes(bytes_at(header, 4)?);
+        let flags = u16::from_ne_bytes(bytes_at(header, 6)?);
         let sequence = u32::from_ne_bytes(bytes_at(header, 8)?);
 
         let body = bytes.get(HEADER..length)?;
         bytes = bytes.get(aligned(length)..).unwrap_or_default();
-        Some((sequence, Answer { kind, body }))
+        Some((sequence, Answer { kind, flags, body }))
     })
 }
 

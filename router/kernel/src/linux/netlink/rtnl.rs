@@ -5,6 +5,7 @@
 //! must not be used on another runtime's thread.
 
 mod classifier;
+mod one_device;
 mod route;
 mod rule;
 mod vxlan;
@@ -32,11 +33,12 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::route::RouteMessage;
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::sys::AsyncSocket;
 
 pub(crate) use self::route::KernelRoute;
 use self::route::{deletion_message, read_route, route_message};
 use self::rule::{read_rule, rule_message};
-pub(crate) use self::vxlan::Vxlan;
+pub(crate) use self::vxlan::{ForwardingEntry, Vxlan};
 use crate::linux::system::sys;
 use crate::state::{Family, Route, RouteKey, Rule};
 
@@ -101,12 +103,25 @@ pub(crate) struct Rtnl {
 impl Rtnl {
     /// Opens a socket in the calling thread's namespace.
     pub(crate) fn open() -> io::Result<Self> {
+        Self::open_socket(false)
+    }
+
+    /// Opens a socket on which the kernel applies the filters of a request for a list.
+    pub(crate) fn open_filtering() -> io::Result<Self> {
+        Self::open_socket(true)
+    }
+
+    fn open_socket(is_strict: bool) -> io::Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
 
         let entered = runtime.enter();
-        let (connection, handle, _) = rtnetlink::new_connection()?;
+        let (mut connection, handle, _) = rtnetlink::new_connection()?;
+        if is_strict {
+            let socket = connection.socket_mut().socket_mut();
+            socket.set_netlink_get_strict_chk(true)?;
+        }
         drop(entered);
         runtime.spawn(connection);
         Ok(Self { runtime, handle })
@@ -177,7 +192,10 @@ impl Rtnl {
         message
             .attributes
             .push(LinkAttribute::IfName(name.to_owned()));
+        self.find_link(message)
+    }
 
+    fn find_link(&self, message: LinkMessage) -> io::Result<Option<Link>> {
         let answers = match self.send(RouteNetlinkMessage::GetLink(message), NLM_F_ACK) {
             Err(error) if error.raw_os_error() == Some(libc::ENODEV) => return Ok(None),
             other => other?,
