@@ -6,6 +6,7 @@ pub mod names_inside;
 pub(crate) mod private_names;
 pub(crate) mod project_names;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
@@ -36,6 +37,9 @@ pub trait DriverEndpoints: Send + Sync {
     fn forget_descriptions(&self, ids: &[EndpointId]);
 }
 
+/// TCP ports whose server listens on IPv4 only, in containers that have IPv6.
+pub(crate) type Ipv4OnlyPorts = BTreeMap<EndpointId, BTreeSet<u16>>;
+
 /// Attachments of this host.
 pub struct Containers {
     pub driver: Arc<dyn DriverEndpoints>,
@@ -48,6 +52,8 @@ pub struct Containers {
     pub(crate) gone: Mutex<Vec<IpAddr>>,
     /// Locked while the entries of `gone` are being removed.
     pub(crate) forgetting: tokio::sync::Mutex<()>,
+    /// `None` until all containers were checked once.
+    pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
     /// Notified when a container is attached or detached.
     changes: watch::Sender<()>,
 }
@@ -61,6 +67,7 @@ impl Containers {
             ports: tokio::sync::Mutex::default(),
             gone: Mutex::default(),
             forgetting: tokio::sync::Mutex::default(),
+            ipv4_only: watch::Sender::default(),
             changes: watch::Sender::default(),
         }
     }
@@ -106,7 +113,7 @@ impl Containers {
     /// Opens the namespace of an endpoint's container. Returns `None` if the container has ended.
     pub(crate) fn namespace_of(&self, id: EndpointId) -> Option<OwnedFd> {
         let attachment = self.lock().find(&Which::Id(id)).pop()?;
-        weft_kernel::open_netns(&attachment.target).ok()
+        attachment.open_target()
     }
 
     /// Returns the id that the container's engine has for it.

@@ -83,7 +83,7 @@ pub use linux::netlink::sock_diag::{
 };
 pub use linux::nftables::host_firewall::blocked_ports_in;
 pub use linux::system::netns::{
-    NETNS_DIR, inside, netns_number, netns_of_socket, open_netns, visible_netns_path,
+    NETNS_DIR, inside, netns_number, netns_of_socket, open_netns, reopen_netns, visible_netns_path,
 };
 pub use linux::system::sysctl::{boot_id, ipv6_available};
 pub use linux::system::unused::netns_unused;

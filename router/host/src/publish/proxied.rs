@@ -189,16 +189,13 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
 
     let mut views = publisher.core.watch();
     let mut changes = containers.changes();
-    let mut ipv4_only = BTreeMap::new();
-    let mut next_check = Instant::now();
+    let mut found = containers.ipv4_only.subscribe();
     loop {
         changes.borrow_and_update();
         let view = views.borrow_and_update().clone();
-        if let Some(view) = view {
-            if Instant::now() >= next_check {
-                ipv4_only = proxy_listeners.find_ipv4_only(containers, &view).await;
-                next_check = Instant::now() + ipv4_only::INTERVAL;
-            }
+        // Before the first check, the listeners of an earlier daemon would seem needless.
+        let ipv4_only = found.borrow_and_update().clone();
+        if let Some((view, ipv4_only)) = view.zip(ipv4_only) {
             let mut frontends = frontends(&view);
             ipv4_only::add(&view, &ipv4_only, &mut frontends);
             proxy_listeners
@@ -210,8 +207,8 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
         tokio::select! {
             changed = views.changed() => if changed.is_err() { break },
             _ = changes.changed() => {}
+            _ = found.changed() => {}
             () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
-            () = tokio::time::sleep_until(next_check.into()) => {}
         }
     }
 

@@ -115,9 +115,15 @@ impl Attachment {
         }
     }
 
+    /// Opens the namespace that the target has now.
+    pub(crate) fn open_target(&self) -> Option<OwnedFd> {
+        let checked = self.namespace().map(Namespace::number);
+        weft_kernel::reopen_netns(&self.target, checked).ok()
+    }
+
     /// Opens the namespace, if it still exists.
     pub(crate) fn reopen(&self) -> Option<OwnedFd> {
-        let netns = weft_kernel::open_netns(&self.target).ok()?;
+        let netns = self.open_target()?;
         let is_same = *self.namespace()? == Namespace::of(&netns)?;
         is_same.then_some(netns)
     }

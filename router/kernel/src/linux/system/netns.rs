@@ -57,12 +57,18 @@ pub(crate) fn alone<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io:
 /// descriptor: it must be a network namespace, and neither the host's (that of the calling thread
 /// or of process 1) nor one of weft's.
 pub fn open_netns(target: &Target) -> Result<OwnedFd> {
+    reopen_netns(target, None)
+}
+
+/// Like [`open_netns`]. The namespace with the number `checked` has passed the checks before, which
+/// take time in proportion to all named namespaces.
+pub fn reopen_netns(target: &Target, checked: Option<u64>) -> Result<OwnedFd> {
     let (shown, opened) = match target {
         Target::Netns(path) => (path.clone(), open_path(path)),
         Target::Pid(pid) => (format!("process {pid}"), open_pid(*pid)),
     };
     opened
-        .and_then(|fd| check_foreign(&fd).map(|()| fd))
+        .and_then(|fd| check_foreign(&fd, checked).map(|()| fd))
         .map_err(|why| KernelError::Target { target: shown, why })
 }
 
@@ -214,10 +220,13 @@ pub(crate) fn is_own(fd: &OwnedFd) -> bool {
         .is_some_and(|id| identity_at(OWN) == Some(id))
 }
 
-fn check_foreign(fd: &OwnedFd) -> Result<(), Refusal> {
+fn check_foreign(fd: &OwnedFd, checked: Option<u64>) -> Result<(), Refusal> {
     let target = identity(fd)?;
     if identity_at(OWN) == Some(target) || identity_at("/proc/1/ns/net") == Some(target) {
         return Err(Refusal::Host);
+    }
+    if checked == Some(target.1) {
+        return Ok(());
     }
 
     let named = fs::read_dir(NETNS_DIR).into_iter().flatten().flatten();
