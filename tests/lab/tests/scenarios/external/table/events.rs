@@ -1,13 +1,17 @@
 //! Causes an event while each party has an open connection, and checks these connections.
 
-use weft_lab::{Spawned, answers};
+use weft_lab::{Container, Spawned, answers};
 
 use super::cells::{Cell, Event, Kind, Party, Site};
 use super::features::{self, eventually};
 use super::world::{Actor, End, HOST_FLAGS, World};
 use crate::external::{Client, weft};
 
-/// A connection between a party in Berlin and the spare container.
+/// A container in Berlin that admits only the clients from Paris. So it matters if Berlin takes one
+/// of them for its own twin.
+const GUARDED: &str = "guarded";
+
+/// A connection between a party and a container.
 struct Connection {
     actor: Actor,
     process: Spawned,
@@ -16,10 +20,18 @@ struct Connection {
 /// Returns the faults.
 pub(super) fn cause(world: &World, cells: &[Cell]) -> Vec<String> {
     let mut connections = connect(world);
+    let keeps_containers = !world.event.ends_site() && world.event != Event::Reboot;
+    let guarded = keeps_containers.then(|| world.gateway(Site::Berlin).serve(GUARDED, &[]));
+    let mut visits = guarded.as_ref().map_or(Vec::new(), |to| visit(world, to));
     happen(world, cells);
 
     let mut faults = Vec::new();
-    for connection in &mut connections {
+    for connection in &visits {
+        let name = connection.actor.name();
+        let result = check_visitor_is_named(world, &name);
+        faults.extend(result.err().map(|why| format!("flow of {name}: {why}")));
+    }
+    for connection in connections.iter_mut().chain(&mut visits) {
         let name = connection.actor.name();
         let result = check_connection(world, connection);
         faults.extend(
@@ -38,6 +50,7 @@ pub(super) fn cause(world: &World, cells: &[Cell]) -> Vec<String> {
     faults
 }
 
+/// Connects each party in Berlin with the spare container.
 fn connect(world: &World) -> Vec<Connection> {
     let mut connections = Vec::new();
     for &actor in world.actors.iter().filter(|a| a.0.site == Site::Berlin) {
@@ -46,15 +59,7 @@ fn connect(world: &World) -> Vec<Connection> {
         let process = match (actor.kind(), actor.1) {
             (Kind::Host | Kind::Outsider, _) | (Kind::Lan, End::Server) => continue,
             (kind, End::Client) if kind.is_target() => continue,
-            (_, End::Client) => {
-                let address = world.spare.ip().to_string();
-                weft(&world.hub, &format!("policy allow {name} spare:80")).ok();
-                let request = format!("curl -sf -m 1 {address}");
-                world
-                    .lab
-                    .wait(&name, 20, || world.run(actor, &request).is_ok());
-                world.hold(actor, &address, &log)
-            }
+            (_, End::Client) => allow_and_hold(world, actor, &world.spare, &log),
             (_, End::Server) => {
                 let to = format!("{}:80", world.address(actor));
                 weft(&world.hub, &format!("policy allow spare {name}:80")).ok();
@@ -65,10 +70,55 @@ fn connect(world: &World) -> Vec<Connection> {
         connections.push(Connection { actor, process });
     }
 
+    wait_until_open(world, &connections);
+    connections
+}
+
+/// Connects each client in Paris to a container in Berlin.
+fn visit(world: &World, server: &Container) -> Vec<Connection> {
+    let mut connections = Vec::new();
+    for &actor in &world.actors {
+        let can_connect = actor.kind().is_workload() && !actor.kind().is_target();
+        if can_connect && actor.0.site == Site::Paris && actor.1 == End::Client {
+            let log = format!("visit-{}", connections.len());
+            let process = allow_and_hold(world, actor, server, &log);
+            connections.push(Connection { actor, process });
+        }
+    }
+
+    wait_until_open(world, &connections);
+    connections
+}
+
+fn allow_and_hold(world: &World, client: Actor, server: &Container, log: &str) -> Spawned {
+    let name = client.name();
+    let address = server.ip().to_string();
+    let rule = format!("policy allow {name} {}:80", server.name());
+    weft(&world.hub, &rule).ok();
+
+    let request = format!("curl -sf -m 1 {address}");
+    world
+        .lab
+        .wait(&name, 20, || world.run(client, &request).is_ok());
+    world.hold(client, &address, log)
+}
+
+fn wait_until_open(world: &World, connections: &[Connection]) {
     world.lab.wait("all connections are open", 20, || {
         connections.iter().all(|c| answers(&c.process) > 0)
     });
-    connections
+}
+
+/// The server's host has a twin of each client, and must tell them apart.
+fn check_visitor_is_named(world: &World, client: &str) -> Result<(), String> {
+    eventually(world, || {
+        let flows = weft(world.gateway(Site::Berlin), &format!("flows {GUARDED}"));
+        if flows.stdout.contains(client) {
+            Ok(())
+        } else {
+            Err(flows.to_string())
+        }
+    })
 }
 
 fn happen(world: &World, cells: &[Cell]) {

@@ -15,6 +15,8 @@ type Check = fn(&Test<'_>) -> Verdict;
 
 /// The limit allows 2 MB per second, after a short burst.
 const MIN_LIMITED_DOWNLOAD: Duration = Duration::from_millis(300);
+/// A port that no rule names.
+const REFUSED_PORT: u16 = 83;
 
 struct Test<'a> {
     world: &'a World,
@@ -55,7 +57,14 @@ pub(super) fn prepare(world: &World, cell: &Cell) {
 
     let check = "--health tcp --health-interval 1s --when-unready refuse";
     match cell.feature {
-        Feature::Service | Feature::RuleByService => {
+        Feature::Service => create(format!("{service} --select party={name}")),
+        Feature::RuleByService => {
+            let line = format!(
+                "service create {service}-public --select party={name} --port {REFUSED_PORT} \
+                 --publish {}:{REFUSED_PORT}",
+                test.published_port()
+            );
+            weft(&world.hub, &line).ok();
             create(format!("{service} --select party={name}"))
         }
         Feature::Published6 => create(format!(
@@ -130,6 +139,9 @@ pub(super) fn check_all(world: &World, cells: &[Cell]) -> Vec<String> {
         weft(&world.hub, &format!("policy rm {rule}")).ok();
     }
     run(&ruled, |test| test.connects(test.needs_no_rule()));
+    run(&with(|feature| feature == Feature::RuleByService), |test| {
+        test.refusal_is_suggested()
+    });
 
     world.set_policy("watch");
     run(&with(|feature| feature == Feature::Watch), |test| {
@@ -346,6 +358,20 @@ impl<'a> Test<'a> {
 
         let rule = format!("{} {}:80", self.client.name(), self.server_in_rules());
         says(&weft(&self.world.hub, "policy suggest default"), &rule)
+    }
+
+    /// Uses the virtual IP of a service that also has a published port.
+    fn refusal_is_suggested(&self) -> Verdict {
+        if self.needs_no_rule() {
+            return Ok(());
+        }
+
+        let service = format!("{}-public", self.service());
+        self.curl(&service, REFUSED_PORT, "");
+        let suggested = weft(&self.world.hub, "policy suggest default");
+        let client = self.client.name();
+        let has_rule = |server| says(&suggested, &format!("{client} {server}:{REFUSED_PORT}"));
+        has_rule(service).or(has_rule(self.server.name()))
     }
 
     fn closed_port_is_named(&self) -> Verdict {
