@@ -234,6 +234,7 @@ mod tests {
             translated_to: translated_to.parse().unwrap(),
             translated_from: "198.51.100.9:40000".parse().unwrap(),
             phase: None,
+            via: weft_model::owner::Via::Host,
         }
     }
 

@@ -1,59 +1,11 @@
 //! Finds the owner of a cluster address, IPv4 or IPv6.
 
-use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use ipnet::IpNet;
 use weft_model::objects::{Endpoint, Member, Role, Service};
+pub use weft_model::owner::Addresses;
 use weft_model::view::View;
 use weft_model::{Label, NodeId};
-
-/// Index of all addresses, for thousands of lookups.
-pub struct Addresses<'a> {
-    pub view: &'a View,
-    endpoints: BTreeMap<IpAddr, &'a Endpoint>,
-    services: BTreeMap<IpAddr, &'a Service>,
-    /// The LANs of this host come first.
-    lans: Vec<(IpNet, &'a Endpoint)>,
-}
-
-impl<'a> Addresses<'a> {
-    pub fn of(view: &'a View) -> Self {
-        let both = |ip: Ipv4Addr| [IpAddr::from(ip), view.plan.v6(ip).into()];
-        let endpoints = view.endpoints.iter();
-        let endpoints = endpoints.flat_map(|e| both(e.ip).map(|ip| (ip, e)));
-        let services = view.balanced();
-        let services = services.flat_map(|s| both(s.vip).map(|ip| (ip, s)));
-
-        Self {
-            view,
-            endpoints: endpoints.collect(),
-            services: services.collect(),
-            lans: view
-                .own_externals()
-                .chain(&view.endpoints)
-                .flat_map(|e| e.subnets().iter().map(move |&net| (net, e)))
-                .collect(),
-        }
-    }
-
-    /// Like [`endpoint_at`].
-    pub fn endpoint(&self, ip: IpAddr) -> Option<&'a Endpoint> {
-        self.endpoints.get(&ip).copied()
-    }
-
-    /// Returns the LAN with this machine.
-    pub fn lan(&self, ip: IpAddr) -> Option<&'a Endpoint> {
-        self.lans
-            .iter()
-            .find_map(|(subnet, lan)| subnet.contains(&ip).then_some(*lan))
-    }
-
-    /// Like [`service_at`].
-    pub fn service(&self, ip: IpAddr) -> Option<&'a Service> {
-        self.services.get(&ip).copied()
-    }
-}
 
 /// Returns the name of an endpoint. A host's own endpoint has the host's name.
 #[deny(clippy::wildcard_enum_match_arm)]

@@ -9,22 +9,23 @@ pub(crate) mod refused;
 pub mod tap;
 pub(crate) mod top;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::task::spawn_blocking;
-use weft_host::address_owner::{Addresses, called, node_name};
+use weft_host::address_owner::{called, node_name};
 use weft_host::containers::Containers;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
 use weft_kernel::{Host, TcpFlow, WeftNetns, tcp_flows, tcp_flows_here};
-use weft_model::Proto;
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
+use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::view::View;
+use weft_model::{Proto, ServiceName};
 
 use ended::Ended;
 
@@ -83,10 +84,12 @@ impl Flows {
                 tcp.extend(of_host);
             }
 
-            let mut external = external_ends(&view, &netns);
+            let all = Addresses::of(&view);
+            find_ways(&all, &netns, &mut tcp);
+            let mut external = external_ends(&all, &netns);
             if !external.is_empty() {
                 let clients: HashSet<_> = tcp.iter().map(client_end).collect();
-                external.retain(|flow| !clients.contains(&flow.there));
+                external.retain(|flow| !clients.contains(&client_end(flow)));
             }
             [tcp, external].concat()
         });
@@ -109,11 +112,31 @@ impl Flows {
     }
 }
 
-fn client_end(flow: &TcpFlow) -> SocketAddr {
+fn client_end(flow: &TcpFlow) -> (SocketAddr, Via) {
     if flow.is_answering {
-        flow.there
+        (flow.there, flow.via)
     } else {
-        flow.here
+        (flow.here, flow.via)
+    }
+}
+
+/// Sets the ways of clients whose addresses may exist at several sites. Blocks.
+fn find_ways(all: &Addresses, netns: &WeftNetns, flows: &mut [TcpFlow]) {
+    let mut ambiguous: Vec<&mut TcpFlow> = flows.iter_mut().collect();
+    ambiguous.retain(|flow| flow.is_answering && all.is_ambiguous(flow.there.ip()));
+    ambiguous.retain(|flow| is_cluster(all.view, flow.here.ip()));
+    if ambiguous.is_empty() {
+        return;
+    }
+
+    let tracked = netns.flows(Proto::Tcp).unwrap_or_default().into_iter();
+    let ways: HashMap<_, _> = tracked
+        .map(|flow| ((flow.translated_from, flow.translated_to), flow.via))
+        .collect();
+    for flow in ambiguous {
+        // Only connections from this host's interfaces can bypass connection tracking.
+        let via = ways.get(&(flow.there, flow.here));
+        flow.via = via.copied().unwrap_or(Via::Host);
     }
 }
 
@@ -133,13 +156,13 @@ pub(crate) fn with_ended(
 /// Rows for traffic within the cluster. A connection between two containers of this host has two
 /// ends here, but gets one row.
 pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
-    let mut rows: BTreeMap<SocketAddr, FlowRow> = BTreeMap::new();
+    let mut rows: BTreeMap<(SocketAddr, Via), FlowRow> = BTreeMap::new();
     let (answering, beginning): (Vec<&TcpFlow>, Vec<&TcpFlow>) =
         tcp.iter().partition(|flow| flow.is_answering);
 
     for flow in beginning {
         if is_cluster(all.view, flow.here.ip()) {
-            rows.insert(flow.here, row(all, flow));
+            rows.insert(client_end(flow), row(all, flow));
         }
     }
 
@@ -148,10 +171,10 @@ pub fn rows(all: &Addresses, tcp: &[TcpFlow], udp: &[Tracked]) -> Vec<FlowRow> {
             continue;
         }
         let seen = row(all, flow);
-        match rows.get_mut(&flow.there) {
+        match rows.get_mut(&client_end(flow)) {
             // The other end connected to a service, and this end is the backend.
             Some(row) => row.to = seen.to,
-            None => drop(rows.insert(flow.there, seen)),
+            None => drop(rows.insert(client_end(flow), seen)),
         }
     }
 
@@ -174,11 +197,11 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
 
     FlowRow {
         proto: Proto::Tcp,
-        from: client(all, from.ip()),
+        from: client(all, from.ip(), flow.via),
         from_port: from.port(),
-        to: party(all, to.ip()),
+        to: server(all, to.ip()),
         to_port: to.port(),
-        service: all.service(to.ip()).map(|s| s.spec.name.clone()),
+        service: service_name(all, to.ip()),
         sent_bytes: Some(sent),
         received_bytes: Some(received),
         rtt_ms: (!flow.rtt.is_zero()).then_some(flow.rtt.as_secs_f64() * 1000.0),
@@ -190,11 +213,11 @@ fn row(all: &Addresses, flow: &TcpFlow) -> FlowRow {
 fn datagrams(all: &Addresses, flow: &Tracked) -> FlowRow {
     FlowRow {
         proto: Proto::Udp,
-        from: client(all, flow.client.ip()),
+        from: client(all, flow.client.ip(), flow.via),
         from_port: flow.client.port(),
-        to: party(all, flow.translated_to.ip()),
+        to: server(all, flow.translated_to.ip()),
         to_port: flow.to.port(),
-        service: all.service(flow.to.ip()).map(|s| s.spec.name.clone()),
+        service: service_name(all, flow.to.ip()),
         sent_bytes: None,
         received_bytes: None,
         rtt_ms: None,
@@ -210,16 +233,10 @@ pub(crate) fn is_cluster(view: &View, ip: IpAddr) -> bool {
     }
 }
 
-fn client(all: &Addresses, ip: IpAddr) -> Party {
-    Party {
-        ip,
-        ..party(all, all.lan(ip).map_or(ip, |lan| lan.ip.into()))
-    }
-}
-
 /// Returns the TCP connections of this host's external endpoints, from connection tracking. They
 /// have no round-trip time.
-fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
+fn external_ends(all: &Addresses, netns: &WeftNetns) -> Vec<TcpFlow> {
+    let view = all.view;
     if view.own_externals().next().is_none() {
         return Vec::new();
     }
@@ -231,14 +248,15 @@ fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
     // After an error, these rows are missing until the next call.
     let _ = counters.all(|one| {
         let is_served = view.overlay_ip(one.translated_to.ip()).is_some();
-        if one.proto == Proto::Tcp.number()
-            && !one.is_over
-            && is_served
-            && (is_own_external(view, one.from) || is_own_external(view, one.translated_to))
-        {
+        let client = all.owner(one.from.ip(), one.via).client();
+        let server = all.owner(one.translated_to.ip(), Via::Host).server();
+        let mut endpoints = client.into_iter().chain(server);
+        let is_external = endpoints.any(|e| e.node == view.me && e.is_external());
+        if one.proto == Proto::Tcp.number() && !one.is_over && is_served && is_external {
             ends.push(TcpFlow {
                 here: one.translated_to,
                 there: one.from,
+                via: one.via,
                 is_answering: true,
                 sent: one.received.bytes,
                 received: one.sent.bytes,
@@ -250,32 +268,35 @@ fn external_ends(view: &View, netns: &WeftNetns) -> Vec<TcpFlow> {
     ends
 }
 
-fn is_own_external(view: &View, end: SocketAddr) -> bool {
-    view.client_at(end.ip())
-        .is_some_and(|e| e.node == view.me && e.is_external())
+fn client(all: &Addresses, ip: IpAddr, via: Via) -> Party {
+    party(all.view, ip, all.owner(ip, via))
 }
 
-pub(crate) fn party(all: &Addresses, ip: IpAddr) -> Party {
-    let view = all.view;
-    if let Some(endpoint) = all.endpoint(ip) {
-        return Party {
-            name: called(view, endpoint),
-            ip,
-            node: Some(node_name(view, &endpoint.node)),
-        };
+fn server(all: &Addresses, ip: IpAddr) -> Party {
+    match all.owner(ip, Via::Host) {
+        // The connection leaves the cluster, as if the machine were not attached.
+        Owner::Lan(_) => party(all.view, ip, Owner::Unknown),
+        owner => party(all.view, ip, owner),
     }
+}
 
-    let dns = [view.plan.dns4().into(), IpAddr::from(view.plan.dns6())];
-    let name = match all.service(ip) {
-        Some(service) => service.spec.name.to_string(),
-        None if dns.contains(&ip) => "dns".to_owned(),
-        None => ip.to_string(),
+fn service_name(all: &Addresses, ip: IpAddr) -> Option<ServiceName> {
+    let service = all.owner(ip, Via::Host).service()?;
+    Some(service.spec.name.clone())
+}
+
+fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
+    let (name, node) = match owner {
+        Owner::Endpoint(endpoint) | Owner::Lan(endpoint) => {
+            let node = node_name(view, &endpoint.node);
+            (called(view, endpoint), Some(node))
+        }
+        Owner::Host(host) => (host.name.to_string(), Some(host.name.clone())),
+        Owner::Service(service) => (service.spec.name.to_string(), None),
+        Owner::NameServer => ("dns".to_owned(), None),
+        Owner::Unknown => (ip.to_string(), None),
     };
-    Party {
-        name,
-        ip,
-        node: None,
-    }
+    Party { name, ip, node }
 }
 
 #[cfg(test)]
@@ -291,6 +312,7 @@ mod tests {
         TcpFlow {
             here: here.parse().unwrap(),
             there: there.parse().unwrap(),
+            via: Via::Host,
             is_answering,
             sent: 10,
             received: 2000,

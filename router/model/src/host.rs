@@ -8,6 +8,7 @@ use ipnet::{IpNet, Ipv4Net};
 use crate::claims;
 use crate::objects::{ClosedPorts, Limits, OpenPorts, Published};
 use crate::outside::Outside;
+use crate::owner::Via;
 use crate::ports::{self, HostFacts, PortTable, Starts};
 use crate::view::View;
 use crate::{EndpointId, Proto};
@@ -34,6 +35,8 @@ pub struct Tracked {
     pub translated_from: SocketAddr,
     /// `None` for UDP, and for a connection that is not open yet or has ended.
     pub phase: Option<TcpPhase>,
+    /// Has a meaning only in weft's namespace, because the host's marks are those of other programs.
+    pub via: Via,
 }
 
 /// State of an open TCP connection.

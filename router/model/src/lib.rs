@@ -28,6 +28,7 @@ mod name;
 pub mod nftables;
 pub mod objects;
 pub mod outside;
+pub mod owner;
 pub mod path;
 mod plan;
 pub mod ports;

@@ -1,16 +1,15 @@
 //! Connections that were permitted when they began and no longer are.
 
-use std::net::IpAddr;
-
 use crate::host::Tracked;
 use crate::objects::Endpoint;
 use crate::outside::Outside;
+use crate::owner::{Addresses, Owner, Via};
 use crate::reach::{Closed, Traffic, reach_with, to_container};
 use crate::view::View;
 
 /// Connections that the policies of a view refuse.
 pub struct Refusals<'a> {
-    view: &'a View,
+    all: Addresses<'a>,
     outside: &'a Outside,
 }
 
@@ -18,20 +17,21 @@ impl<'a> Refusals<'a> {
     /// `outside` must have all addresses that clients may have connected to by name, also former
     /// ones.
     pub fn new(view: &'a View, outside: &'a Outside) -> Self {
-        Self { view, outside }
+        let all = Addresses::of(view);
+        Self { all, outside }
     }
 
     /// Whether a policy refuses this connection of a container.
     pub fn contains(&self, flow: &Tracked) -> bool {
-        let view = self.view;
-        let client = self.workload_at(flow.client.ip());
-        let Some(from) = client.or_else(|| self.lan_of(flow)) else {
+        let view = self.all.view;
+        let Some(from) = self.client_of(flow) else {
             return false;
         };
 
         let to = flow.translated_to.ip();
         let traffic = Traffic::Port(flow.proto, flow.translated_to.port());
-        if let Some(to) = self.workload_at(to) {
+        let server = self.all.owner(to, Via::Host).server();
+        if let Some(to) = server.filter(|server| server.is_workload()) {
             return match to_container(view, from, to, traffic) {
                 // Services connect open networks.
                 Err(Closed::OtherNetwork { .. }) => {
@@ -52,19 +52,19 @@ impl<'a> Refusals<'a> {
             )
     }
 
-    fn workload_at(&self, ip: IpAddr) -> Option<&'a Endpoint> {
-        let endpoint = self.view.endpoint_at(self.view.overlay_ip(ip)?);
-        endpoint.filter(|endpoint| endpoint.is_workload())
-    }
-
-    /// Returns the client's LAN. `None` for the virtual IP of a published service, because the host
-    /// filters each packet of a LAN to that address.
-    fn lan_of(&self, flow: &Tracked) -> Option<&'a Endpoint> {
-        let view = self.view;
-        let lan = view.client_at(flow.client.ip()).filter(|e| e.is_lan())?;
-
-        let vip = view.overlay_ip(flow.to.ip());
-        let is_published = view.publishing().any(|service| Some(service.vip) == vip);
-        if is_published { None } else { Some(lan) }
+    /// Returns the client, if this host can decide about its connection.
+    fn client_of(&self, flow: &Tracked) -> Option<&'a Endpoint> {
+        let view = self.all.view;
+        match self.all.owner(flow.client.ip(), flow.via) {
+            Owner::Endpoint(client) => client.is_workload().then_some(client),
+            // Other hosts can't tell a LAN's machine from a client of a published port. For the
+            // virtual IP of a published service, the gateway's host filters each packet.
+            Owner::Lan(lan) if lan.node == view.me => {
+                let vip = view.overlay_ip(flow.to.ip());
+                let is_published = view.publishing().any(|service| Some(service.vip) == vip);
+                (!is_published).then_some(lan)
+            }
+            _ => None,
+        }
     }
 }

@@ -133,6 +133,7 @@ mod tests {
                 translated_to: (through, 80).into(),
                 translated_from: client,
                 phase: None,
+                via: weft_model::owner::Via::Host,
             };
             now.is_stale(&before, &flow)
         })

@@ -2,10 +2,12 @@
 //! them.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_kernel::UnmatchedFlow;
 use weft_model::objects::{Endpoint, Rule, Selector, Servers, Span, UnmatchedRow};
+use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::reach::Traffic;
 use weft_model::rule_advice::{allowing, selector_of};
 use weft_model::view::View;
@@ -138,8 +140,9 @@ impl UnmatchedTraffic {
         mut counted: Vec<(UnmatchedFlow, u64)>,
         now: u64,
     ) {
+        let all = Addresses::of(view);
         counted.retain(|(flow, _)| {
-            rows(view, lookups, *flow)
+            rows(&all, lookups, *flow)
                 .iter()
                 .any(|row| !self.is_recorded(&row.rule))
         });
@@ -207,8 +210,13 @@ fn rows_of(
     lookups: &Lookups,
     counted: Vec<(UnmatchedFlow, u64)>,
 ) -> Vec<(UnmatchedRow, u64)> {
+    if counted.is_empty() {
+        return Vec::new();
+    }
+
+    let all = Addresses::of(view);
     let rows = counted.into_iter().flat_map(|(unmatched, count)| {
-        rows(view, lookups, unmatched)
+        rows(&all, lookups, unmatched)
             .into_iter()
             .map(move |row| (row, count))
     });
@@ -217,20 +225,20 @@ fn rows_of(
 
 /// Returns a row for each name by which the client may have found the address. None if a container
 /// has ended.
-fn rows(view: &View, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow> {
+fn rows(all: &Addresses<'_>, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow> {
+    let view = all.view;
     let UnmatchedFlow {
         from,
         to,
         proto,
         port,
     } = flow;
-    let Some(from) = view.client_at(from).filter(|e| e.is_workload()) else {
+    // Only the client's host records a connection.
+    let client = all.owner(from, Via::Host).client();
+    let Some(from) = client.filter(|client| client.is_workload()) else {
         return Vec::new();
     };
-    let server = view
-        .overlay_ip(to)
-        .and_then(|ip| view.endpoint_at(ip))
-        .filter(|endpoint| endpoint.is_workload());
+    let servers = servers(all, to);
 
     let mut names = Vec::new();
     if view.overlay_ip(to).is_none() && !view.is_member_address(to) {
@@ -251,7 +259,7 @@ fn rows(view: &View, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow
     let rules: Vec<Rule> = rules.collect();
 
     let mut ends = vec![from];
-    ends.extend(server);
+    ends.extend(&servers);
     if view.is_member_address(to)
         && let Some(rule) = rules.first()
     {
@@ -259,7 +267,8 @@ fn rows(view: &View, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow
         ends.extend(view.containers_of(&rule.to.at));
     }
 
-    let refused = server.is_some_and(|server| is_kept_out(view, from, server, proto, port));
+    let mut servers = servers.iter();
+    let refused = servers.any(|server| is_kept_out(view, from, server, proto, port));
     rules
         .into_iter()
         .map(|rule| UnmatchedRow {
@@ -267,6 +276,15 @@ fn rows(view: &View, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<UnmatchedRow
             ..row(rule, &ends)
         })
         .collect()
+}
+
+/// Returns the containers behind a recorded destination.
+pub fn servers<'a>(all: &Addresses<'a>, to: IpAddr) -> Vec<&'a Endpoint> {
+    match all.owner(to, Via::Host) {
+        Owner::Endpoint(server) if server.is_workload() => vec![server],
+        Owner::Service(service) => all.view.selected(service),
+        _ => Vec::new(),
+    }
 }
 
 /// Whether the client is in another network, and has no way to this port without a rule.
@@ -300,8 +318,6 @@ fn row(rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId, Proto};
 
     use super::*;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::task::spawn_blocking;
 use weft_kernel::{EndedFlows, Host, TcpFlow};
+use weft_model::owner::Addresses;
 
-use super::{Flows, is_cluster};
+use super::{Flows, find_ways, is_cluster};
 
 /// Time between two readings. A socket keeps the namespace of an ended container for this long.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -58,22 +59,29 @@ impl Flows {
 async fn collect(source: Flows) {
     let mut sockets = Sockets::new();
     loop {
+        let Some(view) = source.core.view() else {
+            break;
+        };
         let containers = source.container_namespaces();
         let host = source.host.clone();
-        let reading = spawn_blocking(move || read(sockets, &containers, &host));
+        let netns = source.weft_netns.clone();
+        let reading = spawn_blocking(move || {
+            let (sockets, mut flows) = read(sockets, &containers, &host);
+            flows.retain(|flow| is_cluster(&view, flow.here.ip()));
+            if !flows.is_empty() {
+                find_ways(&Addresses::of(&view), &netns, &mut flows);
+            }
+            (sockets, flows)
+        });
         let Ok((next, flows)) = reading.await else {
             break;
         };
         sockets = next;
 
         let now = Instant::now();
-        let Some(view) = source.core.view() else {
-            break;
-        };
         {
             let mut state = source.ended.lock();
             let flows = flows.into_iter();
-            let flows = flows.filter(|flow| is_cluster(&view, flow.here.ip()));
             state.flows.extend(flows.map(|flow| (now, flow)));
 
             let surplus = state.flows.len().saturating_sub(MAX_FLOWS);

@@ -422,6 +422,7 @@ mod tests {
         let flow = |here: &str, there: &str, is_answering| TcpFlow {
             here: here.parse().unwrap(),
             there: there.parse().unwrap(),
+            via: weft_model::owner::Via::Host,
             is_answering,
             sent: 10,
             received: 1,

@@ -1,15 +1,13 @@
 //! Connections that a policy refuses, for `weft top`.
 
-use std::net::IpAddr;
-
 use tokio::task::spawn_blocking;
-use weft_host::address_owner::Addresses;
-use weft_host::reconcile::unmatched::UnmatchedCounters;
+use weft_host::reconcile::unmatched::{UnmatchedCounters, servers};
 use weft_kernel::UnmatchedFlow;
 use weft_model::flows::FlowRow;
+use weft_model::owner::{Addresses, Via};
 use weft_model::view::View;
 
-use super::{Flows, party};
+use super::{Flows, client, server, service_name};
 
 impl Flows {
     /// Returns the connections since the last call that no policy rule allows.
@@ -38,27 +36,26 @@ pub(super) fn refused_flows(
 ) -> Vec<(FlowRow, u64)> {
     unmatched
         .iter()
-        .filter(|(unmatched, _)| {
-            in_closed_network(all, unmatched.from) || in_closed_network(all, unmatched.to)
-        })
+        .filter(|(unmatched, _)| has_closed_end(all, unmatched))
         .map(|(unmatched, count)| (flow(all, unmatched), *count))
         .collect()
 }
 
-fn in_closed_network(all: &Addresses, ip: IpAddr) -> bool {
-    let endpoint = all.endpoint(ip);
-    let network = endpoint.and_then(|endpoint| all.view.network(endpoint.network.as_str()));
-    network.is_some_and(|network| network.is_closed())
+fn has_closed_end(all: &Addresses, unmatched: &UnmatchedFlow) -> bool {
+    let mut ends = servers(all, unmatched.to);
+    ends.extend(all.owner(unmatched.from, Via::Host).client());
+    ends.iter()
+        .any(|end| all.view.closed_network(end.ip).is_some())
 }
 
 fn flow(all: &Addresses, unmatched: &UnmatchedFlow) -> FlowRow {
     FlowRow {
         proto: unmatched.proto,
-        from: party(all, unmatched.from),
+        from: client(all, unmatched.from, Via::Host),
         from_port: 0,
-        to: party(all, unmatched.to),
+        to: server(all, unmatched.to),
         to_port: unmatched.port,
-        service: None,
+        service: service_name(all, unmatched.to),
         sent_bytes: None,
         received_bytes: None,
         rtt_ms: None,

@@ -192,23 +192,14 @@ impl View {
         translations
     }
 
-    /// The LAN with this machine. Two sites may use the same subnet, so this host's comes first.
+    /// The LAN that a user probably means by this address: this host's comes first. For a real
+    /// connection, see [`Addresses::owner`](crate::owner::Addresses::owner).
     pub fn lan_at(&self, ip: IpAddr) -> Option<&Endpoint> {
         let lans = self
             .endpoints
             .iter()
             .filter(|e| e.subnets().iter().any(|net| net.contains(&ip)));
         lans.min_by_key(|e| e.node != self.me)
-    }
-
-    /// The endpoint that has this address, or the LAN of this host that contains it.
-    pub fn client_at(&self, ip: IpAddr) -> Option<&Endpoint> {
-        match self.overlay_ip(ip) {
-            Some(ip) => self.endpoint_at(ip),
-            None => self
-                .own_externals()
-                .find(|e| e.subnets().iter().any(|net| net.contains(&ip))),
-        }
     }
 
     /// Subnets whose machines enter through peers.

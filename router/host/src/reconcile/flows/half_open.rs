@@ -142,6 +142,7 @@ mod tests {
                 translated_to: (server.ip, 80).into(),
                 translated_from: client,
                 phase: Some(TcpPhase::Established),
+                via: weft_model::owner::Via::Host,
             };
             queue.add(&view, &[flow]);
             assert_eq!(queue.next_batch(&view), []);

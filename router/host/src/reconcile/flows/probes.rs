@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::warn;
 use weft_kernel::WeftNetns;
 use weft_model::host::{LocalFacts, TcpPhase, Tracked};
+use weft_model::owner::Addresses;
 use weft_model::view::View;
 
 /// Seconds from the first probe to each repeat. The host translates the packets of a connection
@@ -19,8 +20,9 @@ pub(super) fn probe_local_ends(netns: &WeftNetns, view: &View, ended: &[Tracked]
         return;
     }
 
+    let all = Addresses::of(view);
     let mut through_host = ended.to_vec();
-    through_host.retain(|flow| is_established(flow) && entered_through_host(view, flow));
+    through_host.retain(|flow| is_established(flow) && entered_through_host(&all, flow));
 
     let containers = netns.probe_stale_tcp(&LocalFacts::from_view(view).veths, ended);
     let others = netns.probe_clients_of_host(&through_host);
@@ -35,9 +37,10 @@ pub(super) fn is_established(flow: &Tracked) -> bool {
 
 /// Whether the client is a program of this host or a machine of its LANs, or this host balanced the
 /// flow for a client outside the cluster.
-fn entered_through_host(view: &View, flow: &Tracked) -> bool {
+fn entered_through_host(all: &Addresses<'_>, flow: &Tracked) -> bool {
+    let view = all.view;
     let is_balanced = flow.to != flow.translated_to;
-    match view.client_at(flow.client.ip()) {
+    match all.owner(flow.client.ip(), flow.via).client() {
         Some(client) if client.is_host() || client.is_lan() => {
             is_balanced || client.node == view.me
         }

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_kernel::Volume;
+use weft_model::owner::Via;
 
 /// Limit for the length of a message, in bytes. With its headers, it fits the least MTU of IPv6,
 /// 1,280 bytes.
@@ -107,6 +108,7 @@ pub(super) enum Reason {
 pub(super) struct Record {
     pub(crate) proto: u8,
     pub(crate) from: SocketAddr,
+    pub(super) via: Via,
     pub(crate) to: SocketAddr,
     pub(super) translated_to: SocketAddr,
     pub(crate) sent: Volume,

@@ -149,6 +149,7 @@ fn record_since(
     Some(Record {
         proto: counted.proto,
         from: counted.from,
+        via: counted.via,
         to: counted.to,
         translated_to: counted.translated_to,
         sent,
@@ -176,6 +177,7 @@ mod tests {
             id: 7,
             proto: 6,
             from: "10.32.0.5:4000".parse().unwrap(),
+            via: weft_model::owner::Via::Host,
             to: "10.47.0.9:80".parse().unwrap(),
             translated_to: "10.32.0.6:8080".parse().unwrap(),
             sent,

@@ -1,8 +1,7 @@
 //! Adds names to the addresses in records.
 
-use std::net::SocketAddr;
-
-use weft_host::address_owner::{Addresses, called};
+use weft_host::address_owner::called;
+use weft_model::owner::{Addresses, Via};
 use weft_model::view::View;
 
 use super::message::Record;
@@ -14,17 +13,14 @@ pub(super) fn give(view: &View, records: &mut [Record]) {
 
     let all = Addresses::of(view);
     for record in records {
-        let service = all.service(record.to.ip());
-        let service = service.map(|s| s.spec.name.to_string());
-        record.names = [
-            name_at(&all, record.from),
-            name_at(&all, record.translated_to),
-            service.unwrap_or_default(),
+        let client = all.owner(record.from.ip(), record.via).client();
+        let server = all.owner(record.translated_to.ip(), Via::Host).server();
+        let service = all.owner(record.to.ip(), Via::Host).service();
+        let names = [
+            client.map(|client| called(view, client)),
+            server.map(|server| called(view, server)),
+            service.map(|service| service.spec.name.to_string()),
         ];
+        record.names = names.map(Option::unwrap_or_default);
     }
-}
-
-fn name_at(all: &Addresses, address: SocketAddr) -> String {
-    let endpoint = all.endpoint(address.ip());
-    endpoint.map(|e| called(all.view, e)).unwrap_or_default()
 }

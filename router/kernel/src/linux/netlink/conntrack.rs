@@ -8,9 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 use nix::sys::socket::SockProtocol;
 use weft_model::Proto;
 use weft_model::host::{TcpPhase, Tracked};
+use weft_model::owner::Via;
 
 use crate::linux::netlink::raw::{
-    ACK, DUMP, Message, RawSocket, attribute, attributes, ip_address, protocol, push,
+    ACK, DUMP, Message, RawSocket, attribute, attributes, be32, ip_address, protocol, push,
 };
 use crate::linux::system::sysctl;
 
@@ -27,6 +28,7 @@ const TCP_CLOSED: [&[u8]; 2] = [&[7], &[8]];
 /// `TCP_CONNTRACK_ESTABLISHED`, and the range from `_FIN_WAIT` to `_LAST_ACK`.
 const TCP_ESTABLISHED: u8 = 3;
 const TCP_CLOSING: std::ops::RangeInclusive<u8> = 4..=6;
+const CTA_MARK: u16 = 8;
 pub(crate) const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_FILTER: u16 = 25;
@@ -220,7 +222,13 @@ fn tracked(entry: &[u8]) -> Option<Tracked> {
         translated_to: SocketAddr::new(translated_to, port(reply, CTA_PROTO_SRC_PORT)?),
         translated_from: SocketAddr::new(translated_from, port(reply, CTA_PROTO_DST_PORT)?),
         phase,
+        via: via(entry),
     })
+}
+
+/// Reads the way of a connection from the attributes of its entry.
+pub(crate) fn via(entry: &[u8]) -> Via {
+    Via::of_mark(attribute(entry, CTA_MARK).and_then(be32).unwrap_or(0))
 }
 
 fn port(tuple: &[u8], which: u16) -> Option<u16> {
@@ -304,7 +312,9 @@ mod tests {
         let mut entry = Vec::new();
         push(&mut entry, CTA_TUPLE_ORIG | NLA_F_NESTED, &original);
         push(&mut entry, CTA_TUPLE_REPLY | NLA_F_NESTED, &reply);
+        push(&mut entry, CTA_MARK, &7_u32.to_be_bytes());
         let flow = tracked(&entry).unwrap();
+        assert_eq!(flow.via, Via::Peer(weft_model::PeerNumber(7)));
         assert_eq!((flow.to, flow.translated_to), (vip, backend));
         assert_eq!((flow.proto, flow.client), (Proto::Udp, client));
     }

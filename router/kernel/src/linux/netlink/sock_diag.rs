@@ -9,6 +9,7 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use nix::sys::socket::{SockProtocol, setsockopt, sockopt};
+use weft_model::owner::Via;
 
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, bytes_at};
 use crate::linux::system::netns::inside;
@@ -41,6 +42,8 @@ pub struct TcpFlow {
     pub here: SocketAddr,
     /// Remote address, as seen from the local end.
     pub there: SocketAddr,
+    /// The client's way. A socket does not know it, so callers take it from connection tracking.
+    pub via: Via,
     /// Whether the local end is the server. This is assumed if the namespace has a listener at its
     /// port.
     pub is_answering: bool,
@@ -308,6 +311,7 @@ fn flow(body: &[u8], socket: &Socket) -> Option<TcpFlow> {
     Some(TcpFlow {
         here: socket.here,
         there: socket.there,
+        via: Via::Host,
         is_answering: false,
         rtt: Duration::from_micros(u32::from_ne_bytes(bytes_at(info, 68)?).into()),
         retransmits: u32::from_ne_bytes(bytes_at(info, 100)?),

@@ -7,12 +7,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::sys::socket::{SockProtocol, setsockopt, sockopt};
 use weft_model::AddressPlan;
+use weft_model::owner::Via;
 
 use crate::error::{Doing, Result};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::conntrack::{
     CTA_ID, CTA_PROTO_DST_PORT, CTA_PROTO_NUM, CTA_PROTO_SRC_PORT, CTA_TUPLE_ORIG, CTA_TUPLE_PROTO,
-    CTA_TUPLE_REPLY, HEADER, IPCTNL_MSG_CT_GET, addresses, kind,
+    CTA_TUPLE_REPLY, HEADER, IPCTNL_MSG_CT_GET, addresses, kind, via,
 };
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::raw::{DUMP, Notifications, RawSocket, attribute, be32, be64};
@@ -67,6 +68,7 @@ pub struct CountedConnection {
     pub proto: u8,
     /// The client.
     pub from: SocketAddr,
+    pub via: Via,
     /// The address that the client uses. For ICMP, the port contains type and code, one byte each.
     pub to: SocketAddr,
     /// The address after translation.
@@ -307,6 +309,7 @@ fn read(body: &[u8], now: Duration, timeouts: &Timeouts) -> Option<CountedConnec
         id: be32(attribute(all, CTA_ID)?)?,
         proto,
         from: SocketAddr::new(from, port(transport, CTA_PROTO_SRC_PORT)),
+        via: via(all),
         to: SocketAddr::new(to, port_or_type(transport)),
         translated_to: SocketAddr::new(translated_to, translated_port(reply, transport)),
         sent: volume(attribute(all, CTA_COUNTERS_ORIG)?)?,

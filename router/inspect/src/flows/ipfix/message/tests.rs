@@ -122,6 +122,7 @@ fn record() -> impl Strategy<Value = Record> {
             Record {
                 proto,
                 from,
+                via: Via::Host,
                 to,
                 translated_to,
                 sent: volume(volumes[0]),
