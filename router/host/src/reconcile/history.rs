@@ -9,7 +9,8 @@ use std::{fs, io};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tracing::{debug, warn};
-use weft_kernel::{UnmatchedFlow, WeftNetns};
+use weft_kernel::nft::Where;
+use weft_kernel::{Host, KernelError, UnmatchedFlow, WeftNetns};
 use weft_model::NetworkName;
 use weft_model::objects::{Domain, UnmatchedRow};
 use weft_model::view::View;
@@ -76,10 +77,10 @@ impl History {
     }
 
     /// Must be called before each pass, because the first one replaces the earlier daemon's sets.
-    pub(crate) fn on_view(&mut self, netns: &WeftNetns, view: &View, now: u64) {
+    pub(crate) fn on_view(&mut self, netns: &WeftNetns, host: &Host, view: &View, now: u64) {
         let names = rule_names(view);
         if self.names.is_none() {
-            self.take_over(netns, view, &names, now);
+            self.take_over(netns, host, view, &names, now);
         }
 
         let before = self.names.replace(names.clone()).unwrap_or_default();
@@ -89,7 +90,14 @@ impl History {
             .on_refused_names(view, lookups.take_refused(), now);
     }
 
-    fn take_over(&mut self, netns: &WeftNetns, view: &View, names: &BTreeSet<Domain>, now: u64) {
+    fn take_over(
+        &mut self,
+        netns: &WeftNetns,
+        host: &Host,
+        view: &View,
+        names: &BTreeSet<Domain>,
+        now: u64,
+    ) {
         self.stored = read(&self.path).unwrap_or_else(|error| {
             warn!(
                 %error, file = %self.path.display(),
@@ -102,7 +110,9 @@ impl History {
             .map(|name| (name.clone(), netns.addresses_of(name).unwrap_or_default()))
             .collect();
         let counted = if view.has_policy() {
-            netns.unmatched().unwrap_or_default()
+            let places = Where::recording(view, netns, host).into_iter();
+            let counted = places.flat_map(|place| place.unmatched().unwrap_or_default());
+            counted.collect()
         } else {
             Vec::new()
         };
@@ -122,27 +132,16 @@ impl History {
     pub(crate) fn update(
         &mut self,
         netns: &WeftNetns,
+        host: &Host,
         view: &View,
         distributed: BTreeMap<UnmatchedFlow, u64>,
         now: u64,
     ) -> Recorded {
         self.traffic.on_networks(view, now);
         if view.has_policy() {
-            match netns.unmatched() {
-                Ok(mut counted) => {
-                    let surplus = UnmatchedTraffic::surplus(&counted);
-                    counted.extend(distributed);
-                    self.traffic
-                        .on_counters(view, &self.lookups.lock(), counted, now);
-
-                    match netns.forget_unmatched(&surplus) {
-                        Ok(()) => self.traffic.on_forgotten(&surplus),
-                        Err(error) => debug!(%error, "can't make room to record more connections"),
-                    }
-                }
-                Err(error) => {
-                    debug!(%error, "can't read which connections no policy rule allows")
-                }
+            let places = Where::recording(view, netns, host);
+            if let Err(error) = self.read_counters(&places, view, distributed, now) {
+                debug!(%error, "can't read which connections no policy rule allows");
             }
         }
 
@@ -152,6 +151,32 @@ impl History {
             self.save();
         }
         recorded
+    }
+
+    fn read_counters(
+        &mut self,
+        places: &[Where<'_>],
+        view: &View,
+        distributed: BTreeMap<UnmatchedFlow, u64>,
+        now: u64,
+    ) -> Result<(), KernelError> {
+        let mut all: Vec<_> = distributed.into_iter().collect();
+        let mut surpluses = Vec::new();
+        for place in places {
+            let counted = place.unmatched()?;
+            surpluses.push((place, UnmatchedTraffic::surplus(&counted)));
+            all.extend(counted);
+        }
+        self.traffic
+            .on_counters(view, &self.lookups.lock(), all, now);
+
+        for (place, surplus) in surpluses {
+            match place.forget_unmatched(&surplus) {
+                Ok(()) => self.traffic.on_forgotten(&surplus),
+                Err(error) => debug!(%error, "can't make room to record more connections"),
+            }
+        }
+        Ok(())
     }
 
     /// Stores the history for the next daemon.

@@ -393,7 +393,8 @@ impl Worker {
         let Some(view) = self.core.view() else {
             return Ok(());
         };
-        self.history.on_view(&self.weft_netns, &view, seconds());
+        self.history
+            .on_view(&self.weft_netns, &self.host, &view, seconds());
         let mut inputs = self.kernel.inputs.lock().clone();
         let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
@@ -564,7 +565,9 @@ impl Worker {
     fn read_counters(&mut self, view: &View, multicast: BTreeMap<UnmatchedFlow, u64>) {
         let netns = &self.weft_netns;
         let max = self.container_connections;
-        let recorded = self.history.update(netns, view, multicast, seconds());
+        let recorded = self
+            .history
+            .update(netns, &self.host, view, multicast, seconds());
         let over_limit = self.connection_limits.check(netns, view, max);
         let usage = self.open_connections.usage(netns, view, max);
 

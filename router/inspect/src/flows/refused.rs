@@ -1,8 +1,11 @@
 //! Connections that a policy refuses, for `weft top`.
 
+use std::sync::Arc;
+
 use tokio::task::spawn_blocking;
 use weft_host::reconcile::unmatched::{UnmatchedCounters, servers};
 use weft_kernel::UnmatchedFlow;
+use weft_kernel::nft::Where;
 use weft_model::flows::FlowRow;
 use weft_model::owner::{Addresses, Via};
 use weft_model::view::View;
@@ -13,7 +16,7 @@ impl Flows {
     /// Returns the connections since the last call that no policy rule allows.
     pub(super) async fn unmatched_since(
         &self,
-        view: &View,
+        view: &Arc<View>,
         counters: &mut UnmatchedCounters,
     ) -> Vec<(UnmatchedFlow, u64)> {
         if !view.has_policy() {
@@ -21,8 +24,14 @@ impl Flows {
         }
 
         let weft_netns = self.weft_netns.clone();
-        match spawn_blocking(move || weft_netns.unmatched()).await {
-            Ok(Ok(found)) => counters.update(found),
+        let host = self.host.clone();
+        let view = view.clone();
+        let reading = spawn_blocking(move || {
+            let places = Where::recording(&view, &weft_netns, &host).into_iter();
+            places.map(Where::unmatched).collect::<Result<Vec<_>, _>>()
+        });
+        match reading.await {
+            Ok(Ok(found)) => counters.update(found.concat()),
             _ => Vec::new(),
         }
     }

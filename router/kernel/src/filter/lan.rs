@@ -15,7 +15,7 @@ use weft_model::reach::{self, networks_apart};
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::policy::ports;
+use super::policy::{ports, record_chain};
 use super::{address_sets, both, outside};
 use crate::firewall::packet::STATUS_DNAT;
 
@@ -223,12 +223,13 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
                 both(|family| {
                     let ports = ports(Some(Span::new(at.proto, at.port, at.count)), "dport");
                     let vip = family.address(&view.plan, service.vip);
-                    format!(
-                        "{ports}{} daddr {vip} counter reject with icmpx type admin-prohibited",
-                        family.ip
-                    )
+                    format!("{ports}{} daddr {vip} goto base_lan_refused", family.ip)
                 })
             });
+        let refused: Vec<String> = refused.collect();
+        if !refused.is_empty() {
+            refusal_chain(table);
+        }
 
         let chain = format!("base_lan_{}", lan.id);
         // A packet from another interface than the subnet's has a forged source.
@@ -251,6 +252,17 @@ pub(super) fn host_rules(table: &mut Table, view: &View) -> Vec<String> {
         );
     }
     jumps
+}
+
+/// Adds the host's chain that refuses a LAN. weft's namespace never sees these connections, so the
+/// host records them for `weft policy suggest`.
+fn refusal_chain(table: &mut Table) {
+    record_chain(table);
+    let rules = rules![
+        "ct state new meta l4proto {{ tcp, udp }} jump base_record",
+        "counter reject with icmpx type admin-prohibited",
+    ];
+    table.chain("base_lan_refused", rules);
 }
 
 /// Whether the LAN may connect to each backend, because the host can't know which one gets the

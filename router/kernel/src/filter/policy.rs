@@ -211,7 +211,7 @@ fn policy_chain(table: &mut Table, view: &View, local: &LocalFacts, admissions: 
 
 /// Adds the chain that counts a TCP or UDP packet in [`UNMATCHED`]. Only flows that are not in the
 /// set yet count against the client's rate, so a busy flow hides no other flow.
-fn record_chain(table: &mut Table) {
+pub(super) fn record_chain(table: &mut Table) {
     let mut rules = Vec::new();
     for (Family { ip, version, addr }, seen) in Family::BOTH.into_iter().zip(UNMATCHED) {
         table.dynamic_set(

@@ -6,15 +6,17 @@ use std::net::{IpAddr, SocketAddr};
 use weft_model::Proto;
 use weft_model::layout::NFT_TABLE;
 use weft_model::objects::Domain;
+use weft_model::view::View;
 
 use crate::error::{Doing, Result};
 use crate::filter::outside::REQUESTED;
 use crate::filter::{UNMATCHED, name_set};
+use crate::linux::machine::host::Host;
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink;
 use crate::linux::netlink::raw::{ip_address, protocol};
 use crate::linux::nftables::command::feed;
-use crate::linux::tables::nft::read_sets;
+use crate::linux::tables::nft::{Where, read_sets};
 
 /// Client, server and port of connections that no rule allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,10 +27,19 @@ pub struct UnmatchedFlow {
     pub port: u16,
 }
 
-impl WeftNetns {
-    /// Returns the unmatched flows of this host's containers, with the number of their first
+impl<'a> Where<'a> {
+    /// Returns the namespaces that record unmatched flows. The host records only for its LANs.
+    pub fn recording(view: &View, netns: &'a WeftNetns, host: &'a Host) -> Vec<Self> {
+        let mut places = vec![Self::Netns(netns)];
+        if view.own_externals().any(|endpoint| endpoint.is_lan()) {
+            places.push(Self::Host(host));
+        }
+        places
+    }
+
+    /// Returns the unmatched flows of this host's clients, with the number of their first
     /// packets. The numbers restart when the table is replaced.
-    pub fn unmatched(&self) -> Result<Vec<(UnmatchedFlow, u64)>> {
+    pub fn unmatched(self) -> Result<Vec<(UnmatchedFlow, u64)>> {
         let counted = self.run(|| read_sets(&UNMATCHED, nfnetlink::counted))?;
         let counted = counted.doing(|| "read which connections no policy rule allows".into())?;
         Ok(counted
@@ -38,7 +49,7 @@ impl WeftNetns {
     }
 
     /// Removes flows that [`Self::unmatched`] has returned, to make room for others.
-    pub fn forget_unmatched(&self, flows: &[UnmatchedFlow]) -> Result<()> {
+    pub fn forget_unmatched(self, flows: &[UnmatchedFlow]) -> Result<()> {
         // In a user namespace, nft can't enlarge its socket for a long transaction.
         for flows in flows.chunks(512) {
             let mut text = String::new();
@@ -57,7 +68,9 @@ impl WeftNetns {
         }
         Ok(())
     }
+}
 
+impl WeftNetns {
     /// Returns the cluster addresses and TCP ports of recent connections to this host's outside
     /// targets.
     pub fn requested_ports(&self) -> Result<Vec<SocketAddr>> {
