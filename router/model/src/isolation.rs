@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use crate::digest::short_hash;
 use crate::nftables::Family;
 use crate::objects::Endpoint;
+use crate::owner::{HostAddresses, kubernetes_nodes};
 use crate::traffic::Traffic;
 use crate::view::View;
-use crate::{EndpointId, PodId, Proto};
+use crate::{EndpointId, NodeId, PodId, Proto};
 
 /// A hash of the selectors that define a group of pods. It stays when the members change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -123,12 +124,13 @@ impl Block {
         self.cidr.contains(&ip) && !self.except.iter().any(|net| net.contains(&ip))
     }
 
-    /// Whether it has one of a peer's addresses, and excepts none of them.
+    /// Whether it has one of a peer's addresses, and excepts none of them. An ambiguous address
+    /// can only exclude the peer.
     pub fn has_peer(&self, peer: &Peer) -> bool {
-        let is_in = |net: &IpNet| {
-            net.contains(&peer.address) || peer.host_addresses.iter().any(|ip| net.contains(ip))
-        };
-        is_in(&self.cidr) && !self.except.iter().any(is_in)
+        let HostAddresses { certain, ambiguous } = &peer.host_addresses;
+        let own = || certain.iter().chain([&peer.address]);
+        let is_excepted = |ip: &IpAddr| self.except.iter().any(|net| net.contains(ip));
+        own().any(|ip| self.cidr.contains(ip)) && !own().chain(ambiguous).any(is_excepted)
     }
 
     /// Returns prefixes that cover exactly its addresses.
@@ -186,18 +188,19 @@ pub struct Peer {
     pub address: IpAddr,
     /// If `address` is that of a host in the cluster, the host's own addresses of this IP version.
     /// Pods see the former, but administrators write the latter into an `ipBlock`.
-    pub host_addresses: Vec<IpAddr>,
+    pub host_addresses: HostAddresses,
 }
 
 impl Peer {
-    /// Returns a host as pods see it in this IP version.
-    pub fn host(view: &View, host: &Endpoint, family: Family) -> Self {
-        let member = view.member(&host.node).into_iter();
-        let own = member.flat_map(|member| &member.host_addrs).copied();
+    /// Returns a host as pods see it in this IP version. `nodes`: the [`kubernetes_nodes`].
+    pub fn host(view: &View, nodes: &BTreeSet<NodeId>, host: &Endpoint, family: Family) -> Self {
+        let mut own = HostAddresses::of(view, host.node, nodes.contains(&host.node));
+        own.certain.retain(|ip| Family::of(*ip) == family);
+        own.ambiguous.retain(|ip| Family::of(*ip) == family);
         Self {
             pod: None,
             address: family.address(&view.plan, host.ip),
-            host_addresses: own.filter(|ip| Family::of(*ip) == family).collect(),
+            host_addresses: own,
         }
     }
 }
@@ -261,13 +264,13 @@ impl Isolation {
         let endpoint = known_endpoints(view).find(|e| Some(e.ip) == overlay_ip);
 
         if let Some(host) = endpoint.filter(|e| e.is_host()) {
-            return Peer::host(view, host, Family::of(address));
+            return Peer::host(view, &kubernetes_nodes(view), host, Family::of(address));
         }
 
         Peer {
             pod: endpoint.and_then(|endpoint| self.pod_of(endpoint)),
             address,
-            host_addresses: Vec::new(),
+            host_addresses: HostAddresses::default(),
         }
     }
 
@@ -321,7 +324,10 @@ mod tests {
         let host = Peer {
             pod: None,
             address: [10, 32, 0, 1].into(),
-            host_addresses: vec![[192, 0, 2, 1].into(), [198, 51, 100, 1].into()],
+            host_addresses: HostAddresses {
+                certain: vec![[192, 0, 2, 1].into(), [198, 51, 100, 1].into()],
+                ambiguous: vec![[192, 168, 1, 7].into()],
+            },
         };
         let has_host = |cidr: &str, except: &str| {
             let block = Block {
@@ -335,6 +341,8 @@ mod tests {
             assert!(has_host(net, "203.0.113.0/24"), "{net}");
             assert!(!has_host("0.0.0.0/0", net), "{net}");
         }
+        assert!(!has_host("192.168.1.0/24", "203.0.113.0/24"));
+        assert!(!has_host("0.0.0.0/0", "192.168.1.0/24"));
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod model;
 pub(crate) mod nodes;
 mod outages;
 pub(crate) mod probes;
+mod sites;
 
 use std::net::SocketAddr;
 use std::time::Duration;

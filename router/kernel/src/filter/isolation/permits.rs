@@ -17,6 +17,7 @@ use weft_model::isolation::{
 };
 use weft_model::nftables::{Family, Table, anonymous};
 use weft_model::objects::Endpoint;
+use weft_model::owner::kubernetes_nodes;
 use weft_model::rules;
 use weft_model::view::View;
 
@@ -77,6 +78,7 @@ pub(super) struct PermitChains<'a> {
 
 impl<'a> PermitChains<'a> {
     pub(super) fn new(view: &'a View, isolation: &'a Isolation, peers: Peers) -> Self {
+        let nodes = kubernetes_nodes(view);
         let hosts = known_endpoints(view).filter(|e| e.is_host());
         Self {
             view,
@@ -87,7 +89,7 @@ impl<'a> PermitChains<'a> {
                 Peers::Outside | Peers::Untracked => BTreeMap::new(),
             },
             hosts: hosts
-                .flat_map(|host| Family::BOTH.map(|family| Peer::host(view, host, family)))
+                .flat_map(|host| Family::BOTH.map(|family| Peer::host(view, &nodes, host, family)))
                 .collect(),
             known: BTreeMap::new(),
             table: Table::default(),
