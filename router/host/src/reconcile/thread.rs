@@ -423,6 +423,7 @@ impl Worker {
             };
             self.flows
                 .update(&reachable, &known, &facts.veths, &mut balance);
+            self.isolation.forget_refused(&self.weft_netns, &self.host);
         }
         self.balance = Some(balance);
 

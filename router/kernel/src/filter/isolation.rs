@@ -12,8 +12,9 @@
 //! | from a pod to weft's name server | weft's namespace |
 //!
 //! The rules read addresses and ports from connection tracking, and apply to all packets in both
-//! directions. So a changed policy also stops open connections. Packets are dropped, not rejected:
-//! this host may not know the peer yet, and then the next attempt succeeds.
+//! directions. So a changed policy also stops open connections. The daemon then deletes refused UDP
+//! flows, so that the other end can begin one between the same ports. Packets are dropped, not
+//! rejected: this host may not know the peer yet, and then the next attempt succeeds.
 
 mod permits;
 

@@ -1,6 +1,7 @@
 //! Kubernetes' NetworkPolicy, with a simulated API server. `stacks/kubernetes` has a real one.
 
 mod api;
+mod datagrams;
 mod detours;
 pub(crate) mod generated;
 mod measurements;

@@ -99,6 +99,12 @@ impl Host {
         inside(self.namespace.as_fd(), work).doing(|| "enter the host's namespace".into())
     }
 
+    /// Like [`WeftNetns::flows`], for flows to or through the host.
+    pub fn flows(&self, proto: Proto) -> Result<Vec<Tracked>> {
+        self.run(|| conntrack::flows(proto))?
+            .doing(|| "list the host's tracked flows".into())
+    }
+
     /// Like [`WeftNetns::forget_flows`], for flows to or through the host.
     pub fn forget_flows(&self, is_stale: impl Fn(&Tracked) -> bool + Send) -> Result<Vec<Tracked>> {
         self.run(|| conntrack::forget_flows(is_stale))?
