@@ -10,6 +10,7 @@ mod request;
 mod revocation;
 mod srv;
 mod target;
+mod versions;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ use self::devices::Devices;
 pub use self::devices::{DEVICES_FILE, GatewayError};
 use self::marker::LanMarker;
 use self::request::Decision;
+pub use self::versions::missing_version;
 pub use self::warnings::ended_with;
 use crate::attach::Attacher;
 use crate::config::UpConfig;

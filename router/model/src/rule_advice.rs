@@ -148,6 +148,8 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
     let from = &rule.from;
     let at = &rule.to.at;
 
+    let is_from_lan = selects_only(view, from, Endpoint::is_lan);
+
     let mut notes = Vec::new();
     notes.extend(
         [from, at]
@@ -156,6 +158,10 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
     );
     notes.extend(note_if_empty(view, from));
     notes.extend(match (at, at.domain()) {
+        (Selector::Host(name), _) if is_from_lan => Some(format!(
+            "{from} is a LAN, which reaches hosts only at their own addresses, so this rule has no \
+             effect; the firewall of {name} decides there"
+        )),
         (Selector::Host(name), _) => closed_port(view, name, rule.to.ports),
         (Selector::Outside(_) | Selector::Internet, _) => None,
         _ if !named_addresses(view, at).is_empty() => None,
@@ -174,7 +180,10 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
         ));
     }
 
-    let is_outside = matches!(at, Selector::Outside(_) | Selector::Internet);
+    let is_outside_name = at.domain().is_some()
+        && view.containers_of(at).is_empty()
+        && named_addresses(view, at).is_empty();
+    let is_outside = is_outside_name || matches!(at, Selector::Outside(_) | Selector::Internet);
     if is_outside && selects_only(view, from, |e| e.is_lan() || e.is_device()) {
         notes.push(format!(
             "{from} reaches only the cluster's addresses through weft; see: weft attach --outside"

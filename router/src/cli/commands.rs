@@ -408,6 +408,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.post("/v1/services", &spec)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
+            service::warn_of_missing_versions(&row, client);
             note_older_nodes(&spec, client);
         }
         ServiceCommand::Ls(json) => {
@@ -423,6 +424,7 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
             let row: ServiceRow = client.put(&format!("/v1/services/{}", args.name), &next)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
+            service::warn_of_missing_versions(&row, client);
             note_older_nodes(&next, client);
         }
         ServiceCommand::Drain(args) => drain::service(args, client)?,

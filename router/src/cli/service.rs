@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
+use weft_host::external::missing_version;
+use weft_model::NodeId;
 use weft_model::objects::{
-    ALLOW_FROM_LABEL, Check, Choice, ContainerPorts, HealthCheck, LIMIT_MULTICAST_LABEL, Limits,
-    PUBLISH_LABEL, ServicePort, ServiceSpec, Span, WhenUnready, publish_at, write_container_ports,
+    ALLOW_FROM_LABEL, Check, Choice, ContainerPorts, Endpoint, EndpointRow, HealthCheck,
+    LIMIT_MULTICAST_LABEL, Limits, NodeRow, PUBLISH_LABEL, ServicePort, ServiceRow, ServiceSpec,
+    Span, WhenUnready, publish_at, write_container_ports,
 };
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
+use crate::client::Client;
 
 impl HealthArgs {
     fn is_given(&self) -> bool {
@@ -292,4 +296,30 @@ pub(crate) fn selector(pairs: &[(String, String)]) -> anyhow::Result<BTreeMap<St
         }
     }
     Ok(map)
+}
+
+/// Warns of backends that lack an IP version in which the service is published.
+pub(crate) fn warn_of_missing_versions(service: &ServiceRow, client: &Client) {
+    let published: Vec<_> = service.spec.published().map(|(at, _)| at.addr).collect();
+    if published.is_empty() {
+        return;
+    }
+
+    // The service exists already, so a failure here is not the command's.
+    let rows: Vec<EndpointRow> = client.get("/v1/endpoints").unwrap_or_default();
+    let nodes: Vec<NodeRow> = client.get("/v1/nodes").unwrap_or_default();
+    let host_addrs: Vec<_> = nodes.into_iter().flat_map(|n| n.host_addrs).collect();
+    for row in rows {
+        if !service.states.iter().any(|backend| backend.id == row.id) {
+            continue;
+        }
+        let backend = Endpoint {
+            names: row.names,
+            labels: row.labels.into(),
+            ..Endpoint::new(row.id, NodeId([0; 32]), row.ip)
+        };
+        if let Some(warning) = missing_version(&backend, &published, &host_addrs) {
+            eprintln!("weft: warning: {warning}");
+        }
+    }
 }

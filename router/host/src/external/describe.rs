@@ -7,7 +7,7 @@ use weft_kernel::KernelWarning;
 use weft_model::objects::{Endpoint, ExternalAttached};
 use weft_model::view::View;
 
-use super::{Externals, probing, warnings};
+use super::{Externals, missing_version, probing, warnings};
 use crate::address_owner::node_name;
 use crate::system::probe;
 
@@ -29,6 +29,8 @@ impl Externals {
         let mut others: Vec<&Endpoint> = view.outside_targets().collect();
         others.retain(|other| other.node != view.me && other.is_same_target(endpoint));
         warnings.extend(silence_warning(endpoint, &others).await);
+
+        warnings.extend(version_warning(view, endpoint, ipv4_only));
 
         let mut gateway = None;
         if endpoint.is_device() {
@@ -62,6 +64,19 @@ impl Externals {
         });
         dropped.map(|warning| warning.to_string())
     }
+}
+
+fn version_warning(view: &View, endpoint: &Endpoint, ipv4_only: bool) -> Option<String> {
+    // The record of a device gets this setting after it is attached.
+    let mut endpoint = endpoint.clone();
+    let mut health = endpoint.health().clone();
+    health.ipv4_only = ipv4_only;
+    endpoint.set_health(&health, true);
+
+    let published: Vec<_> = endpoint.published_ports().iter().map(|p| p.addr).collect();
+    let host_addrs = view.members.iter().flat_map(|member| &member.host_addrs);
+    let host_addrs: Vec<IpAddr> = host_addrs.copied().collect();
+    missing_version(&endpoint, &published, &host_addrs)
 }
 
 /// Returns this host's address for the machines of a subnet, and a warning if it is not in there.

@@ -220,6 +220,47 @@ fn a_target_with_only_ipv6_has_no_ipv4_address() {
 }
 
 #[test]
+fn commands_warn_of_rules_and_ports_that_miss_their_clients() {
+    let lab = Lab::new("outside-useless");
+    let subnet = lab.subnet("a");
+    let host = lab.host("h1", &subnet);
+    let nas = lab.client("nas", &subnet);
+    let _server = serve(&nas);
+    host.up(&["--allow-host=22"]);
+    attach(&host, "--lan 192.168.77.0/24 --name office");
+    attach(&host, "--wireguard --name phone");
+
+    let [v4, v6] = [nas.v4().to_string(), nas.v6().to_string()];
+    let at_one = format!("{}:8082:80", host.v4());
+    for (line, warning) in [
+        ("policy allow office @host/h1:22", "has no effect"),
+        ("policy allow phone @host/h1:22", ""),
+        ("policy allow office api.example:443", "only the cluster's"),
+        (
+            &format!("attach --outside {v4} --name a -p 8080:80"),
+            "a has no IPv6",
+        ),
+        (
+            &format!("attach --outside {v6} --name b -p 8081:80"),
+            "b has no IPv4",
+        ),
+        (&format!("attach --outside {v4} --name a -p {at_one}"), ""),
+        (
+            "attach --wireguard --name c --no-ipv6 -p 8083:80",
+            "c has no IPv6",
+        ),
+        ("service create a --port 80", ""),
+        ("service update a --publish 8084:80", "a has no IPv6"),
+    ] {
+        let output = weft(&host, line);
+        let all = format!("{}{}", output.stdout, output.stderr);
+        let has_warning = all.contains("warning: ") || all.contains("note: ");
+        assert!(output.is_ok() && all.contains(warning), "{line}: {output}");
+        assert_eq!(has_warning, !warning.is_empty(), "{line}: {output}");
+    }
+}
+
+#[test]
 fn attaching_again_replaces_the_labels() {
     let lab = Lab::new("outside-again");
     let subnet = lab.subnet("a");
@@ -230,7 +271,9 @@ fn attaching_again_replaces_the_labels() {
 
     let flags = format!("--outside {} --name nas", nas.v4());
     let first = attach(&host, &format!("{flags} --label old=1 -p 8080:80"));
-    assert_eq!(first["warnings"].to_string(), "[]");
+    let warnings = first["warnings"].as_array().unwrap();
+    assert_eq!(warnings.len(), 1, "{first}");
+    assert!(text(&warnings[0]).contains("no IPv6 address"), "{first}");
     let app = host.serve("app", &[]);
     weft(&host, "policy allow app old=1").ok();
     weft(&host, "policy enforce default").ok();
