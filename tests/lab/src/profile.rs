@@ -176,11 +176,15 @@ impl Profile {
         (is_first && self.has(Trait::Firewalld)).then(|| {
             let firewalld = Firewall::firewalld(host);
             firewalld.run("firewall-cmd --add-port=6783/udp");
-            // IPv6 clients of published ports need a rule for incoming traffic.
-            for proto in ["tcp", "udp"] {
-                let rule = format!("rule family=ipv6 port port=1-65535 protocol={proto} accept");
-                firewalld.run(&format!("firewall-cmd --add-rich-rule='{rule}'"));
-            }
+            // IPv6 clients of published ports need a rule for incoming traffic. weft's other ports
+            // stay closed: one that is open in an IP version causes no warning.
+            let ports = [("tcp", "1-65535"), ("udp", "1-6782"), ("udp", "6787-65535")];
+            let rules = ports.map(|(proto, ports)| {
+                format!(
+                    "--add-rich-rule='rule family=ipv6 port port={ports} protocol={proto} accept'"
+                )
+            });
+            firewalld.run(&format!("firewall-cmd {}", rules.join(" ")));
             firewalld
         })
     }
