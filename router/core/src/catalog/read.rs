@@ -564,7 +564,7 @@ impl Catalog {
             .filter(|record| record.writer() != winner.writer() && !is_covered(record, lineage))
             .filter_map(|lost| {
                 let (object, other) = decode(lost)?;
-                let differs = other.born != lineage.born && self.is_loss(object, in_force);
+                let differs = other.born != lineage.born && is_loss(object, in_force);
                 differs.then_some(Duplicate {
                     winner: winner.writer(),
                     lost: lost.writer(),
@@ -574,21 +574,15 @@ impl Catalog {
             .collect()
     }
 
-    /// Whether something that a user has asked for is missing, because `in_force` has won.
-    fn is_loss(&self, lost: &Object, in_force: &Object) -> bool {
-        match (lost, in_force) {
-            // Both count: see `network_settings`.
-            (Object::NetworkExtras(_), _) => false,
-            (Object::MoreAddresses(lost), Object::MoreAddresses(kept)) => {
-                lost.ips != kept.ips || kept.of != self.birth_of(&kept.name)
-            }
-            _ => lost != in_force,
-        }
-    }
-
     pub(super) fn stored(&self, writer: &NodeId, slot: &Slot) -> Option<&Record> {
         self.logs.get(writer)?.record(slot)
     }
+}
+
+/// Whether something that a user has asked for is missing, because `in_force` has won.
+fn is_loss(lost: &Object, in_force: &Object) -> bool {
+    // Of a network's extras both count: see `network_settings`.
+    !matches!(lost, Object::NetworkExtras(_)) && lost != in_force
 }
 
 /// All slots of one kind.
