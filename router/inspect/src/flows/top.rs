@@ -1,5 +1,7 @@
 //! `weft top`: streams the traffic of each interval.
 
+mod pace;
+
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -15,10 +17,6 @@ use super::{Flows, rows, with_ended};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// Pause after each measurement, as a multiple of its duration, to limit CPU usage to 2 %.
-const PAUSE_FACTOR: u32 = 50;
-/// Longest pause, so that the client doesn't run into its timeout.
-const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// Interval for reading UDP flows.
 const UDP_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -58,8 +56,9 @@ impl Flows {
                 sort: request.sort,
                 of: request.of,
             };
+            let mut pace = pace::Pace::default();
             loop {
-                let next = Instant::now() + interval.max((took * PAUSE_FACTOR).min(MAX_PAUSE));
+                let next = Instant::now() + pace.pause(took, interval);
                 let mut ended = Vec::new();
                 while let Some(left) = next.checked_duration_since(Instant::now()) {
                     tokio::time::sleep(left.min(ENDED_INTERVAL)).await;
