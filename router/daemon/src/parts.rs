@@ -78,6 +78,7 @@ impl Daemon {
             docker_api: self.docker_api.clone(),
             core: self.core.clone(),
             kernel: self.kernel.clone(),
+            weft_netns: self.weft_netns.clone(),
             host: self.host.clone(),
             containers: self.containers.clone(),
             publisher: self.publisher(),

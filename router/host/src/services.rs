@@ -10,7 +10,7 @@ mod proxies;
 
 use std::sync::Arc;
 
-use weft_kernel::Host;
+use weft_kernel::{Host, WeftNetns};
 
 use crate::containers::Containers;
 use crate::core_thread::Core;
@@ -22,6 +22,7 @@ use crate::reconcile::thread::Kernel;
 pub struct Services {
     pub core: Core,
     pub kernel: Kernel,
+    pub weft_netns: Arc<WeftNetns>,
     pub host: Arc<Host>,
     pub containers: Arc<Containers>,
     pub publisher: Publisher,

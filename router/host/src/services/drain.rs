@@ -6,10 +6,12 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use weft_core::node::{Command, CommandError};
+use weft_kernel::WeftNetns;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
     Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
@@ -155,7 +157,7 @@ impl Services {
     async fn wait_for_connections(&self, chosen: &Chosen, limit: Duration) -> usize {
         let begin = Instant::now();
         let mut end = DrainEnd::new(limit);
-        let interval = if chosen.elsewhere.is_empty() {
+        let interval = if chosen.elsewhere.is_empty() && chosen.forwarded.is_empty() {
             POLL_INTERVAL
         } else {
             RETRY_INTERVAL
@@ -189,11 +191,13 @@ impl Services {
             .iter()
             .filter_map(|(id, ports)| Some((self.containers.namespace_of(*id)?, ports.clone())))
             .collect();
+        let forwarded = chosen.forwarded.clone();
+        let weft_netns = self.weft_netns.clone();
         tokio::task::spawn_blocking(move || {
-            served
+            let in_containers = served
                 .iter()
-                .map(|(netns, ports)| ports.count_connections(netns))
-                .sum()
+                .map(|(netns, ports)| ports.count_connections(netns));
+            in_containers.sum::<usize>() + count_forwarded(&weft_netns, &forwarded)
         })
         .await
         .unwrap_or_default()
@@ -282,6 +286,49 @@ impl Ports {
     }
 }
 
+/// An external endpoint of this host. It has no sockets here, but all its connections are tracked.
+#[derive(Clone, Debug)]
+struct Forwarded {
+    addresses: [IpAddr; 2],
+    /// The ports that get no new connections. `None` for all, if another gateway takes over.
+    ports: Option<Ports>,
+}
+
+impl Forwarded {
+    fn of(view: &View, endpoint: &Endpoint) -> Self {
+        let has_other_gateway = endpoint.is_outside()
+            && view.outside_targets().any(|other| {
+                other.id != endpoint.id && other.is_same_target(endpoint) && !view.is_down(other)
+            });
+        Self {
+            addresses: [endpoint.ip.into(), view.plan.v6(endpoint.ip).into()],
+            ports: (!has_other_gateway).then(|| Ports::of(view, endpoint)),
+        }
+    }
+
+    fn serves(&self, server: SocketAddr) -> bool {
+        let port = server.port();
+        let has_port =
+            |ports: &Ports| ports.plain.contains(&port) || ports.with_header.contains(&port);
+        self.addresses.contains(&server.ip()) && self.ports.as_ref().is_none_or(has_port)
+    }
+}
+
+/// Counts the open connections to these external endpoints. Blocks.
+fn count_forwarded(netns: &WeftNetns, endpoints: &[Forwarded]) -> usize {
+    if endpoints.is_empty() {
+        return 0;
+    }
+    // An error counts as one connection, so that the time limit applies.
+    let Ok(flows) = netns.flows(Proto::Tcp) else {
+        return 1;
+    };
+
+    let open = flows.iter().filter(|flow| flow.phase.is_some());
+    open.filter(|flow| endpoints.iter().any(|e| e.serves(flow.translated_to)))
+        .count()
+}
+
 /// Containers selected by a request.
 #[derive(Debug, Default)]
 struct Chosen {
@@ -291,6 +338,7 @@ struct Chosen {
     marked: Vec<Endpoint>,
     /// Containers of this host with the ports on which services reach them.
     served: Vec<(EndpointId, Ports)>,
+    forwarded: Vec<Forwarded>,
     /// Containers of other hosts: one, or all of a host.
     elsewhere: Vec<(NodeId, Option<EndpointId>)>,
 }
@@ -303,8 +351,11 @@ impl Chosen {
             |e: &&Endpoint| has_proxies || view.balanced().any(|service| service.selects(e));
         let (here, elsewhere): (Vec<&Endpoint>, Vec<&Endpoint>) =
             containers.iter().partition(|e| e.node == view.me);
+        let (external, here): (Vec<&Endpoint>, Vec<&Endpoint>) =
+            here.into_iter().partition(|e| e.is_external());
         Self {
             marked: containers.iter().filter(is_used).cloned().collect(),
+            forwarded: external.iter().map(|e| Forwarded::of(view, e)).collect(),
             served: here
                 .into_iter()
                 .map(|e| (e.id, Ports::of(view, e)))
