@@ -2,6 +2,7 @@
 //! rules follow from their records.
 
 mod addresses;
+mod blocked_ports;
 mod describe;
 mod devices;
 mod marker;
@@ -64,6 +65,8 @@ pub struct Externals {
     lan_marker: LanMarker,
     /// Errors of the last lookups of targets.
     unresolved: Mutex<BTreeMap<EndpointId, String>>,
+    /// Warnings about the ports of targets that answer only through other gateways.
+    blocked_ports: Mutex<BTreeMap<EndpointId, String>>,
     /// Keeps two requests from attaching the same machine.
     attaching: tokio::sync::Mutex<()>,
     /// Keeps a request and a report on a target from undoing each other's labels.
@@ -98,6 +101,7 @@ impl Externals {
             devices: Mutex::new(Devices::new(secret, port, config)),
             lan_marker: LanMarker::new(lan_marker),
             unresolved: Mutex::default(),
+            blocked_ports: Mutex::default(),
             attaching: tokio::sync::Mutex::default(),
             labelling: tokio::sync::Mutex::default(),
         }

@@ -16,7 +16,7 @@ use crate::system::probe::{self, Outcome};
 
 /// Two probes in a row must fail.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-const MAX_PROBES: usize = 8;
+pub(super) const MAX_PROBES: usize = 8;
 /// Most addresses of a target that are tried in one round.
 const MAX_ADDRESSES: usize = 16;
 /// Probes for a new target. A closed port is an answer, too.

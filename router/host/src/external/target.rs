@@ -167,8 +167,9 @@ impl Externals {
             }
         };
 
-        tokio::select! { () = resolve => {}, () = check => {} }
+        tokio::select! { () = resolve => {}, () = check => {}, () = self.watch_ports(id) => {} }
         self.note_lookup(id, None);
+        self.blocked_ports.lock().remove(&id);
     }
 
     async fn report_damped(&self, id: EndpointId, state: TargetState, damper: &mut Damper) {
@@ -323,11 +324,8 @@ impl Externals {
             return Ok((current, Some(probe)));
         }
 
-        let netns = self.weft_netns.clone();
-        let requested = spawn_blocking(move || netns.requested_ports().unwrap_or_default());
-        let mut requested = requested.await.unwrap_or_default();
-        requested.retain(|to| view.overlay_ip(to.ip()) == Some(endpoint.ip));
-        let requested = requested.iter().map(|to| Probe::Port(to.port())).collect();
+        let requested = self.requested_ports(view, endpoint).await;
+        let requested = requested.into_iter().map(Probe::Port).collect();
 
         let working = others.iter().filter(|other| is_working(view, other));
         let of_others: BTreeSet<Probe> = working.filter_map(|e| e.target_state().probe).collect();

@@ -44,6 +44,7 @@ impl Externals {
                 "it keeps its last address, because the lookup fails: {why}"
             ));
         }
+        causes.extend(self.blocked_ports.lock().get(&endpoint.id).cloned());
 
         if endpoint.is_device() {
             let devices = self.devices.lock();

@@ -142,6 +142,51 @@ fn detaching_resets_open_connections() {
 }
 
 #[test]
+fn draining_a_gateway_waits_for_the_connections_to_its_target() {
+    let scene = Scene::new("outside-drain");
+    let [h1, h2, h3] = &scene.hosts;
+    let clients = scene.connect(h2);
+    for host in [h2, h1] {
+        let drained = weft(host, "node drain h2 --limit 1s --json").json();
+        assert_eq!(drained["open"], 2, "{drained}");
+    }
+
+    // These go through the other gateway.
+    let _later = scene.connect(h3);
+    wait_for_answers(&scene.lab, &clients[0]);
+    drop(clients);
+    assert_eq!(weft(h2, "node drain --json").json()["open"], 0);
+}
+
+#[test]
+fn a_gateway_warns_of_a_used_port_that_only_another_gateway_reaches() {
+    let scene = Scene::new("outside-port");
+    let Scene { lab, app, db, .. } = &scene;
+    let gateway = &scene.hosts[1];
+    let _second = db.spawn_tool("second", &["serve", "--name", "db", "--port", "82"]);
+    let port = |port: &str| scene.first.replace(":80", port);
+    app.reaches(lab, port(":80"), "db", gateway.v4());
+    app.reaches(lab, port(":82"), "db", gateway.v4());
+
+    db.netns().nft(&format!(
+        "table ip wall {{ chain in {{ type filter hook input priority 0; \
+         ip saddr {} tcp dport 82 drop; }}; }}",
+        gateway.v4()
+    ));
+    // Port 81 is closed for all gateways.
+    assert_eq!(app.get(port(":81")), None);
+    assert_eq!(app.get(port(":82")), None);
+    warns(lab, gateway, "TCP port 82 answers through h3");
+
+    db.command("nft delete table ip wall").ok();
+    lab.wait("the warning ends", 20, || {
+        !gateway.status()["warnings"]
+            .to_string()
+            .contains("TCP port")
+    });
+}
+
+#[test]
 fn a_pause_of_the_target_itself_ends_no_connection() {
     let scene = Scene::new("outside-pause");
     let Scene { lab, hosts, db, .. } = &scene;
