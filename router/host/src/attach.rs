@@ -278,14 +278,14 @@ impl Attacher {
         let netns = weft_kernel::open_netns(&attachment.target).map_err(ApiError::conflict)?;
 
         let id = endpoint.id;
-        let gone = self.addresses_of(id);
-
         blocking(self.weft_netns.clone(), move |weft_netns| {
-            weft_netns.detach(&id)?;
-            weft_netns.forget_connections(&gone)
+            weft_netns.detach(&id)
         })
         .await
         .map_err(ApiError::internal)?;
+        self.end_connections(&[id])
+            .await
+            .map_err(ApiError::internal)?;
 
         let request = AttachRequest {
             target: attachment.target.clone(),
@@ -487,7 +487,6 @@ impl Attacher {
             self.names_inside.end(id).await;
         }
 
-        let gone: Vec<IpAddr> = ids.iter().flat_map(|id| self.addresses_of(*id)).collect();
         let veths = ids.to_vec();
         let removed = blocking(self.weft_netns.clone(), move |weft_netns| {
             // Tries all interfaces before it returns the first error.
@@ -495,7 +494,7 @@ impl Attacher {
             detached.into_iter().collect::<Result<(), _>>()
         })
         .await;
-        let removed = removed.and(self.forget_connections(gone).await);
+        let removed = removed.and(self.end_connections(ids).await);
         for netns in others_in_netns {
             self.apply_container_routes(netns).await;
         }
@@ -525,40 +524,40 @@ impl Attacher {
         applied.map_err(ApiError::internal)
     }
 
-    /// Deletes the connection tracking entries of removed containers' addresses. This reads all
-    /// entries, so concurrent callers share the next pass.
-    async fn forget_connections(&self, gone: Vec<IpAddr>) -> Result<(), OperationError> {
-        self.containers.gone.lock().extend(&gone);
+    /// Deletes the connection tracking entries of attachments that have lost their interface, and
+    /// has the other ends notified. This reads all entries, so concurrent callers share the next
+    /// pass.
+    pub(crate) async fn end_connections(&self, ids: &[EndpointId]) -> Result<(), OperationError> {
+        let found = ids.iter().flat_map(|id| self.find(&Which::Id(*id)));
+        let gone: Vec<Attached> = found.map(|attachment| attachment.attached).collect();
+        self.containers.gone.lock().extend(gone);
 
         let _one_at_a_time = self.containers.forgetting.lock().await;
-        let all = std::mem::take(&mut *self.containers.gone.lock());
+        let mut all = std::mem::take(&mut *self.containers.gone.lock());
         if all.is_empty() {
             return Ok(());
         }
 
-        let of_others: Vec<IpAddr> = all
+        let addresses: Vec<IpAddr> = all
             .iter()
-            .filter(|ip| !gone.contains(ip))
-            .copied()
+            .flat_map(|attached| [attached.ip.into(), attached.ip6.into()])
             .collect();
         let outcome = blocking(self.weft_netns.clone(), move |weft_netns| {
-            weft_netns.forget_connections(&all).map(drop)
-        })
-        .await;
-        if outcome.is_err() {
-            // Their callers wait for the lock, and must not take this pass for a success.
-            self.containers.gone.lock().extend(of_others);
+            weft_netns.forget_connections(&addresses)
+        });
+        match outcome.await {
+            Ok(forgotten) => {
+                let endpoints = all.iter().map(|attached| (attached.id, attached.ip));
+                self.kernel.on_ended(endpoints, forgotten.established);
+                Ok(())
+            }
+            Err(error) => {
+                // Other callers wait for the lock, and must not take this pass for a success.
+                all.retain(|attached| !ids.contains(&attached.id));
+                self.containers.gone.lock().extend(all);
+                Err(error)
+            }
         }
-        outcome
-    }
-
-    pub(crate) fn addresses_of(&self, id: EndpointId) -> Vec<IpAddr> {
-        let attachments = self.containers.lock();
-        let found = attachments.find(&Which::Id(id));
-        found
-            .iter()
-            .flat_map(|a| [IpAddr::V4(a.attached.ip), IpAddr::V6(a.attached.ip6)])
-            .collect()
     }
 
     pub(crate) async fn release(&self, id: EndpointId) {

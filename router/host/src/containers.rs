@@ -8,14 +8,13 @@ pub(crate) mod project_names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::IpAddr;
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use weft_model::EndpointId;
-use weft_model::objects::{Endpoint, Which};
+use weft_model::objects::{Attached, Endpoint, Which};
 
 use attachments::Attachments;
 use locks::{NamespaceLock, NamespaceLocks};
@@ -48,8 +47,8 @@ pub struct Containers {
     /// Locked from the selection or check of a published port until the view has its new owner, and
     /// while a port moves to another endpoint.
     pub(crate) ports: tokio::sync::Mutex<()>,
-    /// Addresses whose connection tracking entries have to be removed.
-    pub(crate) gone: Mutex<Vec<IpAddr>>,
+    /// Ended attachments whose connection tracking entries have to be removed.
+    pub(crate) gone: Mutex<Vec<Attached>>,
     /// Locked while the entries of `gone` are being removed.
     pub(crate) forgetting: tokio::sync::Mutex<()>,
     /// `None` until all containers were checked once.

@@ -227,7 +227,9 @@ impl Externals {
             netns.forget_connections(&gone)
         })
         .await;
-        forgotten.map_err(ApiError::internal)?;
+        let forgotten = forgotten.map_err(ApiError::internal)?;
+        self.kernel
+            .on_ended([(id, endpoint.ip)], forgotten.established);
 
         info!(endpoint = %endpoint.id, "detached {}", endpoint.noun());
         Ok(Some(Detached {

@@ -60,11 +60,11 @@ pub use linux::container::dns_redirect::{DnsRedirect, RedirectTarget, unredirect
 pub use linux::container::engine_resolver::{ENGINE_RESOLVER, ResolverAccess};
 pub use linux::container::engine_veth::complete_engine_veth;
 pub use linux::container::group_socket::GroupSocket;
-pub use linux::container::half_open::HalfOpen;
 pub use linux::container::limits::LimitReport;
 pub use linux::container::routes::{
     apply_container_routes, container_defects, has_other_default_route, other_routes,
 };
+pub use linux::container::stale_tcp::{TcpEnd, TcpLink};
 pub use linux::container::veth::{AttachedVeth, VethSpec};
 pub use linux::fast::fastpath::FastTable;
 pub use linux::fast::gro::GroThread;
@@ -77,9 +77,10 @@ pub use linux::machine::vm::{reseed_random, vm_resume_count};
 pub use linux::namespace::apply::Report;
 pub use linux::namespace::simulated::{is_orphan, orphans, remove_netns};
 pub use linux::namespace::weft_netns::{Origin, WeftNetns};
+pub use linux::netlink::conntrack::Forgotten;
 pub use linux::netlink::sock_diag::{
-    EndedFlows, Listener, TcpFlow, tcp_flows, tcp_flows_here, tcp_is_finishing, tcp_is_open,
-    tcp_listeners, tcp_listeners_here, tcp_served,
+    EndedFlows, Listener, TcpFlow, tcp_established_here, tcp_flows, tcp_flows_here,
+    tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here, tcp_served,
 };
 pub use linux::nftables::host_firewall::blocked_ports_in;
 pub use linux::system::netns::{

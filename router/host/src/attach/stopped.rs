@@ -68,11 +68,7 @@ impl Attacher {
         }
 
         info!(endpoint = %id, "container stopped; keeps its address");
-        let gone = self.addresses_of(id);
-        let forgotten = blocking(self.weft_netns.clone(), move |weft_netns| {
-            weft_netns.forget_connections(&gone)
-        });
-        if let Err(error) = forgotten.await {
+        if let Err(error) = self.end_connections(&[id]).await {
             warn!(
                 endpoint = %id,
                 error = error.to_string(),

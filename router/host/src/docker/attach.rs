@@ -290,12 +290,12 @@ impl Attacher {
     /// container that starts again may request the same address. The rules are updated before
     /// another container can get it.
     async fn detach_at_once(&self, id: EndpointId) -> Result<(), ApiError> {
-        let attachment = self.containers.lock().find(&Which::Id(id)).pop();
-        let Some(Attachment { attached, .. }) = attachment else {
+        let is_attached = self.containers.lock().get(&id).is_some();
+        if !is_attached {
             // The container was never started.
             self.release(id).await;
             return Ok(());
-        };
+        }
 
         let names = self.names_inside.clone();
         // In the background, because the kernel takes a while, and the engine need not wait for it.
@@ -304,12 +304,8 @@ impl Attacher {
             inputs.leaving.insert(id);
         });
 
-        let weft_netns = self.weft_netns.clone();
-        let removed = tokio::task::spawn_blocking(move || {
-            weft_netns.detach(&id)?;
-            weft_netns.forget_connections(&[attached.ip.into(), attached.ip6.into()])
-        });
-        let removed = removed.await.map_err(anyhow::Error::from)?;
+        let removed = self.remove_veth(id).await;
+        let ended = self.end_connections(&[id]).await;
 
         let batch = self.containers.lock().remove(&id);
         self.store(batch);
@@ -319,8 +315,7 @@ impl Attacher {
         });
         self.kernel.trigger();
 
-        removed.map_err(anyhow::Error::from)?;
-        Ok(())
+        removed.and(ended.map_err(ApiError::internal))
     }
 
     /// Removes the interface immediately, because a container that starts again may get the same

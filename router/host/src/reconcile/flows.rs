@@ -1,20 +1,22 @@
 //! Removes connection tracking entries that lead to backends which no longer exist
-//! ([`weft_lb::CurrentRules`]), and those of connections that policies no longer allow.
+//! ([`weft_lb::CurrentRules`]), and those of connections that policies no longer allow. Notifies
+//! the ends of these connections, and of the connections with endpoints that have ended.
 
+pub(super) mod departures;
 mod half_open;
+mod local_ends;
 mod notifier;
 mod probes;
 mod returns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
 use weft_lb::{CurrentRules, Destinations};
 use weft_model::EndpointId;
-use weft_model::host::LocalVeth;
 use weft_model::objects::{Labels, POD_LABEL_PREFIX, PolicyMode, Rule};
 use weft_model::outside::Outside;
 use weft_model::refusals::Refusals;
@@ -22,6 +24,9 @@ use weft_model::view::View;
 
 use super::balance::Balance;
 use super::external_rules::ExternalRules;
+use crate::containers::Containers;
+use crate::core_thread::Core;
+use departures::Departures;
 use notifier::Notifier;
 
 /// The parts of a view that decide which connections are allowed.
@@ -93,6 +98,8 @@ pub(super) struct Flows {
     /// A container has left since the host's connections were checked. They may be forwarded to
     /// the container directly.
     has_container_left: bool,
+    /// This host has published ports. Their connections outlive them.
+    has_published: bool,
     /// Nothing has changed since the last pass. False at first, because an earlier daemon may have
     /// missed something.
     is_settled: bool,
@@ -105,14 +112,21 @@ pub(super) struct Flows {
 }
 
 impl Flows {
-    pub(super) fn new(weft_netns: Arc<WeftNetns>, host: Arc<Host>) -> std::io::Result<Self> {
+    /// `stored`: the view with which the daemon has started.
+    pub(super) fn new(
+        weft_netns: Arc<WeftNetns>,
+        host: Arc<Host>,
+        core: &Core,
+        stored: Arc<View>,
+    ) -> std::io::Result<Self> {
         Ok(Self {
-            notifier: Notifier::start(weft_netns.clone())?,
+            notifier: Notifier::start(weft_netns.clone(), host.clone(), core, stored)?,
             weft_netns,
             host,
             destinations: Destinations::default(),
             local_ips: BTreeSet::new(),
             has_container_left: false,
+            has_published: false,
             is_settled: false,
             policy: PolicyState::default(),
             pod_labels: PodLabels::default(),
@@ -121,15 +135,14 @@ impl Flows {
         })
     }
 
+    /// Passes on this host's containers, and those that have ended with open connections.
+    pub(super) fn on_containers(&self, containers: Weak<Containers>, departures: Departures) {
+        self.notifier.on_containers(containers, departures);
+    }
+
     /// Must be called when the rules are in force. Entries that are removed earlier would be
     /// created again by the old rules.
-    pub(super) fn update(
-        &mut self,
-        view: &Arc<View>,
-        outside: &Outside,
-        veths: &[LocalVeth],
-        balance: &mut Balance,
-    ) {
+    pub(super) fn update(&mut self, view: &Arc<View>, outside: &Outside, balance: &mut Balance) {
         self.notifier.update(view, Vec::new());
         if let Err(error) = self.forget_external(view) {
             warn!(%error, "can't remove outdated connections of external endpoints; trying again");
@@ -138,7 +151,8 @@ impl Flows {
         let destinations = Destinations::of(view);
         let may_end_flows = destinations.may_end_flows(&self.destinations);
         self.destinations = destinations;
-        let local_ips = veths.iter().map(|veth| veth.ip).collect();
+        let local_ips = view.own_endpoints().map(|e| e.ip).collect();
+        self.has_published |= !balance.plan.published.is_empty();
         self.has_container_left |= !self.local_ips.is_subset(&local_ips);
         self.local_ips = local_ips;
 
@@ -179,8 +193,10 @@ impl Flows {
             probes::probe_local_ends(&self.weft_netns, view, &ended);
             self.notifier.update(view, ended);
 
-            self.host
+            let outside = self
+                .host
                 .forget_flows(|flow| now.is_stale_on_host(&self.external, flow))?;
+            probes::probe_outside_ends(&self.host, view, &outside);
             self.external = now;
         }
         Ok(())
@@ -202,13 +218,14 @@ impl Flows {
         let concerns_host = rules.concern_host();
         let must_check_host = concerns_host
             || self.concerned_host != Some(false)
-            || (self.has_container_left && !balance.plan.published.is_empty());
+            || (self.has_container_left && self.has_published);
         let outside = if must_check_host {
             self.host
                 .forget_flows(|flow| rules.is_stale_on_host(flow))?
         } else {
             Vec::new()
         };
+        probes::probe_outside_ends(&self.host, view, &outside);
 
         self.concerned_host = Some(concerns_host);
         self.has_container_left = false;

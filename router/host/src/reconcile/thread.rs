@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -23,7 +23,7 @@ use weft_kernel::{
     GroThread, Host, HostPlan, HostState, KernelWarning, NetnsPlan, Part, Refused, Rules,
     ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host, plan_netns,
 };
-use weft_model::host::{LocalFacts, Publishing};
+use weft_model::host::{LocalFacts, Publishing, Tracked};
 use weft_model::isolation::Isolation;
 use weft_model::layout::VXLAN_PORT;
 use weft_model::nftables::Table;
@@ -38,6 +38,7 @@ use super::bandwidth::BandwidthLimits;
 use super::connection_limits::{ConnectionLimits, OpenConnections};
 use super::fast_path::FastPathState;
 use super::flows::Flows;
+use super::flows::departures::Departures;
 use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
@@ -47,6 +48,7 @@ use super::published_path::PublishedPathState;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
+use crate::containers::Containers;
 use crate::core_thread::{Clock, Core};
 use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
@@ -95,6 +97,9 @@ pub struct LocalInputs {
     pub(crate) leaving: BTreeSet<EndpointId>,
     /// A container has ended, and other hosts can't learn that until the disk has stored it.
     pub(crate) refuses_ended: bool,
+    containers: Weak<Containers>,
+    /// Endpoints of this host that have ended with open connections since the last pass.
+    departures: Departures,
     /// Multicast flows that no policy rule allows, with their number.
     pub unmatched: BTreeMap<UnmatchedFlow, u64>,
 }
@@ -147,12 +152,14 @@ impl ReconcileStatus {
 }
 
 impl Kernel {
-    /// Starts the thread. `ports`: ports on which other nodes reach this one.
+    /// Starts the thread. `ports`: ports on which other nodes reach this one. `stored`: the view
+    /// with which the daemon has started, before it heard of other nodes.
     pub fn start(
         weft_netns: Arc<WeftNetns>,
         host: Arc<Host>,
         record: HostRecord,
         core: Core,
+        stored: Arc<View>,
         ports: BTreeSet<(Proto, u16)>,
         state_dir: &Path,
     ) -> anyhow::Result<(Self, std::thread::JoinHandle<HostState>)> {
@@ -172,7 +179,7 @@ impl Kernel {
             vxlan: VxlanDevices::new(weft_netns.clone(), host.clone(), core.clone()),
             fast: FastPathState::new(weft_netns.clone()),
             published_path: PublishedPathState::new(weft_netns.clone()),
-            flows: Flows::new(weft_netns.clone(), host.clone())?,
+            flows: Flows::new(weft_netns.clone(), host.clone(), &core, stored)?,
             _gro_thread: weft_netns.start_gro_thread()?,
             weft_netns,
             host,
@@ -215,6 +222,25 @@ impl Kernel {
     /// Requests a pass without waiting.
     pub fn trigger(&self) {
         let _ = self.jobs.send(Job::Apply(None));
+    }
+
+    /// Sets the containers whose sockets are searched when an endpoint ends.
+    pub fn set_containers(&self, containers: &Arc<Containers>) {
+        self.change(|inputs| inputs.containers = Arc::downgrade(containers));
+        self.trigger();
+    }
+
+    /// Takes over the established connections whose entries were deleted as these endpoints ended,
+    /// so that their other ends are notified.
+    pub(crate) fn on_ended(
+        &self,
+        endpoints: impl IntoIterator<Item = (EndpointId, Ipv4Addr)>,
+        deleted: Vec<Tracked>,
+    ) {
+        if !deleted.is_empty() {
+            self.change(|inputs| inputs.departures.add(endpoints, deleted));
+            self.trigger();
+        }
     }
 
     /// Ends the thread after the queued jobs.
@@ -395,7 +421,10 @@ impl Worker {
         };
         self.history
             .on_view(&self.weft_netns, &self.host, &view, seconds());
+        let departures = std::mem::take(&mut self.kernel.inputs.lock().departures);
         let mut inputs = self.kernel.inputs.lock().clone();
+        self.flows
+            .on_containers(inputs.containers.clone(), departures);
         let refuses_ended = inputs.refuses_ended;
         let distributed = std::mem::take(&mut inputs.unmatched);
         let isolation = inputs.isolation.take();
@@ -421,8 +450,7 @@ impl Worker {
                 names: self.kernel.lookups.lock().known(&view),
                 lans: facts.outside.lans.clone(),
             };
-            self.flows
-                .update(&reachable, &known, &facts.veths, &mut balance);
+            self.flows.update(&reachable, &known, &mut balance);
             self.isolation.forget_refused(&self.weft_netns, &self.host);
         }
         self.balance = Some(balance);

@@ -401,12 +401,9 @@ fn connections_of_removed_addresses_are_deleted() {
         lab.attach(&b).unwrap();
         lab.bring_up();
         assert!(a.pings(b.ip) && a.pings("10.32.0.1"));
-        let forgotten = lab.weft_netns().forget_connections(&[b.ip.into()]).unwrap();
-        assert_eq!(forgotten, 1);
-        assert_eq!(
-            lab.weft_netns().forget_connections(&[b.ip.into()]).unwrap(),
-            0
-        );
+        let forget = || lab.weft_netns().forget_connections(&[b.ip.into()]).unwrap();
+        assert_eq!(forget().count, 1);
+        assert_eq!(forget().count, 0);
     });
 }
 

@@ -10,6 +10,7 @@ mod death;
 mod declared;
 mod demo;
 mod docker;
+mod ends;
 mod external;
 mod firewalls;
 mod platforms;

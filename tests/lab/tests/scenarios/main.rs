@@ -33,6 +33,7 @@ mod doctor;
 mod down;
 mod drain;
 mod egress;
+mod ends;
 mod engines;
 mod events;
 mod existing_connections;

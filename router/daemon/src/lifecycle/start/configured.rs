@@ -119,6 +119,7 @@ impl Joined {
         if let Some(restoring) = restoring {
             restoring.end().await;
         }
+        let stored = view.clone();
         let view = core.view().unwrap_or(view);
         membership::save(&config.state_dir, &facts.me, &view.cluster);
 
@@ -130,6 +131,7 @@ impl Joined {
             host.clone(),
             record,
             core.clone(),
+            stored,
             config.ports(),
             &config.state_dir,
         )?;
@@ -206,6 +208,7 @@ impl Configured {
 
         let packets = Packets::new(network.carrier);
         let containers = Arc::new(Containers::new(self.attachments, self.docker.clone()));
+        self.kernel.set_containers(&containers);
         let multicast = Multicast::new(
             self.core.clone(),
             self.kernel.clone(),

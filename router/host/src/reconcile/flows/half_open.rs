@@ -1,32 +1,31 @@
-//! Connections that this host ended while the hosts of their servers were down. No I/O.
+//! Ends of connections that weft has to reset, until they confirm it. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tracing::warn;
-use weft_kernel::HalfOpen;
+use weft_kernel::{TcpEnd, TcpLink};
 use weft_model::NodeId;
 use weft_model::host::Tracked;
 use weft_model::objects::Liveness;
 use weft_model::view::View;
 
-/// Most connections per host, so that a host that never returns takes no room from the others.
+/// Most ends per host, so that a host that never returns takes no room from the others.
 const MAX_CONNECTIONS: usize = 65_536;
-/// Attempts count only while the server's host answers.
+/// Attempts count only while the end's host answers.
 const MAX_ATTEMPTS: u8 = 20;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Ends {
-    client: SocketAddr,
-    server: SocketAddr,
+struct Waiting {
+    end: TcpEnd,
+    attempts: u8,
 }
 
-/// The number of attempts for each connection, by the server's host.
+/// The ends by their hosts, and by their own and the other end's address.
 #[derive(Default)]
-pub(super) struct HalfOpenQueue(BTreeMap<NodeId, BTreeMap<Ends, u8>>);
+pub(super) struct HalfOpenQueue(BTreeMap<NodeId, BTreeMap<(SocketAddr, SocketAddr), Waiting>>);
 
 impl HalfOpenQueue {
-    /// Remembers the open TCP connections among `ended` whose server's host is down.
+    /// Remembers the servers of the open TCP connections among `ended`, if their host is down.
     pub(super) fn add(&mut self, view: &View, ended: &[Tracked]) {
         if ended.is_empty() {
             return;
@@ -34,75 +33,76 @@ impl HalfOpenQueue {
         let away = view.away.iter().filter(|away| !away.is_removed);
         let hosts: BTreeMap<_, _> = away.map(|a| (a.endpoint.ip, a.endpoint.node)).collect();
 
-        let mut count = 0;
-        for flow in ended.iter().filter(|flow| flow.phase.is_some()) {
-            let client = flow.translated_from;
-            let server = flow.translated_to;
-            let Some(host) = view.overlay_ip(server.ip()).and_then(|ip| hosts.get(&ip)) else {
-                continue;
+        let open = ended.iter().filter(|flow| flow.phase.is_some());
+        self.insert(open.filter_map(|flow| {
+            let server = view.overlay_ip(flow.translated_to.ip())?;
+            let host = view.member(hosts.get(&server)?)?;
+            let end = TcpEnd {
+                here: flow.translated_to,
+                there: flow.translated_from,
+                link: TcpLink::Peer(host.number),
             };
-            let connections = self.0.entry(*host).or_default();
-            if connections.len() < MAX_CONNECTIONS {
-                connections.insert(Ends { client, server }, 0);
+            Some((host.id, end))
+        }));
+    }
+
+    /// Remembers ends on this host or behind it.
+    pub(super) fn add_local(&mut self, view: &View, ends: &[TcpEnd]) {
+        self.insert(ends.iter().map(|end| (view.me, *end)));
+    }
+
+    fn insert(&mut self, ends: impl Iterator<Item = (NodeId, TcpEnd)>) {
+        let mut count = 0;
+        for (host, end) in ends {
+            let waiting = self.0.entry(host).or_default();
+            if waiting.len() < MAX_CONNECTIONS {
+                waiting.insert((end.here, end.there), Waiting { end, attempts: 0 });
             } else {
                 count += 1;
             }
         }
         if count > 0 {
-            warn!(
-                count,
-                "too many broken connections; their servers will not be notified"
-            );
+            warn!(count, "too many broken connections; some will not be reset");
         }
     }
 
-    /// Returns the connections to reset now, those with the fewest attempts first.
-    pub(super) fn next_batch(&mut self, view: &View) -> Vec<HalfOpen> {
+    /// Returns the ends to reset now, those with the fewest attempts first.
+    pub(super) fn next_batch(&mut self, view: &View) -> Vec<TcpEnd> {
         self.0
-            .retain(|host, connections| view.member(host).is_some() && !connections.is_empty());
+            .retain(|host, ends| view.member(host).is_some() && !ends.is_empty());
 
         let mut due = Vec::new();
-        for (host, connections) in &mut self.0 {
+        for (host, ends) in &mut self.0 {
             let Some(host) = view.member(host).filter(|m| m.liveness == Liveness::Alive) else {
                 continue;
             };
-            connections.retain(|ends, _| {
-                let server = view.overlay_ip(ends.server.ip());
-                server.is_some_and(|ip| view.endpoint_at(ip).is_some())
+            ends.retain(|(here, _), _| {
+                let ip = view.overlay_ip(here.ip());
+                ip.is_none_or(|ip| view.endpoint_at(ip).is_some())
             });
 
-            let count = connections.values().filter(|n| **n == MAX_ATTEMPTS).count();
+            let count = ends.values().filter(|w| w.attempts == MAX_ATTEMPTS).count();
             if count > 0 {
-                warn!(count, host = %host.name, "servers did not confirm the end of connections");
-                connections.retain(|_, attempts| *attempts < MAX_ATTEMPTS);
+                warn!(count, host = %host.name, "the reset of connections was not confirmed");
+                ends.retain(|_, waiting| waiting.attempts < MAX_ATTEMPTS);
             }
-            for (&Ends { client, server }, attempts) in connections {
-                let peer = host.number;
-                due.push((
-                    attempts,
-                    HalfOpen {
-                        client,
-                        server,
-                        peer,
-                    },
-                ));
-            }
+            due.extend(ends.values_mut());
         }
 
-        due.sort_by_key(|(attempts, _)| **attempts);
+        due.sort_by_key(|waiting| waiting.attempts);
         let mut batch = Vec::new();
-        for (attempts, connection) in due.into_iter().take(HalfOpen::BATCH) {
-            *attempts += 1;
-            batch.push(connection);
+        for waiting in due.into_iter().take(TcpEnd::BATCH) {
+            waiting.attempts += 1;
+            batch.push(waiting.end);
         }
         batch
     }
 
-    /// Forgets connections that their servers no longer have.
-    pub(super) fn confirm<'a>(&mut self, ended: impl Iterator<Item = &'a HalfOpen>) {
-        for &HalfOpen { client, server, .. } in ended {
-            for connections in self.0.values_mut() {
-                connections.remove(&Ends { client, server });
+    /// Forgets ends that no longer exist.
+    pub(super) fn confirm<'a>(&mut self, ended: impl Iterator<Item = &'a TcpEnd>) {
+        for end in ended {
+            for ends in self.0.values_mut() {
+                ends.remove(&(end.here, end.there));
             }
         }
     }
@@ -159,7 +159,7 @@ mod tests {
         let first = queue.next_batch(&view);
         queue.confirm(first.iter());
         for _ in 0..MAX_ATTEMPTS {
-            assert_eq!(queue.next_batch(&view).len(), 150 - HalfOpen::BATCH);
+            assert_eq!(queue.next_batch(&view).len(), 150 - TcpEnd::BATCH);
         }
         assert_eq!(queue.next_batch(&view), []);
     }

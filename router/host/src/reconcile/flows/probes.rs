@@ -6,63 +6,79 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tracing::warn;
-use weft_kernel::WeftNetns;
-use weft_model::host::{LocalFacts, TcpPhase, Tracked};
-use weft_model::owner::Addresses;
+use weft_kernel::{Host, TcpEnd, TcpLink, WeftNetns};
+use weft_model::Proto;
+use weft_model::host::Tracked;
 use weft_model::view::View;
+
+use super::local_ends::{client_end, is_established, server_end};
 
 /// Seconds from the first probe to each repeat. The host translates the packets of a connection
 /// for ten seconds after its reset (`nf_conntrack_tcp_timeout_close`).
 const REPEAT_DELAYS: [u64; 3] = [1, 3, 8];
 
-pub(super) fn probe_local_ends(netns: &WeftNetns, view: &View, ended: &[Tracked]) {
-    if ended.is_empty() {
-        return;
-    }
-
-    let all = Addresses::of(view);
-    let mut through_host = ended.to_vec();
-    through_host.retain(|flow| is_established(flow) && entered_through_host(&all, flow));
-
-    let containers = netns.probe_stale_tcp(&LocalFacts::from_view(view).veths, ended);
-    let others = netns.probe_clients_of_host(&through_host);
-    if let Err(error) = containers.and(others) {
-        warn!(%error, "can't notify clients of broken connections; they may time out");
+pub(super) fn probe(netns: &WeftNetns, ends: &[TcpEnd]) {
+    if let Err(error) = netns.probe_tcp(ends) {
+        warn!(%error, "can't notify the ends of broken connections; they may time out");
     }
 }
 
-pub(super) fn is_established(flow: &Tracked) -> bool {
-    flow.phase == Some(TcpPhase::Established)
+pub(super) fn probe_local_ends(netns: &WeftNetns, view: &View, deleted: &[Tracked]) {
+    probe(netns, &to_probe(view, deleted.iter()));
 }
 
-/// Whether the client is a program of this host or a machine of its LANs, or this host balanced the
-/// flow for a client outside the cluster.
-fn entered_through_host(all: &Addresses<'_>, flow: &Tracked) -> bool {
-    let view = all.view;
-    let is_balanced = flow.to != flow.translated_to;
-    match all.owner(flow.client.ip(), flow.via).client() {
-        Some(client) if client.is_host() || client.is_lan() => {
-            is_balanced || client.node == view.me
+/// Returns both ends of deleted flows, because either may wait for the other.
+pub(super) fn to_probe<'a>(view: &View, deleted: impl Iterator<Item = &'a Tracked>) -> Vec<TcpEnd> {
+    let mut ends = Vec::new();
+    for flow in deleted.filter(|flow| flow.proto == Proto::Tcp) {
+        let both = client_end(view, flow)
+            .into_iter()
+            .chain(server_end(view, flow));
+        ends.extend(both.filter(|end| match end.link {
+            TcpLink::Veth(..) | TcpLink::Peer(_) => true,
+            TcpLink::HostClient => is_established(flow),
+            // Its probe is a SYN, which a policy may just have forbidden.
+            TcpLink::HostServer => false,
+        }));
+    }
+    ends
+}
+
+/// Probes the machines outside whose translated connections were deleted on the host: the clients
+/// of published ports, and outside targets.
+pub(super) fn probe_outside_ends(host: &Host, view: &View, deleted: &[Tracked]) {
+    let mut connections = Vec::new();
+    for flow in deleted.iter().filter(|flow| is_established(flow)) {
+        let [to, translated_to] =
+            [flow.to, flow.translated_to].map(|end| view.overlay_ip(end.ip()).is_some());
+        match (to, translated_to) {
+            (false, true) => connections.push((flow.to, flow.client)),
+            (true, false) => connections.push((flow.translated_from, flow.translated_to)),
+            // The host has only routed it, so the host's TCP would not see the answer.
+            _ => {}
         }
-        _ => is_balanced && view.overlay_ip(flow.client.ip()).is_none(),
+    }
+
+    if let Err(error) = host.probe_tcp(&connections) {
+        warn!(%error, "can't notify machines outside of broken connections; they may time out");
     }
 }
 
 /// Probes that may have had no effect: packets can be lost, and a new backend is in the rules a
-/// moment before its interface exists. Connections that one end has begun to close get no repeats.
+/// moment before its interface exists.
 #[derive(Default)]
-pub(super) struct Repeats(BTreeMap<Instant, Vec<Tracked>>);
+pub(super) struct Repeats(BTreeMap<Instant, Vec<TcpEnd>>);
 
 impl Repeats {
-    pub(super) fn add(&mut self, ended: &[Tracked], now: Instant) {
-        for flow in ended.iter().filter(|flow| is_established(flow)) {
+    pub(super) fn add(&mut self, ends: &[TcpEnd], now: Instant) {
+        for end in ends {
             for delay in REPEAT_DELAYS.map(Duration::from_secs) {
-                self.0.entry(now + delay).or_default().push(*flow);
+                self.0.entry(now + delay).or_default().push(*end);
             }
         }
     }
 
-    pub(super) fn take_due(&mut self, now: Instant) -> Vec<Tracked> {
+    pub(super) fn take_due(&mut self, now: Instant) -> Vec<TcpEnd> {
         let later = self.0.split_off(&now);
         let due = std::mem::replace(&mut self.0, later);
         due.into_values().flatten().collect()

@@ -1,21 +1,21 @@
-//! Resets the server's end of connections that this host ended while the server was unreachable.
+//! Resets the remaining end of connections whose other end is gone.
 //!
-//! TCP accepts a reset only with the exact sequence number (RFC 5961 §3.2). The server reveals it
-//! in its answer to a [probe](super::stale_tcp). weft reads the answer and sends the reset itself,
-//! because the client may be gone or outside the cluster. The server's host only forwards packets,
-//! so it can run any version of weft.
+//! TCP accepts a reset only with the exact sequence number (RFC 5961 §3.2). The end reveals it in
+//! its answer to a [probe](super::stale_tcp). weft reads the answer on the end's link and sends the
+//! reset there, so it depends on no route and no policy of this host. If the end is on another
+//! host, that host only forwards packets, so it can run any version of weft.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::SockProtocol;
 use socket2::{Domain, SockFilter, Socket, Type};
-use weft_model::layout::{UDP_CARRIER, VXLAN_CARRIERS, peer_mac};
-use weft_model::{PeerNumber, Proto};
+use weft_model::Proto;
+use weft_model::layout::VXLAN_CARRIERS;
 
-use super::stale_tcp::{ACK, RST, SYN, Segment};
+use super::stale_tcp::{ACK, Links, RST, SYN, Segment, TcpEnd, TcpLink};
 use crate::error::{Doing, Result};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::conntrack::translated_from;
@@ -34,46 +34,34 @@ const RETURN: u16 = (libc::BPF_RET | libc::BPF_K) as u16;
 /// Pseudo offset of the index of a packet's device (linux/filter.h).
 const DEVICE: u32 = (libc::SKF_AD_OFF + libc::SKF_AD_IFINDEX) as u32;
 
-/// A TCP connection that only its server may still have.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HalfOpen {
-    /// The client's address as the server sees it.
-    pub client: SocketAddr,
-    pub server: SocketAddr,
-    /// The server's host.
-    pub peer: PeerNumber,
-}
-
-impl HalfOpen {
-    /// Most connections per attempt. Their filter and their answers must fit a socket's memory.
+impl TcpEnd {
+    /// Most ends per attempt. Their filter and their answers must fit a socket's memory.
     pub const BATCH: usize = 100;
 }
 
 impl WeftNetns {
-    /// Makes one attempt to reset up to [`HalfOpen::BATCH`] connections, which can take more than
-    /// half a second. Returns the connections whose end the server has not confirmed.
-    pub fn reset_half_open(&self, connections: &[HalfOpen]) -> Result<Vec<HalfOpen>> {
-        self.run(|| reset(connections))?
-            .doing(|| "reset half-open connections on other hosts".to_owned())
+    /// Makes one attempt to reset up to [`TcpEnd::BATCH`] ends, which can take more than half a
+    /// second. Returns the ends that have not confirmed it.
+    pub fn reset_half_open(&self, ends: &[TcpEnd]) -> Result<Vec<TcpEnd>> {
+        self.run(|| reset(ends))?
+            .doing(|| "reset half-open connections".to_owned())
     }
 }
 
-fn reset(connections: &[HalfOpen]) -> io::Result<Vec<HalfOpen>> {
-    // Every peer is a neighbour on this carrier, also while its packets use another one.
-    let carrier = if_nametoindex(UDP_CARRIER)?;
+fn reset(ends: &[TcpEnd]) -> io::Result<Vec<TcpEnd>> {
+    let links = Links::of(ends)?;
     let socket = Socket::new(Domain::PACKET, Type::DGRAM, None)?;
-    socket.attach_filter(&filter(connections))?;
+    socket.attach_filter(&filter(ends, &links))?;
     // Only a socket for all protocols sees packets before the fast path takes them.
     socket.bind(&behind_device(libc::ETH_P_ALL as u16, 0, [0; 6])?)?;
 
     // A new connection may have the same ports. From here on, the socket would see its SYN-ACK.
     let conntrack = RawSocket::open(SockProtocol::NetlinkNetFilter)?;
     let mut open = Vec::new();
-    for connection in connections {
-        if !is_reused(&conntrack, connection)? {
-            let probe = Segment::probe(connection.client, connection.server);
-            probe.send(&socket, carrier, peer_mac(connection.peer))?;
-            open.push(*connection);
+    for end in ends {
+        if links.contains(end.link) && !is_reused(&conntrack, end)? {
+            links.send(&socket, end.link, &end.probe())?;
+            open.push(*end);
         }
     }
 
@@ -83,7 +71,7 @@ fn reset(connections: &[HalfOpen]) -> io::Result<Vec<HalfOpen>> {
     {
         let found = open
             .iter()
-            .position(|c| c.server == answer.from && c.client == answer.to);
+            .position(|end| end.here == answer.from && end.there == answer.to);
         let Some(index) = found else {
             continue;
         };
@@ -92,7 +80,7 @@ fn reset(connections: &[HalfOpen]) -> io::Result<Vec<HalfOpen>> {
             continue;
         }
 
-        // If the reset arrives, the server answers the acknowledgement with a reset of its own.
+        // If the reset arrives, the end answers the acknowledgement with a reset of its own.
         for flags in [RST, ACK] {
             let segment = Segment {
                 from: answer.to,
@@ -101,17 +89,22 @@ fn reset(connections: &[HalfOpen]) -> io::Result<Vec<HalfOpen>> {
                 acknowledged: answer.sequence,
                 flags,
             };
-            segment.send(&socket, carrier, peer_mac(open[index].peer))?;
+            links.send(&socket, open[index].link, &segment)?;
         }
     }
     Ok(open)
 }
 
-/// Whether a client has a tracked connection with these addresses. A segment of the server can
-/// create an entry too, but in the other direction.
-fn is_reused(conntrack: &RawSocket, connection: &HalfOpen) -> io::Result<bool> {
-    match translated_from(conntrack, Proto::Tcp, connection.server, connection.client) {
-        Ok(destination) => Ok(destination != connection.client),
+/// Whether a client has a new connection with these addresses to a server on another host. This
+/// host has deleted the old entry. A segment of the server can create one too, but in the other
+/// direction.
+fn is_reused(conntrack: &RawSocket, end: &TcpEnd) -> io::Result<bool> {
+    if !matches!(end.link, TcpLink::Peer(_)) {
+        return Ok(false);
+    }
+
+    match translated_from(conntrack, Proto::Tcp, end.here, end.there) {
+        Ok(destination) => Ok(destination != end.there),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
         Err(error) => Err(error),
     }
@@ -135,25 +128,26 @@ fn receive(mut socket: &Socket, deadline: Instant) -> io::Result<Option<Segment>
     Ok(None)
 }
 
-/// Accepts the packets on the carriers that have the ports of a server's answer.
-fn filter(connections: &[HalfOpen]) -> Vec<SockFilter> {
-    let carriers: Vec<u32> = [UDP_CARRIER]
+/// Accepts the packets on these links that have the ports of an end's answer.
+fn filter(ends: &[TcpEnd], links: &Links) -> Vec<SockFilter> {
+    // A peer may answer by any carrier.
+    let carriers = VXLAN_CARRIERS
         .into_iter()
-        .chain(VXLAN_CARRIERS)
-        .filter_map(|name| if_nametoindex(name).ok())
-        .collect();
+        .filter_map(|name| if_nametoindex(name).ok());
+    let devices: BTreeSet<u32> = links.devices().chain(carriers).collect();
+
     let mut filter = vec![SockFilter::new(LOAD_WORD, 0, 0, DEVICE)];
-    for (index, carrier) in carriers.iter().enumerate() {
-        let to_ports = (carriers.len() - index) as u8;
-        filter.push(SockFilter::new(JUMP_IF_EQUAL, to_ports, 0, *carrier));
+    for (index, device) in devices.iter().enumerate() {
+        let to_ports = (devices.len() - index) as u8;
+        filter.push(SockFilter::new(JUMP_IF_EQUAL, to_ports, 0, *device));
     }
     filter.push(SockFilter::new(RETURN, 0, 0, 0));
 
     // IPv4 comes first, because a load beyond the end of a packet rejects the packet.
     for (is_ipv4, ip_header) in [(true, 20), (false, 40)] {
         filter.push(SockFilter::new(LOAD_WORD, 0, 0, ip_header));
-        for c in connections.iter().filter(|c| c.server.is_ipv4() == is_ipv4) {
-            let ports = u32::from(c.server.port()) << 16 | u32::from(c.client.port());
+        for end in ends.iter().filter(|end| end.here.is_ipv4() == is_ipv4) {
+            let ports = u32::from(end.here.port()) << 16 | u32::from(end.there.port());
             filter.push(SockFilter::new(JUMP_IF_EQUAL, 0, 1, ports));
             filter.push(SockFilter::new(RETURN, 0, 0, HEADERS as u32));
         }

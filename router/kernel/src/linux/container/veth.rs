@@ -155,8 +155,8 @@ impl WeftNetns {
     }
 
     /// Deletes the tracked connections of removed addresses, so that clients that reuse their ports
-    /// are balanced again. Returns the number of connections.
-    pub fn forget_connections(&self, gone: &[IpAddr]) -> Result<usize> {
+    /// are balanced again.
+    pub fn forget_connections(&self, gone: &[IpAddr]) -> Result<conntrack::Forgotten> {
         self.run(|| conntrack::forget(gone))?
             .doing(|| "delete tracked connections of removed containers".into())
     }

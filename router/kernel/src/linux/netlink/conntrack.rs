@@ -49,18 +49,33 @@ pub(crate) fn kind(message: u16) -> u16 {
     NFNL_SUBSYS_CTNETLINK << 8 | message
 }
 
+/// Connection tracking entries that were deleted.
+#[derive(Debug, Default)]
+pub struct Forgotten {
+    /// Number of entries, of all protocols.
+    pub count: usize,
+    /// The TCP connections among them that no end had closed.
+    pub established: Vec<Tracked>,
+}
+
 /// Deletes the connections in the calling thread's namespace that have one of these addresses at
-/// either end. Returns their number.
-pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<usize> {
+/// either end.
+pub(crate) fn forget(gone: &[IpAddr]) -> io::Result<Forgotten> {
     if gone.is_empty() {
-        return Ok(0);
+        return Ok(Forgotten::default());
     }
 
-    forget_if(|entry| {
+    let mut established = Vec::new();
+    let count = forget_if(|entry| {
         let tuples = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].map(|which| attribute(entry, which));
         let mut addresses = tuples.into_iter().flatten().flat_map(addresses);
-        addresses.any(|ip| gone.contains(&ip))
-    })
+        let is_gone = addresses.any(|ip| gone.contains(&ip));
+        if is_gone {
+            established.extend(tracked(entry).filter(|f| f.phase == Some(TcpPhase::Established)));
+        }
+        is_gone
+    })?;
+    Ok(Forgotten { count, established })
 }
 
 /// Deletes the TCP and UDP flows in the calling thread's namespace for which `is_stale` returns

@@ -67,6 +67,15 @@ pub fn tcp_flows(netns: BorrowedFd<'_>) -> io::Result<Vec<TcpFlow>> {
 
 /// Like [`tcp_flows`], for the calling thread's namespace.
 pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
+    flows_in(&[ESTABLISHED, CLOSE_WAIT])
+}
+
+/// Like [`tcp_flows_here`], without the connections that the remote end has closed.
+pub fn tcp_established_here() -> io::Result<Vec<TcpFlow>> {
+    flows_in(&[ESTABLISHED])
+}
+
+fn flows_in(states: &[u8]) -> io::Result<Vec<TcpFlow>> {
     if !has_connections()? {
         return Ok(Vec::new());
     }
@@ -74,7 +83,7 @@ pub fn tcp_flows_here() -> io::Result<Vec<TcpFlow>> {
     let mut flows = Vec::new();
     let mut listening = BTreeSet::new();
     let socket = RawSocket::open(SockProtocol::NetlinkSockDiag)?;
-    let request = request(&[ESTABLISHED, CLOSE_WAIT, LISTEN], &[INET_DIAG_INFO]);
+    let request = request(&[states, &[LISTEN]].concat(), &[INET_DIAG_INFO]);
     socket.each(TCPDIAG_GETSOCK, DUMP, &request, |answer| {
         match read(answer.body) {
             Some(socket) if socket.state == LISTEN => {

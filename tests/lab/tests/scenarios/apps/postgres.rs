@@ -133,3 +133,34 @@ fn a_lock_is_released_when_its_silent_host_returns() {
     });
     println!("the lock was free after {:.1?}", returned.elapsed());
 }
+
+#[test]
+fn a_lock_is_released_when_its_client_is_detached_by_force() {
+    let lab = Lab::new("postgres-forced");
+    let [h1, h2] = lab.pair();
+    let server = POSTGRES.servers[0].start(1, &h1);
+    let create = "create table stock as select 1 as amount";
+    lab.wait("the table exists", 60, || {
+        query(&server, "127.0.0.1", create).is_ok()
+    });
+
+    let session = format!(
+        "echo ready; psql --host {} --user postgres \
+         -c begin -c 'update stock set amount = 2' -c '\\! sleep 600'",
+        server.ip()
+    );
+    let mut session = Container::start(&h2, "session", &[], &["sh", "-c", &session]);
+    session
+        .weft_run()
+        .wait_for("UPDATE 1", Duration::from_secs(20));
+    let lock = "select amount from stock for update nowait";
+    let refusal = query(&server, "127.0.0.1", lock).fails_with(1);
+    assert!(refusal.contains("could not obtain lock"), "{refusal}");
+
+    h2.weft(&["detach", "session"]).ok();
+    let detached = Instant::now();
+    lab.wait("the transaction is rolled back", 5, || {
+        query(&server, "127.0.0.1", lock).stdout.trim() == "1"
+    });
+    println!("the lock was free after {:.1?}", detached.elapsed());
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 use weft_lab::{Container, Host, Lab, Spawned, wait_for_answers};
 
 use super::{Client, attach, name_server, prints, row, serve, text, weft};
+use crate::ends::established;
 use crate::labels::warns;
 
 /// A target with two gateways. Each knows it by another DNS name.
@@ -138,6 +139,9 @@ fn detaching_resets_open_connections() {
     assert!(detached.stderr.contains("--name db"), "{detached}");
     scene.are_reset(&mut clients);
     assert!(scene.server.stdout().contains("who"));
+    scene
+        .lab
+        .wait("the server learns it", 8, || established(&scene.db) == 0);
     assert_eq!(counters(&pc), [1]);
 }
 

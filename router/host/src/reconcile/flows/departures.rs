@@ -1,0 +1,233 @@
+//! The end of an endpoint, as one event. Each host derives it from its view, so the cause does not
+//! matter: the runtime may have detached the container, its interface may have vanished, or its
+//! host may have been removed. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use weft_kernel::TcpEnd;
+use weft_model::EndpointId;
+use weft_model::host::Tracked;
+use weft_model::objects::Endpoint;
+use weft_model::view::View;
+
+/// Time from finding a connection to its reset. A new endpoint may have the address already, and
+/// its first connections can be faster than its record.
+const GRACE: Duration = Duration::from_secs(1);
+/// Most deleted connections that wait for a search.
+const MAX_DELETED: usize = 65_536;
+
+/// Endpoints that have ended, and whose connections were not searched yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Departures {
+    endpoints: BTreeMap<Ipv4Addr, EndpointId>,
+    /// Connections that connection tracking no longer shows.
+    pub(super) deleted: Vec<Tracked>,
+}
+
+impl Departures {
+    /// Returns the endpoints that have ended, have stopped, or have another address now.
+    pub(super) fn between(before: &View, now: &View) -> Self {
+        let remaining: BTreeMap<_, _> = existing(now).map(|e| ((e.id, e.ip), e)).collect();
+        let has_ended = |old: &&Endpoint| match remaining.get(&(old.id, old.ip)) {
+            Some(new) => is_stopped(new) && !old.names.is_empty(),
+            None => true,
+        };
+
+        // The connections of targets and LANs may continue through another gateway.
+        let ended = existing(before)
+            .filter(|e| !e.is_outside() && !e.is_lan())
+            .filter(has_ended);
+        Self {
+            endpoints: ended.map(|e| (e.ip, e.id)).collect(),
+            deleted: Vec::new(),
+        }
+    }
+
+    pub(crate) fn add(
+        &mut self,
+        endpoints: impl IntoIterator<Item = (EndpointId, Ipv4Addr)>,
+        deleted: Vec<Tracked>,
+    ) {
+        let endpoints = endpoints.into_iter();
+        self.endpoints.extend(endpoints.map(|(id, ip)| (ip, id)));
+        self.deleted.extend(deleted);
+        if self.deleted.len() > MAX_DELETED {
+            let count = self.deleted.len() - MAX_DELETED;
+            tracing::warn!(count, "too many broken connections; some will not be reset");
+            self.deleted.truncate(MAX_DELETED);
+        }
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        let endpoints = other.endpoints.into_iter().map(|(ip, id)| (id, ip));
+        self.add(endpoints, other.deleted);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.endpoints.is_empty()
+    }
+
+    pub(super) fn addresses(&self) -> BTreeSet<Ipv4Addr> {
+        self.endpoints.keys().copied().collect()
+    }
+}
+
+/// Includes the endpoints of hosts that are down, because an outage ends no endpoint.
+fn existing(view: &View) -> impl Iterator<Item = &Endpoint> {
+    let down = view.away.iter().filter(|away| !away.is_removed);
+    view.endpoints.iter().chain(down.map(|away| &away.endpoint))
+}
+
+/// A stopped container keeps only its address.
+fn is_stopped(endpoint: &Endpoint) -> bool {
+    endpoint.has_own_interface() && endpoint.is_blank()
+}
+
+/// The remaining ends of the connections with ended endpoints, during [`GRACE`].
+#[derive(Default)]
+pub(super) struct Survivors(VecDeque<Search>);
+
+struct Search {
+    due: Instant,
+    ended: BTreeMap<Ipv4Addr, EndpointId>,
+    /// Each end with the address of the other one.
+    found: Vec<(TcpEnd, Ipv4Addr)>,
+}
+
+/// How the remaining ends are notified.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Notices {
+    /// Nobody has the other end's address, so weft must send the reset.
+    pub(super) reset: Vec<TcpEnd>,
+    /// The address is in use again. Its endpoint resets the connections that it doesn't know.
+    pub(super) probe: Vec<TcpEnd>,
+}
+
+impl Survivors {
+    pub(super) fn add(&mut self, of: Departures, found: Vec<(TcpEnd, Ipv4Addr)>, now: Instant) {
+        if !found.is_empty() {
+            self.0.push_back(Search {
+                due: now + GRACE,
+                ended: of.endpoints,
+                found,
+            });
+        }
+    }
+
+    /// `view` must be the latest one.
+    pub(super) fn take_due(&mut self, view: &View, now: Instant) -> Notices {
+        let count = self.0.partition_point(|search| search.due <= now);
+        let mut notices = Notices::default();
+        for Search { ended, found, .. } in self.0.drain(..count) {
+            let in_use: BTreeSet<Ipv4Addr> = existing(view)
+                .filter(|e| {
+                    ended
+                        .get(&e.ip)
+                        .is_some_and(|id| *id != e.id || !is_stopped(e))
+                })
+                .map(|e| e.ip)
+                .collect();
+            for (end, other) in found {
+                if in_use.contains(&other) {
+                    notices.probe.push(end);
+                } else {
+                    notices.reset.push(end);
+                }
+            }
+        }
+        notices
+    }
+
+    pub(super) fn time_to_next(&self, now: Instant) -> Option<Duration> {
+        Some(self.0.front()?.due.saturating_duration_since(now))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_kernel::TcpLink;
+    use weft_model::view::Away;
+    use weft_model::{AddressPlan, ClusterId, Label, NodeId};
+
+    use super::*;
+
+    const IP: Ipv4Addr = Ipv4Addr::new(10, 32, 0, 7);
+
+    fn stopped(id: u8) -> Endpoint {
+        Endpoint::new(EndpointId([id; 8]), NodeId([2; 32]), IP)
+    }
+
+    fn running(id: u8) -> Endpoint {
+        Endpoint {
+            names: vec![Label::parse("client").unwrap()],
+            ..stopped(id)
+        }
+    }
+
+    fn view(endpoints: &[Endpoint]) -> View {
+        let cluster = ClusterId([1; 16]);
+        let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();
+        View {
+            endpoints: endpoints.to_vec(),
+            ..View::empty(NodeId([1; 32]), cluster, plan)
+        }
+    }
+
+    fn away(is_removed: bool) -> View {
+        let mut view = view(&[]);
+        view.away.push(Away {
+            endpoint: running(1),
+            host: "far".to_owned(),
+            is_removed,
+        });
+        view
+    }
+
+    #[test]
+    fn an_endpoint_ends_in_many_ways_but_not_by_an_outage() {
+        let ends = |before: &View, now: &View| !Departures::between(before, now).is_empty();
+        let before = view(&[running(1)]);
+        let moved = Endpoint {
+            ip: [10, 32, 0, 8].into(),
+            ..running(1)
+        };
+        for now in [&[][..], &[stopped(1)], &[running(2)], &[moved]] {
+            assert!(ends(&before, &view(now)), "{now:?}");
+        }
+        assert!(ends(&away(false), &away(true)));
+        assert!(ends(&away(false), &view(&[])));
+
+        assert!(!ends(&before, &before));
+        assert!(!ends(&before, &away(false)));
+        assert!(!ends(&view(&[stopped(1)]), &view(&[stopped(1)])));
+    }
+
+    #[test]
+    fn weft_resets_a_connection_only_if_the_address_stays_unused() {
+        let end = TcpEnd {
+            here: ([10, 32, 0, 2], 80).into(),
+            there: (IP, 4000).into(),
+            link: TcpLink::HostServer,
+        };
+        let is_reset = |later: &View| {
+            let start = Instant::now();
+            let mut survivors = Survivors::default();
+            let departures = Departures::between(&view(&[running(1)]), &view(&[]));
+            survivors.add(departures, vec![(end, IP)], start);
+            assert_eq!(survivors.take_due(later, start), Notices::default());
+
+            let Notices { reset, probe } = survivors.take_due(later, start + GRACE);
+            assert_eq!([&reset[..], &probe].concat(), [end]);
+            probe.is_empty()
+        };
+
+        assert!(is_reset(&view(&[])) && is_reset(&view(&[stopped(1)])));
+        // A new endpoint may have no names.
+        for reuse in [running(1), running(2), stopped(2)] {
+            assert!(!is_reset(&view(&[reuse])));
+        }
+        assert!(!is_reset(&away(false)));
+    }
+}
