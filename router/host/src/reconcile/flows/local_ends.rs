@@ -14,6 +14,7 @@ use weft_kernel::{Host, KernelError, TcpEnd, TcpFlow, TcpLink, WeftNetns, tcp_es
 use weft_model::Proto;
 use weft_model::host::{TcpPhase, Tracked};
 use weft_model::objects::Endpoint;
+use weft_model::owner::Via;
 use weft_model::view::View;
 
 use crate::containers::Containers;
@@ -46,7 +47,7 @@ impl Sources<'_> {
         });
         // The host may track many connections, and most endpoints end without leaving any.
         if !tracked.is_empty() {
-            follow_detours(view, &mut tracked, self.host.tcp_connections()?);
+            follow_detours(view, &mut tracked, self.host.flows(Proto::Tcp)?);
         }
 
         let mut ends = Vec::new();
@@ -78,13 +79,9 @@ impl Sources<'_> {
 
     /// A container whose namespace can't be read has ended.
     fn container_sockets(&self) -> Vec<TcpFlow> {
-        let targets: Vec<_> = {
-            let attachments = self.containers.lock();
-            attachments.all().map(|a| a.target.clone()).collect()
-        };
-
-        let sockets = targets.iter().filter_map(|target| {
-            let netns = weft_kernel::open_netns(target).ok()?;
+        let attachments: Vec<_> = self.containers.lock().all().cloned().collect();
+        let sockets = attachments.iter().filter_map(|attachment| {
+            let netns = attachment.open_target()?;
             weft_kernel::inside(netns.as_fd(), tcp_established_here)
                 .ok()?
                 .ok()
@@ -148,7 +145,8 @@ fn entered_through_host(view: &View, flow: &Tracked) -> bool {
             .is_some_and(|e| e.is_host() && (is_balanced || e.node == view.me)),
         None => {
             let mut subnets = view.own_externals().flat_map(|e| e.subnets());
-            is_balanced || subnets.any(|subnet| subnet.contains(&client))
+            // Another site may use the same subnet.
+            is_balanced || (flow.via == Via::Host && subnets.any(|subnet| subnet.contains(&client)))
         }
     }
 }

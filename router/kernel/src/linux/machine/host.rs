@@ -111,12 +111,6 @@ impl Host {
             .doing(|| "delete the host's tracked flows to previous backends".into())
     }
 
-    /// Returns the TCP connections that the host tracks.
-    pub fn tcp_connections(&self) -> Result<Vec<Tracked>> {
-        self.run(|| conntrack::flows(Proto::Tcp))?
-            .doing(|| "list the host's tracked connections".into())
-    }
-
     pub(crate) fn with<T: Send>(
         &self,
         work: impl FnOnce(&Namespace) -> Result<T> + Send,
