@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 
-use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 const MOUNTS: &str = "/proc/self/mountinfo";
+const RETRY_MILLIS: u16 = 500;
 
 /// Inode numbers of namespaces.
 pub(super) type Named = BTreeSet<u64>;
@@ -21,9 +21,8 @@ static FOLLOWED: Mutex<Option<watch::Receiver<Named>>> = Mutex::new(None);
 pub(super) fn follow() -> io::Result<watch::Receiver<Named>> {
     let mut followed = FOLLOWED.lock();
     match followed.as_ref() {
-        // The thread ends after an error.
-        Some(named) if named.has_changed().is_ok() => Ok(named.clone()),
-        _ => Ok(followed.insert(start()?).clone()),
+        Some(named) => Ok(named.clone()),
+        None => Ok(followed.insert(start()?).clone()),
     }
 }
 
@@ -38,11 +37,18 @@ fn start() -> io::Result<watch::Receiver<Named>> {
     let thread = std::thread::Builder::new().name("weft-mounts".to_owned());
     thread.spawn(move || {
         let _mounts = mounts;
-        while let Ok(_) | Err(Errno::EINTR) =
-            epoll.wait(&mut [EpollEvent::empty()], EpollTimeout::NONE)
-            && let Ok(named) = read()
-        {
-            sender.send_replace(named);
+        let mut timeout = EpollTimeout::NONE;
+        loop {
+            // It fails only if a signal interrupts it.
+            let _ = epoll.wait(&mut [EpollEvent::empty()], timeout);
+            timeout = match read() {
+                Ok(named) => {
+                    sender.send_replace(named);
+                    EpollTimeout::NONE
+                }
+                // The process may be out of descriptors. That must not look like a container's end.
+                Err(_) => EpollTimeout::from(RETRY_MILLIS),
+            };
         }
     })?;
     Ok(named)
