@@ -22,6 +22,9 @@ pub(crate) struct Lists {
     pub(super) neighbours: Vec<Neighbour>,
     pub(super) forwarding: Vec<ForwardingEntry>,
     pub(super) addresses: Vec<Address>,
+    /// Nothing has changed while they were read. Otherwise the kernel may have skipped entries that
+    /// did not change.
+    pub(super) are_consistent: bool,
 }
 
 impl Lists {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::SockProtocol;
@@ -15,6 +16,7 @@ use crate::linux::namespace::apply::{Namespace, NetnsKind, is_container_veth};
 use crate::linux::namespace::lists::Lists;
 use crate::linux::netlink::raw::{Message, Notifications, REPLACE, RawSocket, attribute, bytes_at};
 use crate::linux::netlink::rtnl::{Link, Rtnl};
+use crate::linux::system::sys::readable;
 use crate::linux::watch::NETNS_GROUPS;
 
 /// After this time everything is read again, in case the kernel has not announced a change.
@@ -49,6 +51,7 @@ impl Mirror {
     pub(super) fn refresh(&mut self, ns: &Namespace) -> io::Result<&mut Lists> {
         // After an error, the next call reads everything.
         if let Some(mut known) = self.0.take()
+            && known.lists.are_consistent
             && known.read_at.elapsed() < MAX_AGE
             && known.catch_up().unwrap_or(false)
         {
@@ -56,8 +59,10 @@ impl Mirror {
         }
 
         let changes = RawSocket::subscribe(SockProtocol::NetlinkRoute, NETNS_GROUPS)?;
+        let mut lists = Lists::read(ns, NetnsKind::Weft)?;
+        lists.are_consistent = readable(&[changes.as_fd()], Some(Duration::ZERO))? == [false];
         let known = Known {
-            lists: Lists::read(ns, NetnsKind::Weft)?,
+            lists,
             changes,
             read_at: Instant::now(),
         };
