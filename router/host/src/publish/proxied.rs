@@ -191,6 +191,7 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
     let mut changes = containers.changes();
     let mut found = containers.ipv4_only.subscribe();
     loop {
+        let mut is_complete = true;
         changes.borrow_and_update();
         let view = views.borrow_and_update().clone();
         // Before the first check, the listeners of an earlier daemon would seem needless.
@@ -198,17 +199,18 @@ pub async fn watch(publisher: Publisher, run_dir: PathBuf, weft_netns: PathBuf) 
         if let Some((view, ipv4_only)) = view.zip(ipv4_only) {
             let mut frontends = frontends(&view);
             ipv4_only::add(&view, &ipv4_only, &mut frontends);
+            let wanted = frontends.len();
             proxy_listeners
                 .reconcile(containers, &relays, frontends)
                 .await;
+            is_complete = proxy_listeners.all.borrow().values().flatten().count() >= wanted;
         }
 
-        let has_failed = proxy_listeners.all.borrow().values().any(Result::is_err);
         tokio::select! {
             changed = views.changed() => if changed.is_err() { break },
             _ = changes.changed() => {}
             _ = found.changed() => {}
-            () = tokio::time::sleep(RETRY_INTERVAL), if has_failed => {}
+            () = tokio::time::sleep(RETRY_INTERVAL), if !is_complete => {}
         }
     }
 
@@ -288,7 +290,17 @@ impl ProxyListeners {
         rules::add(listener.namespace(), id, &frontend, ports).await?;
 
         let proxy_listeners = self.clone();
-        Ok(listener.serve(sockets, relays, move || proxy_listeners.forget(id)))
+        let on_end = move || proxy_listeners.forget_in(id, number);
+        Ok(listener.serve(sockets, relays, on_end))
+    }
+
+    /// Forgets the listener of an ended namespace. The container may have another one by now.
+    fn forget_in(&self, id: EndpointId, netns_number: u64) {
+        let is_replaced =
+            matches!(self.all.borrow().get(&id), Some(Ok(other)) if !other.is_in(netns_number));
+        if !is_replaced {
+            self.forget(id);
+        }
     }
 
     /// Replaces a listener. Connections that have already reached the old one are still served.

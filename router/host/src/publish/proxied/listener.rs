@@ -167,8 +167,12 @@ impl ProxyListener {
         self
     }
 
+    pub(super) fn is_in(&self, netns_number: u64) -> bool {
+        self.netns_number == netns_number
+    }
+
     pub(super) fn matches(&self, netns_number: u64, frontend: &Frontend) -> bool {
-        self.netns_number == netns_number && self.frontend == *frontend
+        self.is_in(netns_number) && self.frontend == *frontend
     }
 
     pub(super) fn ports(&self) -> ListenerPorts {
