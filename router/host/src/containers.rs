@@ -21,6 +21,7 @@ use locks::{NamespaceLock, NamespaceLocks};
 
 use crate::core_thread::Core;
 use crate::error::ApiError;
+use crate::reconcile::namespaces::Namespaces;
 
 /// Endpoints that Docker's network driver has created.
 pub trait DriverEndpoints: Send + Sync {
@@ -55,6 +56,13 @@ pub struct Containers {
     pub(crate) ipv4_only: watch::Sender<Option<Ipv4OnlyPorts>>,
     /// Notified when a container is attached or detached.
     changes: watch::Sender<()>,
+}
+
+impl Namespaces for Containers {
+    fn open_each(&self) -> Box<dyn Iterator<Item = OwnedFd>> {
+        let attachments: Vec<_> = self.lock().all().cloned().collect();
+        Box::new(attachments.into_iter().filter_map(|a| a.open_target()))
+    }
 }
 
 impl Containers {

@@ -12,6 +12,7 @@ pub mod host_facts;
 pub mod host_record;
 mod isolation;
 pub(crate) mod lookups;
+pub mod namespaces;
 pub mod pace;
 mod published_path;
 mod routed;

@@ -8,9 +8,7 @@ use std::net::Ipv4Addr;
 
 use weft_model::EndpointId;
 use weft_model::PodId;
-use weft_model::isolation::{
-    Direction, GroupId, Isolation, Permit, PodRules, Port, Transport, known_endpoints,
-};
+use weft_model::isolation::{Direction, GroupId, Isolation, Permit, PodRules, Port, Transport};
 use weft_model::objects::POD_NAMESPACE_LABEL;
 use weft_model::view::View;
 
@@ -225,7 +223,10 @@ fn unlabelled(
     view: &View,
 ) -> BTreeMap<EndpointId, PodId> {
     let mut found = BTreeMap::new();
-    for endpoint in known_endpoints(view).filter(|e| e.is_pod() && e.pod_id().is_none()) {
+    for endpoint in view
+        .known_endpoints()
+        .filter(|e| e.is_pod() && e.pod_id().is_none())
+    {
         // A full record may lack the namespace.
         let candidates: Vec<&(PodId, &Pod)> = match endpoint.labels.get(POD_NAMESPACE_LABEL) {
             Some(namespace) => by_namespace

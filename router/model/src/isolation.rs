@@ -261,7 +261,7 @@ impl Isolation {
 
     pub fn peer_at(&self, view: &View, address: IpAddr) -> Peer {
         let overlay_ip = view.overlay_ip(address);
-        let endpoint = known_endpoints(view).find(|e| Some(e.ip) == overlay_ip);
+        let endpoint = view.known_endpoints().find(|e| Some(e.ip) == overlay_ip);
 
         if let Some(host) = endpoint.filter(|e| e.is_host()) {
             return Peer::host(view, &kubernetes_nodes(view), host, Family::of(address));
@@ -277,20 +277,13 @@ impl Isolation {
     /// Returns the IPv4 addresses of all pods of the cluster.
     pub fn addresses(&self, view: &View) -> BTreeMap<PodId, Vec<Ipv4Addr>> {
         let mut addresses: BTreeMap<PodId, Vec<Ipv4Addr>> = BTreeMap::new();
-        for endpoint in known_endpoints(view) {
+        for endpoint in view.known_endpoints() {
             if let Some(pod) = self.pod_of(endpoint) {
                 addresses.entry(pod).or_default().push(endpoint.ip);
             }
         }
         addresses
     }
-}
-
-/// Returns the endpoints of all members. Those of hosts that are down are included, so that their
-/// connections outlast the outage. An endpoint may occur twice.
-pub fn known_endpoints(view: &View) -> impl Iterator<Item = &Endpoint> {
-    let down = view.away.iter().filter(|away| !away.is_removed);
-    view.endpoints.iter().chain(down.map(|away| &away.endpoint))
 }
 
 #[cfg(test)]

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::isolation::known_endpoints;
 use crate::layout::PEER_MARK_MASK;
 use crate::objects::{Endpoint, Member, Service};
 use crate::public::is_public;
@@ -164,7 +163,8 @@ fn is_certain(ip: IpAddr, are_both_nodes: bool) -> bool {
 
 /// Returns the members that enforce NetworkPolicy or have pods.
 pub fn kubernetes_nodes(view: &View) -> BTreeSet<NodeId> {
-    let of_nodes = known_endpoints(view)
+    let of_nodes = view
+        .known_endpoints()
         .filter(|e| e.is_pod() || (e.is_host() && e.host_settings().has_network_policy));
     of_nodes.map(|endpoint| endpoint.node).collect()
 }

@@ -342,6 +342,13 @@ impl View {
         networks.find(|network| network.name.as_str() == name)
     }
 
+    /// Endpoints of all members. Those of hosts that are down are included, so that their
+    /// connections outlast the outage. An endpoint may occur twice.
+    pub fn known_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
+        let down = self.away.iter().filter(|away| !away.is_removed);
+        self.endpoints.iter().chain(down.map(|away| &away.endpoint))
+    }
+
     /// Endpoints on this host, including the host's own.
     pub fn own_endpoints(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(|e| e.node == self.me)

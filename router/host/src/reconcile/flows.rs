@@ -11,7 +11,7 @@ mod returns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use tracing::{debug, warn};
 use weft_kernel::{Host, KernelError, WeftNetns};
@@ -24,7 +24,7 @@ use weft_model::view::View;
 
 use super::balance::Balance;
 use super::external_rules::ExternalRules;
-use crate::containers::Containers;
+use super::namespaces::SharedNamespaces;
 use crate::core_thread::Core;
 use departures::Departures;
 use notifier::Notifier;
@@ -136,7 +136,7 @@ impl Flows {
     }
 
     /// Passes on this host's containers, and those that have ended with open connections.
-    pub(super) fn on_containers(&self, containers: Weak<Containers>, departures: Departures) {
+    pub(super) fn on_containers(&self, containers: SharedNamespaces, departures: Departures) {
         self.notifier.on_containers(containers, departures);
     }
 

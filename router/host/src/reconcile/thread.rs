@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -43,12 +43,12 @@ use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
 use super::isolation::IsolationTables;
+use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
 use super::routed::Routed;
 use super::unmatched::Recorded;
 use super::vxlan::VxlanDevices;
-use crate::containers::Containers;
 use crate::core_thread::{Clock, Core};
 use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
@@ -97,7 +97,7 @@ pub struct LocalInputs {
     pub(crate) leaving: BTreeSet<EndpointId>,
     /// A container has ended, and other hosts can't learn that until the disk has stored it.
     pub(crate) refuses_ended: bool,
-    containers: Weak<Containers>,
+    containers: SharedNamespaces,
     /// Endpoints of this host that have ended with open connections since the last pass.
     departures: Departures,
     /// Multicast flows that no policy rule allows, with their number.
@@ -225,8 +225,9 @@ impl Kernel {
     }
 
     /// Sets the containers whose sockets are searched when an endpoint ends.
-    pub fn set_containers(&self, containers: &Arc<Containers>) {
-        self.change(|inputs| inputs.containers = Arc::downgrade(containers));
+    pub fn set_containers(&self, containers: &Arc<impl Namespaces + 'static>) {
+        let containers = Arc::downgrade(containers);
+        self.change(|inputs| inputs.containers = Some(containers));
         self.trigger();
     }
 

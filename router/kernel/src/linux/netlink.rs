@@ -1,6 +1,7 @@
 //! Netlink sockets, and the messages for links, routes, connections, firewall rules and IPsec.
 
 pub(crate) mod conntrack;
+pub(crate) mod groups;
 pub(crate) mod nexthop;
 pub(crate) mod nfnetlink;
 pub(crate) mod nft_subscription;

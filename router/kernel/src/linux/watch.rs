@@ -15,6 +15,7 @@ use weft_model::layout::VETH_PREFIX;
 use crate::error::{Doing, Result};
 use crate::linux::machine::host::Host;
 use crate::linux::namespace::weft_netns::WeftNetns;
+use crate::linux::netlink::groups::{NFTABLES, OF_HOST, OF_NETNS};
 use crate::linux::netlink::raw::{Message, Notifications, RawSocket, attribute, text};
 use crate::linux::netlink::xfrm;
 use crate::linux::system::sys;
@@ -25,25 +26,6 @@ const RTM_DELADDR: u16 = 21;
 const IFLA_IFNAME: u16 = 3;
 /// Length of `struct ifinfomsg`.
 const LINK_HEADER: usize = 16;
-
-const fn group(number: u32) -> u32 {
-    1 << (number - 1)
-}
-const LINK: u32 = group(1);
-const NEIGHBOUR: u32 = group(3);
-const ADDRESS4: u32 = group(5);
-const ROUTE4: u32 = group(7);
-const RULE4: u32 = group(8);
-const ADDRESS6: u32 = group(9);
-const ROUTE6: u32 = group(11);
-const RULE6: u32 = group(19);
-/// Changes of sysctls, per device and global ones, such as `ip_forward`.
-const SYSCTLS: u32 = group(24) | group(25);
-const NEXT_HOP: u32 = group(32);
-const NFTABLES: u32 = group(7);
-/// Everything that weft manages by rtnetlink in its own namespace.
-pub(crate) const NETNS_GROUPS: u32 =
-    LINK | NEIGHBOUR | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | NEXT_HOP;
 
 /// A change in the kernel. weft's own changes are reported, too: the reconciliation that follows
 /// finds nothing to do.
@@ -160,15 +142,14 @@ pub fn watch(
 
 fn netns_sources() -> io::Result<Vec<Source>> {
     Ok(vec![
-        Source::routing(NETNS_GROUPS, KernelEvent::Netns, veth_gone)?,
+        Source::routing(OF_NETNS, KernelEvent::Netns, veth_gone)?,
         Source::rules(KernelEvent::NetnsRules)?,
     ])
 }
 
 fn host_sources() -> io::Result<Vec<Source>> {
-    let groups = LINK | ADDRESS4 | ROUTE4 | RULE4 | ADDRESS6 | ROUTE6 | RULE6 | SYSCTLS;
     Ok(vec![
-        Source::routing(groups, KernelEvent::Host, address_changed)?,
+        Source::routing(OF_HOST, KernelEvent::Host, address_changed)?,
         Source::rules(KernelEvent::HostRules)?,
     ])
 }

@@ -29,14 +29,15 @@ pub(crate) struct Departures {
 impl Departures {
     /// Returns the endpoints that have ended, have stopped, or have another address now.
     pub(super) fn between(before: &View, now: &View) -> Self {
-        let remaining: BTreeMap<_, _> = existing(now).map(|e| ((e.id, e.ip), e)).collect();
+        let remaining: BTreeMap<_, _> = now.known_endpoints().map(|e| ((e.id, e.ip), e)).collect();
         let has_ended = |old: &&Endpoint| match remaining.get(&(old.id, old.ip)) {
             Some(new) => is_stopped(new) && !old.names.is_empty(),
             None => true,
         };
 
         // The connections of targets and LANs may continue through another gateway.
-        let ended = existing(before)
+        let ended = before
+            .known_endpoints()
             .filter(|e| !e.is_outside() && !e.is_lan())
             .filter(has_ended);
         Self {
@@ -72,12 +73,6 @@ impl Departures {
     pub(super) fn addresses(&self) -> BTreeSet<Ipv4Addr> {
         self.endpoints.keys().copied().collect()
     }
-}
-
-/// Includes the endpoints of hosts that are down, because an outage ends no endpoint.
-fn existing(view: &View) -> impl Iterator<Item = &Endpoint> {
-    let down = view.away.iter().filter(|away| !away.is_removed);
-    view.endpoints.iter().chain(down.map(|away| &away.endpoint))
 }
 
 /// A stopped container keeps only its address.
@@ -121,7 +116,8 @@ impl Survivors {
         let count = self.0.partition_point(|search| search.due <= now);
         let mut notices = Notices::default();
         for Search { ended, found, .. } in self.0.drain(..count) {
-            let in_use: BTreeSet<Ipv4Addr> = existing(view)
+            let in_use: BTreeSet<Ipv4Addr> = view
+                .known_endpoints()
                 .filter(|e| {
                     ended
                         .get(&e.ip)

@@ -17,13 +17,13 @@ use weft_model::objects::Endpoint;
 use weft_model::owner::Via;
 use weft_model::view::View;
 
-use crate::containers::Containers;
+use crate::reconcile::namespaces::Namespaces;
 
 /// Handles that are needed to read the connections.
 pub(super) struct Sources<'a> {
     pub(super) netns: &'a WeftNetns,
     pub(super) host: &'a Host,
-    pub(super) containers: &'a Containers,
+    pub(super) containers: &'a dyn Namespaces,
 }
 
 impl Sources<'_> {
@@ -79,9 +79,7 @@ impl Sources<'_> {
 
     /// A container whose namespace can't be read has ended.
     fn container_sockets(&self) -> Vec<TcpFlow> {
-        let attachments: Vec<_> = self.containers.lock().all().cloned().collect();
-        let sockets = attachments.iter().filter_map(|attachment| {
-            let netns = attachment.open_target()?;
+        let sockets = self.containers.open_each().filter_map(|netns| {
             weft_kernel::inside(netns.as_fd(), tcp_established_here)
                 .ok()?
                 .ok()

@@ -11,8 +11,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
@@ -26,8 +26,8 @@ use super::half_open::HalfOpenQueue;
 use super::local_ends::{Sources, is_established};
 use super::probes::{Repeats, probe, to_probe};
 use super::returns::Returns;
-use crate::containers::Containers;
 use crate::core_thread::Core;
+use crate::reconcile::namespaces::SharedNamespaces;
 
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(500);
 /// Pause after a search, as a multiple of its duration. In a large cluster, endpoints end all the
@@ -41,7 +41,7 @@ pub(super) struct Notifier(Sender<Update>);
 
 enum Update {
     View(Arc<View>, Vec<Tracked>),
-    Containers(Weak<Containers>, Departures),
+    Containers(SharedNamespaces, Departures),
 }
 
 impl Notifier {
@@ -55,7 +55,7 @@ impl Notifier {
         let worker = Worker {
             netns,
             host,
-            containers: Weak::new(),
+            containers: None,
             view: stored,
             latest: core.watch(),
             departures: Departures::default(),
@@ -78,7 +78,7 @@ impl Notifier {
         let _ = self.0.send(Update::View(view.clone(), ended));
     }
 
-    pub(super) fn on_containers(&self, containers: Weak<Containers>, departures: Departures) {
+    pub(super) fn on_containers(&self, containers: SharedNamespaces, departures: Departures) {
         let _ = self.0.send(Update::Containers(containers, departures));
     }
 }
@@ -86,8 +86,7 @@ impl Notifier {
 struct Worker {
     netns: Arc<WeftNetns>,
     host: Arc<Host>,
-    /// Missing until the daemon has started.
-    containers: Weak<Containers>,
+    containers: SharedNamespaces,
     /// The view whose rules are in force.
     view: Arc<View>,
     latest: watch::Receiver<Option<Arc<View>>>,
@@ -166,11 +165,11 @@ impl Worker {
         addresses: &BTreeSet<Ipv4Addr>,
         deleted: &[Tracked],
     ) -> Option<Vec<(TcpEnd, Ipv4Addr)>> {
-        let containers = self.containers.upgrade()?;
+        let containers = self.containers.as_ref()?.upgrade()?;
         let sources = Sources {
             netns: &self.netns,
             host: &self.host,
-            containers: &containers,
+            containers: &*containers,
         };
         sources
             .connected_with(&self.view, addresses, deleted)

@@ -12,9 +12,7 @@ use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
 use weft_model::PodId;
-use weft_model::isolation::{
-    Block, Direction, GroupId, Isolation, Peer, Permit, Port, Transport, known_endpoints,
-};
+use weft_model::isolation::{Block, Direction, GroupId, Isolation, Peer, Permit, Port, Transport};
 use weft_model::nftables::{Family, Table, anonymous};
 use weft_model::objects::Endpoint;
 use weft_model::owner::kubernetes_nodes;
@@ -79,7 +77,7 @@ pub(super) struct PermitChains<'a> {
 impl<'a> PermitChains<'a> {
     pub(super) fn new(view: &'a View, isolation: &'a Isolation, peers: Peers) -> Self {
         let nodes = kubernetes_nodes(view);
-        let hosts = known_endpoints(view).filter(|e| e.is_host());
+        let hosts = view.known_endpoints().filter(|e| e.is_host());
         Self {
             view,
             isolation,

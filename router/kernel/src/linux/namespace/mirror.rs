@@ -14,10 +14,10 @@ use nix::sys::socket::SockProtocol;
 
 use crate::linux::namespace::apply::{Namespace, NetnsKind, is_container_veth};
 use crate::linux::namespace::lists::Lists;
+use crate::linux::netlink::groups::OF_NETNS;
 use crate::linux::netlink::raw::{Message, Notifications, REPLACE, RawSocket, attribute, bytes_at};
 use crate::linux::netlink::rtnl::{Link, Rtnl};
 use crate::linux::system::sys::readable;
-use crate::linux::watch::NETNS_GROUPS;
 
 /// After this time everything is read again, in case the kernel has not announced a change.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ impl Mirror {
             return Ok(&mut self.0.insert(known).lists);
         }
 
-        let changes = RawSocket::subscribe(SockProtocol::NetlinkRoute, NETNS_GROUPS)?;
+        let changes = RawSocket::subscribe(SockProtocol::NetlinkRoute, OF_NETNS)?;
         let mut lists = Lists::read(ns, NetnsKind::Weft)?;
         lists.are_consistent = readable(&[changes.as_fd()], Some(Duration::ZERO))? == [false];
         let known = Known {
