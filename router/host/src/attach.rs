@@ -547,8 +547,8 @@ impl Attacher {
         });
         match outcome.await {
             Ok(forgotten) => {
-                let endpoints = all.iter().map(|attached| (attached.id, attached.ip));
-                self.kernel.on_ended(endpoints, forgotten.established);
+                let ended = all.iter().map(|attached| attached.ip);
+                self.kernel.on_ended(ended, forgotten.established);
                 Ok(())
             }
             Err(error) => {

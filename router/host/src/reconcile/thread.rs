@@ -231,15 +231,15 @@ impl Kernel {
         self.trigger();
     }
 
-    /// Takes over the established connections whose entries were deleted as these endpoints ended,
+    /// Takes over the established connections whose entries were deleted as endpoints ended,
     /// so that their other ends are notified.
     pub(crate) fn on_ended(
         &self,
-        endpoints: impl IntoIterator<Item = (EndpointId, Ipv4Addr)>,
+        addresses: impl IntoIterator<Item = Ipv4Addr>,
         deleted: Vec<Tracked>,
     ) {
         if !deleted.is_empty() {
-            self.change(|inputs| inputs.departures.add(endpoints, deleted));
+            self.change(|inputs| inputs.departures.add(addresses, deleted));
             self.trigger();
         }
     }

@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
-use weft_kernel::TcpEnd;
-use weft_model::EndpointId;
+use weft_kernel::{TcpEnd, TcpLink};
 use weft_model::host::Tracked;
 use weft_model::objects::Endpoint;
 use weft_model::view::View;
@@ -21,7 +20,7 @@ const MAX_DELETED: usize = 65_536;
 /// Endpoints that have ended, and whose connections were not searched yet.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Departures {
-    endpoints: BTreeMap<Ipv4Addr, EndpointId>,
+    pub(super) addresses: BTreeSet<Ipv4Addr>,
     /// Connections that connection tracking no longer shows.
     pub(super) deleted: Vec<Tracked>,
 }
@@ -41,18 +40,17 @@ impl Departures {
             .filter(|e| !e.is_outside() && !e.is_lan())
             .filter(has_ended);
         Self {
-            endpoints: ended.map(|e| (e.ip, e.id)).collect(),
+            addresses: ended.map(|e| e.ip).collect(),
             deleted: Vec::new(),
         }
     }
 
     pub(crate) fn add(
         &mut self,
-        endpoints: impl IntoIterator<Item = (EndpointId, Ipv4Addr)>,
+        addresses: impl IntoIterator<Item = Ipv4Addr>,
         deleted: Vec<Tracked>,
     ) {
-        let endpoints = endpoints.into_iter();
-        self.endpoints.extend(endpoints.map(|(id, ip)| (ip, id)));
+        self.addresses.extend(addresses);
         self.deleted.extend(deleted);
         if self.deleted.len() > MAX_DELETED {
             let count = self.deleted.len() - MAX_DELETED;
@@ -62,16 +60,11 @@ impl Departures {
     }
 
     pub(super) fn merge(&mut self, other: Self) {
-        let endpoints = other.endpoints.into_iter().map(|(ip, id)| (id, ip));
-        self.add(endpoints, other.deleted);
+        self.add(other.addresses, other.deleted);
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.endpoints.is_empty()
-    }
-
-    pub(super) fn addresses(&self) -> BTreeSet<Ipv4Addr> {
-        self.endpoints.keys().copied().collect()
+        self.addresses.is_empty()
     }
 }
 
@@ -86,7 +79,6 @@ pub(super) struct Survivors(VecDeque<Search>);
 
 struct Search {
     due: Instant,
-    ended: BTreeMap<Ipv4Addr, EndpointId>,
     /// Each end with the address of the other one.
     found: Vec<(TcpEnd, Ipv4Addr)>,
 }
@@ -101,11 +93,10 @@ pub(super) struct Notices {
 }
 
 impl Survivors {
-    pub(super) fn add(&mut self, of: Departures, found: Vec<(TcpEnd, Ipv4Addr)>, now: Instant) {
+    pub(super) fn add(&mut self, found: Vec<(TcpEnd, Ipv4Addr)>, now: Instant) {
         if !found.is_empty() {
             self.0.push_back(Search {
                 due: now + GRACE,
-                ended: of.endpoints,
                 found,
             });
         }
@@ -115,21 +106,15 @@ impl Survivors {
     pub(super) fn take_due(&mut self, view: &View, now: Instant) -> Notices {
         let count = self.0.partition_point(|search| search.due <= now);
         let mut notices = Notices::default();
-        for Search { ended, found, .. } in self.0.drain(..count) {
-            let in_use: BTreeSet<Ipv4Addr> = view
-                .known_endpoints()
-                .filter(|e| {
-                    ended
-                        .get(&e.ip)
-                        .is_some_and(|id| *id != e.id || !is_stopped(e))
-                })
-                .map(|e| e.ip)
-                .collect();
+        for Search { found, .. } in self.0.drain(..count) {
+            // That includes a stopped container, because it runs again before its record says so.
+            let in_use: BTreeSet<Ipv4Addr> = view.known_endpoints().map(|e| e.ip).collect();
             for (end, other) in found {
-                if in_use.contains(&other) {
-                    notices.probe.push(end);
-                } else {
+                if !in_use.contains(&other) {
                     notices.reset.push(end);
+                } else if end.link != TcpLink::HostServer {
+                    // The probe for a server outside is a SYN, and the connection may be a new one.
+                    notices.probe.push(end);
                 }
             }
         }
@@ -143,9 +128,8 @@ impl Survivors {
 
 #[cfg(test)]
 mod tests {
-    use weft_kernel::TcpLink;
     use weft_model::view::Away;
-    use weft_model::{AddressPlan, ClusterId, Label, NodeId};
+    use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
 
     use super::*;
 
@@ -205,13 +189,12 @@ mod tests {
         let end = TcpEnd {
             here: ([10, 32, 0, 2], 80).into(),
             there: (IP, 4000).into(),
-            link: TcpLink::HostServer,
+            link: TcpLink::HostClient,
         };
         let is_reset = |later: &View| {
             let start = Instant::now();
             let mut survivors = Survivors::default();
-            let departures = Departures::between(&view(&[running(1)]), &view(&[]));
-            survivors.add(departures, vec![(end, IP)], start);
+            survivors.add(vec![(end, IP)], start);
             assert_eq!(survivors.take_due(later, start), Notices::default());
 
             let Notices { reset, probe } = survivors.take_due(later, start + GRACE);
@@ -219,9 +202,9 @@ mod tests {
             probe.is_empty()
         };
 
-        assert!(is_reset(&view(&[])) && is_reset(&view(&[stopped(1)])));
-        // A new endpoint may have no names.
-        for reuse in [running(1), running(2), stopped(2)] {
+        assert!(is_reset(&view(&[])));
+        // A container that has just started has no names yet.
+        for reuse in [running(1), running(2), stopped(1), stopped(2)] {
             assert!(!is_reset(&view(&[reuse])));
         }
         assert!(!is_reset(&away(false)));

@@ -147,15 +147,15 @@ impl Worker {
             return;
         }
 
-        let addresses = self.departures.addresses();
-        let Some(found) = self.search(&addresses, &self.departures.deleted) else {
+        let Departures { addresses, deleted } = &self.departures;
+        let Some(found) = self.search(addresses, deleted) else {
             self.next_search = Instant::now() + MAX_SEARCH_PAUSE;
             return;
         };
 
         let now = Instant::now();
-        let departures = std::mem::take(&mut self.departures);
-        self.survivors.add(departures, found, now);
+        self.departures = Departures::default();
+        self.survivors.add(found, now);
         self.next_search = now + ((now - begun) * SEARCH_PAUSE_FACTOR).min(MAX_SEARCH_PAUSE);
     }
 
