@@ -18,33 +18,64 @@ use crate::address_owner::node_name;
 
 /// Shorter than the 10 s for which the kernel remembers a requested port.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// How long a port that answers through no gateway is left alone. A probe through another gateway
-/// is a request there, so without a pause two gateways would keep each other probing.
-const CLOSED_PAUSE: Duration = Duration::from_secs(30);
+/// How long a port is left alone after its examination. Otherwise the probes would trip a firewall's
+/// limit, such as the six connections in 30 s of `ufw limit`.
+const PAUSE: Duration = Duration::from_secs(30);
 
 /// What is known about the ports of one target.
 #[derive(Default)]
 struct Ports {
     /// Ports that don't answer here, with the name of a gateway through which they do.
     blocked: BTreeMap<u16, String>,
-    /// Ports that answered through no gateway, and when.
-    closed: BTreeMap<u16, Instant>,
+    /// Ports that clients have used since their last examination.
+    requested: BTreeSet<u16>,
+    /// Ports that are left alone.
+    examined: BTreeMap<u16, Examined>,
     /// The last port of the previous round.
     cursor: u16,
 }
 
+#[derive(PartialEq, Eq)]
+enum Finding {
+    Open,
+    /// Only through the gateway with this name.
+    OpenThrough(String),
+    Closed,
+}
+
+struct Examined {
+    at: Instant,
+    /// It answered through no gateway. A probe through another gateway is a request there, so two
+    /// gateways would keep each other probing if they noted the requests for such a port.
+    is_closed: bool,
+}
+
 impl Ports {
     /// Returns the ports for the next round. If there are too many, they take turns.
-    fn next_round(&mut self, mut ports: BTreeSet<u16>, now: Instant) -> Vec<u16> {
-        self.closed.retain(|_, time| now < *time + CLOSED_PAUSE);
-        ports.retain(|port| !self.closed.contains_key(port));
-        ports.extend(self.blocked.keys());
+    fn next_round(&mut self, mut requested: BTreeSet<u16>, now: Instant) -> Vec<u16> {
+        self.examined.retain(|_, last| now < last.at + PAUSE);
+        requested.retain(|port| self.examined.get(port).is_none_or(|last| !last.is_closed));
+        self.requested.append(&mut requested);
 
+        let mut ports = self.requested.clone();
+        ports.extend(self.blocked.keys());
+        ports.retain(|port| !self.examined.contains_key(port));
         let (earlier, later): (Vec<u16>, Vec<u16>) =
             ports.into_iter().partition(|port| *port <= self.cursor);
         let round: Vec<u16> = later.into_iter().chain(earlier).take(MAX_PROBES).collect();
+
         self.cursor = round.last().copied().unwrap_or_default();
+        self.requested.retain(|port| !round.contains(port));
         round
+    }
+
+    fn record(&mut self, port: u16, finding: Finding, at: Instant) {
+        let is_closed = finding == Finding::Closed;
+        self.examined.insert(port, Examined { at, is_closed });
+        match finding {
+            Finding::OpenThrough(gateway) => self.blocked.insert(port, gateway),
+            Finding::Open | Finding::Closed => self.blocked.remove(&port),
+        };
     }
 
     fn warning(&self) -> Option<String> {
@@ -96,20 +127,8 @@ impl Externals {
 
         let requested = self.requested_ports(view, target).await;
         for port in ports.next_round(requested, Instant::now()) {
-            if answers(address, port).await {
-                ports.blocked.remove(&port);
-                continue;
-            }
-
-            match first_gateway(view, &others, port).await {
-                // The first probe may have been lost, or the server may just have started.
-                Some(_) if answers(address, port).await => drop(ports.blocked.remove(&port)),
-                Some(gateway) => drop(ports.blocked.insert(port, gateway)),
-                None => {
-                    ports.blocked.remove(&port);
-                    ports.closed.insert(port, Instant::now());
-                }
-            }
+            let finding = examine(view, address, &others, port).await;
+            ports.record(port, finding, Instant::now());
         }
     }
 
@@ -122,6 +141,18 @@ impl Externals {
             .filter(|to| view.overlay_ip(to.ip()) == Some(target.ip))
             .map(|to| to.port())
             .collect()
+    }
+}
+
+async fn examine(view: &View, address: IpAddr, others: &[&Endpoint], port: u16) -> Finding {
+    if answers(address, port).await {
+        return Finding::Open;
+    }
+    match first_gateway(view, others, port).await {
+        // The first probe may have been lost, or the server may just have started.
+        Some(_) if answers(address, port).await => Finding::Open,
+        Some(gateway) => Finding::OpenThrough(gateway),
+        None => Finding::Closed,
     }
 }
 
@@ -161,13 +192,15 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_port_is_probed_without_clients_and_a_closed_one_rests() {
+    fn each_port_rests_and_is_then_probed_if_it_is_blocked_or_was_used() {
         let now = Instant::now();
         let mut ports = Ports::default();
-        ports.blocked.insert(81, "h3".to_owned());
-        ports.closed.insert(82, now);
+        ports.record(81, Finding::OpenThrough("h3".to_owned()), now);
+        ports.record(82, Finding::Closed, now);
+        ports.record(83, Finding::Open, now);
+        ports.record(84, Finding::Open, now);
 
-        assert_eq!(ports.next_round([82].into(), now), [81]);
-        assert_eq!(ports.next_round([82].into(), now + CLOSED_PAUSE), [82, 81]);
+        assert!(ports.next_round([81, 82, 83].into(), now).is_empty());
+        assert_eq!(ports.next_round([].into(), now + PAUSE), [81, 83]);
     }
 }

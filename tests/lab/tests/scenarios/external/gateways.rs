@@ -180,14 +180,13 @@ fn a_gateway_warns_of_a_used_port_that_only_another_gateway_reaches() {
     // Port 81 is closed for all gateways.
     assert_eq!(app.get(port(":81")), None);
     assert_eq!(app.get(port(":82")), None);
-    warns(lab, gateway, "TCP port 82 answers through h3");
+    let has_warning = |text| gateway.status()["warnings"].to_string().contains(text);
+    lab.wait("the gateway warns", 60, || {
+        has_warning("TCP port 82 answers through h3")
+    });
 
     db.command("nft delete table ip wall").ok();
-    lab.wait("the warning ends", 20, || {
-        !gateway.status()["warnings"]
-            .to_string()
-            .contains("TCP port")
-    });
+    lab.wait("the warning ends", 60, || !has_warning("TCP port"));
 }
 
 #[test]
