@@ -291,10 +291,9 @@ fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
             let node = node_name(view, &endpoint.node);
             (called(view, endpoint), Some(node))
         }
-        Owner::Host(host) => (host.name.to_string(), Some(host.name.clone())),
         Owner::Service(service) => (service.spec.name.to_string(), None),
         Owner::NameServer => ("dns".to_owned(), None),
-        Owner::Unknown => (ip.to_string(), None),
+        Owner::Host(_) | Owner::Unknown => (ip.to_string(), None),
     };
     Party { name, ip, node }
 }
