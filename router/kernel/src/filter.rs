@@ -93,7 +93,7 @@ use weft_model::reach::networks_apart;
 use weft_model::view::View;
 
 pub(crate) use self::connection_limit::CROWDED;
-pub use self::connection_limit::connection_limit_filter;
+pub use self::connection_limit::{ConnectionLimit, connection_limit_filter};
 pub use self::ended::ended_filter;
 pub use self::host::{Guard, host_filter};
 pub use self::isolation::{host_isolation, netns_isolation};

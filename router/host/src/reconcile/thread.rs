@@ -91,7 +91,7 @@ pub struct LocalInputs {
     /// Set while the port is open.
     pub(crate) wireguard_port: Option<u16>,
     /// Number of connections that a container may have open.
-    pub container_connections: u32,
+    pub container_connections: filter::ConnectionLimit,
     /// Endpoints that are being detached. They get no more traffic, although the view still has
     /// them.
     pub(crate) leaving: BTreeSet<EndpointId>,
@@ -197,7 +197,7 @@ impl Kernel {
             connection_limits: ConnectionLimits::default(),
             open_connections: OpenConnections::default(),
             history: History::new(state_dir, kernel.lookups.clone())?,
-            container_connections: 0,
+            container_connections: filter::ConnectionLimit::default(),
             netns_table: Rules::default(),
             services: ServiceTable::default(),
             host_table: Rules::default(),
@@ -349,7 +349,7 @@ struct Worker {
     connection_limits: ConnectionLimits,
     open_connections: OpenConnections,
     history: History,
-    container_connections: u32,
+    container_connections: filter::ConnectionLimit,
     netns_table: Rules,
     services: ServiceTable,
     host_table: Rules,
@@ -594,7 +594,7 @@ impl Worker {
     /// daemon has counted.
     fn read_counters(&mut self, view: &View, multicast: BTreeMap<UnmatchedFlow, u64>) {
         let netns = &self.weft_netns;
-        let max = self.container_connections;
+        let max = self.container_connections.connections;
         let recorded = self
             .history
             .update(netns, &self.host, view, multicast, seconds());

@@ -2,20 +2,41 @@
 
 use std::fs;
 
-const MAX_CONTAINER_CONNECTIONS: u32 = 8192;
+use weft_kernel::filter::ConnectionLimit;
+
+/// Limit of connections from which on the table has room for more DNS queries than connections. It
+/// is also the default if the table's size is unknown.
+const ROOMY_LIMIT: u32 = 8192;
+/// DNS queries per connection at that limit.
+const QUERY_FACTOR: u32 = 4;
 
 /// Returns the number of connections that one container may have open. Connection tracking must be
 /// loaded.
-pub fn container_connections() -> u32 {
+pub fn container_connections(configured: Option<u32>) -> ConnectionLimit {
     let table = fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_max");
-    share_of_table(table.ok().and_then(|text| text.trim().parse().ok()))
+    limit(
+        configured,
+        table.ok().and_then(|text| text.trim().parse().ok()),
+    )
 }
 
-/// A quarter, because a container may use it once for each IP version.
-fn share_of_table(entries: Option<u32>) -> u32 {
-    match entries {
-        None | Some(0) => MAX_CONTAINER_CONNECTIONS,
-        Some(entries) => (entries / 4).clamp(1, MAX_CONTAINER_CONNECTIONS),
+fn limit(configured: Option<u32>, table_entries: Option<u32>) -> ConnectionLimit {
+    // A quarter, because a container may use it once for each IP version.
+    let share = match table_entries {
+        None | Some(0) => ROOMY_LIMIT,
+        Some(entries) => (entries / 4).max(1),
+    };
+
+    let queries = match configured {
+        Some(connections @ ROOMY_LIMIT..) => connections.saturating_mul(QUERY_FACTOR),
+        Some(connections) => connections,
+        // Four times the share would be the whole table.
+        None if share >= ROOMY_LIMIT => share.max(ROOMY_LIMIT * QUERY_FACTOR),
+        None => share,
+    };
+    ConnectionLimit {
+        connections: configured.unwrap_or(share),
+        queries,
     }
 }
 
@@ -28,9 +49,26 @@ pub(crate) fn memory() -> u64 {
 mod tests {
     use super::*;
 
+    fn limits(configured: Option<u32>, table_entries: Option<u32>) -> [u32; 2] {
+        let limit = limit(configured, table_entries);
+        [limit.connections, limit.queries]
+    }
+
     #[test]
-    fn one_container_gets_a_part_of_a_small_table() {
-        let tables = [Some(7680), Some(262_144), Some(0), None];
-        assert_eq!(tables.map(share_of_table), [1920, 8192, 8192, 8192]);
+    fn default_limits_follow_the_size_of_the_table() {
+        assert_eq!(limits(None, Some(7680)), [1920, 1920]);
+        assert_eq!(limits(None, Some(65_536)), [16_384, 32_768]);
+        assert_eq!(limits(None, Some(262_144)), [65_536, 65_536]);
+        for unknown in [None, Some(0)] {
+            assert_eq!(limits(None, unknown), [8192, 32_768]);
+        }
+    }
+
+    #[test]
+    fn configured_limit_does_not_depend_on_the_table() {
+        let limits = |configured| limits(Some(configured), Some(262_144));
+        assert_eq!(limits(1024), [1024, 1024]);
+        assert_eq!(limits(16_384), [16_384, 65_536]);
+        assert_eq!(limits(u32::MAX), [u32::MAX, u32::MAX]);
     }
 }

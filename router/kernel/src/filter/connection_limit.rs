@@ -3,10 +3,10 @@
 //! others.
 //!
 //! To count an address's open connections, the kernel walks the list of those that it counted
-//! before. weft gives each address [`LISTS`] lists, which take its new connections in turn and
-//! share the limit. So a new connection only costs a walk of one sixteenth of the open ones: about
-//! 500 of 8,192. Other packets cost nothing, because chains of type `nat` only see the first packet
-//! of a connection. The lists fill unevenly, so each may exceed its share by an eighth.
+//! before. weft gives each address several lists, which take its new connections in turn and share
+//! the limit. So a new connection only costs a walk of a part of the open ones: about 500 of 8,192,
+//! or 1,000 of 65,536. Other packets cost nothing, because chains of type `nat` only see the first
+//! packet of a connection. The lists fill unevenly, so each may exceed its share by an eighth.
 //!
 //! Above the limit, only the excess is dropped. As soon as a connection ends, another one may be
 //! opened.
@@ -18,10 +18,11 @@ use weft_model::layout::VETH_PREFIX;
 use weft_model::nftables::{Family, Policy, SetKind, Table};
 use weft_model::rules;
 
-/// Number of lists per address.
-const LISTS: u32 = 16;
-/// The default limit of machines whose table is large enough.
-const FULL_LIMIT: u32 = 8192;
+/// Bounds of the number of lists per address. Each list in use is an element of a set.
+const MIN_LISTS: u32 = 16;
+const MAX_LISTS: u32 = 64;
+/// Intended number of connections in a full list.
+const LIST_LENGTH: u32 = 512;
 /// Maximum number of elements of each set.
 const SET_SIZE: u32 = 65_535;
 /// How long a container is reported after its last dropped connection.
@@ -31,18 +32,24 @@ const REPORTED: &str = "10s";
 /// IPv6.
 pub(crate) const CROWDED: [&str; 2] = ["base_crowded4", "base_crowded6"];
 
-/// Returns the chains and sets that limit each container to about `max` open connections, for
-/// weft's namespace.
-pub fn connection_limit_filter(max: u32) -> Table {
+/// Approximate limits of each container, for each IP version.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConnectionLimit {
+    pub connections: u32,
+    /// Tracked DNS queries over UDP.
+    pub queries: u32,
+}
+
+/// Returns the chains and sets that enforce the limit, for weft's namespace.
+pub fn connection_limit_filter(limit: ConnectionLimit) -> Table {
     let mut table = Table::default();
     for (Family { addr, .. }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
         table.dynamic_set(crowded, SetKind::Expiring(SET_SIZE, None), addr);
     }
 
-    let per_list = (max / LISTS * 9 / 8).max(1);
-    let rules = counting_rules(&mut table, "base_open", LISTS, per_list);
+    let rules = counting_rules(&mut table, "base_open", limit.connections);
     table.chain("base_opening", rules);
-    let rules = counting_rules(&mut table, "base_queries", query_lists(max), per_list);
+    let rules = counting_rules(&mut table, "base_queries", limit.queries);
     table.chain("base_querying", rules);
 
     let hook = "nat hook prerouting priority dstnat - 20";
@@ -54,14 +61,11 @@ pub fn connection_limit_filter(max: u32) -> Table {
     table
 }
 
-/// Returns the number of lists for a container's DNS queries. Machines with a small table have a
-/// lower limit, and no room for more queries than connections.
-fn query_lists(max: u32) -> u32 {
-    if max >= FULL_LIMIT { 4 * LISTS } else { LISTS }
-}
-
 /// Adds the sets with the lists. Returns the rules that count a new connection, or drop it.
-fn counting_rules(table: &mut Table, name: &str, lists: u32, per_list: u32) -> Vec<String> {
+fn counting_rules(table: &mut Table, name: &str, max: u32) -> Vec<String> {
+    let lists = (max / LIST_LENGTH).clamp(MIN_LISTS, MAX_LISTS);
+    let per_list = (max / lists * 9 / 8).max(1);
+
     let mut rules = rules!["meta mark set numgen inc mod {lists}"];
     for (Family { ip, version, addr }, crowded) in Family::BOTH.into_iter().zip(CROWDED) {
         let open = format!("{name}{version}");

@@ -104,3 +104,21 @@ fn queries_to_another_name_server_have_a_limit_of_their_own() {
     assert!((LIMIT / 2..LIMIT * 2).contains(&tracked), "{tracked}");
     client.ask("tcp", &format!("{to}:80")).ok();
 }
+
+#[test]
+fn default_limit_follows_the_size_of_the_connection_table() {
+    let lab = Lab::new("ingress");
+    let [host, outside] = lab.two();
+    host.up(&[]);
+    let client = host.serve("client", &[]);
+    let mut keeper = outside.spawn_tool("keep", &["keep", "81"]);
+    keeper.wait_for("ready", Duration::from_secs(10));
+
+    let size = host.run(&["cat", "/proc/sys/net/netfilter/nf_conntrack_max"]);
+    let size: usize = size.ok().trim().parse().unwrap();
+    let count = (size / 5).min(10_000).to_string();
+    let keep = format!("{}:81", outside.v4());
+    let mut crowd = client.spawn_tool(&host, "crowd", &["crowd", &keep, &count]);
+    crowd.wait_for("connected", Duration::from_secs(120));
+    assert_eq!(host.status()["warnings"], serde_json::json!([]));
+}

@@ -149,9 +149,8 @@ impl Joined {
         let publishing = PortServer::launch(&ports, &view, &runtime_ports).await;
         kernel.change(|inputs| {
             inputs.publishing = publishing;
-            inputs.container_connections = config
-                .container_connections
-                .unwrap_or_else(machine_size::container_connections);
+            inputs.container_connections =
+                machine_size::container_connections(config.container_connections);
             inputs.host_addrs = addresses(host);
             inputs.kube_proxy = config.options.kube_proxy;
             inputs.host_ports.clone_from(&config.allow_host);
