@@ -1,14 +1,16 @@
 //! The command of the DaemonSet in `examples/kubernetes`: runs the daemon, forms one cluster
 //! through a Secret, installs the CNI plugin, and lets the members follow Kubernetes' Nodes.
 //!
-//! The first node creates a cluster, and stores an invitation in the Secret. The API server accepts
-//! only one write for each version of the Secret, so the other nodes join the winner's cluster
-//! before they have pods. Members renew the invitation, so that it is valid and names live hosts.
-//! They also annotate their Nodes, because the Secret is deleted with the manifest.
+//! The first of the nodes that are easiest to reach creates a cluster, and stores an invitation in
+//! the Secret. The API server accepts only one write for each version of the Secret, so the other
+//! nodes join the winner's cluster before they have pods. Members renew the invitation, so that it
+//! is valid and names live hosts. They also annotate their Nodes, because the Secret is deleted
+//! with the manifest.
 
 mod daemon;
 mod departures;
 mod election;
+mod founder;
 mod nodes;
 mod plugin;
 mod range;

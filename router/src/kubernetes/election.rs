@@ -16,8 +16,9 @@ use super::secret::Entries;
 /// long to get into it.
 const RENEW_AFTER: u64 = 300;
 const INVITATION_TTL: u64 = 3600;
-/// How long a new node leaves an empty Secret to members that have not annotated their Nodes.
-const FOUNDING_DELAY: Duration = Duration::from_secs(20);
+/// How long a new node leaves an empty Secret to members that have not annotated their Nodes,
+/// and to Nodes that may still get a pod of weft.
+pub(super) const FOUNDING_DELAY: Duration = Duration::from_secs(20);
 
 /// This node and its cluster.
 pub(super) struct Own {

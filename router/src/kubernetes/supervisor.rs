@@ -19,7 +19,7 @@ use super::nodes::{self, MEMBER_ANNOTATION, Node, Pod};
 use super::secret::SecretClient;
 use super::settings::Settings;
 use super::succession::Succession;
-use super::{NodeArgs, range, readiness};
+use super::{NodeArgs, founder, range, readiness};
 use crate::client::ClientError;
 
 /// Pause after the daemon has ended. `weft reset` needs it to delete the state.
@@ -230,9 +230,36 @@ impl Supervisor<'_> {
         if !self.may_found(nodes.clone())? {
             return Ok(Next::Waiting);
         }
-        let range =
-            range::choose(&self.api, &nodes.unwrap_or_default(), self.settings.range).await?;
+        let nodes = nodes.unwrap_or_default();
+        if self.awaits_founder(&nodes).await? {
+            return Ok(Next::Waiting);
+        }
+        let range = range::choose(&self.api, &nodes, self.settings.range).await?;
         self.start_daemon(Start::Found(range)).await
+    }
+
+    /// Whether other nodes are better suited to create the cluster.
+    async fn awaits_founder(&mut self, nodes: &[Node]) -> Result<bool> {
+        let waited = self.waited();
+        let Some(own) = &self.args.node else {
+            return Ok(false);
+        };
+        let awaited = founder::awaited(&self.api, own, nodes, waited).await?;
+        if awaited.is_empty() {
+            return Ok(false);
+        }
+
+        readiness::refuse_pods(&format!(
+            "waiting for a node that is easier to reach to create the cluster: {}; check weft's \
+             pods there, or delete those Nodes if they will never start",
+            listed(&awaited)
+        ))?;
+        Ok(true)
+    }
+
+    /// Returns how long this node has found the Secret without an invitation.
+    fn waited(&mut self) -> Duration {
+        self.empty_since.get_or_insert_with(Instant::now).elapsed()
     }
 
     fn may_found(&mut self, mut nodes: Option<Vec<Node>>) -> Result<bool> {
@@ -240,8 +267,7 @@ impl Supervisor<'_> {
             nodes.retain(|node| Some(&node.id.name) != self.args.node.as_ref());
         }
 
-        let waited = self.empty_since.get_or_insert_with(Instant::now).elapsed();
-        let reason = match election::founding(nodes.as_deref(), waited) {
+        let reason = match election::founding(nodes.as_deref(), self.waited()) {
             Founding::Now => return Ok(true),
             Founding::Later => "waiting some seconds for an invitation from other nodes".to_owned(),
             Founding::Never(members) => format!(
