@@ -295,6 +295,7 @@ fn host_forward(table: &mut Table, view: &View, local: &LocalFacts, guard: &Guar
             &format!("iifname \"{HOST_VETH}\" "),
             "ct status dnat accept"
         ),
+        kube_proxy::overlay_node_ports(table, view, local),
         "ip saddr {range} jump base_from_cluster",
         "ip6 saddr {range6} counter drop",
         host_firewall::limits(table, &guard.protection),

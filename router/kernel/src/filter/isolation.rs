@@ -30,7 +30,7 @@ use weft_model::view::View;
 
 use self::permits::{End, Peers, PermitChains};
 use super::netns::claimed;
-use super::{address_sets, both, lookups};
+use super::{address_sets, both, kube_proxy, lookups};
 
 /// Returns the chains and sets for weft's namespace. There are none unless a pod is isolated.
 pub fn netns_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) -> Table {
@@ -74,6 +74,7 @@ pub fn host_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) ->
     let from_overlay = format!("iifname \"{HOST_VETH}\"");
     let to_overlay = format!("oifname \"{HOST_VETH}\"");
     let mut forward = Vec::new();
+    let mut masqueraded = None;
 
     if let Some(pods) = Isolated::add(&mut chains, Direction::Egress) {
         let exemptions = rules![
@@ -96,6 +97,8 @@ pub fn host_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) ->
     if let Some(pods) = Isolated::add(&mut chains, Direction::Ingress) {
         let rules = pods.rules(&mut table, view, Vec::new());
         table.chain("base_pods_in", rules);
+        masqueraded = kube_proxy::to_overlay_node_port(local)
+            .map(|condition| format!("{from_overlay} {to_overlay} {condition} goto base_pods_in"));
         forward.extend(rules![
             "{to_overlay} ct direction original ct status dnat goto base_pods_in",
             "{from_overlay} ct direction reply ct status dnat goto base_pods_in",
@@ -103,8 +106,9 @@ pub fn host_isolation(view: &View, local: &LocalFacts, isolation: &Isolation) ->
     }
 
     if !forward.is_empty() {
-        // Connections that kube-proxy sends back to the cluster are checked there.
-        let rules = rules!["{from_overlay} {to_overlay} accept", forward];
+        // Connections that kube-proxy sends back to the cluster are checked there, unless they lose
+        // their source.
+        let rules = rules![masqueraded, "{from_overlay} {to_overlay} accept", forward];
         let hook = "filter hook forward priority filter + 1";
         table.base_chain("base_pods_forward", hook, Policy::Accept, rules);
     }

@@ -11,11 +11,12 @@
 
 use weft_model::host::LocalFacts;
 use weft_model::layout::{HOST_VETH, HOST_VETH_FAR, THROUGH_HOST};
-use weft_model::nftables::{Family, Policy, SetKind, Table};
+use weft_model::nftables::{Family, Policy, SetKind, Table, anonymous};
+use weft_model::reach::networks_apart;
 use weft_model::rules;
 use weft_model::view::View;
 
-use super::{address_sets, both};
+use super::{address_sets, both, host_sets};
 
 /// Returns rules for packets from this host's containers, in either namespace. Without kube-proxy
 /// there are none.
@@ -78,6 +79,38 @@ pub(super) fn node_ports(table: &mut Table, view: &View, local: &LocalFacts) -> 
         "ip daddr @base_pods4 accept",
         "ip6 daddr @base_pods6 accept"
     ]
+}
+
+/// Matches the connections of other hosts and their containers to a NodePort at this host's overlay
+/// address. A Node behind NAT has no other address. The host masquerades these clients, like those
+/// at its other addresses.
+pub(super) fn to_overlay_node_port(local: &LocalFacts) -> Option<String> {
+    let host = local.host_ip.filter(|_| local.kube_proxy)?;
+    Some(format!(
+        "ct status dnat ct original ip daddr {host} ct original ip saddr != @base_local4"
+    ))
+}
+
+/// Returns the host's rules that accept these connections. Containers of closed networks are left
+/// out, because policies don't apply to the overlay address.
+pub(super) fn overlay_node_ports(
+    table: &mut Table,
+    view: &View,
+    local: &LocalFacts,
+) -> Vec<String> {
+    let Some(to_node_port) = to_overlay_node_port(local) else {
+        return Vec::new();
+    };
+
+    host_sets(table, view);
+    let networks = networks_apart(view).into_iter();
+    let open = networks.filter(|(network, _)| !network.is_closed());
+    let blocks: Vec<_> = open.flat_map(|(_, blocks)| blocks).collect();
+    let containers = (!blocks.is_empty()).then(|| anonymous(blocks));
+
+    let clients = containers.into_iter().chain(["@base_hosts4".to_owned()]);
+    let rule = |from| format!("iifname \"{HOST_VETH}\" {to_node_port} ip saddr {from} accept");
+    clients.map(rule).collect()
 }
 
 /// Returns the rules that let pods reach the programs of their own node. Its overlay address stays
