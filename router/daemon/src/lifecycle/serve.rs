@@ -200,6 +200,7 @@ fn spawn_cluster_tasks(
 ) {
     tasks.spawn(watch_view(daemon.clone()));
     tasks.spawn(daemon.externals.clone().watch());
+    tasks.spawn(daemon.names_inside.clone().watch(daemon.core.clone()));
     tasks.spawn(health::watch(daemon.services()));
     tasks.spawn(proxied::watch(
         daemon.publisher(),

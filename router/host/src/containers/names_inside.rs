@@ -1,6 +1,6 @@
 //! Resolves the cluster's names in containers that have their own name servers: a server in each
-//! such namespace ([`weft_dns::container`]), and rules there that redirect all DNS queries to it
-//! ([`DnsRedirect`]).
+//! such namespace ([`weft_dns::container`]), and rules there that redirect DNS queries to it
+//! ([`DnsRedirect`]). Those of pods are redirected only if weft needs to see them (`needed.rs`).
 //!
 //! ```text
 //! program --port 53, any server--> rules --> weft's socket --> the cluster's names
@@ -14,29 +14,37 @@
 //! A namespace exists as long as any process has a socket in it. So each is watched, and closed
 //! once only weft uses it.
 
+mod needed;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use nix::sys::socket::{SockType, getsockopt, sockopt};
 use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 use tracing::{debug, warn};
 use weft_dns::container::{self, Endpoints, OtherServers, Shared};
 use weft_dns::zone::Project;
 use weft_dns::{PendingQueries, Sockets, Upstreams, ViewSource};
-use weft_kernel::{DnsRedirect, ENGINE_RESOLVER, NetnsWorker, RedirectTarget, unredirected};
+use weft_kernel::{
+    DnsRedirect, ENGINE_RESOLVER, NetnsWorker, Queries, RedirectTarget, unredirected,
+};
 use weft_model::isolation::Direction;
+use weft_model::view::View;
 use weft_model::{EndpointId, Proto};
 
+use self::needed::Needed;
 use super::attachments::{Attachment, Attachments, Namespace};
 use super::private_names::PrivateNames;
+use crate::core_thread::Core;
 use crate::reconcile::thread::Kernel;
 use crate::system::in_netns::run_in_netns;
 use crate::system::service_manager;
@@ -45,6 +53,8 @@ use crate::system::service_manager;
 const PODMAN_DOMAIN: &str = ".dns.podman";
 /// Number of TCP connections that may wait to be accepted.
 const BACKLOG: i32 = 128;
+/// Pause after the kernel has refused to change a namespace's rules.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// All containers with such a server on this host.
 pub struct NamesInside {
@@ -58,11 +68,16 @@ pub struct NamesInside {
     kernel: Arc<OnceLock<Kernel>>,
     /// By the inode numbers of their namespaces.
     served: Arc<Mutex<BTreeMap<u64, Served>>>,
+    /// A namespace has got an endpoint.
+    added: Notify,
 }
 
 /// Server in one namespace. Removes its rules when dropped.
 struct Served {
     redirect: Arc<DnsRedirect>,
+    targets: Vec<RedirectTarget>,
+    /// `None` while the rules are those of the previous daemon.
+    queries: Option<Queries>,
     endpoints: Endpoints,
     _watch: JoinSet<()>,
     server: container::Server,
@@ -108,6 +123,7 @@ impl NamesInside {
             worker: NetnsWorker::start()
                 .context("can't start the thread for containers' namespaces")?,
             served: Arc::default(),
+            added: Notify::new(),
             hosts,
             kernel,
         })
@@ -124,13 +140,16 @@ impl NamesInside {
         let number = weft_kernel::netns_number(netns.as_fd())?;
         if let Some(served) = self.served.lock().await.get(&number) {
             served.endpoints.with(|ids| ids.insert(*endpoint));
+            self.added.notify_one();
             return Ok(());
         }
 
         let netns = Arc::new(netns.try_clone()?);
+        let ids = BTreeSet::from([*endpoint]);
+        let queries = Needed::new(&(self.view)()).queries(&ids);
         // Without the lock, because this takes a while with a hundred containers at once.
         let (sockets, redirect) =
-            run_in_netns(&self.worker, &netns, move || install(loopback)).await?;
+            run_in_netns(&self.worker, &netns, move || install(loopback, queries)).await?;
 
         let mut served = self.served.lock().await;
         match served.entry(number) {
@@ -139,11 +158,51 @@ impl NamesInside {
                 present.get().endpoints.with(|ids| ids.insert(*endpoint));
             }
             Entry::Vacant(entry) => {
-                let ids = BTreeSet::from([*endpoint]);
-                entry.insert(self.serve(number, netns, ids, sockets, redirect)?);
+                let new = entry.insert(self.serve(number, netns, ids, sockets, redirect)?);
+                new.queries = Some(queries);
             }
         }
+        self.added.notify_one();
         Ok(())
+    }
+
+    /// Keeps the redirected queries of all namespaces in line with the view.
+    pub async fn watch(self: Arc<Self>, core: Core) {
+        let mut views = core.watch();
+        loop {
+            let view = views.borrow_and_update().clone();
+            let mut has_failed = false;
+            if let Some(view) = view
+                && let Err(error) = self.select_queries(&view).await
+            {
+                warn!(%error, "can't change which DNS queries of a container weft gets");
+                has_failed = true;
+            }
+
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = self.added.notified() => {}
+                () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
+            }
+        }
+    }
+
+    /// Replaces the rules that are outdated. Returns the last error.
+    async fn select_queries(&self, view: &View) -> io::Result<()> {
+        let mut served = self.served.lock().await;
+        if served.is_empty() {
+            return Ok(());
+        }
+
+        let needed = Needed::new(view);
+        let mut outcome = Ok(());
+        for one in served.values_mut() {
+            let queries = one.endpoints.with(|ids| needed.queries(ids));
+            if let Err(error) = one.select(queries).await {
+                outcome = Err(error);
+            }
+        }
+        outcome
     }
 
     /// Like [`Self::begin`], but only logs errors.
@@ -290,6 +349,7 @@ impl NamesInside {
         redirect: DnsRedirect,
     ) -> io::Result<Served> {
         let redirect = Arc::new(redirect);
+        let targets = targets(&sockets)?;
         let endpoints = Endpoints::default();
         endpoints.with(|known| known.extend(ids));
 
@@ -322,6 +382,8 @@ impl NamesInside {
 
         let served = Served {
             redirect,
+            targets,
+            queries: None,
             endpoints,
             _watch: watch,
             server,
@@ -348,6 +410,15 @@ fn by_namespace(inherited: NamespaceSockets) -> BTreeMap<u64, NamespaceSockets> 
 }
 
 impl Served {
+    async fn select(&mut self, queries: Queries) -> io::Result<()> {
+        if self.queries != Some(queries) {
+            let (redirect, targets) = (self.redirect.clone(), self.targets.clone());
+            tokio::task::spawn_blocking(move || redirect.replace(&targets, queries)).await??;
+            self.queries = Some(queries);
+        }
+        Ok(())
+    }
+
     fn duplicate_sockets(&self) -> io::Result<NamespaceSockets> {
         let Sockets { udp, tcp } = self.server.sockets()?;
         let rules = (Purpose::Rules, self.redirect.socket()?);
@@ -395,20 +466,23 @@ impl Loopback {
 }
 
 /// Creates the sockets and then the rules that redirect to them, in the calling thread's namespace.
-fn install(loopback: Loopback) -> io::Result<(Sockets, DnsRedirect)> {
+fn install(loopback: Loopback, queries: Queries) -> io::Result<(Sockets, DnsRedirect)> {
     let mut sockets = Sockets::default();
     loopback.bind(Ipv4Addr::LOCALHOST.into(), &mut sockets)?;
     // Without IPv6 on loopback, no program queries over it.
     let _ = loopback.bind(Ipv6Addr::LOCALHOST.into(), &mut sockets);
 
+    let redirect = DnsRedirect::install(&targets(&sockets)?, queries)?;
+    Ok((sockets, redirect))
+}
+
+fn targets(sockets: &Sockets) -> io::Result<Vec<RedirectTarget>> {
     let udp = sockets.udp.iter().map(|s| (Proto::Udp, s.local_addr()));
     let tcp = sockets.tcp.iter().map(|s| (Proto::Tcp, s.local_addr()));
     let targets = udp
         .chain(tcp)
         .map(|(proto, at)| Ok(RedirectTarget { proto, at: at? }));
-    let targets = targets.collect::<io::Result<Vec<_>>>()?;
-    let redirect = DnsRedirect::install(&targets)?;
-    Ok((sockets, redirect))
+    targets.collect()
 }
 
 /// Forwards queries from a namespace to the server that the program addressed.

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use weft_kernel::{DnsRedirect, RedirectTarget, unredirected};
+use weft_kernel::{DnsRedirect, Queries, RedirectTarget, unredirected};
 use weft_model::Proto;
 
 use crate::lab::{eventually, on_a_host, sh, uninterrupted};
@@ -61,7 +61,7 @@ fn queries_are_redirected_and_their_original_server_is_known() {
             socket(Proto::Udp, v6.local_addr()),
             socket(Proto::Tcp, tcp.local_addr()),
         ];
-        let turn = DnsRedirect::install(&sockets).unwrap();
+        let turn = DnsRedirect::install(&sockets, Queries::All).unwrap();
         // A container engine's server on loopback, and servers that don't exist.
         for (server, here, socket) in [
             ("127.0.0.11:53", &v4, sockets[0]),
@@ -128,5 +128,68 @@ fn queries_are_redirected_and_their_original_server_is_known() {
         });
         let _program = Program::asks("127.0.0.11:53", "and now?");
         assert_eq!(hears(&engine).0, "and now?");
+    });
+}
+
+fn query(name: &str) -> Vec<u8> {
+    let mut query = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    for label in name.split('.') {
+        query.push(u8::try_from(label.len()).unwrap());
+        query.extend(label.bytes());
+    }
+    query.extend([0, 0, 1, 0, 1]);
+    query
+}
+
+#[test]
+fn each_query_of_one_socket_goes_where_its_name_belongs() {
+    on_a_host(|_| {
+        let (server, weft) = (bound("127.0.0.11:53"), bound("127.0.0.1:0"));
+        let sockets = [RedirectTarget {
+            proto: Proto::Udp,
+            at: weft.local_addr().unwrap(),
+        }];
+        let redirect = DnsRedirect::install(&sockets, Queries::Only("weft.internal")).unwrap();
+        let program = bound("0.0.0.0:0");
+        program.connect("127.0.0.11:53").unwrap();
+        let arrives = |name: &str, at: &UdpSocket| {
+            let (query, mut buffer) = (query(name), [0; 512]);
+            program.send(&query).unwrap();
+            let (length, client) = uninterrupted(|| at.recv_from(&mut buffer)).expect(name);
+            assert_eq!(buffer[..length], query, "{name}");
+            at.send_to(b"answer", client).unwrap();
+            assert_eq!(hears(&program).0, "answer", "{name}");
+        };
+
+        // Names of all lengths up to the maximum of 253 characters.
+        for length in 1..=239 {
+            let letter = |at| {
+                if at % 50 == 49 && at + 1 < length {
+                    '.'
+                } else {
+                    'a'
+                }
+            };
+            let labels: String = (0..length).map(letter).collect();
+            arrives(&format!("{labels}.weft.internal"), &weft);
+            let other = if length < 235 { &server } else { &weft };
+            arrives(&format!("{labels}.cluster.local"), other);
+        }
+        arrives("weft.internal", &weft);
+        arrives("Db.wEFt.InTeRnAl", &weft);
+        arrives("db.weft.internal.svc.cluster.local", &server);
+        arrives("db.myweft.internal", &server);
+        arrives("example.com", &server);
+
+        let heir = DnsRedirect::adopt(redirect.socket().unwrap()).unwrap();
+        heir.replace(&sockets, Queries::Except("cluster.local"))
+            .unwrap();
+        arrives("example.com", &weft);
+        arrives("db.weft.internal", &weft);
+        arrives("cluster.local.example.com", &weft);
+        arrives("db.svc.Cluster.Local", &server);
+
+        heir.replace(&sockets, Queries::All).unwrap();
+        arrives("db.svc.cluster.local", &weft);
     });
 }

@@ -9,6 +9,7 @@ pub(crate) mod model;
 pub(crate) mod nodes;
 mod outages;
 pub(crate) mod probes;
+mod queries;
 mod sites;
 
 use std::net::SocketAddr;

@@ -8,6 +8,13 @@
 //!
 //! weft's own queries carry a packet mark that exempts them, so they reach the server that the
 //! program had asked.
+//!
+//! Over UDP, only the selected [`Queries`] are redirected. The kernel translates all packets of a
+//! connection like its first one, but a program may send any query from one port. So each kind of
+//! query is tracked in a conntrack zone of its own. All TCP connections are redirected, because
+//! their first packet has no name.
+
+mod queries;
 
 use std::io;
 use std::net::{SocketAddr, TcpStream, UdpSocket};
@@ -17,13 +24,14 @@ use parking_lot::{Mutex, MutexGuard};
 use socket2::{Domain, Socket, Type};
 use weft_model::Proto;
 
+pub use self::queries::Queries;
 use crate::linux::netlink::conntrack;
 use crate::linux::netlink::nfnetlink::{Batch, TableFamily, open};
 use crate::linux::netlink::raw::{RawSocket, push};
 use crate::linux::nftables::encode::{
     ACCEPT, LOCAL_OUT, META_L4PROTO, META_MARK, META_NFPROTO, NETWORK_HEADER, NFPROTO_IPV4,
-    NFPROTO_IPV6, REG, TRANSPORT_HEADER, chain, expression, is_equal, is_meta, load, new_chain,
-    new_rule, new_table, numbers, payload, verdict,
+    NFPROTO_IPV6, REG, TRANSPORT_HEADER, chain, delete_rules, expression, is_equal, is_meta, jump,
+    load, new_chain, new_chain_without_hook, new_rule, new_table, numbers, payload, verdict,
 };
 
 const DNS: u16 = 53;
@@ -31,11 +39,19 @@ const DNS: u16 = 53;
 pub(super) const MARK: u32 = 0x7765_6674;
 const CHAIN: &str = "out";
 const APART: &str = "apart";
+const SELECT: &str = "select";
+const SELECTED: &str = "selected";
 /// Priority at which conntrack zones are assigned.
 const BEFORE_CONNTRACK: i32 = -300;
 /// `NFT_CT_ZONE`.
 const CT_ZONE: u32 = 17;
-const ZONE: u16 = 6783;
+/// `NFTA_CT_DREG`, `NFTA_CT_SREG`.
+const CT_DESTINATION: u16 = 1;
+const CT_SOURCE: u16 = 4;
+/// Zone of weft's own queries.
+const OWN_ZONE: u16 = 6783;
+/// Zone of the queries over UDP that are redirected.
+const SELECTED_ZONE: u16 = 6784;
 /// Comes before the chains of container engines, which redirect queries to their own servers at
 /// priority -100.
 const BEFORE_ENGINES: i32 = -100 - 10;
@@ -60,37 +76,28 @@ impl DnsRedirect {
     ///
     /// # Errors
     /// The kernel is older than Linux 5.12 or refuses the rules.
-    pub fn install(sockets: &[RedirectTarget]) -> io::Result<Self> {
+    pub fn install(sockets: &[RedirectTarget], queries: Queries) -> io::Result<Self> {
         let socket = open()?;
-        // Each table has a unique name, because the old and the new daemon may both have one during
-        // a handover.
-        let table = format!("weft_names_{}", socket.port()?);
+        let table = table_of(&socket)?;
         let mut batch = Batch::new(TableFamily::Inet);
         new_table(&mut batch, &table);
-
-        new_chain(
-            &mut batch,
-            &table,
-            chain(APART, "filter", LOCAL_OUT, BEFORE_CONNTRACK),
-        );
-        new_rule(&mut batch, &table, APART, &zone_rule());
-
-        let out = chain(CHAIN, "nat", LOCAL_OUT, BEFORE_ENGINES);
-        new_chain(&mut batch, &table, out);
-        for exempt in [is_meta(META_MARK, &MARK.to_ne_bytes()), is_link_local()] {
-            new_rule(
-                &mut batch,
-                &table,
-                CHAIN,
-                &[exempt, verdict(ACCEPT)].concat(),
-            );
-        }
-        for listener in sockets {
-            new_rule(&mut batch, &table, CHAIN, &redirect_rule(listener));
-        }
+        write_chains(&mut batch, &table, sockets, queries);
 
         socket.transact(&batch.finish())?;
         Ok(Self(Mutex::new(Some(socket))))
+    }
+
+    /// Replaces the rules in one step, also those of an earlier version. Does nothing once they are
+    /// removed.
+    pub fn replace(&self, sockets: &[RedirectTarget], queries: Queries) -> io::Result<()> {
+        let socket = self.lock();
+        let Some(socket) = socket.as_ref() else {
+            return Ok(());
+        };
+
+        let mut batch = Batch::new(TableFamily::Inet);
+        write_chains(&mut batch, &table_of(socket)?, sockets, queries);
+        socket.transact(&batch.finish())
     }
 
     /// Takes over the rules of another process, which has passed on its socket.
@@ -129,17 +136,63 @@ impl DnsRedirect {
     }
 }
 
-/// Builds the rule that tracks weft's own queries in a separate conntrack zone. Without it,
-/// connection tracking would remember that a port's queries are not redirected, and apply that to
-/// the next program that uses the same port. Replies are still matched.
-fn zone_rule() -> Vec<u8> {
-    let mut zone = numbers(&[(2, CT_ZONE), (4, REG)]);
-    // Only for the original direction.
+/// Each table has a unique name, because the old and the new daemon may both have one during a
+/// handover.
+fn table_of(socket: &RawSocket) -> io::Result<String> {
+    Ok(format!("weft_names_{}", socket.port()?))
+}
+
+/// Creates the chains that are missing, and replaces the rules of all.
+fn write_chains(batch: &mut Batch, table: &str, sockets: &[RedirectTarget], queries: Queries) {
+    let apart = chain(APART, "filter", LOCAL_OUT, BEFORE_CONNTRACK);
+    new_chain(batch, table, apart);
+    new_chain(batch, table, chain(CHAIN, "nat", LOCAL_OUT, BEFORE_ENGINES));
+    for name in [SELECT, SELECTED] {
+        new_chain_without_hook(batch, table, name);
+    }
+
+    let is_own = || is_meta(META_MARK, &MARK.to_ne_bytes());
+    let apart = vec![
+        [is_own(), set_zone(OWN_ZONE), verdict(ACCEPT)].concat(),
+        [is_query(Proto::Udp), jump(SELECT)].concat(),
+    ];
+    let exemptions = [is_own(), is_link_local()].map(|is| [is, verdict(ACCEPT)].concat());
+    let redirects = sockets.iter().map(redirect_rule);
+
+    for (name, rules) in [
+        (
+            SELECTED,
+            vec![[set_zone(SELECTED_ZONE), verdict(ACCEPT)].concat()],
+        ),
+        (SELECT, queries.rules(&jump(SELECTED))),
+        (APART, apart),
+        (CHAIN, exemptions.into_iter().chain(redirects).collect()),
+    ] {
+        delete_rules(batch, table, name, None);
+        for rule in rules {
+            new_rule(batch, table, name, &rule);
+        }
+    }
+}
+
+/// Tracks a query in a separate conntrack zone. Only the original direction has the zone, so
+/// replies are still matched.
+fn set_zone(zone: u16) -> Vec<u8> {
+    [load(&zone.to_ne_bytes()), original_zone(CT_SOURCE)].concat()
+}
+
+/// Builds the expression that writes or reads the zone of the original direction.
+fn original_zone(register_attribute: u16) -> Vec<u8> {
+    let mut zone = numbers(&[(2, CT_ZONE), (register_attribute, REG)]);
     push(&mut zone, 3, &[0]);
+    expression("ct", &zone)
+}
+
+fn is_query(proto: Proto) -> Vec<u8> {
     [
-        is_meta(META_MARK, &MARK.to_ne_bytes()),
-        load(&ZONE.to_ne_bytes()),
-        expression("ct", &zone),
+        is_meta(META_L4PROTO, &[proto.number()]),
+        payload(TRANSPORT_HEADER, 2, 2, REG),
+        is_equal(&DNS.to_be_bytes()),
     ]
     .concat()
 }
@@ -161,11 +214,18 @@ fn redirect_rule(socket: &RedirectTarget) -> Vec<u8> {
         SocketAddr::V4(_) => NFPROTO_IPV4,
         SocketAddr::V6(_) => NFPROTO_IPV6,
     };
+    let is_selected = match socket.proto {
+        Proto::Udp => [
+            original_zone(CT_DESTINATION),
+            is_equal(&SELECTED_ZONE.to_ne_bytes()),
+        ]
+        .concat(),
+        Proto::Tcp => Vec::new(),
+    };
     [
         is_meta(META_NFPROTO, &[version]),
-        is_meta(META_L4PROTO, &[socket.proto.number()]),
-        payload(TRANSPORT_HEADER, 2, 2, REG),
-        is_equal(&DNS.to_be_bytes()),
+        is_query(socket.proto),
+        is_selected,
         load(&socket.at.port().to_be_bytes()),
         expression("redir", &numbers(&[(1, REG), (3, TO_PORT)])),
     ]
