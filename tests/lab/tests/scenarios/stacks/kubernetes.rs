@@ -6,6 +6,7 @@ mod nat;
 mod network_policy;
 mod nodes;
 mod pods;
+mod queries;
 
 use serde_json::json;
 use weft_lab::{Host, Out};
@@ -53,7 +54,9 @@ fn one_manifest_makes_weft_the_pod_network() {
     pods::check_many_queries(&cluster);
     pods::check_host_ports(&cluster, &outside);
     pods::check_local_load_balancer(&cluster);
-    pods::check_restart(&cluster);
+    queries::check_stopped_daemon(&cluster);
+    queries::check_all_answered_during(&cluster, || pods::check_restart(&cluster));
+    queries::check_closed_port(&cluster);
     pods::check_namesakes(&cluster, &outside);
     check_pods(&cluster, 0, 1);
     check_policy(&cluster);

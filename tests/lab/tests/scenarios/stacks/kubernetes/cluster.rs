@@ -176,6 +176,14 @@ impl Cluster {
         self.apply(&json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec}).to_string());
     }
 
+    pub(super) fn network_policy(&self, name: &str, spec: &Value) {
+        let policy = json!({
+            "apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy",
+            "metadata": {"name": name}, "spec": spec,
+        });
+        self.apply(&policy.to_string());
+    }
+
     pub(super) fn address(&self, pod: &str) -> String {
         let get = || {
             self.kubectl(&format!("get pod {pod} -o jsonpath={{.status.podIP}}"))

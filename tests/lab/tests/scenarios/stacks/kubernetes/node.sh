@@ -59,7 +59,8 @@ resolvConf: ""
 clusterDomain: cluster.local
 clusterDNS: [$dns]
 END
-start() { systemd-run --quiet --same-dir --unit "$1" "$bin/$1" --kubeconfig config "${@:2}"; }
-start kubelet --config kubelet.yaml --node-ip "$address"
-start kube-proxy --conntrack-max-per-core 0 --conntrack-min 0 --conntrack-tcp-timeout-established 0s \
+start() { systemd-run --quiet --same-dir --unit "$1" -p "Restart=$2" "$bin/$1" --kubeconfig config "${@:3}"; }
+start kubelet no --config kubelet.yaml --node-ip "$address"
+# It ends when its Node gets another address.
+start kube-proxy always --conntrack-max-per-core 0 --conntrack-min 0 --conntrack-tcp-timeout-established 0s \
     --conntrack-tcp-timeout-close-wait 0s "${@:4}"
