@@ -55,8 +55,9 @@ fn one_manifest_makes_weft_the_pod_network() {
     pods::check_host_ports(&cluster, &outside);
     pods::check_local_load_balancer(&cluster);
     queries::check_stopped_daemon(&cluster);
-    queries::check_all_answered_during(&cluster, || pods::check_restart(&cluster));
+    queries::check_restart(&cluster);
     queries::check_closed_port(&cluster);
+    pods::check_restart(&cluster);
     pods::check_namesakes(&cluster, &outside);
     check_pods(&cluster, 0, 1);
     check_policy(&cluster);

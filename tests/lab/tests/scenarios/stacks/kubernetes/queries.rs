@@ -38,7 +38,7 @@ pub(super) fn check_stopped_daemon(cluster: &Cluster) {
     super::gets(cluster, "pod0", &cluster.address("pod1"), "pod1 ");
 }
 
-pub(super) fn check_all_answered_during(cluster: &Cluster, restart: impl FnOnce()) {
+pub(super) fn check_restart(cluster: &Cluster) {
     let client = busy(OF_KUBERNETES, COREDNS, 100);
     let repeat = format!("until [ -e /enough ]; do {client}; done; echo ended");
     run(
@@ -49,7 +49,13 @@ pub(super) fn check_all_answered_during(cluster: &Cluster, restart: impl FnOnce(
     let report = || run(cluster, "cat /queries").ok();
     cluster.wait("the queries run", || report().contains("rounds"));
 
-    restart();
+    let pid = || cluster.nodes[0].status()["pid"].clone();
+    let before = pid();
+    let restart = "-n kube-system rollout restart daemonset weft";
+    cluster.kubectl(restart).ok();
+    cluster.wait_for_rollout();
+    assert_ne!(pid(), before);
+
     run(cluster, "sh -c ': >/enough'").ok();
     cluster.wait("the queries end", || report().contains("ended"));
     let report = report();
