@@ -46,7 +46,12 @@ impl<'a> Needed<'a> {
             return Queries::All;
         }
 
-        // A policy refuses outside names, records them, or opens their addresses.
+        // If the filter rejects a query for the search path, the pod's resolver gives up.
+        if own().any(|e| self.view.closed_network(e.ip).is_some()) {
+            return Queries::All;
+        }
+
+        // A policy that is being watched records outside names.
         let mut networks = self.view.networks.iter();
         let has_policy = networks.any(|n| n.has_policy() && own().any(|e| n.contains(e.ip)));
         if !has_policy && !self.has_named_target {
@@ -97,16 +102,17 @@ mod tests {
     }
 
     #[test]
-    fn weft_sees_a_pod_s_queries_for_kubernetes_only_if_a_rule_has_such_a_name() {
+    fn weft_sees_a_pod_s_queries_for_kubernetes_only_if_a_policy_concerns_them() {
         use PolicyMode::{Enforce, Off, Watch};
         let outside = Queries::Except(KUBERNETES_DOMAIN);
         for (policies, rule_to, expected) in [
             ([Off, Off], "example.com", Queries::Only(DOMAIN)),
             ([Off, Enforce], "*.cluster.local", Queries::Only(DOMAIN)),
             ([Watch, Off], "example.com", outside),
-            ([Enforce, Off], "mycluster.local", outside),
-            ([Enforce, Off], "*.cluster.local", Queries::All),
-            ([Enforce, Off], "db.shop.svc.cluster.local", Queries::All),
+            ([Watch, Off], "mycluster.local", outside),
+            ([Watch, Off], "*.cluster.local", Queries::All),
+            ([Watch, Off], "db.shop.svc.cluster.local", Queries::All),
+            ([Enforce, Off], "example.com", Queries::All),
         ] {
             let view = view(policies, rule_to);
             let queries = |id| Needed::new(&view).queries(&BTreeSet::from([id]));
