@@ -38,11 +38,12 @@ const DNS: u16 = 53;
 /// Mark of packets that are not redirected: "weft" in ASCII.
 pub(super) const MARK: u32 = 0x7765_6674;
 const CHAIN: &str = "out";
-const APART: &str = "apart";
+/// Version 0.5.0 has a chain `apart` with another priority, which can't be changed. It does no harm.
+const ZONES: &str = "zones";
 const SELECT: &str = "select";
 const SELECTED: &str = "selected";
-/// Priority at which conntrack zones are assigned.
-const BEFORE_CONNTRACK: i32 = -300;
+/// The first zone that a packet gets is final. Istio assigns its own at priority -300.
+const BEFORE_OTHER_ZONES: i32 = -300 - 10;
 /// `NFT_CT_ZONE`.
 const CT_ZONE: u32 = 17;
 /// `NFTA_CT_DREG`, `NFTA_CT_SREG`.
@@ -144,15 +145,15 @@ fn table_of(socket: &RawSocket) -> io::Result<String> {
 
 /// Creates the chains that are missing, and replaces the rules of all.
 fn write_chains(batch: &mut Batch, table: &str, sockets: &[RedirectTarget], queries: Queries) {
-    let apart = chain(APART, "filter", LOCAL_OUT, BEFORE_CONNTRACK);
-    new_chain(batch, table, apart);
+    let zones = chain(ZONES, "filter", LOCAL_OUT, BEFORE_OTHER_ZONES);
+    new_chain(batch, table, zones);
     new_chain(batch, table, chain(CHAIN, "nat", LOCAL_OUT, BEFORE_ENGINES));
     for name in [SELECT, SELECTED] {
         new_chain_without_hook(batch, table, name);
     }
 
     let is_own = || is_meta(META_MARK, &MARK.to_ne_bytes());
-    let apart = vec![
+    let zones = vec![
         [is_own(), set_zone(OWN_ZONE), verdict(ACCEPT)].concat(),
         [is_query(Proto::Udp), jump(SELECT)].concat(),
     ];
@@ -165,7 +166,7 @@ fn write_chains(batch: &mut Batch, table: &str, sockets: &[RedirectTarget], quer
             vec![[set_zone(SELECTED_ZONE), verdict(ACCEPT)].concat()],
         ),
         (SELECT, queries.rules(&jump(SELECTED))),
-        (APART, apart),
+        (ZONES, zones),
         (CHAIN, exemptions.into_iter().chain(redirects).collect()),
     ] {
         delete_rules(batch, table, name, None);

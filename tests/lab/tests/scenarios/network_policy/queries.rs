@@ -27,6 +27,12 @@ fn pod_resolves_without_the_daemon_unless_weft_needs_the_name() {
     let pod = nodes.pod(0, "x/a");
     let own = pod.addresses[0].to_string();
 
+    // A sidecar that captures DNS gives the queries a zone.
+    pod.sandbox.netns.nft(
+        "table ip sidecar { chain out { type filter hook output priority raw; \
+         udp dport 53 ct original zone set 1; }; }",
+    );
+
     let while_stopped = |name: &str| {
         let pid = host.status()["pid"].to_string();
         host.run(&["kill", "-STOP", &pid]).ok();
