@@ -21,17 +21,16 @@ pub fn container_connections(configured: Option<u32>) -> ConnectionLimit {
 }
 
 fn limit(configured: Option<u32>, table_entries: Option<u32>) -> ConnectionLimit {
-    // A quarter, because a container may use it once for each IP version.
+    // A container may use its share once for each IP version, and again for DNS queries.
     let share = match table_entries {
         None | Some(0) => ROOMY_LIMIT,
-        Some(entries) => (entries / 4).max(1),
+        Some(entries) => (entries / 4).clamp(1, ROOMY_LIMIT).max(entries / 8),
     };
 
     let queries = match configured {
         Some(connections @ ROOMY_LIMIT..) => connections.saturating_mul(QUERY_FACTOR),
         Some(connections) => connections,
-        // Four times the share would be the whole table.
-        None if share >= ROOMY_LIMIT => share.max(ROOMY_LIMIT * QUERY_FACTOR),
+        None if share >= ROOMY_LIMIT => ROOMY_LIMIT * QUERY_FACTOR,
         None => share,
     };
     ConnectionLimit {
@@ -57,8 +56,8 @@ mod tests {
     #[test]
     fn default_limits_follow_the_size_of_the_table() {
         assert_eq!(limits(None, Some(7680)), [1920, 1920]);
-        assert_eq!(limits(None, Some(65_536)), [16_384, 32_768]);
-        assert_eq!(limits(None, Some(262_144)), [65_536, 65_536]);
+        assert_eq!(limits(None, Some(65_536)), [8192, 32_768]);
+        assert_eq!(limits(None, Some(262_144)), [32_768, 32_768]);
         for unknown in [None, Some(0)] {
             assert_eq!(limits(None, unknown), [8192, 32_768]);
         }

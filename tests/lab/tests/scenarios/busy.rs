@@ -116,7 +116,7 @@ fn default_limit_follows_the_size_of_the_connection_table() {
 
     let size = host.run(&["cat", "/proc/sys/net/netfilter/nf_conntrack_max"]);
     let size: usize = size.ok().trim().parse().unwrap();
-    let count = (size / 5).min(10_000).to_string();
+    let count = (size / 10).min(10_000).to_string();
     let keep = format!("{}:81", outside.v4());
     let mut crowd = client.spawn_tool(&host, "crowd", &["crowd", &keep, &count]);
     crowd.wait_for("connected", Duration::from_secs(120));
