@@ -188,7 +188,9 @@ fn check_theft(cluster: &Cluster) {
     });
 
     while_banned(cluster, || {
-        let report = cluster.nodes[0].sh("weft node rm n2 --stolen").ok();
+        // A member that was removed before has the same name.
+        let remove = format!("weft node rm {} --stolen", key.as_str().unwrap());
+        let report = cluster.nodes[0].sh(&remove).ok();
         assert!(report.contains(&format!("{BAN}=true")), "{report}");
         let empty = "-n kube-system patch secret weft --type merge -p '{\"data\": null}'";
         cluster.kubectl(empty).ok();
