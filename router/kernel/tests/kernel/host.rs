@@ -247,10 +247,9 @@ fn only_a_masqueraded_bridge_shows_that_an_engine_needs_ipv6_forwarding() {
             lab.bring_up();
 
             sh("ip link add br0 up type bridge; ip addr add fd07::1/64 dev br0 nodad");
-            sh(
-                "nft 'table ip6 engine { chain pass { type filter hook forward priority 0; }; \
-                chain out { type nat hook postrouting priority 100; }; }'",
-            );
+            sh("nft add table ip6 engine");
+            sh("nft 'add chain ip6 engine pass { type filter hook forward priority 0; }'");
+            sh("nft 'add chain ip6 engine out { type nat hook postrouting priority 100; }'");
             sh("nft add rule ip6 engine out ip6 saddr fd07::/64 ip6 daddr fd08::/64 accept");
             if is_masqueraded {
                 sh("nft add rule ip6 engine out ip6 saddr fd07::/64 masquerade");
