@@ -168,6 +168,29 @@ fn machines_without_weft_learn_that_a_client_was_detached() {
 }
 
 #[test]
+fn a_machine_learns_of_a_client_whose_address_is_taken_at_once() {
+    let lab = Lab::new("ends-reuse");
+    let hosts = lab.pair();
+    let db = lab.client("db", hosts[0].subnet());
+    let _server = serve(&db);
+    let to = format!("{}:80", db.v4());
+
+    let mut idle = Idle::new(&lab);
+    for successor in &hosts {
+        let name = successor.name();
+        let old = hosts[0].serve(&format!("old-{name}"), &[]);
+        idle.connect(&old, &hosts[0], &to);
+        let before = established(&db);
+
+        weft(&hosts[0], &format!("detach {}", old.name())).ok();
+        let _new = successor.serve_with(&format!("new-{name}"), &["--ip", &old.ip().to_string()]);
+        lab.wait("the server learns of the end", 20, || {
+            established(&db) == before - 1
+        });
+    }
+}
+
+#[test]
 fn a_server_learns_of_an_end_that_its_daemon_has_missed() {
     let lab = Lab::new("ends-missed");
     let [h1, h2] = lab.pair();

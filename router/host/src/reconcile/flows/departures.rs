@@ -3,7 +3,7 @@
 //! host may have been removed. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use weft_kernel::{TcpEnd, TcpLink};
@@ -81,23 +81,32 @@ struct Search {
     due: Instant,
     /// Each end with the address of the other one.
     found: Vec<(TcpEnd, Ipv4Addr)>,
+    /// Server and client of the connections that this host had tracked for an ended client.
+    deleted: BTreeSet<(SocketAddr, SocketAddr)>,
 }
 
 /// How the remaining ends are notified.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Notices {
-    /// Nobody has the other end's address, so weft must send the reset.
+    /// Nobody else can send the reset, so weft does.
     pub(super) reset: Vec<TcpEnd>,
     /// The address is in use again. Its endpoint resets the connections that it doesn't know.
     pub(super) probe: Vec<TcpEnd>,
 }
 
 impl Survivors {
-    pub(super) fn add(&mut self, found: Vec<(TcpEnd, Ipv4Addr)>, now: Instant) {
+    pub(super) fn add(
+        &mut self,
+        found: Vec<(TcpEnd, Ipv4Addr)>,
+        deleted: &[Tracked],
+        now: Instant,
+    ) {
         if !found.is_empty() {
+            let deleted = deleted.iter().map(|f| (f.translated_to, f.translated_from));
             self.0.push_back(Search {
                 due: now + GRACE,
                 found,
+                deleted: deleted.collect(),
             });
         }
     }
@@ -106,15 +115,18 @@ impl Survivors {
     pub(super) fn take_due(&mut self, view: &View, now: Instant) -> Notices {
         let count = self.0.partition_point(|search| search.due <= now);
         let mut notices = Notices::default();
-        for Search { found, .. } in self.0.drain(..count) {
+        for Search { found, deleted, .. } in self.0.drain(..count) {
             // That includes a stopped container, because it runs again before its record says so.
             let in_use: BTreeSet<Ipv4Addr> = view.known_endpoints().map(|e| e.ip).collect();
             for (end, other) in found {
                 if !in_use.contains(&other) {
                     notices.reset.push(end);
                 } else if end.link != TcpLink::HostServer {
-                    // The probe for a server outside is a SYN, and the connection may be a new one.
                     notices.probe.push(end);
+                } else if deleted.contains(&(end.here, end.there)) {
+                    // No answer of a server outside would reach the new endpoint. Its other
+                    // connections with this address may be new ones.
+                    notices.reset.push(end);
                 }
             }
         }
@@ -194,7 +206,7 @@ mod tests {
         let is_reset = |later: &View| {
             let start = Instant::now();
             let mut survivors = Survivors::default();
-            survivors.add(vec![(end, IP)], start);
+            survivors.add(vec![(end, IP)], &[], start);
             assert_eq!(survivors.take_due(later, start), Notices::default());
 
             let Notices { reset, probe } = survivors.take_due(later, start + GRACE);

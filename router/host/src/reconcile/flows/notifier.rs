@@ -154,8 +154,8 @@ impl Worker {
         };
 
         let now = Instant::now();
+        self.survivors.add(found, deleted, now);
         self.departures = Departures::default();
-        self.survivors.add(found, now);
         self.next_search = now + ((now - begun) * SEARCH_PAUSE_FACTOR).min(MAX_SEARCH_PAUSE);
     }
 
