@@ -191,6 +191,38 @@ fn a_machine_learns_of_a_client_whose_address_is_taken_at_once() {
 }
 
 #[test]
+fn servers_learn_that_a_lan_was_detached_and_published_ports_stay() {
+    let lab = Lab::new("ends-lan");
+    let hosts = lab.pair();
+    let gateway = &hosts[0];
+    let pc = lab.client("pc", gateway.subnet());
+    let servers = hosts
+        .each_ref()
+        .map(|host| host.serve(&format!("on-{}", host.name()), &[]));
+    let public = hosts[1].serve_with("public", &["-p", "8080:80"]);
+    attach(gateway, &format!("--lan {}/32 --name office", pc.v4()));
+    pc.command(&format!("ip route add 10.32.0.0/12 via {}", gateway.v4()))
+        .ok();
+
+    let mut idle = Idle::new(&lab);
+    idle.connect_machine(&pc, &format!("{}:8080", gateway.v4()));
+    for server in &servers {
+        idle.connect_machine(&pc, &direct(server)[0]);
+        idle.connect_machine(&pc, &service(gateway, server.name())[0]);
+    }
+    let published = format!("{}:8080", gateway.v4());
+    let talking = pc.spawn_tool("hold", &["hold", &published]);
+    weft_lab::wait_for_answers(&lab, &talking);
+
+    weft(gateway, "detach office").ok();
+    lab.wait("the servers learn of the end", 10, || {
+        servers.iter().all(|server| established(server) == 0)
+    });
+    weft_lab::wait_for_answers(&lab, &talking);
+    assert_eq!(established(&public), 2);
+}
+
+#[test]
 fn a_server_learns_of_an_end_that_its_daemon_has_missed() {
     let lab = Lab::new("ends-missed");
     let [h1, h2] = lab.pair();

@@ -6,9 +6,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use ipnet::IpNet;
 use weft_kernel::{TcpEnd, TcpLink};
 use weft_model::host::Tracked;
 use weft_model::objects::Endpoint;
+use weft_model::owner::Via;
 use weft_model::view::View;
 
 /// Time from finding a connection to its reset. A new endpoint may have the address already, and
@@ -23,6 +25,17 @@ pub(crate) struct Departures {
     pub(super) addresses: BTreeSet<Ipv4Addr>,
     /// Connections that connection tracking no longer shows.
     pub(super) deleted: Vec<Tracked>,
+    subnets: Vec<Subnet>,
+}
+
+/// A subnet of an ended LAN. Its machines have connected with their own addresses.
+#[derive(Clone, Debug)]
+struct Subnet {
+    net: IpNet,
+    /// The way from its gateway, which tells it from the same subnet at another site.
+    via: Via,
+    /// Address of the LAN's endpoint.
+    lan: Ipv4Addr,
 }
 
 impl Departures {
@@ -34,14 +47,16 @@ impl Departures {
             None => true,
         };
 
-        // The connections of targets and LANs may continue through another gateway.
-        let ended = before
-            .known_endpoints()
-            .filter(|e| !e.is_outside() && !e.is_lan())
-            .filter(has_ended);
+        // The connections of a target may continue through another gateway.
+        let endpoints = before.known_endpoints().filter(|e| !e.is_outside());
+        let ended: Vec<&Endpoint> = endpoints.filter(has_ended).collect();
+        let lans = ended.iter().filter(|e| e.is_lan());
         Self {
-            addresses: ended.map(|e| e.ip).collect(),
+            addresses: ended.iter().map(|e| e.ip).collect(),
             deleted: Vec::new(),
+            subnets: lans
+                .flat_map(|lan| lost_subnets(lan, before, now))
+                .collect(),
         }
     }
 
@@ -59,13 +74,43 @@ impl Departures {
         }
     }
 
+    /// Returns the ended LAN that a flow in weft's namespace came from.
+    pub(super) fn lan_of(&self, flow: &Tracked) -> Option<Ipv4Addr> {
+        let mut subnets = self.subnets.iter();
+        let found = subnets.find(|s| s.via == flow.via && s.net.contains(&flow.client.ip()));
+        Some(found?.lan)
+    }
+
     pub(super) fn merge(&mut self, other: Self) {
+        self.subnets.extend(other.subnets);
         self.add(other.addresses, other.deleted);
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.addresses.is_empty()
     }
+}
+
+/// Returns the subnets of an ended LAN whose machines can't continue through another gateway.
+fn lost_subnets(lan: &Endpoint, before: &View, now: &View) -> Vec<Subnet> {
+    let via = match before.member(&lan.node) {
+        _ if lan.node == before.me => Via::Host,
+        Some(gateway) => Via::Peer(gateway.number),
+        None => return Vec::new(),
+    };
+
+    let has_gateway = |net: &IpNet| {
+        let others = now.known_endpoints().filter(|e| e.network == lan.network);
+        let mut subnets = others.flat_map(Endpoint::subnets);
+        subnets.any(|other| other.contains(net) || net.contains(other))
+    };
+    let lost = lan.subnets().iter().filter(|net| !has_gateway(net));
+    lost.map(|&net| Subnet {
+        net,
+        via,
+        lan: lan.ip,
+    })
+    .collect()
 }
 
 /// A stopped container keeps only its address.
@@ -140,8 +185,9 @@ impl Survivors {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::objects::External;
     use weft_model::view::Away;
-    use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
+    use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId, PeerNumber, Proto};
 
     use super::*;
 
@@ -194,6 +240,38 @@ mod tests {
         assert!(!ends(&before, &before));
         assert!(!ends(&before, &away(false)));
         assert!(!ends(&view(&[stopped(1)]), &view(&[stopped(1)])));
+    }
+
+    #[test]
+    fn a_lan_s_machines_end_with_their_last_gateway_and_not_with_another_site() {
+        let lan = |id: u8, host: u8| {
+            let mut lan = Endpoint {
+                node: NodeId([host; 32]),
+                ..running(id)
+            };
+            lan.set_external(Some(&External::Lan(vec![
+                "192.168.1.0/24".parse().unwrap(),
+            ])));
+            lan
+        };
+        let client = SocketAddr::from(([192, 168, 1, 9], 4000));
+        let server = SocketAddr::from(([10, 32, 0, 2], 80));
+        let ended = |now: &[Endpoint], via| {
+            Departures::between(&view(&[lan(1, 1)]), &view(now)).lan_of(&Tracked {
+                proto: Proto::Tcp,
+                client,
+                to: server,
+                translated_to: server,
+                translated_from: client,
+                phase: None,
+                via,
+            })
+        };
+
+        assert_eq!(ended(&[], Via::Host), Some(IP));
+        assert_eq!(ended(&[], Via::Peer(PeerNumber(1))), None);
+        assert_eq!(ended(&[lan(1, 1)], Via::Host), None);
+        assert_eq!(ended(&[lan(2, 2)], Via::Host), None);
     }
 
     #[test]

@@ -13,10 +13,11 @@ use std::os::fd::AsFd;
 use weft_kernel::{Host, KernelError, TcpEnd, TcpFlow, TcpLink, WeftNetns, tcp_established_here};
 use weft_model::Proto;
 use weft_model::host::{TcpPhase, Tracked};
-use weft_model::objects::Endpoint;
+use weft_model::objects::{Endpoint, Span};
 use weft_model::owner::Via;
 use weft_model::view::View;
 
+use super::departures::Departures;
 use crate::reconcile::namespaces::Namespaces;
 
 /// Handles that are needed to read the connections.
@@ -27,21 +28,21 @@ pub(super) struct Sources<'a> {
 }
 
 impl Sources<'_> {
-    /// Returns the local ends of the established connections with these addresses, each with that
-    /// address. `deleted`: connections that are no longer tracked.
+    /// Returns the local ends of the established connections with these endpoints, each with
+    /// the endpoint's address.
     pub(super) fn connected_with(
         &self,
         view: &View,
-        addresses: &BTreeSet<Ipv4Addr>,
-        deleted: &[Tracked],
+        departures: &Departures,
     ) -> Result<Vec<(TcpEnd, Ipv4Addr)>, KernelError> {
         let among = |end: SocketAddr| {
             let ip = view.overlay_ip(end.ip());
-            ip.filter(|ip| addresses.contains(ip))
+            ip.filter(|ip| departures.addresses.contains(ip))
         };
 
         let mut tracked = self.netns.flows(Proto::Tcp)?;
-        tracked.extend(deleted);
+        let of_lans = servers_of_lans(view, departures, &tracked);
+        tracked.extend(&departures.deleted);
         tracked.retain(|flow| {
             is_established(flow) && among(flow.client).or(among(flow.translated_to)).is_some()
         });
@@ -74,7 +75,7 @@ impl Sources<'_> {
             .filter_map(|(end, other)| Some((end?, among(other)?)))
             .map(|(end, other)| ((end.here, end.there), (end, other)))
             .collect();
-        Ok(found.into_values().collect())
+        Ok(found.into_values().chain(of_lans).collect())
     }
 
     /// A container whose namespace can't be read has ended.
@@ -86,6 +87,32 @@ impl Sources<'_> {
         });
         sockets.flatten().collect()
     }
+}
+
+/// Returns the local servers of the machines of ended LANs, each with the LAN's address.
+fn servers_of_lans(
+    view: &View,
+    departures: &Departures,
+    tracked: &[Tracked],
+) -> Vec<(TcpEnd, Ipv4Addr)> {
+    // These machines remain clients of published ports, and this host can't tell by which address
+    // they came.
+    let is_published = |server: &Endpoint, port| {
+        view.publishing().any(|service| {
+            let mut published = service.spec.published();
+            published.any(|(_, to)| Span::new(to.proto, to.target, to.count).has(Proto::Tcp, port))
+                && service.selects(server)
+        })
+    };
+
+    let established = tracked.iter().filter(|flow| is_established(flow));
+    let ends = established.filter_map(|flow| {
+        let lan = departures.lan_of(flow)?;
+        let server = own_endpoint(view, flow.translated_to)?;
+        let end = server_end(view, flow)?;
+        (!is_published(server, end.here.port())).then_some((end, lan))
+    });
+    ends.collect()
 }
 
 /// Replaces the flows that the host translates back into the cluster by the host's entries, which

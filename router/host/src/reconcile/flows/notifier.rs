@@ -8,7 +8,6 @@
 //! a host returns --> find the local ends --> probe
 //! ```
 
-use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -147,24 +146,19 @@ impl Worker {
             return;
         }
 
-        let Departures { addresses, deleted } = &self.departures;
-        let Some(found) = self.search(addresses, deleted) else {
+        let Some(found) = self.search(&self.departures) else {
             self.next_search = Instant::now() + MAX_SEARCH_PAUSE;
             return;
         };
 
         let now = Instant::now();
-        self.survivors.add(found, deleted, now);
+        self.survivors.add(found, &self.departures.deleted, now);
         self.departures = Departures::default();
         self.next_search = now + ((now - begun) * SEARCH_PAUSE_FACTOR).min(MAX_SEARCH_PAUSE);
     }
 
     /// Returns `None` if the connections can't be read now.
-    fn search(
-        &self,
-        addresses: &BTreeSet<Ipv4Addr>,
-        deleted: &[Tracked],
-    ) -> Option<Vec<(TcpEnd, Ipv4Addr)>> {
+    fn search(&self, departures: &Departures) -> Option<Vec<(TcpEnd, Ipv4Addr)>> {
         let containers = self.containers.as_ref()?.upgrade()?;
         let sources = Sources {
             netns: &self.netns,
@@ -172,7 +166,7 @@ impl Worker {
             containers: &*containers,
         };
         sources
-            .connected_with(&self.view, addresses, deleted)
+            .connected_with(&self.view, departures)
             .inspect_err(|error| warn!(%error, "can't search for broken connections"))
             .ok()
     }
@@ -201,7 +195,9 @@ impl Worker {
 
         let endpoints = self.view.endpoints.iter();
         let addresses = endpoints.filter(|e| hosts.contains(&e.node)).map(|e| e.ip);
-        let found = self.search(&addresses.collect(), &[]).unwrap_or_default();
+        let mut absent = Departures::default();
+        absent.add(addresses, Vec::new());
+        let found = self.search(&absent).unwrap_or_default();
         // Most of these connections work, and a firewall outside may not expect a second handshake.
         let ends = found.into_iter().map(|(end, _)| end);
         let ends: Vec<TcpEnd> = ends
