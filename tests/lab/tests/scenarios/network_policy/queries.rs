@@ -79,7 +79,9 @@ fn unanswered(server: Ipv4Addr, ports: [u16; 2], queries: u32) -> [u32; 2] {
     let mut lost = [0; 2];
     let mut sent = 0;
     while sent < queries || !waiting.is_empty() {
-        while sent < queries && begun.elapsed() > Duration::from_secs(1) * sent / 800 {
+        // A thread that has fallen behind must also close sockets.
+        let last = queries.min(sent + 50);
+        while sent < last && begun.elapsed() > Duration::from_secs(1) * sent / 800 {
             for (place, port) in ports.into_iter().enumerate() {
                 let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).unwrap();
                 socket.set_nonblocking(true).unwrap();
@@ -103,7 +105,7 @@ fn unanswered(server: Ipv4Addr, ports: [u16; 2], queries: u32) -> [u32; 2] {
 #[test]
 #[ignore = "a measurement"]
 fn measure_queries_lost_beside_busy_loops() {
-    const QUERIES: u32 = 12_000;
+    const QUERIES: u32 = 4000;
     let nodes = Nodes::stopped("busy-queries");
     let host = &nodes.hosts[0];
     let machine = nodes.lab.client("resolver", host.subnet());
@@ -122,7 +124,9 @@ fn measure_queries_lost_beside_busy_loops() {
     let _loops = Vec::from_iter((0..20).map(|n| host.spawn(&format!("loop{n}"), &spin)));
     for _ in 0..3 {
         let ask = || unanswered(machine.v4(), ports, QUERIES);
+        let begun = Instant::now();
         let lost = weft_kernel::inside(netns.as_fd(), ask).unwrap();
-        println!("lost of {QUERIES} at the ports {ports:?}: {lost:?}");
+        let took = begun.elapsed();
+        println!("lost of {QUERIES} in {took:.1?} at the ports {ports:?}: {lost:?}");
     }
 }
