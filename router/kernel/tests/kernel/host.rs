@@ -249,10 +249,10 @@ fn only_a_masqueraded_bridge_shows_that_an_engine_needs_ipv6_forwarding() {
             sh("ip link add br0 up type bridge; ip addr add fd07::1/64 dev br0 nodad");
             sh("nft add table ip6 engine");
             sh("nft 'add chain ip6 engine pass { type filter hook forward priority 0; }'");
-            sh("nft 'add chain ip6 engine out { type nat hook postrouting priority 100; }'");
-            sh("nft add rule ip6 engine out ip6 saddr fd07::/64 ip6 daddr fd08::/64 accept");
+            sh("nft 'add chain ip6 engine leaving { type nat hook postrouting priority 100; }'");
+            sh("nft add rule ip6 engine leaving ip6 saddr fd07::/64 ip6 daddr fd08::/64 accept");
             if is_masqueraded {
-                sh("nft add rule ip6 engine out ip6 saddr fd07::/64 masquerade");
+                sh("nft add rule ip6 engine leaving ip6 saddr fd07::/64 masquerade");
             }
             lab.bring_up();
 
