@@ -1,4 +1,4 @@
-//! The network namespaces that have a name: a mount, as under `/run/netns`. One thread follows the
+//! The network namespaces that have a name: a mount, as under `/run/netns`. One thread watches the
 //! mounts for all who wait for a name to go, so that a change is read once.
 
 use std::collections::BTreeSet;
@@ -15,14 +15,14 @@ const RETRY_MILLIS: u16 = 500;
 /// Inode numbers of namespaces.
 pub(super) type Named = BTreeSet<u64>;
 
-static FOLLOWED: Mutex<Option<watch::Receiver<Named>>> = Mutex::new(None);
+static WATCHED: Mutex<Option<watch::Receiver<Named>>> = Mutex::new(None);
 
 /// Returns a receiver that learns each change of the mounts a moment later.
-pub(super) fn follow() -> io::Result<watch::Receiver<Named>> {
-    let mut followed = FOLLOWED.lock();
-    match followed.as_ref() {
+pub(super) fn subscribe() -> io::Result<watch::Receiver<Named>> {
+    let mut watched = WATCHED.lock();
+    match watched.as_ref() {
         Some(named) => Ok(named.clone()),
-        None => Ok(followed.insert(start()?).clone()),
+        None => Ok(watched.insert(start()?).clone()),
     }
 }
 

@@ -19,7 +19,7 @@ use crate::linux::system::{netns_names, sys};
 /// `/proc` can't be read or watched.
 pub async fn netns_unused(netns: Arc<OwnedFd>) -> io::Result<()> {
     let number = netns_number(netns.as_fd())?;
-    let mut named = netns_names::follow()?;
+    let mut named = netns_names::subscribe()?;
     loop {
         // Most namespaces have a name, so searching all processes is rarely needed.
         let is_gone = named.wait_for(|named| !named.contains(&number)).await;
