@@ -58,7 +58,7 @@ jobs:
       fail-fast: false
       matrix:
         steps:
-          - units kernel seeds fuzz
+          - units simulator kernel seeds fuzz
           - lab profiles released protocol large browser unattended
           - engines packages apps static
           - stacks compose workflows

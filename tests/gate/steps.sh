@@ -28,6 +28,8 @@ declare -A app_packages=(
 separate_topics=(apps:: engines:: large::sessions overload:: packages:: protocol::python:: released:: stacks:: static_program:: ui::page:: unattended::)
 # Topics with engines that test only weft's own decisions, which are the same with each version of an engine.
 versionless_topics=(engines::apply:: engines::projects::{exposure,generated,homes,layouts,stories}::)
+# The simulator's test that plain tests/run includes.
+first_seeds=clusters::seeds_0_to_9_keep_every_promise
 # Virtual environment with the Python packages of tests/protocol.
 venv=$target/tools/python
 # Number of scenarios that run in parallel.
@@ -77,7 +79,16 @@ step_units() {
     local slow
     mapfile -t slow < <(skip_slow)
     packaging/need "${compiler_packages[@]}" || return
-    cargo test "${workspace[@]}" --no-fail-fast -- "${slow[@]}" "${filters[@]}"
+    cargo test "${workspace[@]}" --no-fail-fast -- "${slow[@]}" "${filters[@]}" || return
+    ((${#filters[@]})) || cargo test "${workspace[@]}" --test sim -- --exact "$first_seeds"
+}
+
+step_simulator() {
+    local flags
+    mapfile -t flags < <(skip_slow)
+    ((${#filters[@]})) || flags+=(--skip "$first_seeds")
+    packaging/need "${compiler_packages[@]}" || return
+    cargo test "${workspace[@]}" --test sim -- "${flags[@]}" "${filters[@]}"
 }
 
 # Runs the tests that need root but no daemon. Those that use private items are ignored tests of their crates.
@@ -92,7 +103,7 @@ step_kernel() {
 step_features() {
     local names name all
     names=$(grep '^[a-z]' tests/gate/quick.txt)
-    needs_root && packaging/need "${host_packages[@]}" && all=$("$(built scenarios)" --list) || return
+    needs_root && packaging/need "${host_packages[@]}" musl-gcc:musl-tools && all=$("$(built scenarios)" --list) || return
     for name in $names; do
         grep -qxF "$name: test" <<<"$all" || { echo "tests/gate/quick.txt: no such scenario: $name" && return 1; }
     done

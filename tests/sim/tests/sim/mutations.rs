@@ -1,5 +1,5 @@
 //! Checks the simulator: each deliberate bug must be found by some seed.
-//! `cargo test --workspace mutations:: -- --nocapture` prints these seeds.
+//! `cargo test --workspace --test sim mutations:: -- --nocapture` prints these seeds.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
