@@ -1,10 +1,13 @@
 //! Measures all candidates in turn, round by round, so that changes in the machine's speed affect
-//! all of them.
+//! all of them. Each round has another order of the metrics, so that no figure depends on the
+//! traffic before it.
 
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+use rand::seq::SliceRandom;
 
 use crate::measure::Metric;
 use crate::pair::Pair;
@@ -104,9 +107,10 @@ impl Contest {
         let rows = metrics.iter().flat_map(|metric| metric.rows).copied();
         let columns = candidates.iter().map(|one| (one.name, one.rank));
         let mut results = Results::new(columns.collect(), rows.collect());
+        let mut order = with_first_rows(&metrics);
         for round in 1..=options.rounds {
-            let mut first_row = 0;
-            for metric in &metrics {
+            order.shuffle(&mut rand::rng());
+            for &(first_row, metric) in &order {
                 for (candidate, one) in candidates.iter().enumerate() {
                     pairs = options.end_if_interrupted(pairs);
                     let time = options.duration();
@@ -115,7 +119,6 @@ impl Contest {
                         results.add(candidate, row, value);
                     }
                 }
-                first_row += metric.rows.len();
             }
         }
         let figures = results.to_markdown() + &results.compare(self.beside);
@@ -133,6 +136,17 @@ impl Contest {
         }
         report::section(&about, options.rounds, options.seconds, &figures)
     }
+}
+
+/// Returns each metric with the number of its first row in the table.
+fn with_first_rows(metrics: &[Metric]) -> Vec<(usize, &Metric)> {
+    let mut numbered = Vec::new();
+    let mut first_row = 0;
+    for metric in metrics {
+        numbered.push((first_row, metric));
+        first_row += metric.rows.len();
+    }
+    numbered
 }
 
 /// First line of each command's output.

@@ -9,6 +9,7 @@
 mod busy;
 mod clients;
 mod contest;
+mod cycles;
 mod deployments;
 mod failover;
 mod flood;
@@ -97,7 +98,7 @@ impl Section {
     }
 }
 
-const SECTIONS: [Section; 14] = [
+const SECTIONS: [Section; 15] = [
     Section {
         name: "tunnels",
         heading: "Tunnels",
@@ -157,6 +158,11 @@ const SECTIONS: [Section; 14] = [
         name: "docker",
         heading: "Starting containers with Docker",
         of: Of::Other(starts::by_docker),
+    },
+    Section {
+        name: "cycles",
+        heading: "Memory over time",
+        of: Of::Other(cycles::measure),
     },
     Section {
         name: "many",

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 
 use weft_lab::Host;
 
-use crate::pair::{COUNTED, ECHO, End, Pair, VISITED};
+use crate::pair::{BESIDE, COUNTED, ECHO, End, Pair, VISITED};
 
 /// A measured value, or none.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -92,6 +92,26 @@ pub(crate) const UDP_64: Metric = Metric {
         lower("round trip directly afterwards, ms"),
     ],
     take: |pair, time| vec![Value(udp(pair, time, 64)), ping(pair, time)],
+};
+pub(crate) const UDP_AFTER: Metric = Metric {
+    name: "udp-after",
+    rows: &[higher("64-byte datagrams directly after four TCP streams")],
+    take: |pair, time| {
+        tcp(pair, time, 4);
+        vec![Value(udp(pair, time, 64))]
+    },
+};
+pub(crate) const UDP_BESIDE: Metric = Metric {
+    name: "udp-beside",
+    rows: &[
+        higher("64-byte datagrams beside a TCP stream"),
+        higher("that stream, Mbit/s"),
+    ],
+    take: |pair, time| {
+        let datagrams = || Value(udp(pair, time, 64));
+        let (stream, datagrams) = during_stream(pair, Duration::ZERO, time, datagrams);
+        vec![datagrams, stream]
+    },
 };
 pub(crate) const UDP_1400: Metric = Metric {
     name: "udp-1400",
@@ -250,11 +270,9 @@ pub(crate) fn during_stream(
     let margin = Duration::from_millis(500);
     std::thread::scope(|scope| {
         let stream = scope.spawn(|| {
-            iperf(
-                pair,
-                time + 2 * margin,
-                &["--omit", &warm_up.as_secs().to_string()],
-            )
+            let omit = warm_up.as_secs().to_string();
+            let flags = ["--omit", &omit, "--port", BESIDE];
+            iperf(pair, time + 2 * margin, &flags)
         });
         std::thread::sleep(warm_up + margin);
         let value = measure();

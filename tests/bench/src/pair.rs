@@ -17,6 +17,8 @@ pub(crate) const VISITED: &str = "80";
 pub(crate) const COUNTED: &str = "81";
 /// Port on which requests are answered.
 pub(crate) const ECHO: &str = "82";
+/// Port of a second iperf3, which serves one client at a time.
+pub(crate) const BESIDE: &str = "83";
 /// Prefix of the containers' networks, for tunnels other than weft.
 pub(crate) const NEAR: &str = "10.99.1";
 const FAR: &str = "10.99.2";
@@ -78,7 +80,7 @@ pub(crate) struct Pair {
     /// Answers requests in the far container.
     pub(crate) echo: Spawned,
     /// Its other servers.
-    _servers: [Spawned; 3],
+    _servers: [Spawned; 4],
     /// Processes and devices, dropped before the lab.
     pub(crate) parts: Vec<Box<dyn Any + Send + Sync>>,
     pub(crate) hosts: [Host; 2],
@@ -106,6 +108,11 @@ impl Pair {
             serve(
                 "iperf3",
                 &["iperf3", "--server", "--forceflush"],
+                "Server listening",
+            ),
+            serve(
+                "beside",
+                &["iperf3", "--server", "--forceflush", "--port", BESIDE],
                 "Server listening",
             ),
             serve("visited", &[&tool, "host", VISITED], "ready"),

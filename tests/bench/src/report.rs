@@ -204,7 +204,7 @@ pub(crate) fn with_section(page: &str, heading: &str, text: &str) -> String {
     }
 }
 
-fn machine() -> String {
+pub(crate) fn machine() -> String {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
     let cpuinfo = read("/proc/cpuinfo");
     let models: Vec<&str> = cpuinfo

@@ -9,7 +9,8 @@ pub(crate) mod wireguard;
 use crate::busy::BUSY;
 use crate::contest::{Candidate, Contest};
 use crate::measure::{
-    CONNECTIONS, REQUESTS, RTT, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_64, UDP_1400, UDP_RUNS,
+    CONNECTIONS, REQUESTS, RTT, RTT_LOAD, TCP, TCP_4, TCP_LOSS, UDP_64, UDP_1400, UDP_AFTER,
+    UDP_BESIDE, UDP_RUNS,
 };
 use crate::report::Rank;
 
@@ -45,6 +46,8 @@ pub(crate) const TUNNELS: Contest = Contest {
         UDP_1400,
         UDP_RUNS,
         UDP_64,
+        UDP_AFTER,
+        UDP_BESIDE,
     ],
     beside: &[
         ["weft", "bare"],

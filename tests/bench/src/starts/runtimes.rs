@@ -79,7 +79,8 @@ impl Cni {
         &self,
         verb: &str,
         plugins: impl Iterator<Item = &'a (String, Value)>,
-        (number, port): (u16, Option<u16>),
+        number: u16,
+        port: Option<u16>,
     ) {
         let namespaces = self.namespaces.lock().expect("no thread panics with it");
         let found = namespaces.iter().find(|(own, _)| *own == number);
@@ -148,10 +149,10 @@ impl Runtime for Cni {
     }
 
     fn start(&self, number: u16, port: Option<u16>) {
-        self.call("ADD", self.chain.iter(), (number, port));
+        self.call("ADD", self.chain.iter(), number, port);
     }
 
     fn stop(&self, number: u16, port: Option<u16>) {
-        self.call("DEL", self.chain.iter().rev(), (number, port));
+        self.call("DEL", self.chain.iter().rev(), number, port);
     }
 }
