@@ -32,6 +32,7 @@ use weft_host::store::disk::Disk;
 use weft_host::warning::{DaemonWarning, Reported};
 use weft_inspect::events::EventLog;
 use weft_inspect::flows::ended::Ended;
+use weft_inspect::flows::map::watch::Watch;
 use weft_kernel::{Host, WeftNetns};
 
 use lifecycle::stop::Stop;
@@ -59,6 +60,7 @@ struct Daemon {
     event_log: Arc<EventLog>,
     stop: Stop,
     ended: Arc<Ended>,
+    map_watch: Arc<Watch>,
     /// Warning of the metrics endpoint.
     metrics: Reported,
     /// Warnings for DNS names of this host that can't be resolved.

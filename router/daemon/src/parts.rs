@@ -107,7 +107,9 @@ impl Daemon {
             weft_netns: self.weft_netns.clone(),
             host: self.host.clone(),
             containers: self.containers.clone(),
+            kernel: self.kernel.clone(),
             ended: self.ended.clone(),
+            watch: self.map_watch.clone(),
         }
     }
 }

@@ -4,6 +4,8 @@
 pub mod ended;
 pub mod ipfix;
 pub mod lines;
+pub mod map;
+mod pace;
 pub(crate) mod placement;
 pub(crate) mod refused;
 pub mod tap;
@@ -20,6 +22,7 @@ use weft_host::address_owner::{called, node_name};
 use weft_host::containers::Containers;
 use weft_host::core_thread::Core;
 use weft_host::error::ApiError;
+use weft_host::reconcile::thread::Kernel;
 use weft_kernel::{Host, TcpFlow, WeftNetns, tcp_flows, tcp_flows_here};
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
@@ -28,8 +31,9 @@ use weft_model::view::View;
 use weft_model::{Proto, ServiceName};
 
 use ended::Ended;
+use map::watch::Watch;
 
-/// How far back ended connections are returned. `weft ui` asks more often, and recognizes
+/// How far back ended connections are returned. Clients ask more often, and recognize
 /// connections by addresses and ports.
 const ENDED_WINDOW: Duration = Duration::from_secs(10);
 
@@ -40,7 +44,9 @@ pub struct Flows {
     pub weft_netns: Arc<WeftNetns>,
     pub host: Arc<Host>,
     pub containers: Arc<Containers>,
+    pub kernel: Kernel,
     pub ended: Arc<Ended>,
+    pub watch: Arc<Watch>,
 }
 
 impl Flows {
@@ -70,6 +76,11 @@ impl Flows {
 
     /// TCP connections, by both ends on this host.
     pub async fn connections(&self) -> Result<Vec<TcpFlow>, ApiError> {
+        Ok(self.readable_connections().await?.0)
+    }
+
+    /// Also returns the number of containers whose connections can't be read.
+    async fn readable_connections(&self) -> Result<(Vec<TcpFlow>, usize), ApiError> {
         let containers = self.container_namespaces();
         let host = self.host.clone();
         let view = self.core.current_view()?;
@@ -79,7 +90,9 @@ impl Flows {
             let inside = containers
                 .values()
                 .filter_map(|n| tcp_flows(n.as_fd()).ok());
-            let mut tcp: Vec<TcpFlow> = inside.flatten().collect();
+            let inside: Vec<Vec<TcpFlow>> = inside.collect();
+            let unreadable = containers.len() - inside.len();
+            let mut tcp = inside.concat();
             if let Ok(Ok(of_host)) = host.run(tcp_flows_here) {
                 tcp.extend(of_host);
             }
@@ -91,7 +104,7 @@ impl Flows {
                 let clients: HashSet<_> = tcp.iter().map(client_end).collect();
                 external.retain(|flow| !clients.contains(&client_end(flow)));
             }
-            [tcp, external].concat()
+            ([tcp, external].concat(), unreadable)
         });
         Ok(reading.await.map_err(anyhow::Error::from)?)
     }

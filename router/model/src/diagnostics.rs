@@ -151,6 +151,12 @@ pub enum Question {
         /// Continue after this row.
         after: Option<Box<HostRow>>,
     },
+    /// Current traffic of that host's containers, for the map. The host measures it for a while
+    /// after each question. The answer is the next few items of its report.
+    Map {
+        /// Continue after the item with this number.
+        after: Option<u64>,
+    },
 }
 
 /// A host's version, and as many of its warnings as fit one answer.

@@ -404,7 +404,7 @@ fn outside<'a>(
 }
 
 /// Returns the claim that has this port of a host, and the traffic with the port of its virtual IP.
-pub(crate) fn behind_host<'a>(
+pub fn behind_host<'a>(
     view: &'a View,
     host: &Member,
     to: IpAddr,
@@ -720,7 +720,7 @@ fn network_at<'a>(
 }
 
 /// Returns a rule that allows the traffic between two containers.
-pub(crate) fn admitted(
+pub fn admitted(
     view: &View,
     from: &Endpoint,
     to: &Endpoint,

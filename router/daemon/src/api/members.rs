@@ -72,6 +72,10 @@ impl Daemon {
                     skip,
                 ))
             }
+            Question::Map { after } => {
+                let items = self.flows().map_for_member(after).await;
+                Ok(items.map_err(|error| error.0)?)
+            }
             Question::Readers => {
                 let readers = self.docker_api.readers().await?;
                 Ok(serde_json::to_vec(&readers)?)

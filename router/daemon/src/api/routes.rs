@@ -132,6 +132,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
         .route("/v1/drain", post(drain))
         .route("/v1/why", post(why))
         .route("/v1/flows", get(flows))
+        .route("/v1/map", get(map))
         .route("/v1/top", post(top))
         .route("/v1/paths", get(paths))
         .route("/v1/placement", get(usual_placement).post(placement))
@@ -317,6 +318,10 @@ async fn drain(daemon: Shared, Body(request): Body<DrainRequest>) -> Answer {
 async fn flows(daemon: Shared, RawQuery(query): RawQuery) -> Answer {
     let with_ended = query.as_deref() == Some("ended");
     json(daemon.flows().list(with_ended).await?)
+}
+
+async fn map(daemon: Shared) -> Answer {
+    json(daemon.flows().map().await?)
 }
 
 async fn top(daemon: Shared, Body(request): Body<TopRequest>) -> Answer {

@@ -14,7 +14,7 @@ use super::{Flows, find_ways, is_cluster};
 
 /// Time between two readings. A socket keeps the namespace of an ended container for this long.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long an ended connection is kept. `weft ui` asks every few seconds.
+/// How long an ended connection is kept.
 const RETENTION: Duration = Duration::from_secs(10);
 /// The sockets are closed when nobody has asked for this long.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -54,6 +54,24 @@ impl Flows {
         let flows = state.flows.iter().filter(|(at, _)| *at > since);
         flows.map(|(_, flow)| *flow).collect()
     }
+
+    /// Waits for this long, and returns the connections that have ended since `last_read`.
+    pub(crate) async fn ended_during(
+        &self,
+        pause: Duration,
+        last_read: &mut Instant,
+    ) -> Vec<TcpFlow> {
+        let end = Instant::now() + pause;
+        let mut ended = Vec::new();
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            tokio::time::sleep(left.min(RETENTION / 2)).await;
+            let now = Instant::now();
+            let room = MAX_FLOWS - ended.len();
+            ended.extend(self.ended_since(*last_read).into_iter().take(room));
+            *last_read = now;
+        }
+        ended
+    }
 }
 
 async fn collect(source: Flows) {
@@ -67,7 +85,11 @@ async fn collect(source: Flows) {
         let netns = source.weft_netns.clone();
         let reading = spawn_blocking(move || {
             let (sockets, mut flows) = read(sockets, &containers, &host);
-            flows.retain(|flow| is_cluster(&view, flow.here.ip()));
+            // A host's programs reach published ports with the host's own address.
+            let hosts = view.member_addresses();
+            flows.retain(|flow| {
+                is_cluster(&view, flow.here.ip()) || hosts.contains_key(&flow.there.ip())
+            });
             if !flows.is_empty() {
                 find_ways(&Addresses::of(&view), &netns, &mut flows);
             }

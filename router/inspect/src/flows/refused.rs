@@ -1,4 +1,4 @@
-//! Connections that a policy refuses, for `weft top`.
+//! Connections that a policy refuses, for `weft top` and the map.
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ pub(super) fn refused_flows(
         .collect()
 }
 
-fn has_closed_end(all: &Addresses, unmatched: &UnmatchedFlow) -> bool {
+pub(super) fn has_closed_end(all: &Addresses, unmatched: &UnmatchedFlow) -> bool {
     let mut ends = servers(all, unmatched.to);
     ends.extend(all.owner(unmatched.from, Via::Host).client());
     ends.iter()

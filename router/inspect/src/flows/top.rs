@@ -1,7 +1,5 @@
 //! `weft top`: streams the traffic of each interval.
 
-mod pace;
-
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
@@ -12,6 +10,7 @@ use weft_host::error::ApiError;
 use weft_host::reconcile::unmatched::UnmatchedCounters;
 
 use super::lines::{Choice, Counters, TopRequest, lines};
+use super::pace::Pace;
 use super::refused::refused_flows;
 use super::{Flows, rows, with_ended};
 
@@ -19,11 +18,6 @@ const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval for reading UDP flows.
 const UDP_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Interval for reading ended connections, which are not kept for much longer.
-const ENDED_INTERVAL: Duration = Duration::from_secs(5);
-/// Limit for ended connections in one interval.
-const MAX_ENDED: usize = 100_000;
 
 /// Body that is sent in parts.
 pub(crate) type Lines = Channel<Bytes, Infallible>;
@@ -56,17 +50,10 @@ impl Flows {
                 sort: request.sort,
                 of: request.of,
             };
-            let mut pace = pace::Pace::default();
+            let mut pace = Pace::default();
             loop {
-                let next = Instant::now() + pace.pause(took, interval);
-                let mut ended = Vec::new();
-                while let Some(left) = next.checked_duration_since(Instant::now()) {
-                    tokio::time::sleep(left.min(ENDED_INTERVAL)).await;
-                    let now = Instant::now();
-                    let room = MAX_ENDED - ended.len();
-                    ended.extend(self.ended_since(last_read).into_iter().take(room));
-                    last_read = now;
-                }
+                let pause = pace.pause(took, interval);
+                let ended = self.ended_during(pause, &mut last_read).await;
 
                 let begun = Instant::now();
                 // UDP flows are not counted, only listed, but reading them takes as long as

@@ -50,6 +50,8 @@ impl Abilities {
     pub const STATUS: Abilities = Abilities(16384);
     /// Keeps its records of the homes and files of Compose projects up to date.
     pub const HOMES: Abilities = Abilities(32768);
+    /// Reports the traffic of its containers for the map.
+    pub const MAP: Abilities = Abilities(65536);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -67,7 +69,8 @@ impl Abilities {
             | Self::CONTAINMENT.0
             | Self::PORT_TABLE.0
             | Self::STATUS.0
-            | Self::HOMES.0,
+            | Self::HOMES.0
+            | Self::MAP.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

@@ -192,7 +192,7 @@ impl Rule {
 }
 
 /// Quotes a text if a shell would interpret it.
-fn shell_word(text: String) -> String {
+pub fn shell_word(text: String) -> String {
     let is_plain = text
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || "-_.,:/=@".contains(c));

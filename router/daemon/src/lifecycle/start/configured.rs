@@ -245,6 +245,7 @@ impl Configured {
             event_log: Arc::new(EventLog::open(self.core.clone(), &config.state_dir)?),
             stop: Stop::default(),
             ended: Arc::default(),
+            map_watch: Arc::default(),
             metrics: Reported::default(),
             own_names: Reported::default(),
             confinement: Reported::default(),

@@ -1,4 +1,4 @@
-//! Limits the time that `weft top` spends on reading connections. No I/O.
+//! Limits the time that `weft top` and the map spend on reading connections. No I/O.
 
 use std::time::Duration;
 

@@ -1,0 +1,58 @@
+//! The map of applications: who talks to whom in the whole cluster, for `weft ui` and
+//! `weft flows --cluster`.
+//!
+//! ```text
+//! each host:        sockets --ends--> pairs --meter--> report      (only while it is asked)
+//! the asking host:  all reports and the view --boxes, arrows--> map
+//! ```
+
+mod access;
+mod arrows;
+mod boxes;
+pub mod data;
+mod destination;
+mod ends;
+mod meter;
+mod report;
+#[cfg(test)]
+mod tests;
+pub mod watch;
+
+use std::collections::BTreeMap;
+
+use weft_host::error::ApiError;
+use weft_host::members::portion;
+use weft_model::NodeId;
+use weft_model::diagnostics::Question;
+use weft_model::objects::Abilities;
+
+use super::Flows;
+use data::Map;
+use report::{Item, Report};
+
+impl Flows {
+    /// Asks all hosts for their traffic.
+    pub async fn map(&self) -> Result<Map, ApiError> {
+        let view = self.core.current_view()?;
+        let members: Vec<NodeId> = view.members.iter().map(|member| member.id).collect();
+        let next = |_, last: Option<&Item>| Question::Map {
+            after: last.map(Item::number),
+        };
+        let (answers, own) = tokio::join!(
+            self.core.ask_able(&view, &members, Abilities::MAP, next),
+            self.report()
+        );
+
+        let others = answers.by.into_iter();
+        let mut reports: BTreeMap<NodeId, Report> = others
+            .map(|(host, items)| (host, Report::of_items(items)))
+            .collect();
+        reports.insert(view.me, Report::clone(&*own?));
+        Ok(arrows::build(&view, &reports, answers.silent))
+    }
+
+    /// Answers [`Question::Map`].
+    pub async fn map_for_member(&self, after: Option<u64>) -> Result<Vec<u8>, ApiError> {
+        Ok(portion(self.report().await?.items_after(after)))
+    }
+}

@@ -1,0 +1,345 @@
+//! Builds the map from the reports of all hosts. No I/O.
+//!
+//! Both ends report a connection. The client's end counts, because only it knows the service or
+//! published port that was used. The server's end counts only if no client's row covers it: the
+//! client is outside of the cluster, or its host is missing or has cut its report.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use weft_host::address_owner::{host_endpoint, node_name};
+use weft_model::objects::Endpoint;
+use weft_model::view::View;
+use weft_model::{NodeId, Proto};
+
+use super::access::{Access, Connection};
+use super::boxes::{BoxId, Boxes, backends};
+use super::data::{Arrow, ArrowState, BoxKind, Map, UNSEEN};
+use super::destination::{Destination, Destinations};
+use super::report::{End, Figures, Report, Row};
+
+/// Limit for each list of texts in an arrow.
+const MAX_TEXTS: usize = 8;
+/// Name of the box for addresses that no container has any more.
+const ENDED: &str = "ended containers";
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ArrowId {
+    from: BoxId,
+    to: BoxId,
+    proto: Proto,
+    port: u16,
+    is_refused: bool,
+}
+
+/// The client as the server's host sees it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Address(IpAddr),
+    /// Clients of a published port have an address of their host.
+    Host(NodeId),
+}
+
+/// An arrow while its rows are added.
+struct Sum {
+    arrow: Arrow,
+    figures: Figures,
+    has_rates: bool,
+}
+
+struct Builder<'a> {
+    view: &'a View,
+    boxes: Boxes<'a>,
+    destinations: Destinations<'a>,
+    sums: BTreeMap<ArrowId, Sum>,
+    /// Arrows of the clients' rows, by what their servers see.
+    covered: BTreeMap<(Source, BoxId, Proto, u16), BTreeSet<ArrowId>>,
+}
+
+/// `silent` has the hosts without a complete answer, with the reasons.
+pub(super) fn build(
+    view: &View,
+    reports: &BTreeMap<NodeId, Report>,
+    silent: BTreeMap<String, String>,
+) -> Map {
+    let mut builder = Builder {
+        view,
+        boxes: Boxes::new(view),
+        destinations: Destinations::new(view),
+        sums: BTreeMap::new(),
+        covered: BTreeMap::new(),
+    };
+    for of_clients in [true, false] {
+        for (host, report) in reports {
+            let rows = report.rows.iter();
+            for row in rows.filter(|row| (row.pair.end == End::Client) == of_clients) {
+                builder.add(*host, row, report.summary.has_rates);
+            }
+        }
+    }
+
+    let mut arrows: Vec<Arrow> = builder.sums.into_values().map(Sum::finish).collect();
+    arrows
+        .sort_by(|a, b| (&a.from, &a.to, a.port, a.proto).cmp(&(&b.from, &b.to, b.port, b.proto)));
+    let mut missing = incomplete(view, reports);
+    missing.extend(silent);
+    Map {
+        boxes: builder.boxes.into_sorted(),
+        arrows,
+        missing,
+        measuring: reports.values().any(|report| !report.summary.has_rates),
+        unseen: UNSEEN.to_owned(),
+    }
+}
+
+fn incomplete(view: &View, reports: &BTreeMap<NodeId, Report>) -> BTreeMap<String, String> {
+    let reasons = reports.iter().filter_map(|(host, report)| {
+        let reason = match report.summary.unreadable {
+            _ if report.summary.is_cut => {
+                "it has too many connections, so its report is cut; for all, run there: weft flows"
+                    .to_owned()
+            }
+            0 => return None,
+            count => format!("it can't read the connections of {count} of its containers"),
+        };
+        Some((node_name(view, host).to_string(), reason))
+    });
+    reasons.collect()
+}
+
+impl<'a> Builder<'a> {
+    fn add(&mut self, reporter: NodeId, row: &'a Row, has_rates: bool) {
+        let view = self.view;
+        let connection = self.connection(reporter, row);
+
+        let covering = self.covering(&connection).cloned();
+        let (ids, mut figures) = match covering {
+            // Each end knows only its own retransmissions.
+            Some(ids) => {
+                let retransmissions = Figures {
+                    retransmits: row.figures.retransmits,
+                    ..Figures::default()
+                };
+                (ids, retransmissions)
+            }
+            None => {
+                let id = self.arrow(&connection, has_rates);
+                self.cover(reporter, &connection, id);
+                ([id].into(), row.figures)
+            }
+        };
+
+        let server_host = match connection.destination {
+            Destination::Endpoint(server) => Some(server.node),
+            Destination::Host(host) => Some(host.id),
+            _ => None,
+        };
+        let name = server_host.map(|host| node_name(view, &host).to_string());
+        for id in ids {
+            if let Some(sum) = self.sums.get_mut(&id) {
+                // Clients that share their host's address can't be told apart. The first one gets
+                // the figures.
+                sum.figures.add(&std::mem::take(&mut figures));
+                sum.arrow.to_hosts.extend(name.clone());
+            }
+        }
+    }
+
+    fn connection(&mut self, reporter: NodeId, row: &'a Row) -> Connection<'a> {
+        let pair = &row.pair;
+        let host = || host_endpoint(self.view, self.destinations.host_at(reporter, pair.from)?);
+        let client = match pair.end {
+            End::Client | End::Server => self.endpoint_at(pair.from).or_else(host),
+            End::ServerOfOutside => None,
+        };
+
+        let destination = self
+            .destinations
+            .of(reporter, pair, self.endpoint_at(pair.to));
+        let boxes = &mut self.boxes;
+        let (to, port) = match destination {
+            Destination::Service(service, port) | Destination::Published(service, port) => {
+                (boxes.of_service(service), port)
+            }
+            Destination::Endpoint(server) => (boxes.of(server), pair.port),
+            Destination::Host(host) => (boxes.named(BoxKind::Host, host.name.as_str()), pair.port),
+            Destination::Outside => (boxes.named(BoxKind::Servers, "outside servers"), pair.port),
+            Destination::Unused => (boxes.named(BoxKind::Unknown, ENDED), pair.port),
+        };
+        Connection {
+            row,
+            client,
+            destination,
+            to,
+            port,
+        }
+    }
+
+    fn endpoint_at(&self, ip: IpAddr) -> Option<&'a Endpoint> {
+        self.boxes.endpoint_at(self.view.overlay_ip(ip)?)
+    }
+
+    /// Notes the rows of servers that would repeat a client's row.
+    fn cover(&mut self, reporter: NodeId, connection: &Connection<'a>, id: ArrowId) {
+        // The gateway of a LAN or a device has no sockets, and reports only refusals and UDP.
+        let pair = &connection.row.pair;
+        let is_external = connection.client.is_some_and(Endpoint::is_external);
+        if pair.end != End::Client || (is_external && pair.proto == Proto::Tcp) {
+            return;
+        }
+
+        let mut servers = BTreeSet::from([id.to]);
+        let mut sources = vec![Source::Address(pair.from)];
+        if let Destination::Service(service, _) | Destination::Published(service, _) =
+            connection.destination
+        {
+            let backends = backends(self.view, service).into_iter();
+            servers.extend(backends.map(|backend| self.boxes.of(backend)));
+        }
+        if matches!(connection.destination, Destination::Published(..)) {
+            sources.push(Source::Host(reporter));
+        }
+
+        for server in servers {
+            for source in &sources {
+                let seen = (*source, server, id.proto, id.port);
+                self.covered.entry(seen).or_default().insert(id);
+            }
+        }
+    }
+
+    /// Returns the arrows that already have the connections of a server's row.
+    fn covering(&self, connection: &Connection<'a>) -> Option<&BTreeSet<ArrowId>> {
+        let pair = &connection.row.pair;
+        if pair.end != End::Server {
+            return None;
+        }
+
+        let host = connection.client.filter(|client| client.is_host());
+        let sources = [Source::Address(pair.from)].into_iter();
+        let mut sources = sources.chain(host.map(|host| Source::Host(host.node)));
+        sources.find_map(|source| {
+            let seen = (source, connection.to, pair.proto, pair.port);
+            self.covered.get(&seen)
+        })
+    }
+
+    /// Finds or creates the arrow of a row that counts, and adds all but its figures.
+    fn arrow(&mut self, connection: &Connection<'a>, has_rates: bool) -> ArrowId {
+        let view = self.view;
+        let row = connection.row;
+        let from = match (connection.client, row.pair.end) {
+            (Some(client), _) => self.boxes.of(client),
+            (None, End::ServerOfOutside) => self.boxes.named(BoxKind::Clients, "outside clients"),
+            (None, _) => self.boxes.named(BoxKind::Unknown, ENDED),
+        };
+        let access = connection.access(view);
+        let is_closed = matches!(access, Access::NeedsRule(_) | Access::Closed(_));
+        let id = ArrowId {
+            from,
+            to: connection.to,
+            proto: row.pair.proto,
+            port: connection.port,
+            is_refused: is_closed && row.figures.has_failures(),
+        };
+
+        let boxes = &self.boxes;
+        let sum = self.sums.entry(id).or_insert_with(|| Sum::new(id, boxes));
+        sum.has_rates |= has_rates;
+        let arrow = &mut sum.arrow;
+        let host = connection
+            .client
+            .map(|client| node_name(view, &client.node));
+        arrow.from_hosts.extend(host.map(|host| host.to_string()));
+        insert_bounded(&mut arrow.through, connection.through(view));
+        if matches!(access, Access::Watched(_) | Access::NeedsRule(_)) {
+            insert_bounded(&mut arrow.allow, connection.allow_command(view, boxes));
+        }
+
+        let (state, reason) = match access {
+            Access::Rule(rule) => {
+                insert_bounded(&mut arrow.rules, Some(rule));
+                (ArrowState::Allowed, "a rule allows it".to_owned())
+            }
+            Access::NeedsRule(why) | Access::Closed(why) if id.is_refused => {
+                (ArrowState::Refused, why)
+            }
+            Access::NeedsRule(why) | Access::Watched(why) => (ArrowState::NoRule, why),
+            Access::Open(why) | Access::Closed(why) | Access::Unavailable(why) => {
+                (ArrowState::Allowed, why)
+            }
+        };
+        // The worst row explains the arrow.
+        if arrow.why.is_none() || state < arrow.state {
+            arrow.state = state;
+            arrow.reason = reason;
+            arrow.why = connection.why_command(view, boxes);
+        }
+        id
+    }
+}
+
+fn insert_bounded(texts: &mut BTreeSet<String>, text: Option<String>) {
+    if texts.len() < MAX_TEXTS {
+        texts.extend(text);
+    }
+}
+
+impl Sum {
+    fn new(id: ArrowId, boxes: &Boxes<'_>) -> Self {
+        let arrow = Arrow {
+            from: boxes.get(id.from).id.clone(),
+            to: boxes.get(id.to).id.clone(),
+            proto: id.proto,
+            port: id.port,
+            state: ArrowState::Allowed,
+            open: 0,
+            new_per_sec: None,
+            sent_per_sec: None,
+            received_per_sec: None,
+            rtt_ms: None,
+            retransmits: 0,
+            attempts: 0,
+            from_hosts: BTreeSet::new(),
+            to_hosts: BTreeSet::new(),
+            through: BTreeSet::new(),
+            reason: String::new(),
+            rules: BTreeSet::new(),
+            allow: BTreeSet::new(),
+            why: None,
+        };
+        Self {
+            arrow,
+            figures: Figures::default(),
+            has_rates: false,
+        }
+    }
+
+    fn finish(self) -> Arrow {
+        let Self {
+            mut arrow, figures, ..
+        } = self;
+        // Sockets that a policy had refused before it got a rule are no fault.
+        let has_failed = figures.failed > 0 && figures.refused == 0;
+        if arrow.state != ArrowState::Refused
+            && has_failed
+            && figures.open == 0
+            && figures.new_per_minute == 0
+        {
+            arrow.state = ArrowState::Failing;
+        }
+
+        let has_rates = self.has_rates && arrow.proto == Proto::Tcp;
+        let new_per_sec = (figures.new_per_minute as f64 / 0.6).round() / 100.0;
+        Arrow {
+            open: figures.open,
+            new_per_sec: has_rates.then_some(new_per_sec),
+            sent_per_sec: has_rates.then_some(figures.sent_per_sec),
+            received_per_sec: has_rates.then_some(figures.received_per_sec),
+            rtt_ms: (figures.rtt_micros > 0).then_some(figures.rtt_micros as f64 / 1000.0),
+            retransmits: figures.retransmits,
+            attempts: figures.refused.max(figures.failed),
+            ..arrow
+        }
+    }
+}
