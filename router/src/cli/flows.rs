@@ -1,5 +1,7 @@
 //! `weft flows` and `weft top`: network flows on this host.
 
+mod cluster;
+
 use std::io::IsTerminal;
 use std::time::Duration;
 
@@ -22,12 +24,16 @@ Examples:
   weft flows                      flows between containers, services and hosts
   weft flows db --by connection   each connection of db
   weft flows --by service --sort rtt --json
+  weft flows --cluster            who talks to whom on all hosts, as on the map of `weft ui`
   weft flows --placement          suggest containers to move closer to their peers")]
 pub(crate) struct FlowsArgs {
     #[command(flatten)]
     choice: Choice,
     #[command(flatten)]
     json: JsonFlag,
+    /// Measure all hosts for two seconds: rates between applications, and refused connections
+    #[arg(long, conflicts_with_all = ["by", "placement"])]
+    cluster: bool,
     /// Query all hosts, and suggest containers to move closer to their peers
     #[arg(long, conflicts_with_all = ["by", "sort", "of"])]
     placement: bool,
@@ -67,6 +73,9 @@ pub(crate) struct TopArgs {
 }
 
 pub(super) fn flows(args: &FlowsArgs, client: &Client) -> anyhow::Result<()> {
+    if args.cluster {
+        return cluster::flows(&args.choice, args.json, client);
+    }
     if args.placement {
         let min_gain_ms = Some(args.min_gain.as_secs_f64() * 1000.0);
         let request = PlacementRequest { min_gain_ms };

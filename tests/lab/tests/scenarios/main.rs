@@ -53,6 +53,7 @@ mod large;
 mod limits;
 mod lost;
 mod many;
+mod map;
 mod marks;
 mod metrics;
 mod missing_requirements;

@@ -1,4 +1,4 @@
-//! `weft status --cluster` beside an earlier release.
+//! `weft status --cluster` and the map beside an earlier release.
 
 use serde_json::json;
 use weft_lab::{Lab, Release};
@@ -19,5 +19,11 @@ fn an_older_host_is_shown_as_too_old() {
             .unwrap()
             .contains(&json!(["h2", "too-old"])),
         "{states}"
+    );
+
+    let missing = &crate::map::map(&hosts[0])["missing"];
+    assert!(
+        missing["h2"].as_str().unwrap().contains("older weft"),
+        "{missing}"
     );
 }
