@@ -6,10 +6,13 @@
 //! ```
 //!
 //! The server runs as long as the command, and queries the daemon only while a page is open.
+//! The data of the map comes from `weft_inspect::flows::map`.
 
 mod elsewhere;
 mod files;
 mod guard;
+mod layout;
+mod part;
 mod poll;
 mod server;
 

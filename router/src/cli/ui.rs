@@ -9,10 +9,9 @@ use crate::ui::{serve, serve_on};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The page shows hosts and the paths between them, services and the health of their backends,
-network flows, events, and the warnings of `weft status` with their remedies. It can't change
-anything. It is served on this machine's loopback address only, and requires the key in the
-printed address.
+The page shows the warnings of all hosts, a map of who talks to whom, and the hosts, services,
+ports, policy and events. It can't change anything. It is served on this machine's loopback
+address only, and requires the key in the printed address.
 
 Examples:
   weft ui                                                  on a host of the cluster

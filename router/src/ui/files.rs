@@ -10,20 +10,40 @@ const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 const SVG: &str = "image/svg+xml";
 
+/// Paths of the views, which are all the same page.
+const VIEWS: [&str; 7] = [
+    "/",
+    "/map",
+    "/hosts",
+    "/services",
+    "/ports",
+    "/policy",
+    "/events",
+];
+
 /// Path, content type and content of each file.
-const FILES: [(&str, &str, &str); 12] = [
+const FILES: [(&str, &str, &str); 21] = [
     ("/", HTML, include_str!("page/index.html")),
     ("/page.css", CSS, include_str!("page/page.css")),
+    ("/map.css", CSS, include_str!("page/map.css")),
     ("/icon.svg", SVG, include_str!("page/icon.svg")),
-    ("/main.js", SCRIPT, include_str!("page/main.js")),
-    ("/daemon.js", SCRIPT, include_str!("page/daemon.js")),
+    ("/address.js", SCRIPT, include_str!("page/address.js")),
     ("/cluster.js", SCRIPT, include_str!("page/cluster.js")),
+    ("/daemon.js", SCRIPT, include_str!("page/daemon.js")),
+    ("/drawing.js", SCRIPT, include_str!("page/drawing.js")),
     ("/element.js", SCRIPT, include_str!("page/element.js")),
-    ("/words.js", SCRIPT, include_str!("page/words.js")),
-    ("/picture.js", SCRIPT, include_str!("page/picture.js")),
-    ("/lists.js", SCRIPT, include_str!("page/lists.js")),
-    ("/flows.js", SCRIPT, include_str!("page/flows.js")),
     ("/events.js", SCRIPT, include_str!("page/events.js")),
+    ("/graph.js", SCRIPT, include_str!("page/graph.js")),
+    ("/hosts.js", SCRIPT, include_str!("page/hosts.js")),
+    ("/main.js", SCRIPT, include_str!("page/main.js")),
+    ("/map.js", SCRIPT, include_str!("page/map.js")),
+    ("/overview.js", SCRIPT, include_str!("page/overview.js")),
+    ("/policy.js", SCRIPT, include_str!("page/policy.js")),
+    ("/ports.js", SCRIPT, include_str!("page/ports.js")),
+    ("/section.js", SCRIPT, include_str!("page/section.js")),
+    ("/services.js", SCRIPT, include_str!("page/services.js")),
+    ("/warnings.js", SCRIPT, include_str!("page/warnings.js")),
+    ("/words.js", SCRIPT, include_str!("page/words.js")),
 ];
 
 /// Headers of all responses. The browser may load and execute only files of this server, and must
@@ -51,6 +71,7 @@ pub(super) const HEADERS: [(HeaderName, &str); 6] = [
 
 /// Returns the file with its content type.
 pub(super) fn find(path: &str) -> Option<([(HeaderName, &'static str); 1], &'static str)> {
+    let path = if VIEWS.contains(&path) { "/" } else { path };
     let (_, kind, text) = FILES.iter().find(|(at, ..)| *at == path)?;
     Some(([(CONTENT_TYPE, *kind)], *text))
 }

@@ -19,9 +19,8 @@ const PARTS: [(&str, &str); 6] = [
     ("endpoints", "/v1/endpoints"),
     ("networks", "/v1/networks"),
 ];
-/// Requested only while the page shows flows, because the daemon reads them from the kernel each
-/// time.
-const FLOWS: (&str, &str) = ("flows", "/v1/flows?ended");
+/// Number of the first parts that every view needs.
+const BRIEF: usize = 2;
 /// Number of past events that the page shows.
 const MAX_EVENTS: usize = 300;
 /// Longest wait for new events. Without events, the page's figures are updated at this interval.
@@ -37,8 +36,8 @@ pub(super) struct PollRequest {
     cluster: bool,
     /// How long to wait for the next event.
     wait_ms: u64,
-    /// Include flows.
-    flows: bool,
+    /// Only the status and the hosts, besides the events.
+    brief: bool,
 }
 
 /// Answer to the page.
@@ -71,8 +70,8 @@ pub(super) fn poll(client: &Client, request: &PollRequest) -> Result<PollReply, 
         Err(error) => reply.without("events", error)?,
     }
 
-    let requested = PARTS.iter().chain(request.flows.then_some(&FLOWS));
-    for &(name, path) in requested {
+    let count = if request.brief { BRIEF } else { PARTS.len() };
+    for &(name, path) in &PARTS[..count] {
         match client.get(path) {
             Ok(answer) => {
                 reply.parts.insert(name, answer);

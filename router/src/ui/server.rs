@@ -7,19 +7,22 @@ use std::time::Duration;
 use anyhow::Context;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::{HeaderValue, StatusCode, Uri};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use serde::Serialize;
 use serde_json::json;
 use tokio::sync::Semaphore;
 use weft_model::control::Status;
 
 use super::files;
 use super::guard::{Key, is_own};
+use super::layout::{LayoutRequest, layout};
+use super::part::Part;
 use super::poll::{PollRequest, poll};
 use crate::client::{Client, ClientError};
 use crate::show;
@@ -28,8 +31,8 @@ use crate::show;
 const PORT: u16 = 6784;
 /// Limit for connections. A browser opens up to six.
 const MAX_CLIENTS: usize = 64;
-/// Limit for concurrent requests. Each page sends one at a time.
-const MAX_POLLS: usize = 8;
+/// Limit for concurrent requests. Each page sends up to three at a time.
+const MAX_POLLS: usize = 24;
 /// Timeout for the head of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Limit for the size of a request, in bytes. It contains a number for each host of the cluster.
@@ -122,7 +125,9 @@ async fn accept(listener: &tokio::net::TcpListener, router: Router) {
 
 fn router(ui: Arc<Ui>) -> Router {
     Router::new()
-        .route("/look", post(answer))
+        .route("/look", post(look))
+        .route("/part", post(part))
+        .route("/layout", post(place))
         .fallback(get(file))
         .layer(DefaultBodyLimit::max(MAX_REQUEST))
         .layer(from_fn(guarded))
@@ -154,16 +159,43 @@ async fn file(uri: Uri) -> Response {
     }
 }
 
-async fn answer(
+type Posted<T> = Result<Json<T>, JsonRejection>;
+
+async fn look(
     State(ui): State<Arc<Ui>>,
-    headers: axum::http::HeaderMap,
-    request: Result<Json<PollRequest>, JsonRejection>,
+    headers: HeaderMap,
+    body: Posted<PollRequest>,
 ) -> Response {
-    if !ui.key.is_in(&headers) {
+    answer(&ui, &headers, body, |client, request| {
+        Ok(poll(client, &request)?)
+    })
+    .await
+}
+
+async fn part(State(ui): State<Arc<Ui>>, headers: HeaderMap, body: Posted<Part>) -> Response {
+    answer(&ui, &headers, body, |client, part| part.read(client)).await
+}
+
+async fn place(
+    State(ui): State<Arc<Ui>>,
+    headers: HeaderMap,
+    body: Posted<LayoutRequest>,
+) -> Response {
+    answer(&ui, &headers, body, |_, request| Ok(layout(&request)?)).await
+}
+
+/// Checks the key, and then does the work on a thread that may block.
+async fn answer<T: Send + 'static, R: Serialize + Send + 'static>(
+    ui: &Ui,
+    headers: &HeaderMap,
+    body: Posted<T>,
+    work: fn(&Client, T) -> anyhow::Result<R>,
+) -> Response {
+    if !ui.key.is_in(headers) {
         let why = "wrong key; open the address that weft ui printed last";
         return refusal(StatusCode::UNAUTHORIZED, why);
     }
-    let request = match request {
+    let request = match body {
         Ok(Json(request)) => request,
         Err(error) => return refusal(StatusCode::BAD_REQUEST, &error.body_text()),
     };
@@ -173,7 +205,7 @@ async fn answer(
     };
 
     let client = ui.client.clone();
-    match tokio::task::spawn_blocking(move || poll(&client, &request)).await {
+    match tokio::task::spawn_blocking(move || work(&client, request)).await {
         Ok(Ok(reply)) => Json(reply).into_response(),
         Ok(Err(error)) => refusal(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
         Err(error) => refusal(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),

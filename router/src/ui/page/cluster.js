@@ -14,26 +14,22 @@ const DEVICE_STATES = {
 };
 const URGENCY = ['bad', 'warn', 'rest', 'plain', 'good'];
 
-/** Counters of the last answer, by host and connection, from which rates are computed. */
+/** Counters of the last answer, by host, from which rates are computed. */
 let counted = new Map();
 let countedAt = 0;
-/** The last answer contained flows, so the counters of new connections started at zero. */
-let hadFlows = false;
 
 /** Reads an answer. `events`: all events that the page has. */
 export function read(look, events) {
   const now = performance.now();
   const before = { at: countedAt, counted };
   counted = new Map();
-  const rate = (key, value, first) => {
+  const rate = (key, value) => {
     counted.set(key, value);
-    const known = before.counted.get(key) ?? first;
+    const known = before.counted.get(key);
     return known === undefined ? undefined : Math.max(0, value - known) / Math.max(0.001, (now - before.at) / 1000);
   };
   countedAt = now;
 
-  const first = hadFlows ? 0 : undefined;
-  hadFlows = Boolean(look.flows);
   const endpoints = look.endpoints ?? [];
   const services = (look.services ?? []).map(service).sort(byUrgency);
   const containers = endpoints.filter((endpoint) => endpoint.kind === 'container')
@@ -43,10 +39,9 @@ export function read(look, events) {
     warnings: warnings(look.status),
     hosts: hosts(look, containers, events, rate),
     services,
-    published: published(containers),
     containers,
     networks: (look.networks ?? []).map(network),
-    flows: look.flows && flows(look.flows, (key, value) => rate(key, value, first)),
+    missingEvents: look.missing,
     failed: look.failed ?? {},
   };
 }
@@ -142,45 +137,7 @@ function container(row, services) {
   return { ...row, kind: worst?.kind ?? 'plain', state: worst?.state, name, words: [row.id, ...row.names, row.ip, row.ip6, row.node, row.network, ...(row.ports ?? []), ...labels] };
 }
 
-/** Ports that containers publish without a service. Several containers may share a port. */
-function published(containers) {
-  const ports = new Map();
-  for (const one of containers) {
-    for (const port of one.ports ?? []) {
-      const line = ports.get(port) ?? { port, containers: [], words: [port] };
-      line.containers.push(one);
-      line.words.push(...one.words);
-      ports.set(port, line);
-    }
-  }
-  return [...ports.values()].sort((a, b) => inOrder(a.port, b.port));
-}
-
 const network = (row) => ({ ...row, words: [row.name, row.net, row.net6] });
-
-/** Groups connections between the same two parties, to the same port. */
-function flows(rows, rate) {
-  const lines = new Map();
-  for (const row of rows) {
-    const to = row.service ?? row.to.name;
-    const key = `${row.from.name} ${to} ${row.to_port}/${row.proto}`;
-    const line = lines.get(key) ?? {
-      key, from: row.from.name, to, service: row.service, port: row.to_port, proto: row.proto, open: 0, sent: 0, received: 0,
-      total: 0, resent: 0, rtt: undefined, words: [],
-    };
-    // Without the server's address, because the backend of a service may become known later.
-    const connection = `${row.proto} ${row.from.ip} ${row.from_port} ${row.to_port}`;
-    line.open += row.ended ? 0 : 1;
-    line.sent += rate(`sent ${connection}`, row.sent_bytes ?? 0) ?? 0;
-    line.received += rate(`received ${connection}`, row.received_bytes ?? 0) ?? 0;
-    line.total += (row.sent_bytes ?? 0) + (row.received_bytes ?? 0);
-    line.resent += row.retransmits ?? 0;
-    line.rtt = Math.max(line.rtt ?? 0, row.rtt_ms ?? 0) || undefined;
-    line.words.push(row.from.name, row.from.ip, row.from.node, row.to.name, row.to.ip, row.to.node, row.service, row.to_port);
-    lines.set(key, line);
-  }
-  return [...lines.values()].sort((a, b) => b.sent + b.received - a.sent - a.received || b.total - a.total || inOrder(a.key, b.key));
-}
 
 /** Returns a test for the filter's text: every word must occur; quoted ones must match completely. */
 export function filter(typed) {

@@ -1,13 +1,13 @@
 // Creates elements without parsing HTML, so that names chosen by users can't inject markup.
 
 const SVG = 'http://www.w3.org/2000/svg';
-const DRAWN = new Set(['svg', 'g', 'path', 'circle', 'rect', 'text', 'tspan']);
+const DRAWN = new Set(['svg', 'g', 'path', 'circle', 'rect', 'text', 'title', 'svg:a']);
 
 const isThere = (child) => child !== undefined && child !== null && child !== false;
 
 /** Creates an element. Attributes and children that are undefined, null or false are left out. */
 export function el(tag, attributes = {}, ...children) {
-  const element = DRAWN.has(tag) ? document.createElementNS(SVG, tag) : document.createElement(tag);
+  const element = DRAWN.has(tag) ? document.createElementNS(SVG, tag.replace('svg:', '')) : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (isThere(value)) element.setAttribute(name, value === true ? '' : value);
   }

@@ -1,6 +1,8 @@
 // List of events, latest first.
 
+import { parameter } from './address.js';
 import { el } from './element.js';
+import { list, missing } from './section.js';
 import { moment, sign } from './words.js';
 
 /** Limit for events on the page. `weft events` has more. */
@@ -36,10 +38,17 @@ export function add(events) {
   return stored;
 }
 
-export const words = (event) => [event.node, event.event, event.text, ...Object.values(event.fields ?? {})];
+export function eventsView(page) {
+  const rows = page.events.map((event) => ({ ...event, words: [event.node, event.event, event.text, ...Object.values(event.fields ?? {})] }));
+  const above = [
+    el('button', { type: 'button', class: 'choice', role: 'switch', 'aria-checked': String(Boolean(parameter('all'))), 'data-toggle': 'all' }, 'From all hosts'),
+    missing('Events', page.cluster.missingEvents),
+  ];
+  return list(page, 'Events', rows.reverse(), eventList, { max: 60, empty: 'No events yet.', above, error: page.cluster.failed.events });
+}
 
 /** Events with other codes are warnings. */
-export const eventList = (events) => el('ol', {}, events.map((event) =>
+export const eventList = (events) => el('ol', { class: 'log' }, events.map((event) =>
   el('li', { 'data-key': `${event.node_id} ${event.seq}` },
     sign(KINDS[event.event] ?? 'warn'),
     el('p', {}, event.text),

@@ -30,6 +30,10 @@ export function span(seconds) {
   return unit === 'day' ? count(number, unit) : `${number} ${unit}`;
 }
 
+export const lasts = (seconds) => seconds === undefined ? '' : ` for ${span(seconds)}`;
+
+export const portWords = (port, several, proto) => `${port}${several > 1 ? `-${port + several - 1}` : ''}${proto === 'udp' ? '/udp' : ''}`;
+
 /** Formats a time, with the date unless it is today. */
 export function moment(ms) {
   const time = new Date(ms);

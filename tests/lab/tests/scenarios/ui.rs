@@ -32,7 +32,7 @@ impl Ui {
 fn only_its_own_page_with_the_key_gets_an_answer() {
     let lab = Lab::new("ui-guards");
     let host = lab.host("h1", &lab.subnet("a"));
-    let questions = large::serve(&host.socket());
+    let questions = large::Cluster::of(5, 40).serve(&host.socket());
     let ui = Ui::start(&host);
     let (page, key) = ui.address.split_once('#').unwrap();
     let bearer = format!("authorization: Bearer {key}");
@@ -56,6 +56,9 @@ fn only_its_own_page_with_the_key_gets_an_answer() {
     questions.try_iter().for_each(drop);
 
     assert_eq!(status("look", &json), "401", "no key");
+    let part = ["-H", "content-type: application/json", "-d", "\"map\""];
+    assert_eq!(status("part", &part), "401", "no key");
+    assert_eq!(status("layout", &json), "401", "no key");
     let wrong = format!("authorization: Bearer {}", "0".repeat(40));
     assert_eq!(
         status("look", &[&json[..], &["-H", &wrong]].concat()),

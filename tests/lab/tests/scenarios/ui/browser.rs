@@ -1,7 +1,8 @@
 //! A headless browser on a host of the lab: Chromium, controlled by WebDriver.
 
 use std::cell::RefCell;
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use weft_lab::{Host, Spawned};
@@ -21,6 +22,16 @@ const FLAGS: [&str; 9] = [
     "--no-sandbox",
 ];
 
+/// Width and height of a screen.
+pub(super) const DESKTOP: [u32; 2] = [1366, 768];
+pub(super) const PHONE: [u32; 2] = [375, 667];
+/// Codes of keys in WebDriver.
+pub(super) const ENTER: &str = "\u{e007}";
+pub(super) const ESCAPE: &str = "\u{e00c}";
+const TAB: &str = "\u{e004}";
+/// Script for the name of an element.
+const NAME: &str = "const name = (one) => one.getAttribute('aria-label') ?? one.textContent;";
+
 pub(super) struct Browser {
     host: Host,
     session: String,
@@ -29,8 +40,7 @@ pub(super) struct Browser {
 }
 
 impl Browser {
-    /// With a screen of this width.
-    pub(super) fn open(host: &Host, width: u32) -> Self {
+    pub(super) fn open(host: &Host) -> Self {
         let mut driver = host.spawn("chromedriver", &["chromedriver", "--port=9515"]);
         driver.wait_for("started successfully", Duration::from_secs(20));
         let profile = tempfile::tempdir_in(host.dir()).unwrap();
@@ -51,11 +61,73 @@ impl Browser {
             .as_str()
             .unwrap()
             .clone_into(&mut browser.session);
-        // Windows have a minimum width; the emulated screen has none.
-        let screen =
-            json!({"width": width, "height": 1000, "deviceScaleFactor": 1, "mobile": false});
-        browser.devtools("Emulation.setDeviceMetricsOverride", &screen);
+        browser.resize(DESKTOP);
         browser
+    }
+
+    pub(super) fn resize(&self, [width, height]: [u32; 2]) {
+        // Windows have a minimum width; the emulated screen has none.
+        let screen = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": width < 700});
+        self.devtools("Emulation.setDeviceMetricsOverride", &screen);
+    }
+
+    /// Selects the `light` or `dark` colours.
+    pub(super) fn prefer(&self, scheme: &str) {
+        let features = json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]});
+        self.devtools("Emulation.setEmulatedMedia", &features);
+    }
+
+    /// Writes `NAME.png` into the directory `WEFT_SCREENSHOTS`, if that is set.
+    pub(super) fn keep_screenshot(&self, name: &str) {
+        let Some(dir) = std::env::var_os("WEFT_SCREENSHOTS") else {
+            return;
+        };
+        let picture = self.devtools("Page.captureScreenshot", &json!({}));
+        let file = Path::new(&dir).join(format!("{name}.png"));
+        let decode = ["sh", "-c", "base64 -d >\"$0\"", file.to_str().unwrap()];
+        let data = picture["data"].as_str().unwrap();
+        self.host.run_with(&decode, data.as_bytes()).ok();
+    }
+
+    /// Waits for a link whose name begins like this, and clicks it.
+    pub(super) fn follow(&self, start: &str) {
+        let script = format!(
+            "{NAME} const link = [...document.querySelectorAll('a')].find((a) => name(a).startsWith({}));
+            link?.dispatchEvent(new MouseEvent('click', {{ bubbles: true, cancelable: true }}));
+            return Boolean(link)",
+            json!(start)
+        );
+        let end = Instant::now() + Duration::from_secs(30);
+        while self.script(&script) != true {
+            assert!(Instant::now() < end, "no link {start}: {}", self.text());
+            std::thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    pub(super) fn press(&self, keys: &str) {
+        let actions = keys.chars().flat_map(|key| {
+            ["keyDown", "keyUp"].map(|action| json!({"type": action, "value": key}))
+        });
+        let keyboard =
+            json!({"type": "key", "id": "keyboard", "actions": Value::from_iter(actions)});
+        self.command("actions", &json!({"actions": [keyboard]}));
+    }
+
+    /// Name of the element that has the focus.
+    pub(super) fn focused(&self) -> String {
+        let name = self.script(&format!("{NAME} return name(document.activeElement)"));
+        name.as_str().unwrap().to_owned()
+    }
+
+    /// Presses the tab key until the name of the focused element begins like this.
+    pub(super) fn tab_to(&self, start: &str) {
+        for _ in 0..100 {
+            self.press(TAB);
+            if self.focused().starts_with(start) {
+                return;
+            }
+        }
+        panic!("the keyboard does not reach {start}: {}", self.text());
     }
 
     pub(super) fn go(&self, address: &str) {
@@ -100,7 +172,14 @@ impl Browser {
         let all = nodes
             .filter(|node| node["ignored"] == false)
             .map(|node| (text(&node["role"]), text(&node["name"])));
-        let roles = ["button", "checkbox", "link", "searchbox", "textbox"];
+        let roles = [
+            "button",
+            "checkbox",
+            "link",
+            "searchbox",
+            "switch",
+            "textbox",
+        ];
         all.filter(|(role, _)| roles.contains(&role.as_str()))
             .collect()
     }

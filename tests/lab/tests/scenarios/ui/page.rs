@@ -1,5 +1,8 @@
 //! The page in a real browser.
 
+mod generated;
+mod map;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,6 +12,16 @@ use super::browser::Browser;
 use super::{Ui, large};
 use crate::external::attach;
 use crate::external::wireguard::Tunnel;
+
+/// Waits until the page has all these texts.
+#[track_caller]
+fn shows(lab: &Lab, browser: &Browser, words: &[&str]) {
+    let comes = lab.becomes_true(40, || {
+        let text = browser.text();
+        words.iter().all(|word| text.contains(word))
+    });
+    assert!(comes, "{words:?}: {}", browser.text());
+}
 
 #[test]
 fn the_page_shows_a_cluster_and_what_fails_in_it() {
@@ -23,17 +36,12 @@ fn the_page_shows_a_cluster_and_what_fails_in_it() {
     h1.weft(&[&create[..], &described, &quickly].concat()).ok();
 
     let ui = Ui::start(h1);
-    let browser = Browser::open(h1, 1400);
+    let browser = Browser::open(h1);
     browser.go(&ui.address);
-    let shows = |what: &str, words: &[&str]| {
-        let comes = lab.becomes_true(30, || {
-            let text = browser.text();
-            words.iter().all(|word| text.contains(word))
-        });
-        assert!(comes, "{what}: {}", browser.text());
-    };
-    shows("hosts and services", &["h1", "h2", "h3", "1 of 1 ready"]);
-    shows("others' text is text", &["<b>shop</b>"]);
+    shows(&lab, &browser, &["h1", "h2", "h3", "3 of 3"]);
+    browser.follow("Services");
+    shows(&lab, &browser, &["1 of 1 ready"]);
+    shows(&lab, &browser, &["<b>shop</b>"]);
     assert_eq!(
         browser.script("return location.hash"),
         "",
@@ -41,14 +49,14 @@ fn the_page_shows_a_cluster_and_what_fails_in_it() {
     );
 
     std::fs::write(&sick, "").unwrap();
-    shows("a backend fails", &["0 of 1 ready", "failing", "503"]);
+    shows(&lab, &browser, &["0 of 1 ready", "failing", "503"]);
     std::fs::remove_file(&sick).unwrap();
-    shows("and is ready again", &["1 of 1 ready"]);
+    shows(&lab, &browser, &["1 of 1 ready"]);
 
     let controls = browser.controls();
     let names: Vec<&str> = controls.iter().map(|(_, name)| name.as_str()).collect();
     assert!(
-        names.contains(&"Filter") && names.contains(&"h3"),
+        names.contains(&"Filter") && names.contains(&"h2"),
         "{names:?}"
     );
     assert!(names.iter().all(|name| !name.is_empty()), "{controls:?}");
@@ -57,14 +65,11 @@ fn the_page_shows_a_cluster_and_what_fails_in_it() {
     h1.weft(&["restart"]).ok();
     h1.weft(&["service", "create", "later", "--port", "81"])
         .ok();
-    shows("the next daemon's word", &["live", "later"]);
+    shows(&lab, &browser, &["live", "later"]);
     h1.weft(&["down", "--yes"]).ok();
-    shows(
-        "nobody answers, and what to do",
-        &["start it with: weft up"],
-    );
+    shows(&lab, &browser, &["start it with: weft up"]);
     h1.up(&[]);
-    shows("it is back", &["live"]);
+    shows(&lab, &browser, &["live"]);
 
     let loaded = "return performance.getEntriesByType('resource').every(({ name }) => name.startsWith(location.origin))";
     assert_eq!(browser.script(loaded), true, "it loads from elsewhere");
@@ -81,28 +86,48 @@ fn the_page_shows_what_a_dead_host_had_and_ports_that_containers_publish() {
     let [h1, h2, h3] = &hosts;
     let _webs = [h1, h2, h3].map(|host| host.serve(&format!("{}-web", host.name()), &["web"]));
     let _app = h2.serve_with("app", &["-p", "8088:80"]);
-    h1.weft(&["service", "create", "web", "--port", "80"]).ok();
+    h1.weft(&[
+        "service",
+        "create",
+        "web",
+        "--port",
+        "80",
+        "--publish",
+        "8080:80",
+    ])
+    .ok();
     let ui = Ui::start(h1);
-    let browser = Browser::open(h1, 1400);
+    let browser = Browser::open(h1);
     browser.go(&ui.address);
-    let shows = |what: &str, words: &[&str]| {
-        let comes = lab.becomes_true(40, || {
-            let text = browser.text();
-            words.iter().all(|word| text.contains(word))
-        });
-        assert!(comes, "{what}: {}", browser.text());
-    };
-    shows("all backends", &["3 of 3 ready"]);
-    shows("a published port", &["Published ports", "8088"]);
+    browser.follow("Ports");
+    let listed = h1.weft(&["port", "ls", "--json"]).json();
+    for port in listed["ports"].as_array().unwrap() {
+        shows(&lab, &browser, &[port["leads_to"].as_str().unwrap()]);
+    }
+    shows(&lab, &browser, &["8080", "8088", "h1", "h2", "h3"]);
+
+    // Only that host has this warning.
+    h2.weft(&["node", "drain"]).ok();
+    browser.follow("Overview");
+    shows(&lab, &browser, &["h2: "]);
+    h2.weft(&["node", "drain", "--undo"]).ok();
+    browser.follow("Services");
+    shows(&lab, &browser, &["3 of 3 ready"]);
 
     let device = attach(h2, "--wireguard --name phone");
-    shows("an absent device", &["phone", "not connected"]);
+    shows(&lab, &browser, &["phone", "not connected"]);
     let phone = lab.client("phone", h2.subnet());
     let _tunnel = Tunnel::up(&phone, device["configuration"].as_str().unwrap());
-    shows("a device", &["connected, handshake"]);
+    shows(&lab, &browser, &["connected, handshake"]);
 
     h3.isolate();
-    shows("what is lost", &["2 of 3 ready", "1, unreachable", "lost"]);
+    shows(&lab, &browser, &["2 of 3 ready", "lost"]);
+    browser.follow("Hosts");
+    shows(&lab, &browser, &["1, unreachable"]);
+    browser.follow("Overview");
+    shows(&lab, &browser, &["2 of 3"]);
+    let first = browser.script("return document.querySelector('main p').innerText");
+    assert!(first.as_str().unwrap().contains("h3 is down"), "{first}");
 }
 
 /// A web server whose `/ready` answers 503 while the file exists.
@@ -113,59 +138,35 @@ fn web(host: &Host, sick: &Path) -> Container {
 }
 
 #[test]
-fn the_page_handles_a_hundred_hosts_and_pauses_when_hidden() {
+fn the_page_asks_for_the_map_only_while_it_shows_it() {
     let lab = Lab::new("ui-large");
     let host = lab.host("h1", &lab.subnet("a"));
-    let questions = large::serve(&host.socket());
+    let questions = large::Cluster::of(100, 100).serve(&host.socket());
     let ui = Ui::start(&host);
-    let browser = Browser::open(&host, 400);
+    let browser = Browser::open(&host);
     browser.go(&ui.address);
-    let down = large::name(large::DOWN);
-    lab.wait("it is there", 30, || browser.text().contains(&down));
-    let text = browser.text();
-    let first = |name: &str| text.find(name).unwrap_or(usize::MAX);
-    assert!(first(&down) < first(&large::name(1)), "{text}");
-    assert_eq!(text.matches("on demand").count(), 1, "{text}");
-    let too_wide = "const { scrollWidth, clientWidth } = document.documentElement; return scrollWidth - clientWidth";
-    assert_eq!(browser.script(too_wide), 0, "it has to be moved sideways");
+    browser.follow("Hosts");
+    shows(&lab, &browser, &["on demand", "Show all 100"]);
+    let is_map = |question: &String| question == "GET /v1/map";
+    let mut asked = Vec::from_iter(questions.try_iter());
+    assert!(!asked.iter().any(is_map), "{asked:?}");
 
-    let wide =
-        serde_json::json!({"width": 1400, "height": 1000, "deviceScaleFactor": 1, "mobile": false});
-    browser.devtools("Emulation.setDeviceMetricsOverride", &wide);
-    lab.wait("all of them are in the picture", 30, || {
-        let text = browser.text();
-        (1..large::HOSTS).all(|host| text.contains(&large::name(host)))
-    });
-    assert_eq!(browser.script(too_wide), 0);
-
+    browser.follow("Map");
+    shows(&lab, &browser, &["Applications"]);
     browser.minimize();
     lab.wait("it is hidden", 30, || {
         browser.script("return document.hidden") == true
     });
     // Ongoing requests end, and no new ones follow.
-    let mut response = Vec::new();
     lab.wait("nobody asks", 30, || {
-        let before = response.len();
-        response.extend(questions.recv_timeout(Duration::from_secs(3)));
-        response.extend(questions.try_iter());
-        response.len() == before
+        let before = asked.len();
+        asked.extend(questions.recv_timeout(Duration::from_secs(3)));
+        asked.extend(questions.try_iter());
+        asked.len() == before
     });
-    response.sort();
-    response.dedup();
-    let allowed = [
-        "GET /v1/endpoints",
-        "GET /v1/flows?ended",
-        "GET /v1/networks",
-        "GET /v1/nodes",
-        "GET /v1/peers",
-        "GET /v1/services",
-        "GET /v1/status",
-        "POST /v1/events",
-    ];
-    assert!(
-        response
-            .iter()
-            .all(|question| allowed.contains(&question.as_str())),
-        "{response:?}"
-    );
+    assert!(asked.iter().any(is_map), "{asked:?}");
+
+    let only_reads =
+        |question: &String| question.starts_with("GET ") || question == "POST /v1/events";
+    assert!(asked.iter().all(only_reads), "{asked:?}");
 }

@@ -1,39 +1,31 @@
-// Lists of warnings, hosts, services, containers and networks.
+// The view of services, containers and networks.
 
 import { el } from './element.js';
-import { NONE, command, count, inOrder, milliseconds, name, octets, sign, span, table, told } from './words.js';
+import { list } from './section.js';
+import { NONE, command, count, inOrder, lasts, name, portWords, table, told } from './words.js';
 
 /** Number of ready backends that are shown until the user expands the list. */
 const FEW = 4;
 
-const lasts = (seconds) => seconds === undefined ? '' : ` for ${span(seconds)}`;
-
-export const warningList = (warnings) => warnings.map((warning) =>
-  el('li', { 'data-key': `${warning.code} ${warning.text}` }, sign('warn'), el('p', {}, warning.text), warning.remedy && command(warning.remedy)));
-
-export const aloneNotice = () =>
-  el('p', { class: 'notice' }, 'This is the only host of the cluster. To invite another one: ', command('weft token'));
-
-export function hostTable(hosts) {
-  const heads = ['Host', 'State', 'Latency', 'Loss', 'Path', 'Sent', 'Received', 'Containers', 'Details'];
-  return table('Hosts as seen from this one', heads, hosts.map((host) => ({
-    key: host.id,
-    cells: [
-      name(host.name),
-      told(host.kind, host.me ? `${host.state}, this host` : `${host.state}${lasts(host.since)}`),
-      host.rtt === undefined ? NONE : milliseconds(host.rtt),
-      host.loss === undefined ? NONE : `${host.loss} %`,
-      host.way ? el('span', { title: host.why }, [host.carrier, host.way].filter(Boolean).join(', ')) : NONE,
-      host.sent === undefined ? NONE : `${octets(host.sent)}/s`,
-      host.received === undefined ? NONE : `${octets(host.received)}/s`,
-      `${host.containers.length}${host.containers.some(({ lost }) => lost) ? ', unreachable' : ''}`,
-      command(host.me ? 'weft doctor' : `weft path ${host.name}`),
-    ],
-  })), true);
+export function servicesView(page) {
+  const { services, containers, networks, failed, status } = page.cluster;
+  const cards = (shown) => el('div', { class: 'cards' }, serviceCards(shown, status?.name, page.isWhole));
+  return [
+    list(page, 'Services', services, cards, {
+      max: page.isNarrow ? 3 : 12,
+      error: failed.services,
+      empty: ['No services. To give several containers one address: ', command('weft service create web --port 80 --publish 8080:80')],
+    }),
+    list(page, 'Containers', containers, containerTable, {
+      error: failed.endpoints,
+      empty: ['No containers. To start one: ', command('docker run -d --network weft --name web nginx')],
+    }),
+    list(page, 'Networks', networks, networkTable, { error: failed.networks }),
+  ];
 }
 
 /** `from`: the host for the `weft why` commands. */
-export function serviceCards(services, from, isWhole) {
+function serviceCards(services, from, isWhole) {
   return services.map((service) => {
     const [first] = service.ports;
     const list = `service ${service.name}`;
@@ -65,26 +57,10 @@ function backendLine(backend) {
     backend.kind !== 'good' && backend.last_failure && el('p', {}, backend.last_failure));
 }
 
-const portWords = (port, several, proto) => `${port}${several > 1 ? `-${port + several - 1}` : ''}${proto === 'udp' ? '/udp' : ''}`;
-
 const published = (service) => service.ports.flatMap((port) => port.publish.map((at) =>
   `${at.addr ? `${at.addr}:` : ''}${portWords(at.port, port.count, port.proto)}`)).join(', ');
 
-export function publishedTable(ports) {
-  const heads = ['Port on every host', 'Container port', 'Containers'];
-  return table('Ports published by containers', heads, ports.map(({ port, containers }) => {
-    const [inside, ...outside] = port.split(':').reverse();
-    return {
-      key: port,
-      cells: [
-        outside.reverse().join(':'), inside,
-        containers.map((one, index) => [index > 0 && ', ', told(one.kind, name(one.name), ' on ', name(one.node))]),
-      ],
-    };
-  }), true);
-}
-
-export function containerTable(containers) {
+function containerTable(containers) {
   const heads = ['Container', 'Health', 'Address', 'Host', 'Network', 'Published ports', 'Other names'];
   return table('Containers on all hosts', heads, containers.map((container) => ({
     key: container.id,
@@ -95,8 +71,8 @@ export function containerTable(containers) {
   })));
 }
 
-export function networkTable(networks) {
-  const heads = ['Network', 'IPv4', 'IPv6', 'Endpoints', 'Addresses in use'];
+function networkTable(networks) {
+  const heads = ['Network', 'IPv4', 'IPv6', 'Attached', 'Addresses in use'];
   return table('Networks', heads, networks.map((network) => ({
     key: network.name,
     cells: [

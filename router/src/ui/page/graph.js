@@ -1,0 +1,110 @@
+// Decides which boxes and arrows of the map are drawn. Figures play no part in this, so they move nothing.
+
+import { count, inOrder, octets, portWords } from './words.js';
+
+/** With more boxes than this, groups are closed: each is drawn as one box. */
+const MAX_OPEN = 30;
+/** Limits of a drawing. */
+const MAX_BOXES = 70;
+const MAX_ARROWS = 100;
+/** Stands for the containers and services without a group, if there are many. */
+const OTHERS = { kind: 'others', name: 'other containers' };
+const STATES = ['refused', 'failing', 'no-rule', 'allowed'];
+const KINDS = {
+  service: 'service', host: 'programs of the host', target: 'target', lan: 'LAN', device: 'device',
+  clients: 'via published ports', servers: 'internet or LAN', unknown: 'addresses not in use',
+};
+export const GROUPS = { project: 'Compose project', namespace: 'Kubernetes namespace' };
+
+export const isBad = ({ state }) => state === 'refused' || state === 'failing';
+export const byState = (a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state);
+export const fullName = ({ group, name }) => group && group !== OTHERS ? `${group.name}/${name}` : name;
+const groupId = (group) => group && `${group.kind}:${group.name}`;
+
+/** `is`: test of the filter, if there is one. `focus`: id of the group that the user has opened. */
+export function graph(map, is, focus) {
+  const isLoose = (box) => !box.group && (box.kind === 'containers' || box.kind === 'service');
+  const hasOthers = map.boxes.filter(isLoose).length > MAX_OPEN / 2 && map.boxes.length > MAX_OPEN;
+  const all = new Map(map.boxes.map((box) => [box.id, application(hasOthers && isLoose(box) ? { ...box, group: OTHERS } : box)]));
+
+  // The boxes that the user asks for, with their neighbours.
+  const wanted = new Set([...all.values()].filter((box) => (!focus || box.groupId === focus) && (!is || is(box))).map(({ id }) => id));
+  const arrows = map.arrows.filter(({ from, to }) => wanted.has(from) || wanted.has(to))
+    .map((arrow) => ({ ...arrow, client: all.get(arrow.from), server: all.get(arrow.to) }));
+  const ids = new Set([...wanted, ...arrows.flatMap(({ from, to }) => [from, to])]);
+  const boxes = [...all.values()].filter(({ id }) => ids.has(id));
+
+  const drawnAs = new Map();
+  for (const [id, members] of Map.groupBy(boxes, (box) => box.groupId)) {
+    const isAskedFor = id === focus || (is && wanted.size <= MAX_OPEN && members.some((box) => wanted.has(box.id)));
+    const closed = id && boxes.length > MAX_OPEN && !isAskedFor && closedGroup(id, members, arrows);
+    for (const box of members) drawnAs.set(box.id, closed || box);
+  }
+  return { all, arrows, ...limited([...new Set(drawnAs.values())], lines(arrows, drawnAs)) };
+}
+
+function application(box) {
+  const words = [box.name, fullName(box), box.group?.name, ...box.services, ...box.containers.flatMap(({ name, host, ip }) => [name, host, ip])];
+  const total = box.containers.length;
+  const usual = KINDS[box.kind] ?? (total === 1 ? `on ${box.containers[0].host}` : count(total, 'replica'));
+  return { ...box, groupId: groupId(box.group), words, ...health(box.containers, usual) };
+}
+
+function health(containers, usual) {
+  const ready = containers.filter(({ state }) => state === 'ready').length;
+  if (ready === containers.length) return { text: usual };
+  const isBroken = ready === 0 && containers.some(({ state }) => state === 'failing' || state === 'lost');
+  return { health: isBroken ? 'bad' : 'warn', text: containers.length === 1 ? containers[0].state : `${ready} of ${containers.length} ready` };
+}
+
+function closedGroup(id, members, arrows) {
+  const containers = members.flatMap((box) => box.containers);
+  const inside = arrows.filter((arrow) => isBad(arrow) && arrow.client.groupId === id && arrow.server.groupId === id);
+  const state = inside.length ? { health: 'bad', text: `${inside.length} ${inside.sort(byState)[0].state} inside` } : health(containers, count(containers.length, 'container'));
+  return { id, kind: 'group', name: members[0].group.name, ...state };
+}
+
+/** Joins the arrows between two drawn boxes. Those that don't work stay apart from the others. */
+function lines(arrows, drawnAs) {
+  const ends = (arrow) => [drawnAs.get(arrow.from), drawnAs.get(arrow.to)];
+  const visible = arrows.filter((arrow) => ends(arrow)[0] !== ends(arrow)[1] || ends(arrow)[0].kind !== 'group');
+  const joined = Map.groupBy(visible, (arrow) => `${ends(arrow).map(({ id }) => id).join(' ')}${isBad(arrow) ? ' !' : ''}`);
+  return [...joined].map(([id, parts]) => {
+    const [from, to] = ends(parts[0]);
+    const ports = [...new Set(parts.map(({ port, proto }) => portWords(port, 1, proto)))].sort(inOrder);
+    const { state } = parts.sort(byState)[0];
+    return { id, from, to, parts, state, ports: ports.length > 2 ? `${ports[0]} +${ports.length - 1}` : ports.join(', '), ...traffic(state, parts) };
+  });
+}
+
+function traffic(state, parts) {
+  const rates = parts.filter((part) => part.sent_per_sec !== null);
+  const rate = rates.reduce((sum, part) => sum + part.sent_per_sec + part.received_per_sec, 0);
+  if (isBad({ state })) return { rate: 0, text: state };
+  if (rates.length) return { rate, text: rate ? `${octets(rate)}/s` : 'idle' };
+  const open = parts.reduce((sum, part) => sum + part.open, 0);
+  return { rate, text: parts[0].proto === 'udp' ? count(open, 'flow') : '…' };
+}
+
+/** Keeps the worst arrows and boxes that fit a drawing, and counts the others. */
+function limited(boxes, all) {
+  const kept = new Set();
+  const drawn = [];
+  for (const line of all.sort((a, b) => byState(a, b) || inOrder(a.id, b.id))) {
+    const added = new Set([line.from, line.to].filter((box) => !kept.has(box)));
+    if (drawn.length === MAX_ARROWS || kept.size + added.size > MAX_BOXES) continue;
+    added.forEach((box) => kept.add(box));
+    drawn.push(line);
+  }
+
+  // A box whose arrows were left out would look as if it had no traffic.
+  const connected = new Set(all.flatMap(({ from, to }) => [from, to]));
+  const quiet = boxes.filter((box) => !connected.has(box)).sort((a, b) => Boolean(b.health) - Boolean(a.health));
+  quiet.slice(0, MAX_BOXES - kept.size).forEach((box) => kept.add(box));
+  return {
+    boxes: boxes.filter((box) => kept.has(box)),
+    lines: drawn.sort((a, b) => inOrder(a.id, b.id)),
+    allLines: all,
+    omitted: { boxes: boxes.length - kept.size, lines: all.length - drawn.length },
+  };
+}

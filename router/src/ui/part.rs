@@ -1,0 +1,40 @@
+//! Data for which the daemon asks all hosts. The page requests only the part that it shows, and
+//! apart from the rest, because a silent host delays the answer.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+use weft_model::objects::Suggestions;
+
+use crate::client::Client;
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Part {
+    Warnings,
+    Map,
+    Ports,
+    Policy,
+}
+
+impl Part {
+    pub(super) fn read(self, client: &Client) -> anyhow::Result<Value> {
+        match self {
+            Self::Warnings => client.get_recent("/v1/status/cluster"),
+            Self::Map => client.get_recent("/v1/map"),
+            Self::Ports => client.get_recent("/v1/ports"),
+            Self::Policy => policy(client),
+        }
+    }
+}
+
+fn policy(client: &Client) -> anyhow::Result<Value> {
+    let policy: Value = client.get_recent("/v1/policy")?;
+    let suggestions: Suggestions = client.get_recent("/v1/policy/suggestions")?;
+    let rows = suggestions.rules.iter();
+    let rows = rows.map(|row| json!({"row": row, "command": row.rule.command("allow")}));
+    Ok(json!({
+        "policy": policy,
+        "suggestions": rows.collect::<Vec<_>>(),
+        "silent": suggestions.silent,
+    }))
+}
