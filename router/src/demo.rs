@@ -13,6 +13,7 @@
 mod container;
 mod net;
 mod part;
+mod shop;
 mod story;
 mod tell;
 mod testbed;

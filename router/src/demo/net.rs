@@ -83,6 +83,11 @@ impl Net {
         ip(&format!("-n {} link set to-{site} down", self.router))
     }
 
+    /// Undoes [`Self::cut`].
+    pub(crate) fn connect(&self, site: &str) -> anyhow::Result<()> {
+        ip(&format!("-n {} link set to-{site} up", self.router))
+    }
+
     /// Removes the namespaces and all processes in them. Returns what could not be removed.
     pub(crate) fn remove(&self) -> Vec<String> {
         let sites = self.sites.iter().map(|site| &site.netns);

@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{Context, anyhow, bail, ensure};
 use weft_host::system::host_addresses;
 
 /// Start of every response, which the demo searches for in the hosts' traffic.
@@ -12,6 +13,10 @@ pub(crate) const GREETING: &str = "hello from";
 /// Timeout for connections and responses.
 const TIMEOUT: Duration = Duration::from_secs(3);
 const CHUNK: usize = 64 * 1024;
+/// Limit for the bytes that a client can ask for in one response.
+const MAX_PADDING: usize = 1 << 20;
+/// Number of requests after which an application connects again, so that all backends get some.
+const REQUESTS_PER_CONNECTION: usize = 20;
 /// Number of requests of a latency measurement.
 const REQUESTS: usize = 500;
 /// Duration of a download.
@@ -22,6 +27,12 @@ const DOWNLOAD: Duration = Duration::from_secs(2);
 pub(crate) enum Part {
     /// Serve HTTP on port 80: each response names the server, its node and the client
     Serve { name: String, node: String },
+    /// Serve HTTP at a port, and send requests to other servers until it is stopped
+    App {
+        port: u16,
+        /// HOST:PORT/BYTES/MILLISECONDS: the size of the responses and the pause between requests
+        calls: Vec<Call>,
+    },
     /// Resolve a name with the C library, and print its addresses
     Resolve { name: String },
     /// Send requests over new connections; print the response or error of each on a line
@@ -38,9 +49,38 @@ pub(crate) enum Part {
     Load { server: String },
 }
 
+/// Requests that an application repeats.
+#[derive(Clone, Debug)]
+pub(crate) struct Call {
+    server: String,
+    bytes: usize,
+    pause: Duration,
+}
+
+impl FromStr for Call {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> anyhow::Result<Self> {
+        let [server, bytes, millis] = text.split('/').collect::<Vec<_>>()[..] else {
+            bail!("expected HOST:PORT/BYTES/MILLISECONDS");
+        };
+        Ok(Self {
+            server: server.to_owned(),
+            bytes: bytes.parse()?,
+            pause: Duration::from_millis(millis.parse()?),
+        })
+    }
+}
+
 pub(crate) fn run(part: &Part) -> anyhow::Result<()> {
     match part {
-        Part::Serve { name, node } => serve(name, node),
+        Part::Serve { name, node } => serve(name, node, 80),
+        Part::App { port, calls } => {
+            for call in calls.iter().cloned() {
+                std::thread::spawn(move || repeat(&call));
+            }
+            serve("app", "any", *port)
+        }
         Part::Resolve { name } => resolve(name),
         Part::Get {
             server,
@@ -68,9 +108,10 @@ pub(crate) fn parse(response: &str) -> Option<(&str, &str)> {
     rest.split_once(" to ")
 }
 
-fn serve(name: &str, node: &str) -> anyhow::Result<()> {
+fn serve(name: &str, node: &str, port: u16) -> anyhow::Result<()> {
     // On Linux, this also accepts IPv4, unless disabled.
-    let listener = TcpListener::bind("[::]:80").or_else(|_| TcpListener::bind("0.0.0.0:80"))?;
+    let listener =
+        TcpListener::bind(("::", port)).or_else(|_| TcpListener::bind(("0.0.0.0", port)))?;
     println!("ready");
 
     for stream in listener.incoming() {
@@ -98,7 +139,10 @@ fn answer(name: &str, node: &str, stream: TcpStream) -> anyhow::Result<()> {
             }
         }
 
-        let body = format!("{GREETING} {name} on {node} to {client}\n");
+        let padding = request.strip_prefix("GET /bytes/");
+        let padding = padding.and_then(|rest| rest.split(' ').next()?.parse().ok());
+        let padding = " ".repeat(padding.unwrap_or(0).min(MAX_PADDING));
+        let body = format!("{GREETING} {name} on {node} to {client}{padding}\n");
         let length = body.len();
         let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}");
         writer.write_all(response.as_bytes())?;
@@ -145,8 +189,27 @@ fn connect(server: &str, timeout: Duration) -> anyhow::Result<BufReader<TcpStrea
     Ok(BufReader::new(stream))
 }
 
+fn repeat(call: &Call) {
+    let path = format!("/bytes/{}", call.bytes);
+    loop {
+        // Some servers start later, and the policy refuses one client.
+        let _ = connect(&call.server, TIMEOUT).and_then(|mut stream| {
+            (0..REQUESTS_PER_CONNECTION).try_for_each(|_| {
+                std::thread::sleep(call.pause);
+                get(&mut stream, &path).map(drop)
+            })
+        });
+        std::thread::sleep(call.pause);
+    }
+}
+
 fn ask(stream: &mut BufReader<TcpStream>) -> anyhow::Result<String> {
-    write!(stream.get_mut(), "GET / HTTP/1.1\r\nHost: demo\r\n\r\n")?;
+    get(stream, "/")
+}
+
+fn get(stream: &mut BufReader<TcpStream>, path: &str) -> anyhow::Result<String> {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: demo\r\n\r\n");
+    stream.get_mut().write_all(request.as_bytes())?;
     let status = head(stream)?;
     ensure!(status == "HTTP/1.1 200 OK", "answered \"{status}\"");
     line(stream)

@@ -13,7 +13,7 @@ use super::tell::Output;
 use super::testbed::{PART, Testbed};
 use super::wire::{Count, Wire};
 
-const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
+pub(super) const HOSTS: [&str; 3] = ["alpha", "beta", "gamma"];
 /// Number of requests to the virtual address. The chance that one of two backends gets none is 2 in
 /// 2^24.
 const QUESTIONS: u32 = 24;
@@ -100,6 +100,7 @@ impl Story {
         self.lose_a_host()?;
 
         if keep {
+            self.open_a_shop()?;
             self.wait_for_ctrl_c();
         }
         Ok(())
@@ -118,7 +119,7 @@ impl Story {
     }
 
     /// Prints a command of weft, and runs it.
-    fn run(&self, host: &str, command: &str) -> anyhow::Result<String> {
+    pub(super) fn run(&self, host: &str, command: &str) -> anyhow::Result<String> {
         self.typed(host, &format!("weft {command}"));
         self.testbed.weft(host, command)
     }
@@ -150,7 +151,7 @@ impl Story {
     }
 
     /// Whether each of `hosts` sees this number of nodes alive.
-    fn all_see(&self, hosts: &[&str], alive: usize) -> anyhow::Result<bool> {
+    pub(super) fn all_see(&self, hosts: &[&str], alive: usize) -> anyhow::Result<bool> {
         for host in hosts {
             if self.testbed.ask::<Status>(host, "status")?.nodes_alive != alive {
                 return Ok(false);
@@ -443,9 +444,9 @@ impl Story {
         self.title(
             "The demo keeps running (--keep). To end it, press ctrl-C. Some commands to try:",
         );
-        for host in ["alpha", "gamma"] {
-            let dir = self.testbed.run_dir(host);
-            self.note(&format!("WEFT_RUN_DIR={} weft status", dir.display()));
+        let dir = self.testbed.run_dir("alpha");
+        for command in ["ui", "flows --cluster", "status"] {
+            self.note(&format!("WEFT_RUN_DIR={} weft {command}", dir.display()));
         }
         let netns = &self.testbed.site("alpha").netns;
         self.note(&format!("ip netns exec {netns} ip route"));

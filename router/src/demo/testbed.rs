@@ -114,12 +114,23 @@ impl Testbed {
 
     /// Starts a server in its own container with the names `name` and `web`.
     pub(crate) fn start_server(&self, site: &str, name: &str) -> anyhow::Result<()> {
+        let serve = format!("serve {name} {site}");
+        self.start_part(site, name, "--name web", &serve)
+    }
+
+    /// Starts one of the demo's servers in a container with these flags of `weft run`.
+    pub(crate) fn start_part(
+        &self,
+        site: &str,
+        name: &str,
+        flags: &str,
+        part: &str,
+    ) -> anyhow::Result<()> {
         let log = self.dir.join(site).join(name);
-        let serve = format!("{PART} serve {name} {site}");
         // The laptop runs no weft.
         let run = match site {
-            "laptop" => serve,
-            _ => format!("run --name {name} --name web -- {PROGRAM} {serve}"),
+            "laptop" => format!("{PART} {part}"),
+            _ => format!("run --name {name} {flags} -- {PROGRAM} {PART} {part}"),
         };
         let mut server = self.start(site, &run, &log)?;
 
@@ -180,7 +191,7 @@ impl Testbed {
             std::env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"WEFT_"));
 
         let mut weft = Command::new(PROGRAM);
-        weft.args(command.split(' '))
+        weft.args(command.split_whitespace())
             .current_dir(&dir)
             .env_clear()
             .envs(inherited)

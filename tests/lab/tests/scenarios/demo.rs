@@ -1,6 +1,6 @@
 //! `weft demo` runs to the end, shows what it promises, and leaves nothing behind.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use weft_lab::{Host, Names, run_command};
 
@@ -44,4 +44,39 @@ fn an_interrupted_demo_takes_everything_down() {
             .join(format!("weft-demo-{pid}"))
             .exists()
     );
+}
+
+#[test]
+fn a_kept_demo_has_traffic_for_the_map() {
+    let dir = tempfile::tempdir().unwrap();
+    let weft = Host::binary("weft");
+    let argv = [&weft, "demo", "--keep"].map(str::to_owned);
+    let mut demo = weft_lab::Spawned::start(&argv, &[], &dir.path().join("demo"));
+    demo.wait_for("weft flows --cluster", Duration::from_secs(180));
+    let output = demo.stdout();
+    let mut words = output.split_whitespace();
+    let setting = words
+        .find(|word| word.starts_with("WEFT_RUN_DIR="))
+        .unwrap();
+
+    let flows = ["env", setting, &weft, "flows", "--cluster", "--json"].map(str::to_owned);
+    let expected = [
+        "clients:outside clients > project:store/frontend 80/tcp allowed",
+        "project:store/frontend > project:store/api 8080/tcp allowed",
+        "project:store/api > project:store/db 5432/tcp allowed",
+        "project:store/api > target:payments 80/tcp allowed",
+        "project:reports/export > project:store/db 5432/tcp refused",
+    ];
+    let end = Instant::now() + Duration::from_secs(30);
+    let mut arrows = Vec::new();
+    let is_complete =
+        |arrows: &[String]| expected.iter().all(|one| arrows.iter().any(|a| a == one));
+    while !is_complete(&arrows) && Instant::now() < end {
+        arrows = crate::map::arrows(&run_command(&flows, &[], &[], Duration::from_secs(30)).json());
+    }
+
+    demo.signal(nix::sys::signal::Signal::SIGINT);
+    assert_eq!(demo.wait(Duration::from_secs(60)), 0);
+    assert!(is_complete(&arrows), "{arrows:#?}");
+    assert!(demo.stdout().contains("everything is removed"));
 }
