@@ -235,7 +235,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Removes the suffixes that a StatefulSet, a DaemonSet, a Job or a Deployment adds to a pod's name.
+/// Removes the suffixes that a StatefulSet, a DaemonSet, a Job or a Deployment adds.
 pub(super) fn workload(pod: &str) -> &str {
     let is_generated = |suffix: &str| suffix.chars().all(|c| GENERATED.contains(c));
     let is_number = |suffix: &str| suffix.bytes().all(|byte| byte.is_ascii_digit());
