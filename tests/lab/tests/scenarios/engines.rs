@@ -20,4 +20,5 @@ pub(crate) mod projects;
 mod restarts;
 mod story;
 mod swarm;
+mod tutorial;
 mod way_out;

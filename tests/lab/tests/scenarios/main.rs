@@ -105,7 +105,6 @@ mod tap;
 mod tcp;
 mod terminal;
 mod theft;
-mod tutorial;
 mod ui;
 mod unattended;
 mod unit;
