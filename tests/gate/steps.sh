@@ -187,6 +187,9 @@ step_stacks() {
     resolved=systemd-resolved=$(dpkg-query --show --showformat='${Version}' systemd)
     (cd "$work" && apt-get -qq -o APT::Sandbox::User=root download "$resolved") || return
     mv "$work"/systemd-resolved_*.deb "$target/tools/systemd-resolved.deb" || return
+    # It is only unpacked. Installed, it would serve this machine's port 80.
+    (cd "$work" && apt-get -qq -o APT::Sandbox::User=root download caddy) || return
+    dpkg-deb --extract "$work"/caddy_*.deb "$target/tools/caddy" || return
     WEFT_ENGINES=trixie scenarios stacks:: --nocapture --test-threads 2
 }
 

@@ -1,5 +1,6 @@
 //! The recipes in `examples`, with unmodified programs. `tests/run stacks` downloads them.
 
+mod https;
 mod keepalived;
 mod kubernetes;
 mod nomad;
