@@ -1,5 +1,5 @@
-//! Checks the links of the documentation, and compares docs/reference.md with the commands and the
-//! control API.
+//! Checks the links and the terms of the documentation, and compares docs/reference.md with the
+//! commands and the control API.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -15,6 +15,25 @@ const ROUTES: &str = "router/daemon/src/api/routes.rs";
 const REFERENCE: &str = "docs/reference.md";
 /// Flags that the reference describes once for all commands.
 const COMMON_FLAGS: [&str; 4] = ["--config", "--run-dir", "--json", "--help"];
+/// Words that the manual avoids, each with the term of docs/concepts.md.
+const SYNONYMS: [(&str, &str); 5] = [
+    ("node", "host"),
+    ("member", "host"),
+    ("peer", "host"),
+    ("invitation", "token"),
+    ("endpoint", "container"),
+];
+/// Pages that describe the program's output and its earlier releases in the program's own words.
+const PAGES_WITH_SYNONYMS: [&str; 6] = [
+    "CHANGELOG.md",
+    "benchmarks.md",
+    "metrics.md",
+    "monitoring.md",
+    "reference.md",
+    "warnings.md",
+];
+/// Pages on which a node is that of Kubernetes.
+const KUBERNETES_PAGES: [&str; 2] = ["kubernetes.md", "network-policy.md"];
 
 /// Row of a table, with the heading above it.
 struct Row {
@@ -72,7 +91,9 @@ fn resolves(page: &Path, link: &str) -> bool {
     let has_anchor = || {
         let text = prose(&target);
         let mut headings = text.lines().filter_map(heading);
-        headings.any(|heading| anchor(heading) == fragment)
+        // A renamed section keeps its former anchor.
+        let former = format!("<a id=\"{fragment}\">");
+        text.contains(&former) || headings.any(|heading| anchor(heading) == fragment)
     };
     target.exists() && (fragment.is_empty() || has_anchor())
 }
@@ -158,6 +179,46 @@ fn index_links_every_page() {
         let is_linked = index.contains(&format!("]({name})"));
         assert!(is_linked || name == "README.md", "the index lacks {name}");
     }
+}
+
+/// Returns the words that a reader sees outside of code, in lower case.
+fn words(page: &Path) -> Vec<String> {
+    let text: String = prose(page).split('`').step_by(2).collect();
+    let without = |text: &str, start: &str, end: char| {
+        let mut parts = text.split(start);
+        let first = parts.next().into_iter();
+        let rest = parts.filter_map(|part| Some(part.split_once(end)?.1));
+        Vec::from_iter(first.chain(rest)).join(" ")
+    };
+    let text = without(&without(&text, "](", ')'), "<a ", '>').to_lowercase();
+    let words = text.split(|c: char| !c.is_alphabetic());
+    words.filter(|w| !w.is_empty()).map(str::to_owned).collect()
+}
+
+#[test]
+fn manual_has_one_word_for_each_concept() {
+    let docs = in_repository("docs");
+    let mut pages = pages_below(&docs);
+    pages.retain(|page| page.parent() == Some(&docs));
+    pages.retain(|page| !PAGES_WITH_SYNONYMS.iter().any(|name| page.ends_with(name)));
+    pages.push(in_repository("README.md"));
+    assert!(pages.len() > 20, "found only {} pages", pages.len());
+
+    let mut found = Vec::new();
+    for page in &pages {
+        let is_about_kubernetes = KUBERNETES_PAGES.iter().any(|name| page.ends_with(name));
+        for pair in words(page).windows(2) {
+            let word = pair[1].trim_end_matches('s');
+            if word == "node" && (is_about_kubernetes || pair[0] == "kubernetes") {
+                continue;
+            }
+            if let Some((_, term)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == word) {
+                let (page, pair) = (page.display(), pair.join(" "));
+                found.push(format!("{page}: \"{pair}\": write \"{term}\""));
+            }
+        }
+    }
+    assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
 /// Installed examples and the notes of earlier releases name these pages.
