@@ -124,23 +124,32 @@ impl<'a> Diagnosis<'a> {
         }
     }
 
-    /// Returns a command for each base chain that closes a port in all its IP versions.
+    /// Returns commands for each base chain that closes a port for IPv4, or in all its IP versions.
     fn closed_port(&self, packet: &Packet, traffic: Traffic) -> Vec<Advice> {
+        // A host whose addresses are unknown counts as one with IPv4.
+        let uses_ipv4 = uplinks(self.devices)
+            .into_iter()
+            .any(|uplink| uplink.is_none_or(|device| device.ips().any(|ip| ip.is_ipv4())));
+
         let mut found = Vec::new();
         for table in self.tables {
+            let versions = table.family.versions();
             for base in table.bases(Hook::Input) {
-                let commands = table.family.versions().iter().map(|&is_v6| {
+                let drops = versions.iter().filter_map(|&is_v6| {
                     let packet = Packet {
                         is_v6,
                         ..packet.clone()
                     };
                     let fate = table.rules.fate(base, &packet, Checks::Passed);
-                    Some(
-                        self.files
-                            .allow(table, &fate.unconsidered_drop()?.at, traffic),
-                    )
+                    let at = &fate.unconsidered_drop()?.at;
+                    Some((is_v6, self.files.allow(table, at, traffic)))
                 });
-                found.extend(commands.collect::<Option<Vec<_>>>().unwrap_or_default());
+                let drops: Vec<_> = drops.collect();
+
+                let drops_ipv4 = drops.iter().any(|(is_v6, _)| !is_v6);
+                if drops.len() == versions.len() || (drops_ipv4 && uses_ipv4) {
+                    found.extend(drops.into_iter().map(|(_, advice)| advice));
+                }
             }
         }
         found

@@ -50,6 +50,21 @@ fn the_doctor_sees_what_keeps_weft_from_starting() {
     host.run(&["sh", "-c", remedy]).ok();
     assert_eq!(examined(&host, &[])["well"], true);
 
+    // A drop for IPv6 alone leaves the port open to most hosts.
+    let drop_all = |version: &str| {
+        let rule = format!("insert rule inet mine in meta nfproto {version} drop");
+        host.run(&["nft", &rule]).ok();
+        examined(&host, &[])
+    };
+    assert_eq!(drop_all("ipv6")["well"], true);
+    let only_ipv6 = "flush chain inet mine in; add rule inet mine in meta nfproto ipv6 accept";
+    host.run(&["nft", only_ipv6]).ok();
+    let output = drop_all("ipv4");
+    assert_eq!(codes(&output), ["port-dropped"], "{output:#}");
+    let remedy = output["findings"][0]["remedy"].as_str().unwrap();
+    host.run(&["sh", "-c", remedy]).ok();
+    assert_eq!(examined(&host, &[])["well"], true);
+
     let mut holder = host.spawn_tool("holder", &["serve", "--name", "holder", "--port", "6783"]);
     holder.wait_for("ready", Duration::from_secs(5));
     let output = examined(&host, &[]);
