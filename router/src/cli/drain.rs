@@ -118,7 +118,16 @@ pub(super) fn service(args: ServiceDrainArgs, client: &Client) -> anyhow::Result
 }
 
 pub(super) fn node(args: NodeDrainArgs, client: &Client) -> anyhow::Result<()> {
-    drain_and_show(client, ToDrain::Node(args.node), args.undo, &args.common)
+    let what = ToDrain::Node(args.node.clone());
+    drain_and_show(client, what, args.undo, &args.common)?;
+
+    if !args.undo {
+        let node = args.node.map(|node| format!(" {node}")).unwrap_or_default();
+        eprintln!(
+            "weft: note: the drain lasts through reboots; to end it: weft node drain{node} --undo"
+        );
+    }
+    Ok(())
 }
 
 fn drain_and_show(

@@ -235,7 +235,7 @@ fn drain_state(row: &DrainedRow, undo: bool) -> &'static str {
         }
         (true, false) => "gets new connections again",
         (false, _) if row.only_healthy => {
-            "still gets new connections, because no other backend is healthy"
+            "still gets new connections, because no other backend or gateway is healthy"
         }
         (false, _) => "gets no new connections",
     }
@@ -250,10 +250,15 @@ pub(crate) fn drained(drained: &Drained, undo: bool) -> String {
     }
 
     if drained.containers.is_empty() {
-        text.push_str("no containers run there now; new ones will be drained as well\n");
+        text.push_str(match undo {
+            true => "no containers run there now; new ones will get connections\n",
+            false => "no containers run there now; new ones will be drained as well\n",
+        });
     }
-    if drained.open > 0 {
-        text += &format!("{} connections are still open\n", drained.open);
+    match drained.open {
+        0 => {}
+        1 => text.push_str("1 connection is still open\n"),
+        open => text += &format!("{open} connections are still open\n"),
     }
     text
 }

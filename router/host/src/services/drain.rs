@@ -205,20 +205,20 @@ impl Services {
 
     fn drained_row(&self, view: &View, endpoint: &Endpoint) -> DrainedRow {
         let attachment = self.containers.lock().find(&Which::Id(endpoint.id)).pop();
+        let is_still_drained = |e: &Endpoint| e.id == endpoint.id && view.is_draining(e);
+        let is_only_backend = view
+            .balanced()
+            .any(|service| view.backends(service).iter().any(|e| is_still_drained(e)));
+        let draining = view.endpoints.iter().any(is_still_drained);
+        let is_only_gateway =
+            draining && endpoint.is_outside() && !view.failovers().contains_key(&endpoint.ip);
+
         DrainedRow {
             id: endpoint.id,
             name: endpoint.called(),
             ip: endpoint.ip,
-            draining: view
-                .endpoints
-                .iter()
-                .any(|e| e.id == endpoint.id && view.is_draining(e)),
-            only_healthy: view.balanced().any(|service| {
-                let backends = view.backends(service);
-                backends
-                    .iter()
-                    .any(|e| e.id == endpoint.id && view.is_draining(e))
-            }),
+            draining,
+            only_healthy: is_only_backend || is_only_gateway,
             node: node_name(view, &endpoint.node),
             pid: attachment.as_ref().and_then(Attachment::pid),
             container: self.containers.engine_id(endpoint.id),

@@ -5,6 +5,8 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use weft_lab::{Container, Host, Lab, Spawned};
 
+use crate::config::advice;
+
 /// `--drain`: clients with persistent connections are disconnected after this time.
 const LIMIT: &str = "1s";
 
@@ -109,14 +111,16 @@ fn stopping_and_draining_fail_no_request() {
     lab.wait("visitors are served", 10, || counted(&surf).0 > 50);
 
     // One host drains another.
-    let drained = h1.weft(&["node", "drain", "h2", "--json"]).json();
+    let output = h1.weft(&["node", "drain", "h2", "--json"]);
+    let undo = advice(&output, "lasts through reboots").to_owned();
+    let drained = output.json();
     assert_eq!(drained["containers"][0]["name"], "b");
     assert!(drained["unconfirmed"].is_null(), "{drained}");
     for host in &hosts {
         let row = host.weft(&["service", "inspect", "web", "--json"]).json();
         assert_eq!(row["backends"], serde_json::json!([a.ip()]), "{row}");
     }
-    h2.weft(&["node", "drain", "--undo"]).ok();
+    h2.paste(&undo).ok();
     wait_ready(&lab, &hosts, "b");
 
     h1.weft(&["stop", "a", "--limit", LIMIT]).ok();

@@ -156,10 +156,24 @@ fn draining_a_gateway_waits_for_the_connections_to_its_target() {
     }
 
     // These go through the other gateway.
-    let _later = scene.connect(h3);
+    let later = scene.connect(h3);
     wait_for_answers(&scene.lab, &clients[0]);
-    drop(clients);
+    let [busy, idle] = clients;
+    drop(busy);
+    let drained = weft(h2, "node drain --limit 1s").ok();
+    assert!(drained.contains("gets no new connections"), "{drained}");
+    assert!(drained.contains("1 connection is still open"), "{drained}");
+    drop(idle);
     assert_eq!(weft(h2, "node drain --json").json()["open"], 0);
+
+    // The only gateway keeps its target.
+    drop(later);
+    weft(h3, "detach db").ok();
+    scene.lab.wait("the drain says so", 20, || {
+        let drained = weft(h2, "node drain --limit 1s").ok();
+        drained.contains("still gets new connections")
+    });
+    scene.connect(h2);
 }
 
 #[test]
