@@ -52,6 +52,7 @@ use crate::store::disk::Disk;
 
 pub use away::{COMMAND, FORGET, forget_networks, serve};
 pub use mounts::is_data_directory;
+pub use networks::Disconnected;
 pub use state::DockerState;
 pub use watch::{open_socket, watch};
 
@@ -67,14 +68,14 @@ const ENGINE_GATEWAY: &str = "weft.gateway";
 
 /// Error returned to an engine if an answer takes too long, such as while weft starts and waits for
 /// other hosts.
-const NO_ANSWER: &str = "weft did not answer in time; containers with restart policy always or \
-    unless-stopped will start later";
+const NO_ANSWER: &str = "weft did not answer in time; containers with a restart policy \
+    will start later";
 /// Error returned to an engine that calls before weft is ready.
-const NOT_YET: &str = "weft is still starting; containers with restart policy always or \
-    unless-stopped will start afterwards";
+const NOT_YET: &str = "weft is still starting; containers with a restart policy \
+    will start afterwards";
 /// Error returned to an engine while no daemon runs.
-const AWAY: &str = "weft is not running on this host; containers with restart policy always or \
-    unless-stopped will start after: weft up";
+const AWAY: &str = "weft is not running on this host; containers with a restart policy \
+    will start after: weft up";
 
 /// Handles that the network driver uses.
 pub struct Driver {

@@ -38,6 +38,7 @@ use crate::containers::Containers;
 use crate::containers::names_inside::NamesInside;
 use crate::containers::private_names::{Listing, PrivateNames};
 use crate::core_thread::Core;
+use crate::engine::summary::Summary;
 use crate::system::clients::Clients;
 use crate::system::deleted::deleted;
 use crate::warning::stack::StackWarning;
@@ -112,7 +113,7 @@ impl DockerApi {
     pub async fn serve(self: Arc<Self>, run_dir: PathBuf) {
         let directory = run_dir.join(DIRECTORY);
         let maintaining = async {
-            self.maintain().await;
+            self.maintain(&directory).await;
             std::future::pending().await
         };
         let error = tokio::select! {
@@ -148,7 +149,7 @@ impl DockerApi {
             .set(warnings.into_iter().map(DaemonWarning::Stack).collect());
     }
 
-    async fn maintain(&self) {
+    async fn maintain(&self, directory: &Path) {
         let mut views = self.core.watch();
         let mut changes = self.containers.changes();
         let mut engine_changes = self.engine.changes();
@@ -187,7 +188,8 @@ impl DockerApi {
                 State::Serving(list) => *list = next(Some(list)),
                 State::Starting | State::Closed(_) => {}
             });
-            self.report([list::older_hosts(&view), fetcher.warnings(&view)].concat());
+            let mounts = mounted_sockets(&local, directory);
+            self.report([list::older_hosts(&view), fetcher.warnings(&view), mounts].concat());
 
             sleep(PASS_INTERVAL).await;
             let needs_retry = !is_fetched || !is_complete || !silence.is_empty();
@@ -247,6 +249,23 @@ impl DockerApi {
             sleep(QUIET / 4).await;
         }
     }
+}
+
+/// Warns of running containers that have mounted the socket instead of its directory.
+fn mounted_sockets(containers: &[Arc<Summary>], directory: &Path) -> Vec<StackWarning> {
+    let socket = directory.join(SOCKET);
+    let is_socket = |path: &String| {
+        // /var/run is a link to /run.
+        Path::new(path) == socket || path.strip_prefix("/var").map(Path::new) == Some(&socket)
+    };
+    let running = containers.iter().filter(|one| one.state.is_running());
+    running
+        .filter(|one| one.sockets.iter().any(is_socket))
+        .map(|one| StackWarning::SocketMounted {
+            container: one.details.name.clone(),
+            directory: directory.to_owned(),
+        })
+        .collect()
 }
 
 fn knows_all_hosts(view: &View) -> bool {

@@ -239,12 +239,23 @@ pub(crate) fn run(args: &InstallArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Removes weft's networks from Docker, and names the containers that lose one.
+pub(super) fn forget_networks() -> anyhow::Result<()> {
+    docker::forget_networks(|docker::Disconnected { network, container }| {
+        // The next daemon restores the interface, until it finds that Docker has dropped it.
+        eprintln!(
+            "weft: note: disconnected {container}; if you install weft again, wait half a minute \
+             after its start, and run: docker network connect {network} {container}"
+        );
+    })
+}
+
 fn remove(prefix: &Path) -> anyhow::Result<()> {
     if Path::new(DEFAULT_STATE_DIR).join("identity.key").exists() {
         bail!("this host is in a cluster; first leave it: weft reset");
     }
 
-    if let Err(error) = docker::forget_networks() {
+    if let Err(error) = forget_networks() {
         eprintln!("weft: note: {error:#}; remove them with: docker network rm NAME");
     }
     service::remove();

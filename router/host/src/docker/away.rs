@@ -29,7 +29,7 @@ use tokio::time::sleep;
 
 use super::AWAY;
 use super::engine::Engine;
-use super::networks::remove_all;
+use super::networks::{Disconnected, remove_all};
 use super::plugin::{self, CLIENTS, DriverSocket, MAX_CLIENTS, as_json, capabilities, error_key};
 use crate::system::service_manager;
 
@@ -86,8 +86,8 @@ async fn answer(mut engine: UnixStream) {
 }
 
 /// Removes weft's networks from Docker, before weft itself is removed. Containers are disconnected
-/// from them.
-pub fn forget_networks() -> Result<()> {
+/// from them, and passed to `report`.
+pub fn forget_networks(report: impl Fn(Disconnected)) -> Result<()> {
     runtime()?.block_on(async {
         let Some(engine) = Engine::find().await else {
             return Ok(());
@@ -96,7 +96,7 @@ pub fn forget_networks() -> Result<()> {
         let socket = DriverSocket::open()?;
         tokio::select! {
             () = socket.serve(without_daemon()) => Ok(()),
-            removed = remove_all(&engine) => {
+            removed = remove_all(&engine, report) => {
                 removed.context("can't remove weft's networks from Docker")
             }
         }

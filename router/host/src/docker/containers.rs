@@ -228,8 +228,8 @@ impl Driver {
         inspection: &Inspection,
     ) -> Result<(Inspected, Scope)> {
         let path = format!("/containers/{id}/json");
-        let mut inspected: Inspected = engine.get(&path).await?;
-        let mounts = inspected.mounts.take().unwrap_or_default();
+        let inspected: Inspected = engine.get(&path).await?;
+        let mounts = inspected.mounts.clone().unwrap_or_default();
         let mut labels = inspected.config.labels.iter();
         let project = labels.find_map(|labels| labels.get(mounts::PROJECT_DIRECTORY_LABEL));
         let project = project.cloned().unwrap_or_default();

@@ -14,7 +14,6 @@ use weft_model::objects::{
 use weft_model::{EndpointName, Label, NameError};
 
 use super::networks::PREDEFINED;
-use super::{AWAY, NO_ANSWER, NOT_YET};
 use crate::containers::private_names::{Container, netns_at};
 use crate::engine::Config;
 use crate::engine::summary::SHORT_ID;
@@ -24,9 +23,9 @@ const MAX_FULL_NAMES: usize = 300;
 /// Parts of Docker's errors for containers that failed to start because weft was not ready. The
 /// last three are from earlier versions of weft, whose errors Docker may still have.
 const NOT_READY: [&str; 8] = [
-    AWAY,
-    NOT_YET,
-    NO_ANSWER,
+    "weft is not running on this host",
+    "weft is still starting",
+    "weft did not answer in time",
     "plugin \"weft\" not found",
     "plugins/weft.sock",
     "weft does not run on this host",
@@ -69,7 +68,7 @@ pub(super) struct Health {
     pub(super) status: String,
 }
 
-#[derive(Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Mount {
     pub(super) r#type: String,
@@ -400,11 +399,11 @@ impl Inspected {
     /// Whether the container failed to start because weft was not ready, and should start as soon
     /// as possible.
     pub(super) fn waits_for_weft(&self) -> bool {
-        let starts_always = ["always", "unless-stopped"];
+        let restarting = ["always", "unless-stopped", "on-failure"];
         let error = &self.state.error;
         !self.state.running
             && NOT_READY.iter().any(|part| error.contains(part))
-            && starts_always.contains(&self.host_config.restart_policy.name.as_str())
+            && restarting.contains(&self.host_config.restart_policy.name.as_str())
     }
 }
 
@@ -415,6 +414,7 @@ mod tests {
     use weft_model::{EndpointId, NodeId};
 
     use super::*;
+    use crate::docker::{AWAY, NO_ANSWER, NOT_YET};
 
     fn inspected(text: &str) -> Inspected {
         serde_json::from_str(text).unwrap()
@@ -495,7 +495,10 @@ mod tests {
             inspected(&text.to_string()).waits_for_weft()
         };
         let early = format!("remote: weft: {NOT_YET}");
-        assert!(failed("always", &early) && failed("unless-stopped", &early));
+        assert!(failed("unless-stopped", &early) && failed("on-failure", &early));
+        for error in [AWAY, NO_ANSWER, NOT_YET] {
+            assert!(failed("always", error), "{error}");
+        }
         let by_older_weft = "remote: weft: weft had no answer in time; where its restart policy";
         assert!(failed("always", by_older_weft));
         assert!(

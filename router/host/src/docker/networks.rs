@@ -433,13 +433,26 @@ pub(super) async fn connect_with(
     Ok(())
 }
 
+/// A container that has lost one of weft's networks.
+pub struct Disconnected {
+    pub network: String,
+    pub container: String,
+}
+
 /// Removes all networks of weft's driver, after disconnecting their containers.
-pub(super) async fn remove_all(engine: &Engine) -> Result<()> {
+pub(super) async fn remove_all(engine: &Engine, report: impl Fn(Disconnected)) -> Result<()> {
     for network in ours(engine).await? {
         for container in containers_of(engine, &network).await? {
             let path = format!("/networks/{}/disconnect", network.id);
-            let container = json!({"Container": container, "Force": true});
-            engine.post(&path, &container).await?;
+            let inspected: Value = engine.get(&format!("/containers/{container}/json")).await?;
+            let name = inspected["Name"].as_str().unwrap_or(&container);
+
+            let request = json!({"Container": container, "Force": true});
+            engine.post(&path, &request).await?;
+            report(Disconnected {
+                network: network.name.clone(),
+                container: name.trim_start_matches('/').to_owned(),
+            });
         }
         engine.delete(&format!("/networks/{}", network.id)).await?;
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::path::Path;
 
 use weft_model::Proto;
 use weft_model::objects::{ContainerPorts, ServiceState, query_name};
@@ -38,6 +39,9 @@ pub(super) fn summarize(
         (name.clone(), member)
     });
 
+    let mounted = container.mounts.iter().flatten().map(|mount| &mount.source);
+    let sockets = mounted.filter(|path| Path::new(path).extension().is_some_and(|e| e == "sock"));
+
     let mut details = container.common_details();
     details.limit_labels();
     let host_config = &container.host_config;
@@ -52,6 +56,7 @@ pub(super) fn summarize(
         has_port_without_address: port_bindings(container).iter().any(|b| b.address.is_none()),
         published: published(settings.ports.as_ref()),
         data,
+        sockets: sockets.cloned().collect(),
         is_temporary: host_config.auto_remove,
         is_restarting: container.state.status == "restarting",
     }

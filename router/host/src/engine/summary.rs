@@ -36,6 +36,8 @@ pub(crate) struct Summary {
     pub(crate) published: BTreeSet<ContainerPorts>,
     /// Where it stores data on this host.
     pub(crate) data: Vec<DataMount>,
+    /// Paths of the host that it has mounted and that end in `.sock`.
+    pub(crate) sockets: Vec<String>,
     /// The engine removes it when it stops.
     pub(crate) is_temporary: bool,
     /// It has exited, and the engine will start it again.
@@ -194,6 +196,7 @@ impl Summary {
             has_port_without_address: false,
             published: BTreeSet::new(),
             data: Vec::new(),
+            sockets: Vec::new(),
             is_temporary: false,
             is_restarting: false,
         }

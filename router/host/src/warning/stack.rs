@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Display};
 use std::net::{IpAddr, Ipv4Addr};
+use std::path::PathBuf;
 
 use serde::Serialize;
 use weft_model::{Label, NodeName, Proto, ServiceName};
@@ -19,6 +20,11 @@ pub enum StackWarning {
     ListIncomplete { node: NodeName, why: String },
     /// The socket of `--docker-api` serves no list.
     ListUnavailable { why: String },
+    /// A container has mounted the socket of `--docker-api`, which is new after each start.
+    SocketMounted {
+        container: String,
+        directory: PathBuf,
+    },
     /// No host has the address at which a port is published.
     AddressUnheld {
         service: ServiceName,
@@ -117,6 +123,15 @@ impl Display for StackWarning {
             Self::ListUnavailable { why } => {
                 write!(f, "the socket of --docker-api serves no list: {why}")
             }
+            Self::SocketMounted {
+                container,
+                directory,
+            } => write!(
+                f,
+                "container {container} has mounted the socket of --docker-api, and loses it when \
+                 weft restarts; mount its directory instead: {}",
+                directory.display()
+            ),
             Self::AddressUnheld { service, address } => write!(
                 f,
                 "{service} is published at {address}, but no host announces this address; the \

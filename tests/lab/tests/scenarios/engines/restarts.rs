@@ -4,6 +4,7 @@
 use weft_lab::{Engine, Lab, Spawned, wait_for_answers};
 
 use super::docker::{Engines, address, is_published, reaches};
+use crate::config::advice;
 
 const ALWAYS: [&str; 4] = ["--network", "weft", "--restart", "always"];
 
@@ -46,6 +47,8 @@ fn containers_come_back_with_their_engine() {
 fn containers_come_back_whichever_starts_first() {
     let mut engines = with_containers("docker-order", &[]);
     let h1 = engines.scene.h1.clone();
+    let on_failure = ["--network", "weft", "--restart", "on-failure"];
+    engines.on_h1.serve("job", &on_failure);
     // The host reboots: once weft starts first, once the engine.
     engines.on_h1.stop();
     h1.weft(&["down"]).ok();
@@ -55,8 +58,11 @@ fn containers_come_back_whichever_starts_first() {
     engines.on_h1.stop();
     h1.weft(&["down"]).ok();
     engines.on_h1.start();
+    engines.on_h1.run(&["start", "job"]).fails_with(1);
     h1.up(&[]);
     all_is_well(&engines);
+    let on_h2 = (&engines.on_h2, "db", "weft");
+    reaches(&engines.scene.lab, on_h2, "job", "job");
 }
 
 /// A connection between the containers.
@@ -111,6 +117,16 @@ fn a_host_that_leaves_its_cluster_takes_the_networks_from_docker() {
     engines.have("blue");
     engines.on_h1.run(&["restart", "-t", "0", "web"]).ok();
     reaches(lab, (&engines.on_h1, "web", "weft"), "db", "db");
+    reaches(lab, (&engines.on_h2, "db", "weft"), "web", "web");
+
+    // The package runs these commands when it is removed.
+    let removed = h1.paste("weft down --yes; weft docker-forget");
+    h1.up(&[]);
+    engines.have("weft");
+    lab.wait("weft notices that Docker has disconnected it", 40, || {
+        !h1.weft(&["ps", "--local"]).ok().contains("web")
+    });
+    h1.paste(advice(&removed, "disconnected web")).ok();
     reaches(lab, (&engines.on_h2, "db", "weft"), "web", "web");
 }
 

@@ -37,6 +37,7 @@ networks: { default: { driver: overlay, attachable: true } }";
     ] {
         let error = project.run(&format!("{command} up -d")).fails_with(1);
         assert!(error.contains(&advice), "{error}");
+        assert!(error.contains("check it for passwords"), "{error}");
     }
 
     one.run("weft compose up -d >>docker-compose.override.yml")

@@ -6,8 +6,9 @@ use serde_json::{Value, json};
 use weft_lab::Host;
 
 use super::{Engines, Project, entries, items, server_at, text, two_hosts};
+use crate::disks::warning;
 use crate::docker_api::socket;
-use crate::labels::words;
+use crate::labels::{warns, words};
 
 const ENGINE: &str = "/run/docker.sock";
 
@@ -176,4 +177,16 @@ networks: { weft: { external: true } }";
             "{filter}"
         );
     }
+
+    let file = socket(h1);
+    let directory = file.trim_end_matches("/docker.sock");
+    for (name, path) in [("right", directory), ("wrong", &file)] {
+        engines.on_h1.serve(name, &["-v", &format!("{path}:/api")]);
+    }
+    let lab = &engines.scene.lab;
+    warns(lab, h1, "container wrong has mounted the socket");
+    engines.on_h1.run(&["kill", "wrong"]).ok();
+    lab.wait("the warning ends", 20, || {
+        warning(h1, "socket-mounted").is_none()
+    });
 }
