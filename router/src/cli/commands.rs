@@ -420,11 +420,12 @@ fn service_command(command: ServiceCommand, client: &Client) -> anyhow::Result<(
         }
         ServiceCommand::Update(args) => {
             let present = find_service(client, &args.name)?;
-            let next = service::updated(present.spec, &args)?;
+            let next = service::updated(present.spec.clone(), &args)?;
             let row: ServiceRow = client.put(&format!("/v1/services/{}", args.name), &next)?;
             show::data(args.json.json, &row, show::service);
             print_notes(&row.spec, client);
             service::warn_of_missing_versions(&row, client);
+            service::note_closed_ports(&present.spec, &args);
             note_older_nodes(&next, client);
         }
         ServiceCommand::Drain(args) => drain::service(args, client)?,

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, bail};
+use weft_host::config::quoted;
 use weft_host::external::missing_version;
 use weft_model::NodeId;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, Check, Choice, ContainerPorts, Endpoint, EndpointRow, HealthCheck,
-    LIMIT_MULTICAST_LABEL, Limits, NodeRow, PUBLISH_LABEL, ServicePort, ServiceRow, ServiceSpec,
-    Span, WhenUnready, publish_at, write_container_ports,
+    LIMIT_MULTICAST_LABEL, Limits, NodeRow, PUBLISH_LABEL, Published, ServicePort, ServiceRow,
+    ServiceSpec, Span, WhenUnready, publish_at, write_container_ports,
 };
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
@@ -114,6 +115,8 @@ pub(crate) fn updated(
 ) -> anyhow::Result<ServiceSpec> {
     let untouched = args.ports.is_empty()
         && args.publish.is_empty()
+        && args.publish_add.is_empty()
+        && args.publish_rm.is_empty()
         && args.select.is_empty()
         && args.description.is_none()
         && !args.health.is_given()
@@ -130,28 +133,15 @@ pub(crate) fn updated(
         && !args.no_select;
     if untouched {
         bail!(
-            "nothing to change: give --port, --publish, --no-publish, --publish-from, \
-             --no-publish-from, --select, --no-select, --health, --no-health, --when-unready, \
-             --affinity, --no-affinity, --prefer, --weight, --no-weight, --proxy-protocol, \
-             --no-proxy-protocol or --description"
+            "nothing to change: give --port, --publish, --publish-add, --publish-rm, \
+             --no-publish, --publish-from, --no-publish-from, --select, --no-select, --health, \
+             --no-health, --when-unready, --affinity, --no-affinity, --prefer, --weight, \
+             --no-weight, --proxy-protocol, --no-proxy-protocol or --description"
         );
     }
 
     let mut next = present;
-    if !args.ports.is_empty() {
-        let ports = service_ports(&args.ports)?;
-        next.ports = if args.publish.is_empty() && !args.no_publish {
-            with_publications(&next.ports, ports)?
-        } else {
-            ports
-        };
-    }
-    if args.no_publish || !args.publish.is_empty() {
-        for port in &mut next.ports {
-            port.publish.clear();
-        }
-        publish(&mut next.ports, &args.publish)?;
-    }
+    next.ports = updated_ports(&next.ports, args)?;
     if args.no_publish_from || !args.publish_from.is_empty() {
         if !args.no_publish_from && next.published().next().is_none() {
             bail!(
@@ -195,28 +185,128 @@ pub(crate) fn updated(
     Ok(next)
 }
 
+/// Applies the flags for ports and published ports.
+fn updated_ports(
+    present: &[ServicePort],
+    args: &ServiceUpdateArgs,
+) -> anyhow::Result<Vec<ServicePort>> {
+    let wanted = if args.no_publish || !args.publish.is_empty() {
+        args.publish.clone()
+    } else if !args.publish_add.is_empty() || !args.publish_rm.is_empty() {
+        let mut kept = without(publications(present), &args.publish_rm)?;
+        kept.extend(&args.publish_add);
+        kept
+    } else if args.ports.is_empty() {
+        return Ok(present.to_vec());
+    } else {
+        return with_publications(present, service_ports(&args.ports)?);
+    };
+
+    let mut ports = service_ports(&args.ports)?;
+    if ports.is_empty() {
+        ports = present.to_vec();
+        for port in &mut ports {
+            port.publish.clear();
+        }
+        // --port can't add a single port, because it replaces all.
+        for added in &args.publish_add {
+            let port = ServicePort::new(added.proto, added.target).times(added.count);
+            if ports.iter().all(|p| p.span().meets(&port.span()).is_none()) {
+                ports.push(port);
+            }
+        }
+    }
+    publish(&mut ports, &wanted)?;
+    Ok(ports)
+}
+
+/// Returns the published ports in the form of `--publish`.
+fn publications(ports: &[ServicePort]) -> Vec<ContainerPorts> {
+    let all = ports.iter().flat_map(|port| {
+        port.publish.iter().map(|at| ContainerPorts {
+            proto: port.proto,
+            addr: at.addr,
+            port: at.port,
+            target: port.port,
+            count: port.count,
+        })
+    });
+    all.collect()
+}
+
+fn on_hosts(publication: &ContainerPorts) -> Span {
+    Span::new(publication.proto, publication.port, publication.count)
+}
+
+/// Applies `--publish-rm`. A port without an address is removed at all addresses.
+fn without(
+    mut all: Vec<ContainerPorts>,
+    removed: &[Published],
+) -> anyhow::Result<Vec<ContainerPorts>> {
+    for place in removed {
+        let span = place.span();
+        let (found, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| {
+            on_hosts(one).meets(&span).is_some() && (place.addr.is_none() || place.addr == one.addr)
+        });
+        if found.is_empty() {
+            bail!("--publish-rm {place}: the service is not published there; see: weft service ls");
+        }
+        let mut spans = found.iter().map(on_hosts);
+        if let Some(range) = spans.find(|one| one.first < span.first || one.last > span.last) {
+            bail!(
+                "--publish-rm {place}: it is a part of the range {range}; remove the whole range, \
+                 and give the rest to --publish-add"
+            );
+        }
+        all = kept;
+    }
+    Ok(all)
+}
+
+/// Names the ports that `--publish` has closed, because users may expect it to add one.
+pub(crate) fn note_closed_ports(before: &ServiceSpec, args: &ServiceUpdateArgs) {
+    // With --port, the user has stated all ports.
+    if args.publish.is_empty() || !args.ports.is_empty() {
+        return;
+    }
+
+    let mut closed = publications(&before.ports);
+    closed.retain(|old| !args.publish.iter().any(|new| collision(old, new).is_some()));
+    if closed.is_empty() {
+        return;
+    }
+    let flags: Vec<String> = closed
+        .iter()
+        .map(|old| format!("--publish-add {}", quoted(&old.to_string())))
+        .collect();
+    eprintln!(
+        "weft: note: --publish replaces all published ports; to publish the earlier ones too: \
+         weft service update {} {}",
+        before.name,
+        flags.join(" ")
+    );
+}
+
+/// Returns the first port of the hosts that both need.
+fn collision(one: &ContainerPorts, other: &ContainerPorts) -> Option<u16> {
+    let shares_address = one.addr.is_none() || other.addr.is_none() || one.addr == other.addr;
+    on_hosts(one)
+        .meets(&on_hosts(other))
+        .filter(|_| shares_address)
+}
+
 /// Moves published ports to the new list of ports. A published port that no longer has a target is
 /// an error, because it would silently stop answering.
 fn with_publications(
     old: &[ServicePort],
     mut new: Vec<ServicePort>,
 ) -> anyhow::Result<Vec<ServicePort>> {
-    for before in old {
-        for at in &before.publish {
-            let stored = ContainerPorts {
-                proto: before.proto,
-                addr: at.addr,
-                port: at.port,
-                target: before.port,
-                count: before.count,
-            };
-            if !publish_at(&mut new, stored) {
-                bail!(
-                    "port {} is published: add --publish or --no-publish to say whether it stays \
-                     so",
-                    before.span()
-                );
-            }
+    for stored in publications(old) {
+        if !publish_at(&mut new, stored) {
+            bail!(
+                "port {} is published: add --publish or --no-publish to say whether it stays so",
+                Span::new(stored.proto, stored.target, stored.count)
+            );
         }
     }
     Ok(new)
@@ -239,15 +329,9 @@ fn publish(ports: &mut Vec<ServicePort>, publications: &[ContainerPorts]) -> any
             continue;
         }
 
-        let ContainerPorts {
-            addr, proto, count, ..
-        } = *publication;
-        let at = Span::new(proto, publication.port, count);
-        let before = publications[..nth]
-            .iter()
-            .filter(|other| addr.is_none() || other.addr.is_none() || other.addr == addr);
-        let mut before = before.map(|other| Span::new(other.proto, other.port, other.count));
-        if let Some(port) = before.find_map(|other| other.meets(&at)) {
+        let ContainerPorts { proto, count, .. } = *publication;
+        let mut before = publications[..nth].iter();
+        if let Some(port) = before.find_map(|other| collision(other, publication)) {
             bail!("--publish uses port {port}/{proto} twice");
         }
 

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_host::config::typed::{self, TimeError};
 use weft_model::objects::{
-    Check, ContainerPorts, MAX_WEIGHT, Prefer, ServicePort, WhenUnready, parse_ports,
+    Check, ContainerPorts, MAX_WEIGHT, Prefer, Published, ServicePort, WhenUnready, parse_ports,
 };
 use weft_model::{Label, NameError, ServiceName};
 
@@ -145,6 +145,7 @@ pub(crate) struct ChoiceArgs {
 #[command(after_help = "\
 Examples:
   weft service update web --publish 8081:80      published on 8081 and nowhere else
+  weft service update web --publish-add 8443:443 --publish-rm 8081    other published ports stay
   weft service update admin --publish-from 198.51.100.0/24    its published ports for these \
                                                               clients only
   weft service update web --no-publish           reached by name only
@@ -160,6 +161,20 @@ pub(crate) struct ServiceUpdateArgs {
     /// Replaces all its published ports
     #[arg(long = "publish", short, value_name = "[ADDR:]P:PORT[/udp]")]
     pub(crate) publish: Vec<ContainerPorts>,
+    /// Publish one more port, and keep the others (may be repeated)
+    #[arg(
+        long,
+        value_name = "[ADDR:]P:PORT[/udp]",
+        conflicts_with_all = ["publish", "no_publish"]
+    )]
+    pub(crate) publish_add: Vec<ContainerPorts>,
+    /// Close this port of the hosts, and keep the others (may be repeated)
+    #[arg(
+        long,
+        value_name = "[ADDR:]P[/udp]",
+        conflicts_with_all = ["publish", "no_publish"]
+    )]
+    pub(crate) publish_rm: Vec<Published>,
     /// Remove all its published ports
     #[arg(long, conflicts_with = "publish")]
     pub(crate) no_publish: bool,

@@ -198,6 +198,36 @@ fn service_has_the_ports_and_labels_of_its_flags() {
 }
 
 #[test]
+fn single_published_ports_are_added_and_removed() {
+    let published = "-p 8080:80 -p 192.0.2.1:53:53/udp -p 9000-9009:9000-9009";
+    let before = created(&create_args(&format!("web {published}"))).unwrap();
+    let update = |flags: &str| {
+        let next = updated(before.clone(), &update_args(&format!("web {flags}")))?;
+        let places = next.ports.iter().flat_map(|port| &port.publish);
+        anyhow::Ok(Vec::from_iter(places.map(|at| at.port)))
+    };
+
+    for (flags, ports) in [
+        ("--publish-add 8443:443", &[8080, 53, 9000, 8443][..]),
+        ("--publish-add 8080:80", &[8080, 53, 9000]),
+        ("--publish-rm 53/udp --publish-rm 8080:80", &[9000]),
+        ("--publish-rm 9000-9009", &[8080, 53]),
+        ("--publish-rm 8080 --publish-add 8080:81", &[53, 9000, 8080]),
+    ] {
+        assert_eq!(update(flags).unwrap(), ports, "{flags}");
+    }
+    for (flags, reason) in [
+        ("--publish-add 8080:443", "twice"),
+        ("--publish-rm 53", "not published there"),
+        ("--publish-rm 192.0.2.2:53/udp", "not published there"),
+        ("--publish-rm 9005", "part of the range 9000-9009"),
+    ] {
+        let error = update(flags).unwrap_err().to_string();
+        assert!(error.contains(reason), "{flags}: {error}");
+    }
+}
+
+#[test]
 fn update_keeps_what_no_flag_changes() {
     let before = created(&create_args(
         "web --port 80 --port 443 --publish 8080:80 --select a=b",

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 use weft_lab::{Container, Host, Lab};
 
+use crate::config::advice;
 use crate::disks::warning;
 
 const PROTOS: [&str; 2] = ["tcp", "udp"];
@@ -340,9 +341,7 @@ fn a_port_conflict_after_publishing_is_shown() {
 #[test]
 fn services_are_updated_and_removed_everywhere() {
     let s = scene("update");
-    s.hosts[0]
-        .weft(&["service", "update", "web", "--publish", "8081:80"])
-        .ok();
+    let replaced = s.hosts[0].paste("weft service update web --publish 8081:80");
     let (old, new) = (
         format!("{}:8080", s.hosts[1].v4()),
         format!("{}:8081", s.hosts[1].v4()),
@@ -353,6 +352,18 @@ fn services_are_updated_and_removed_everywhere() {
     s.lab.wait("the old one is closed", 20, || {
         !s.outside.tool(&["ask", "tcp", &old, "--wait", "1"]).is_ok()
     });
+
+    let answers = |at: &str| s.outside.tool(&["ask", "tcp", at, "--wait", "1"]).is_ok();
+    s.hosts[0].paste(advice(&replaced, "replaces all")).ok();
+    s.lab
+        .wait("both answer", 20, || answers(&old) && answers(&new));
+    s.hosts[0]
+        .paste("weft service update web --publish-rm 8080")
+        .ok();
+    s.lab.wait("only the new one answers", 20, || {
+        !answers(&old) && answers(&new)
+    });
+
     s.hosts[1].weft(&["service", "rm", "web"]).ok();
     s.lab.wait("no host has it", 20, || {
         s.hosts.iter().all(|h| {
