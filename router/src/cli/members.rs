@@ -83,16 +83,27 @@ pub(super) fn remove_node(args: &NodeRmArgs, client: &Client) -> anyhow::Result<
 }
 
 fn confirm_removal(args: &NodeRmArgs, client: &Client) -> anyhow::Result<()> {
-    let nodes: Vec<NodeRow> = client.get("/v1/nodes")?;
-    let running = nodes.iter().find(|row| {
-        let is_meant = refers_to_node(&args.node, &row.name, &row.node)
-            || row.key.starts_with(&args.node.to_lowercase()) && args.node.len() >= row.node.len();
-        is_meant && !row.me && row.liveness != Liveness::Down
-    });
-    let Some(NodeRow { name, .. }) = running else {
+    let mut others: Vec<NodeRow> = client.get("/v1/nodes")?;
+    others.retain(|row| !row.me);
+    let is_meant = |row: &&NodeRow| {
+        refers_to_node(&args.node, &row.name, &row.node)
+            || row.key.starts_with(&args.node.to_lowercase()) && args.node.len() >= row.node.len()
+    };
+    let mut meant = others.iter().filter(is_meant);
+
+    // Of two hosts, one always misses the other's last changes. A third one could know them.
+    let is_cut_off = others.len() > 1 && others.iter().all(|row| row.liveness != Liveness::Alive);
+    if is_cut_off && let Some(NodeRow { name, .. }) = meant.clone().next() {
+        eprintln!(
+            "warning: no other host answers, so this one may be cut off; if so, the removal voids \
+             the services, names, networks and rules that {name} has changed since"
+        );
+        return confirm(&format!("Remove {name}?"), args.yes);
+    }
+
+    let Some(NodeRow { name, .. }) = meant.find(|row| row.liveness != Liveness::Down) else {
         return Ok(());
     };
-
     let question = format!(
         "{name} is running. Its containers lose their network, and it can return only as a new \
          node. Remove it?"

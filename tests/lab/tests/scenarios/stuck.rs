@@ -45,6 +45,9 @@ fn a_host_is_ready_only_if_it_can_serve() {
     becomes(Some("cut-off"), "503");
     h1.paste("weft ready --local && curl -fm 5 http://127.0.0.1:8080/")
         .ok();
+    let declined = crate::terminal::in_terminal(&h1, "", "node rm h2", "n\n");
+    assert!(declined.stdout.contains("may be cut off"), "{declined}");
+    assert_eq!(h1.status()["nodes"], 3);
     web.stop();
     lab.wait("no backend", 20, || !h1.weft(&["ready", "--local"]).is_ok());
     h1.reconnect();

@@ -2,7 +2,7 @@
 
 use weft_lab::{Host, Lab, Out};
 
-fn in_terminal(host: &Host, env: &str, args: &str, typed: &str) -> Out {
+pub(crate) fn in_terminal(host: &Host, env: &str, args: &str, typed: &str) -> Out {
     let weft = host.program("weft");
     let line = format!("stty cols 80 rows 24; TERM=xterm NO_COLOR= {env} {weft} {args}");
     host.run_with(&["script", "-qec", &line, "/dev/null"], typed.as_bytes())
