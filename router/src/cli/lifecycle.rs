@@ -11,7 +11,8 @@ use weft_core::token;
 use weft_daemon::background::{self, Origin, Ready, Summary};
 use weft_daemon::{logfile, service};
 use weft_host::config::{FileConfig, Options, Token, UpConfig, kernel_hostname};
-use weft_model::control::{FindRequest, Status};
+use weft_inspect::hosts::{HostState, HostStatus};
+use weft_model::control::{FindRequest, Status, Warning};
 use weft_model::objects::{EndpointKind, EndpointRow, NodeRow};
 use weft_model::{ErrorKind, Proto};
 
@@ -23,6 +24,8 @@ use crate::{doctor, remote, show};
 
 /// How long to wait for the daemon's process to exit after it confirmed `weft down`.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often `weft reset` asks the other hosts, for up to 3 s each time, until one answers.
+const STATUS_ATTEMPTS: usize = 3;
 
 pub(super) fn up(args: UpArgs, environment: Environment) -> anyhow::Result<ExitCode> {
     let json = args.json.json;
@@ -336,10 +339,14 @@ pub(super) fn check_restart(next: &UpConfig, status: &Status) -> anyhow::Result<
         return Ok(());
     }
 
-    // The daemon could neither end nor start.
-    let mut warnings = status.warning_details.iter();
-    if let Some(stalled) = warnings.find(|warning| warning.code == "disk-stalled") {
-        bail!("{}; the running daemon continues", stalled.text);
+    for warning in &status.warning_details {
+        match warning.code.as_str() {
+            // The daemon could neither end nor start.
+            "disk-stalled" => bail!("{}; the running daemon continues", warning.text),
+            // Only the running daemon still has the host's key and data.
+            "state-deleted" => bail!("the running daemon continues: {}", warning.text),
+            _ => {}
+        }
     }
 
     let mut ports = next.ports();
@@ -555,9 +562,12 @@ fn leave_cluster(client: &Client) -> anyhow::Result<()> {
         );
         return Ok(());
     };
-    let mut warnings = status.warning_details.iter();
-    if warnings.any(|warning| warning.code == "clone-of-this-node") {
-        eprintln!("weft: note: this node runs twice, so it remains a member for the other copy");
+    if let Some(reason) = reason_to_stay(client, &status) {
+        eprintln!(
+            "weft: note: {reason}, so it remains a member of the cluster. Unless a copy of it runs \
+             elsewhere, run on another host: weft node rm {}",
+            status.node
+        );
         return Ok(());
     }
 
@@ -570,4 +580,37 @@ fn leave_cluster(client: &Client) -> anyhow::Result<()> {
         Err(error) => eprintln!("weft: note: {error}"),
     }
     Ok(())
+}
+
+/// Returns why leaving could remove a copy of this host too. Only the other hosts notice both
+/// copies, and they may answer only one of them.
+fn reason_to_stay(client: &Client, status: &Status) -> Option<&'static str> {
+    const RUNS_TWICE: &str = "this host seems to run twice";
+    let reports_copy = |warning: &Warning| {
+        ["clone-of-this-node", "clone-suspected", "clone-writes"].contains(&warning.code.as_str())
+            && warning.fields.get("node_id") == Some(&status.node)
+    };
+    if status.warning_details.iter().any(reports_copy) {
+        return Some(RUNS_TWICE);
+    }
+    // Nobody answers a former member.
+    let mut codes = status.warning_details.iter().map(|w| w.code.as_str());
+    if codes.any(|code| ["removed", "left-out", "let-in-by-removed"].contains(&code)) {
+        return None;
+    }
+
+    for _ in 0..STATUS_ATTEMPTS {
+        // A daemon before 0.6.0 can't ask the others.
+        let mut others: Vec<HostStatus> = client.get("/v1/status/cluster").ok()?;
+        others.retain(|host| !host.me);
+        if others.iter().flat_map(|h| &h.warnings).any(reports_copy) {
+            return Some(RUNS_TWICE);
+        }
+
+        let is_silent = |h: &HostStatus| matches!(h.state, HostState::Down | HostState::NoAnswer);
+        if others.is_empty() || !others.iter().all(is_silent) {
+            return None;
+        }
+    }
+    Some("this host gets no answer from the others")
 }

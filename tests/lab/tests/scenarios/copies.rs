@@ -77,9 +77,9 @@ fn a_cloned_host_is_reported_until_one_copy_is_reset() {
     assert!(output.contains("weft reset"), "{output}");
 
     let pid = h3.daemon_pid().to_string();
-    h3.run(&["nsenter", "--mount", "--target", &pid, &weft, "down"])
-        .ok();
-    run(&["reset"]);
+    let reset = h3.run(&["nsenter", "--mount", "--target", &pid, &weft, "reset"]);
+    assert!(reset.stderr.contains("remains a member"), "{reset}");
+    reset.ok();
     h1.weft(&["restart"]).ok();
     h3.join(&h2);
     lab.wait_members(&[h1, h2, h3]);

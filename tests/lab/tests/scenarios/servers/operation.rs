@@ -120,6 +120,13 @@ fn reload_is_safe(server: &Server) {
         assert_eq!(server.status()["pid"], pid);
     }
 
+    server.sh("cd /var/lib/weft; mv identity.key moved").ok();
+    let error = server.sh("weft restart").fails_with(1);
+    assert!(error.contains("weft backup"), "{error}");
+    server.sh("systemctl reload weft").fails_with(1);
+    assert_eq!(server.status()["pid"], pid);
+    server.sh("cd /var/lib/weft; mv moved identity.key").ok();
+
     server.write("/etc/weft/weft.toml", "relay = false");
     server.sh("systemctl reload weft").ok();
     assert_eq!(setting("relay"), json!([false, "file"]));
