@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde_json::json;
+use weft_host::config::{DEFAULT_FILE, Options};
 use weft_host::system::whole_file;
 
 use super::environment::Environment;
@@ -59,15 +60,25 @@ pub(super) fn backup(args: &BackupArgs, client: &Client) -> anyhow::Result<()> {
         archive => archive?,
     };
     if is_output {
-        return Ok(std::io::stdout().write_all(&archive)?);
+        std::io::stdout().write_all(&archive)?;
+    } else {
+        let file = args.file.display();
+        save(&args.file, &archive).with_context(|| format!("can't write {file}"))?;
+        let saved = json!({ "file": file.to_string(), "bytes": archive.len() });
+        show::data(args.json.json, &saved, |_| {
+            format!("saved this node in {file}; it contains secret keys")
+        });
     }
 
-    let file = args.file.display();
-    save(&args.file, &archive).with_context(|| format!("can't write {file}"))?;
-    let saved = json!({ "file": file.to_string(), "bytes": archive.len() });
-    show::data(args.json.json, &saved, |_| {
-        format!("saved this node in {file}; it contains secret keys")
-    });
+    // The backup is complete, so a failure here is not the command's.
+    let flags: Options = client.get("/v1/asked").unwrap_or_default();
+    let configuration = flags.file.as_deref().unwrap_or(Path::new(DEFAULT_FILE));
+    if configuration.exists() {
+        eprintln!(
+            "weft: note: the backup lacks the configuration; also save {}",
+            configuration.display()
+        );
+    }
     Ok(())
 }
 
@@ -117,6 +128,10 @@ pub(super) fn restore(args: &RestoreArgs, environment: &Environment) -> anyhow::
         args.json.json,
         &json!({ "node": node, "flags": flags }),
         |_| format!("restored node {node}{options}; to start it: weft up"),
+    );
+    eprintln!(
+        "weft: note: containers that were attached after the backup lose their network; restart \
+         them after weft up"
     );
     Ok(())
 }

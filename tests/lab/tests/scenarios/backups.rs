@@ -151,12 +151,18 @@ fn the_last_host_recovers_from_a_lost_majority() {
 fn a_restored_host_has_the_options_of_its_backup() {
     let lab = Lab::new("options");
     let host = lab.host("h1", &lab.subnet("a"));
+    let configuration = crate::config::with_file(&host, "");
     host.up(&["--port", "6790", "--respect-firewall"]);
     let file = backup(&host);
+    let saved = host.weft(&["backup", &file]);
+    let note = format!("also save {}", configuration.display());
+    assert!(saved.stderr.contains(&note), "{saved}");
     let flags = host.weft(&["down"]).ok();
     assert!(flags.contains("--port 6790 --respect-firewall"), "{flags}");
 
-    assert!(host.weft(&["restore", &file]).ok().contains("--port 6790"));
+    let restored = host.weft(&["restore", &file]);
+    assert!(restored.stderr.contains("restart them"), "{restored}");
+    assert!(restored.ok().contains("--port 6790"));
     host.weft(&["up"]).ok();
     assert_eq!(host.status()["port"], 6790);
     assert_eq!(host.status()["name"], "h1");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use weft_lab::{Host, Lab, Out};
 
-fn with_file(host: &Host, text: &str) -> PathBuf {
+pub(crate) fn with_file(host: &Host, text: &str) -> PathBuf {
     let path = host.dir().join("weft.toml");
     fs::write(&path, text).unwrap();
     host.set_env("WEFT_CONFIG", path.to_str().unwrap());
