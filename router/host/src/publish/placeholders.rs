@@ -119,7 +119,12 @@ impl Placeholders {
         site: &Site<'_>,
     ) -> Vec<(Published, io::Error)> {
         self.inherited.retain(|port, socket| {
-            !site.runtime.needs(port.span()) || is_moved(&SockRef::from(&*socket), port.port)
+            if is_moved(&SockRef::from(&*socket), port.port) {
+                // The redirection to it does not apply to outside clients.
+                site.clients != Clients::All
+            } else {
+                !site.runtime.needs(port.span())
+            }
         });
 
         let mut wanted = site.targets(table);
