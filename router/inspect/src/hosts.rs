@@ -119,8 +119,8 @@ async fn ask_all<F: Future<Output = Option<StatusPart>> + Send>(
         let (slots, query) = (slots.clone(), query.clone());
         tasks.spawn(async move {
             // The row keeps the parts that arrive in time.
-            let asked = ask(&mut host, &slots, move |skip| query(id, skip));
-            let _ = timeout_at(deadline, asked).await;
+            let queries = ask(&mut host, &slots, move |skip| query(id, skip));
+            let _ = timeout_at(deadline, queries).await;
             host
         });
     }
@@ -225,9 +225,9 @@ mod tests {
     #[tokio::test]
     async fn fifty_hosts_are_asked_at_once_and_again_after_a_lost_query() {
         let all_wait = Arc::new(tokio::sync::Barrier::new(50));
-        let asked = Arc::new(parking_lot::Mutex::new(std::collections::BTreeSet::new()));
+        let queried = Arc::new(parking_lot::Mutex::new(std::collections::BTreeSet::new()));
         let query = move |id, _| {
-            let is_first = asked.lock().insert(id);
+            let is_first = queried.lock().insert(id);
             let all_wait = all_wait.clone();
             async move {
                 all_wait.wait().await;
