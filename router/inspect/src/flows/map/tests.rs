@@ -463,6 +463,33 @@ fn arrow_has_its_rule_or_the_command_for_one() {
 }
 
 #[test]
+fn command_allows_no_namesakes_in_other_projects() {
+    let mut view = view(0);
+    view.networks[0].policy = PolicyMode::Enforce;
+    view.services.clear();
+    for (number, name) in [(100, "app0"), (101, "app1")] {
+        let mut one = Endpoint::new(EndpointId([number; 8]), node(0), [10, 32, 9, number].into());
+        one.names = vec![label(name)];
+        one.labels.insert(PROJECT_LABEL.into(), "blog".into());
+        view.endpoints.push(one);
+    }
+
+    let rows = vec![row(1, pair(SECOND.ip(), PORT), refused())];
+    let limited = rule(
+        &format!("app0,{PROJECT_LABEL}=shop"),
+        &format!("app1,{PROJECT_LABEL}=shop:8080"),
+    );
+    let map = with_rows(&view, rows.clone());
+    assert_eq!(
+        Vec::from_iter(map.arrows[0].allow.clone()),
+        [limited.command("allow")]
+    );
+
+    view.rules = vec![limited];
+    assert_eq!(with_rows(&view, rows).arrows[0].state, ArrowState::Allowed);
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;
