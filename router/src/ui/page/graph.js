@@ -40,7 +40,12 @@ export function graph(map, is, focus) {
     const closed = id && boxes.length > MAX_OPEN && !isAskedFor && closedGroup(id, members, arrows);
     for (const box of members) drawnAs.set(box.id, closed || box);
   }
-  return { all, arrows, ...limited([...new Set(drawnAs.values())], lines(arrows, drawnAs)) };
+
+  // Arrows inside a closed group are listed, but not drawn.
+  const isInside = ({ from, to }) => drawnAs.get(from) === drawnAs.get(to) && drawnAs.get(from).kind === 'group';
+  const between = lines(arrows.filter((arrow) => !isInside(arrow)), drawnAs);
+  const allLines = [...between, ...lines(arrows.filter(isInside), all)];
+  return { all, arrows, allLines, ...limited([...new Set(drawnAs.values())], between) };
 }
 
 function application(box) {
@@ -67,8 +72,7 @@ function closedGroup(id, members, arrows) {
 /** Joins the arrows between two drawn boxes. Those that don't work stay apart from the others. */
 function lines(arrows, drawnAs) {
   const ends = (arrow) => [drawnAs.get(arrow.from), drawnAs.get(arrow.to)];
-  const visible = arrows.filter((arrow) => ends(arrow)[0] !== ends(arrow)[1] || ends(arrow)[0].kind !== 'group');
-  const joined = Map.groupBy(visible, (arrow) => `${ends(arrow).map(({ id }) => id).join(' ')}${isBad(arrow) ? ' !' : ''}`);
+  const joined = Map.groupBy(arrows, (arrow) => `${ends(arrow).map(({ id }) => id).join(' ')}${isBad(arrow) ? ' !' : ''}`);
   return [...joined].map(([id, parts]) => {
     const [from, to] = ends(parts[0]);
     const ports = [...new Set(parts.map(({ port, proto }) => portWords(port, 1, proto)))].sort(inOrder);
@@ -104,7 +108,6 @@ function limited(boxes, all) {
   return {
     boxes: boxes.filter((box) => kept.has(box)),
     lines: drawn.sort((a, b) => inOrder(a.id, b.id)),
-    allLines: all,
     omitted: { boxes: boxes.length - kept.size, lines: all.length - drawn.length },
   };
 }

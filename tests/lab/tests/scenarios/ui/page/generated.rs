@@ -100,6 +100,10 @@ fn check_map(lab: &Lab, browser: &Browser, cluster: Cluster, what: &str) {
         shows(lab, browser, &[&missing]);
     }
 
+    if cluster.is_flat {
+        // All arrows are inside one closed group.
+        shows(lab, browser, &["job-1 → job-0"]);
+    }
     if cluster.containers > 100 {
         let group = if cluster.is_flat {
             "other containers"
