@@ -234,13 +234,18 @@ impl<'a> Builder<'a> {
             (None, _) => self.boxes.named(BoxKind::Unknown, ENDED),
         };
         let access = connection.access(view);
-        let is_closed = matches!(access, Access::NeedsRule(_) | Access::Closed(_));
+        let is_refused = match access {
+            Access::NeedsRule(_) | Access::Closed(_) => row.figures.has_failures(),
+            // The rules can't be checked without both ends, so the kernel's count decides.
+            Access::Unavailable(_) => row.figures.refused > 0 && row.figures.open == 0,
+            Access::Rule(_) | Access::Open(_) | Access::Watched(_) => false,
+        };
         let id = ArrowId {
             from,
             to: connection.to,
             proto: row.pair.proto,
             port: connection.port,
-            is_refused: is_closed && row.figures.has_failures(),
+            is_refused,
         };
 
         let boxes = &self.boxes;
@@ -261,7 +266,9 @@ impl<'a> Builder<'a> {
                 insert_bounded(&mut arrow.rules, Some(rule));
                 (ArrowState::Allowed, "a rule allows it".to_owned())
             }
-            Access::NeedsRule(why) | Access::Closed(why) if id.is_refused => {
+            Access::NeedsRule(why) | Access::Closed(why) | Access::Unavailable(why)
+                if is_refused =>
+            {
                 (ArrowState::Refused, why)
             }
             Access::NeedsRule(why) | Access::Watched(why) => (ArrowState::NoRule, why),

@@ -490,6 +490,18 @@ fn command_allows_no_namesakes_in_other_projects() {
 }
 
 #[test]
+fn refusal_stays_refused_after_a_container_has_ended() {
+    for ended in [FIRST, SECOND] {
+        let mut view = view(0);
+        view.networks[0].policy = PolicyMode::Enforce;
+        view.endpoints.retain(|one| one.ip != ended.ip());
+
+        let map = with_rows(&view, vec![row(1, pair(SECOND.ip(), PORT), refused())]);
+        assert_eq!(map.arrows[0].state, ArrowState::Refused, "{ended:?}");
+    }
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;
