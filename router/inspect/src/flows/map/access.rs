@@ -85,24 +85,27 @@ impl Connection<'_> {
 
     /// The decision names no rule for services and for networks that are only watched.
     fn without_rule(&self, view: &View, client: &Endpoint, open: &Open) -> Access {
+        let traffic = Traffic::Port(self.row.pair.proto, self.port);
         let server = match (open, self.destination) {
             (
                 Open::Service { backends, .. } | Open::Published { backends, .. },
                 Destination::Service(service, _) | Destination::Published(service, _),
             ) => {
-                let mut selected = view.selected(service).into_iter();
-                selected.find(|backend| backends.contains(&backend.id))
+                // The service may choose any backend, so a backend without a rule decides.
+                let mut selected = view.selected(service);
+                selected.retain(|backend| backends.contains(&backend.id));
+                let mut all = selected.iter().copied();
+                all.find(|backend| admitted(view, client, backend, traffic).is_none())
+                    .or(selected.first().copied())
             }
             (_, Destination::Endpoint(server)) if server.is_workload() => Some(server),
             _ => None,
         };
-        let needs_rule =
-            server.is_some_and(|server| server.id != client.id) || *open == Open::Outside;
+        let needs_rule = (server.is_some() && *open != Open::Itself) || *open == Open::Outside;
         if !client.is_workload() || !needs_rule {
             return Access::Open(open.describe(view));
         }
 
-        let traffic = Traffic::Port(self.row.pair.proto, self.port);
         if let Some(admission) = server.and_then(|to| admitted(view, client, to, traffic)) {
             return Access::Rule(plain(admission.rule));
         }

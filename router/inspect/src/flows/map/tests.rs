@@ -502,6 +502,19 @@ fn refusal_stays_refused_after_a_container_has_ended() {
 }
 
 #[test]
+fn watched_service_needs_a_rule_for_each_backend() {
+    let mut view = view(0);
+    view.networks[0].policy = PolicyMode::Watch;
+    view.rules = vec![rule("app0", "app1-0:8080")];
+
+    // The first backend of app0 is the client itself. Only the first backend of app1 has a rule.
+    for app in [0, 1] {
+        let map = with_rows(&view, vec![row(1, pair(vip(app), 80), open())]);
+        assert_eq!(map.arrows[0].state, ArrowState::NoRule, "app{app}");
+    }
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;
