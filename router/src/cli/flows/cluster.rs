@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft_inspect::flows::lines::{Choice, Sort};
 use weft_inspect::flows::map::data::{Arrow, ArrowState, BoxKind, Map, MapBox};
+use weft_model::Proto;
 
 use crate::cli::JsonFlag;
 use crate::client::Client;
@@ -130,6 +131,9 @@ fn figures(arrow: &Arrow) -> [String; 7] {
         ArrowState::Refused => format!("refused ({})", arrow.attempts),
         ArrowState::Failing => format!("failing ({})", arrow.attempts),
         ArrowState::NoRule => "no rule".to_owned(),
+        ArrowState::Allowed if arrow.proto == Proto::Tcp && arrow.attempts > 0 => {
+            format!("some failed ({})", arrow.attempts)
+        }
         ArrowState::Allowed => String::new(),
     };
     [
@@ -141,4 +145,20 @@ fn figures(arrow: &Arrow) -> [String; 7] {
         shown(arrow.rtt_ms.map(|ms| format!("{ms:.1} ms"))),
         state,
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn open_connections_do_not_hide_failed_attempts() {
+        let arrow = r#"{
+            "from": "a", "to": "b", "proto": "tcp", "port": 80, "state": "allowed", "open": 1,
+            "retransmits": 0, "attempts": 7, "from_hosts": [], "to_hosts": [], "through": [],
+            "reason": "", "rules": [], "allow": []
+        }"#;
+        let arrow: Arrow = serde_json::from_str(arrow).unwrap();
+        assert_eq!(figures(&arrow)[6], "some failed (7)");
+    }
 }

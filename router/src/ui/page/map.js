@@ -121,6 +121,7 @@ function arrowDetails(arrow, isNamed) {
     ['To hosts', hosts(arrow.to_hosts, arrow.server.kind === 'servers' ? 'outside' : 'unknown')],
     arrow.through.length > 0 && [arrow.server.kind === 'servers' ? 'Addresses' : 'Through', arrow.through.join(', ')],
     isBad(arrow) && ['Attempts', arrow.attempts.toLocaleString('en')],
+    isTcp && arrow.attempts > 0 && ['Failed attempts', arrow.attempts.toLocaleString('en')],
     (!isBad(arrow) || arrow.open > 0) && ['Open', `${arrow.open.toLocaleString('en')}${hasRates ? `, and ${arrow.new_per_sec} new/s` : ''}`],
     hasRates && ['Sent', `${octets(arrow.sent_per_sec)}/s`],
     hasRates && ['Received', `${octets(arrow.received_per_sec)}/s`],

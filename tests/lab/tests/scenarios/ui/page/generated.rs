@@ -188,6 +188,7 @@ fn all_works_by_keyboard_and_has_an_address() {
         let details = [
             "Round trip",
             "Retransmitted",
+            "Failed attempts",
             "From hosts",
             "weft why 7/1 7/3:5432",
         ];
