@@ -20,6 +20,7 @@ pub mod watch;
 
 use std::collections::BTreeMap;
 
+use tokio::task::spawn_blocking;
 use weft_host::error::ApiError;
 use weft_host::members::portion;
 use weft_model::NodeId;
@@ -48,7 +49,11 @@ impl Flows {
             .map(|(host, items)| (host, Report::of_items(items)))
             .collect();
         reports.insert(view.me, Report::clone(&*own?));
-        Ok(arrows::build(&view, &reports, answers.silent))
+
+        // The policy is evaluated for up to a thousand rows of each host.
+        let silent = answers.silent;
+        let building = spawn_blocking(move || arrows::build(&view, &reports, silent));
+        Ok(building.await.map_err(anyhow::Error::from)?)
     }
 
     /// Answers [`Question::Map`].
