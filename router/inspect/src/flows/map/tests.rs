@@ -480,10 +480,7 @@ fn command_allows_no_namesakes_in_other_projects() {
         &format!("app1,{PROJECT_LABEL}=shop:8080"),
     );
     let map = with_rows(&view, rows.clone());
-    assert_eq!(
-        Vec::from_iter(map.arrows[0].allow.clone()),
-        [limited.command("allow")]
-    );
+    assert_eq!(map.arrows[0].allow, [limited.command("allow")].into());
 
     view.rules = vec![limited];
     assert_eq!(with_rows(&view, rows).arrows[0].state, ArrowState::Allowed);
