@@ -56,7 +56,10 @@ impl Connection<'_> {
                 End::Client | End::Server => Access::Unavailable("the client has ended".into()),
             };
         };
-        if let Some(rule) = &self.row.rule {
+        if let Some(rule) = &self.row.rule
+            && pair.end == End::Client
+            && view.overlay_ip(pair.to).is_none()
+        {
             return Access::Rule(plain(rule.clone()));
         }
 

@@ -16,7 +16,7 @@ use super::access::{Access, Connection};
 use super::boxes::{BoxId, Boxes, backends};
 use super::data::{Arrow, ArrowState, BoxKind, Map, UNSEEN};
 use super::destination::{Destination, Destinations};
-use super::report::{End, Figures, Report, Row};
+use super::report::{End, Figures, Pair, Report, Row};
 
 /// Limit for each list of texts in an arrow.
 const MAX_TEXTS: usize = 8;
@@ -109,6 +109,10 @@ fn incomplete(view: &View, reports: &BTreeMap<NodeId, Report>) -> BTreeMap<Strin
 
 impl<'a> Builder<'a> {
     fn add(&mut self, reporter: NodeId, row: &'a Row, has_rates: bool) {
+        if !self.may_report(reporter, &row.pair) {
+            return;
+        }
+
         let view = self.view;
         let connection = self.connection(reporter, row);
 
@@ -142,6 +146,20 @@ impl<'a> Builder<'a> {
                 sum.figures.add(&std::mem::take(&mut figures));
                 sum.arrow.to_hosts.extend(name.clone());
             }
+        }
+    }
+
+    /// A host reports only its own ends of connections. The host of an ended container is unknown.
+    fn may_report(&self, reporter: NodeId, pair: &Pair) -> bool {
+        let is_client = pair.end == End::Client;
+        let own = if is_client { pair.from } else { pair.to };
+        match self.endpoint_at(own) {
+            Some(endpoint) => endpoint.node == reporter,
+            None if is_client => {
+                let host = self.destinations.host_at(reporter, own);
+                host.is_none_or(|host| host.id == reporter)
+            }
+            None => self.view.overlay_ip(own).is_some(),
         }
     }
 

@@ -512,6 +512,36 @@ fn watched_service_needs_a_rule_for_each_backend() {
 }
 
 #[test]
+fn host_reports_only_its_own_ends() {
+    let mut view = view(0);
+    view.networks[0].policy = PolicyMode::Watch;
+    let [own, other] = [FIRST, SECOND].map(|one| IpAddr::from(one.ip()));
+    let outside = IpAddr::from([198, 51, 100, 7]);
+
+    for (end, from, to, count) in [
+        (End::Client, own, other, 1),
+        (End::Server, other, own, 1),
+        (End::Client, other, own, 0),
+        (End::Client, host_address(1), own, 0),
+        (End::Server, own, other, 0),
+        (End::Server, other, outside, 0),
+        (End::ServerOfOutside, outside, other, 0),
+    ] {
+        let pair = Pair {
+            end,
+            from,
+            ..pair(to, PORT)
+        };
+        let mut reported = row(1, pair, open());
+        reported.rule = Some("invented".to_owned());
+
+        let arrows = with_rows(&view, vec![reported]).arrows;
+        assert_eq!(arrows.len(), count, "{pair:?}");
+        assert!(arrows.iter().all(|arrow| arrow.rules.is_empty()));
+    }
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;
