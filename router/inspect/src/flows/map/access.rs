@@ -86,7 +86,7 @@ impl Connection<'_> {
         }
     }
 
-    /// The decision names no rule for services and for networks that are only watched.
+    /// The decision names no rule for services, for hosts and for networks that are only watched.
     fn without_rule(&self, view: &View, client: &Endpoint, open: &Open) -> Access {
         let traffic = Traffic::Port(self.row.pair.proto, self.port);
         let server = match (open, self.destination) {
@@ -104,13 +104,22 @@ impl Connection<'_> {
             (_, Destination::Endpoint(server)) if server.is_workload() => Some(server),
             _ => None,
         };
-        let needs_rule = (server.is_some() && *open != Open::Itself) || *open == Open::Outside;
+        let needs_rule = match (open, self.destination) {
+            (Open::Itself, _) => false,
+            // A container needs no rule for its own host's address in the cluster.
+            (Open::HostPort { node }, Destination::Endpoint(_)) => *node != client.node,
+            (Open::HostPort { .. } | Open::Outside, _) => true,
+            _ => server.is_some(),
+        };
         if !client.is_workload() || !needs_rule {
             return Access::Open(open.describe(view));
         }
 
         if let Some(admission) = server.and_then(|to| admitted(view, client, to, traffic)) {
             return Access::Rule(plain(admission.rule));
+        }
+        if let Some(rule) = self.host_rule(view, client) {
+            return Access::Rule(plain(rule));
         }
 
         let ends = [Some(client), server].into_iter().flatten();
@@ -122,6 +131,23 @@ impl Connection<'_> {
             )),
             None => Access::Open(open.describe(view)),
         }
+    }
+
+    /// Returns the `@host/` rule that allows a connection to a host's address in the cluster.
+    fn host_rule(&self, view: &View, client: &Endpoint) -> Option<String> {
+        let host = match self.destination {
+            Destination::Endpoint(server) if server.is_host() => view.member(&server.node)?,
+            _ => return None,
+        };
+
+        let at = Selector::Host(host.name.clone());
+        let proto = self.row.pair.proto;
+        let rule = view.rules.iter().find(|rule| {
+            rule.to.at == at
+                && rule.to.ports.is_none_or(|span| span.has(proto, self.port))
+                && view.selects(&rule.from, client)
+        });
+        rule.map(ToString::to_string)
     }
 
     /// Returns the command for a rule that allows the connection.

@@ -10,8 +10,8 @@ use weft_host::members::portion;
 use weft_kernel::TcpFlow;
 use weft_model::diagnostics::Question;
 use weft_model::objects::{
-    Endpoint, EndpointKind, Member, NetworkView, POD_NAMESPACE_LABEL, PROJECT_LABEL, PolicyMode,
-    Publish, Rule, ServicePort, ServiceSpec, default_network,
+    ALLOW_LABEL, Endpoint, EndpointKind, Member, NetworkView, POD_NAMESPACE_LABEL, PROJECT_LABEL,
+    PolicyMode, Publish, Rule, ServicePort, ServiceSpec, default_network,
 };
 use weft_model::outside::Outside;
 use weft_model::owner::{Addresses, Via};
@@ -538,6 +538,38 @@ fn host_reports_only_its_own_ends() {
         let arrows = with_rows(&view, vec![reported]).arrows;
         assert_eq!(arrows.len(), count, "{pair:?}");
         assert!(arrows.iter().all(|arrow| arrow.rules.is_empty()));
+    }
+}
+
+#[test]
+fn programs_of_hosts_need_the_same_rules_when_watched_and_enforced() {
+    let mut view = view(0);
+    for host in view.endpoints.iter_mut().filter(|one| one.is_host()) {
+        host.labels.insert(ALLOW_LABEL.into(), "5432".into());
+    }
+    let arrow = |view: &View, to: IpAddr| {
+        let rows = vec![row(1, pair(to, 5432), open())];
+        let rows = join_outside_servers(view, &Outside::default(), rows);
+        with_rows(view, rows).arrows.remove(0)
+    };
+    let [own, other] = [1u8, 2].map(|last| IpAddr::from([10, 32, 0, last]));
+
+    for mode in [PolicyMode::Watch, PolicyMode::Enforce] {
+        view.networks[0].policy = mode;
+        for (to, servers) in [
+            (other, "@host/h1:5432"),
+            (host_address(0), "192.168.0.1:5432"),
+        ] {
+            let needed = rule("app0", servers);
+            view.rules = vec![rule("app0", "@host/h1:22"), rule("app0", "@host/h2:5432")];
+            assert_eq!(arrow(&view, own).state, ArrowState::Allowed);
+            let found = arrow(&view, to);
+            assert_eq!(found.state, ArrowState::NoRule, "{mode} {to}");
+            assert_eq!(found.allow, [needed.command("allow")].into());
+
+            view.rules.push(needed.clone());
+            assert_eq!(arrow(&view, to).rules, [needed.to_string()].into());
+        }
     }
 }
 
