@@ -63,6 +63,7 @@ impl<'a> Ends<'a> {
     }
 
     fn at_client(&self, proto: Proto, from: IpAddr, to: SocketAddr) -> Option<Pair> {
+        let to = self.behind_relay(proto, from, to).unwrap_or(to);
         let is_lookup = self.all.owner(to.ip(), Via::Host) == Owner::NameServer;
         let is_group = weft_model::objects::is_group(to.ip());
         (!is_lookup && !is_group).then(|| Pair {
@@ -72,6 +73,25 @@ impl<'a> Ends<'a> {
             proto,
             port: to.port(),
         })
+    }
+
+    /// Returns a backend for a connection that the daemon relays to a container's published port,
+    /// such as from 127.0.0.1. All containers share one virtual IP for this, whose ports differ
+    /// between hosts.
+    fn behind_relay(&self, proto: Proto, from: IpAddr, to: SocketAddr) -> Option<SocketAddr> {
+        let view = self.all.view;
+        if from != self.own_host?.ip {
+            return None;
+        }
+
+        let vip = view.overlay_ip(to.ip())?;
+        let service = view.container_ports.iter().find(|service| {
+            let mut ports = service.spec.ports.iter();
+            service.vip == vip && ports.any(|ports| ports.span().has(proto, to.port()))
+        })?;
+        let backends = view.selected(service).into_iter();
+        let backend = backends.min_by_key(|backend| backend.node != view.me)?;
+        Some((backend.ip, service.spec.target(proto, to.port())).into())
     }
 
     fn at_server(&self, proto: Proto, from: IpAddr, via: Via, to: SocketAddr) -> Option<Pair> {

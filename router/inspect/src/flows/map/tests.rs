@@ -574,6 +574,33 @@ fn programs_of_hosts_need_the_same_rules_when_watched_and_enforced() {
 }
 
 #[test]
+fn relayed_program_of_a_host_has_an_arrow_to_the_container_with_the_port() {
+    let mut view = view(0);
+    let shared = view.plan.container_ports4();
+    for (name, port) in [("app1", 7001), ("app2", 7002)] {
+        let port = ServicePort {
+            target: PORT,
+            ..ServicePort::new(Proto::Tcp, port)
+        };
+        let spec = ServiceSpec::new(label(name), vec![port]);
+        view.container_ports.push(spec.at(shared));
+    }
+    let all = Addresses::of(&view);
+    let ends = Ends::new(&all);
+
+    for to in [(vip(1), 80u16), (shared, 7001)] {
+        let relay = socket("10.32.0.1:20000".parse().unwrap(), to.into(), 1, 1);
+        let rows = vec![
+            row(1, ends.of_socket(&relay).unwrap(), open()),
+            row(2, pair(host_address(0), 9001), open()),
+        ];
+        let arrows = with_rows(&view, rows).arrows;
+        assert_eq!((arrows.len(), arrows[0].from.as_str()), (2, "host:h0"));
+        assert_eq!((&arrows[0].to, arrows[0].port), (&SECOND.box_id(), PORT));
+    }
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;
