@@ -69,8 +69,13 @@ impl Flows {
 
     /// UDP flows.
     pub async fn datagrams(&self) -> Result<Vec<Tracked>, ApiError> {
+        Ok(self.readable_datagrams().await?.unwrap_or_default())
+    }
+
+    /// Returns `None` if the UDP flows can't be read.
+    async fn readable_datagrams(&self) -> Result<Option<Vec<Tracked>>, ApiError> {
         let weft_netns = self.weft_netns.clone();
-        let reading = spawn_blocking(move || weft_netns.datagrams().unwrap_or_default());
+        let reading = spawn_blocking(move || weft_netns.datagrams().ok());
         Ok(reading.await.map_err(anyhow::Error::from)?)
     }
 

@@ -13,14 +13,15 @@ use weft_model::view::View;
 use super::{Flows, client, server, service_name};
 
 impl Flows {
-    /// Returns the connections since the last call that no policy rule allows.
+    /// Returns the connections since the last call that no policy rule allows, or `None` if the
+    /// counters can't be read.
     pub(super) async fn unmatched_since(
         &self,
         view: &Arc<View>,
         counters: &mut UnmatchedCounters,
-    ) -> Vec<(UnmatchedFlow, u64)> {
+    ) -> Option<Vec<(UnmatchedFlow, u64)>> {
         if !view.has_policy() {
-            return counters.update(Vec::new());
+            return Some(counters.update(Vec::new()));
         }
 
         let weft_netns = self.weft_netns.clone();
@@ -31,8 +32,8 @@ impl Flows {
             places.map(Where::unmatched).collect::<Result<Vec<_>, _>>()
         });
         match reading.await {
-            Ok(Ok(found)) => counters.update(found.concat()),
-            _ => Vec::new(),
+            Ok(Ok(found)) => Some(counters.update(found.concat())),
+            _ => None,
         }
     }
 }

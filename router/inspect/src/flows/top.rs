@@ -71,7 +71,7 @@ impl Flows {
 
                 let unmatched = self.unmatched_since(&view, &mut unmatched).await;
                 let all = Addresses::of(&view);
-                let refused = refused_flows(&all, &unmatched);
+                let refused = refused_flows(&all, &unmatched.unwrap_or_default());
                 let rows = with_ended(&all, rows(&all, &tcp, &udp), &ended);
                 let summed = lines(&rows, &refused, &choice, Some(&before));
                 before = Counters::at(&rows);

@@ -94,15 +94,21 @@ pub(super) fn build(
 
 fn incomplete(view: &View, reports: &BTreeMap<NodeId, Report>) -> BTreeMap<String, String> {
     let reasons = reports.iter().filter_map(|(host, report)| {
-        let reason = match report.summary.unreadable {
-            _ if report.summary.is_cut => {
-                "it has too many connections, so its report is cut; for all, run there: weft flows"
-                    .to_owned()
-            }
-            0 => return None,
-            count => format!("it can't read the connections of {count} of its containers"),
-        };
-        Some((node_name(view, host).to_string(), reason))
+        let summary = report.summary;
+        let count = summary.unreadable;
+        let unreadable = format!("it can't read the connections of {count} of its containers");
+        let cut =
+            "it has too many connections, so its report is cut; for all, run there: weft flows";
+        let faults = [
+            (count > 0).then_some(unreadable.as_str()),
+            summary.lacks_udp.then_some("it can't read its UDP flows"),
+            summary
+                .lacks_refusals
+                .then_some("it can't read its refused connections"),
+            summary.is_cut.then_some(cut),
+        ];
+        let faults: Vec<&str> = faults.into_iter().flatten().collect();
+        (!faults.is_empty()).then(|| (node_name(view, host).to_string(), faults.join("; ")))
     });
     reasons.collect()
 }

@@ -193,7 +193,7 @@ impl Meter {
         let summary = Summary {
             has_rates: now > start,
             is_cut: self.overflow.is_some_and(|at| *now - at < RETENTION),
-            unreadable: 0,
+            ..Summary::default()
         };
 
         let rows = self.pairs.values().map(|history| {

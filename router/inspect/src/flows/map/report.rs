@@ -25,6 +25,12 @@ pub(super) struct Summary {
     pub(super) is_cut: bool,
     /// Number of containers whose connections can't be read.
     pub(super) unreadable: usize,
+    /// The last reading of the UDP flows has failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_udp: bool,
+    /// The last reading of the policy's counters has failed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) lacks_refusals: bool,
 }
 
 /// The end of a connection that the reporting host has.

@@ -601,6 +601,21 @@ fn relayed_program_of_a_host_has_an_arrow_to_the_container_with_the_port() {
 }
 
 #[test]
+fn host_with_a_failed_reading_is_named() {
+    for (lacks_udp, lacks_refusals) in [(true, false), (false, true), (true, true)] {
+        let summary = Summary {
+            lacks_udp,
+            lacks_refusals,
+            ..Summary::default()
+        };
+        let report = transferred(&Report::new(summary, Vec::new()));
+        let map = build(&view(0), &[(node(1), report)].into(), BTreeMap::new());
+        assert_eq!(map.missing["h1"].contains("UDP"), lacks_udp);
+        assert_eq!(map.missing["h1"].contains("refused"), lacks_refusals);
+    }
+}
+
+#[test]
 fn commands_are_quoted_for_the_shell() {
     let mut view = view(0);
     view.networks[0].policy = PolicyMode::Enforce;

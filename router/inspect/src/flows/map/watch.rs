@@ -96,11 +96,14 @@ impl Measurement {
     async fn read(&mut self, source: &Flows, ended: &[TcpFlow]) -> Result<Arc<Report>, ApiError> {
         let (open, unreadable) = source.readable_connections().await?;
         let now = Instant::now();
-        let datagrams = source.datagrams().await?;
+        let datagrams = source.readable_datagrams().await?;
         let view = source.core.current_view()?;
-        let mut unmatched = source.unmatched_since(&view, &mut self.unmatched).await;
+        let unmatched = source.unmatched_since(&view, &mut self.unmatched).await;
+        let (lacks_udp, lacks_refusals) = (datagrams.is_none(), unmatched.is_none());
+        let datagrams = datagrams.unwrap_or_default();
+        let mut unmatched = unmatched.unwrap_or_default();
         // The kernel's first figures are those of a whole day.
-        if !std::mem::replace(&mut self.has_begun, true) {
+        if !lacks_refusals && !std::mem::replace(&mut self.has_begun, true) {
             unmatched.clear();
         }
 
@@ -126,6 +129,8 @@ impl Measurement {
 
         let (mut summary, rows) = self.meter.rows();
         summary.unreadable = unreadable;
+        summary.lacks_udp = lacks_udp;
+        summary.lacks_refusals = lacks_refusals;
         let rows = join_outside_servers(&view, &source.kernel.outside(&view), rows);
         Ok(Arc::new(Report::new(summary, rows)))
     }
