@@ -6,6 +6,7 @@ use std::time::Duration;
 use weft_inspect::flows::lines::{Choice, Sort};
 use weft_inspect::flows::map::data::{Arrow, ArrowState, BoxKind, Map, MapBox};
 use weft_model::Proto;
+use weft_model::objects::NodeRow;
 
 use crate::cli::JsonFlag;
 use crate::client::Client;
@@ -27,6 +28,14 @@ pub(super) fn flows(choice: &Choice, json: JsonFlag, client: &Client) -> anyhow:
 
     if let Some(name) = &choice.of {
         keep_only(&mut map, name);
+        // A host without connections has no box.
+        if map.boxes.is_empty() {
+            let hosts: Vec<NodeRow> = client.get("/v1/nodes")?;
+            anyhow::ensure!(
+                hosts.iter().any(|host| host.name.as_str() == name.as_str()),
+                "nothing on the map is named {name:?}; for all connections, run: weft flows --cluster"
+            );
+        }
     }
     map.arrows.sort_by(|a, b| {
         let by_figure = figure(b, choice.sort).total_cmp(&figure(a, choice.sort));

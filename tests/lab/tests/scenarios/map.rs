@@ -196,6 +196,18 @@ fn targets_devices_and_outside_servers_have_boxes_and_commands_that_allow_them()
 }
 
 #[test]
+fn an_unknown_name_is_an_error_but_an_idle_container_or_host_is_not() {
+    let lab = Lab::new("map-names");
+    let [h1, _h2] = lab.pair();
+    let _app = h1.serve("app", &[]);
+
+    for name in ["app", "h2"] {
+        h1.weft(&["flows", "--cluster", name]).ok();
+    }
+    h1.weft(&["flows", "--cluster", "apq"]).fails_with(1);
+}
+
+#[test]
 fn a_lan_is_one_box() {
     let lab = Lab::new("map-lan");
     let [h1, h2] = lab.pair();
