@@ -85,9 +85,13 @@ function traffic(state, parts) {
   const rates = parts.filter((part) => part.sent_per_sec !== null);
   const rate = rates.reduce((sum, part) => sum + part.sent_per_sec + part.received_per_sec, 0);
   if (isBad({ state })) return { rate: 0, text: state };
-  if (rates.length) return { rate, text: rate ? `${octets(rate)}/s` : 'idle' };
-  const open = parts.reduce((sum, part) => sum + part.open, 0);
-  return { rate, text: parts[0].proto === 'udp' ? count(open, 'flow') : '…' };
+  if (rate) return { rate, text: `${octets(rate)}/s` };
+
+  // UDP has no rates.
+  const udp = parts.filter(({ proto }) => proto === 'udp');
+  const flows = udp.reduce((sum, part) => sum + part.open, 0);
+  if (flows || udp.length === parts.length) return { rate, text: count(flows, 'flow') };
+  return { rate, text: rates.length ? 'idle' : '…' };
 }
 
 /** Keeps the worst arrows and boxes that fit a drawing, and counts the others. */

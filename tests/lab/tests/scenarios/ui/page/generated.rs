@@ -165,6 +165,23 @@ fn the_map_holds_still_while_figures_change() {
 }
 
 #[test]
+fn a_line_with_udp_flows_is_not_idle() {
+    let texts = "return import(`${location.origin}/graph.js`).then(({ graph }) => {
+        const boxes = ['a', 'b'].map((id) => ({ id, name: id, services: [], containers: [] }));
+        const arrow = (proto, open, rate) => ({
+            from: 'a', to: 'b', port: 53, state: 'allowed', proto, open,
+            sent_per_sec: rate, received_per_sec: rate,
+        });
+        return [0, 2].map((flows) => [arrow('tcp', 1, 0), arrow('udp', flows, null)])
+            .map((arrows) => graph({ boxes, arrows }).lines[0].text);
+    })";
+    with_page("ui-udp", Cluster::of(1, 20), |lab, browser| {
+        shows(lab, browser, &["hosts up"]);
+        assert_eq!(browser.script(texts), json!(["idle", "2 flows"]));
+    });
+}
+
+#[test]
 fn all_works_by_keyboard_and_has_an_address() {
     with_page("ui-keys", Cluster::of(50, 1000), |lab, browser| {
         for (view, text) in VIEWS.into_iter().skip(1) {
