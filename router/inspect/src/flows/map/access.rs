@@ -1,6 +1,7 @@
 //! Explains why the connections of a row are allowed or refused, and writes the commands for them.
 //! No I/O.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use weft_host::address_owner::called;
@@ -95,6 +96,7 @@ impl Connection<'_> {
                 Destination::Service(service, _) | Destination::Published(service, _),
             ) => {
                 // The service may choose any backend, so a backend without a rule decides.
+                let backends: BTreeSet<_> = backends.iter().copied().collect();
                 let mut selected = view.selected(service);
                 selected.retain(|backend| backends.contains(&backend.id));
                 let mut all = selected.iter().copied();

@@ -15,7 +15,7 @@ use weft_model::objects::{
 };
 use weft_model::outside::Outside;
 use weft_model::owner::{Addresses, Via};
-use weft_model::view::View;
+use weft_model::view::{Selection, View};
 use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId, Proto};
 
 use super::arrows::build;
@@ -612,6 +612,48 @@ fn host_with_a_failed_reading_is_named() {
         let map = build(&view(0), &[(node(1), report)].into(), BTreeMap::new());
         assert_eq!(map.missing["h1"].contains("UDP"), lacks_udp);
         assert_eq!(map.missing["h1"].contains("refused"), lacks_refusals);
+    }
+}
+
+#[test]
+fn map_grows_linearly_up_to_a_thousand_containers() {
+    for count in [100u16, 1000] {
+        let mut view = view(0);
+        view.networks[0].policy = PolicyMode::Watch;
+        let ip = |number: u16| Ipv4Addr::from_bits(0x0a20_1000 + u32::from(number % count));
+        let host = |number: u16| node((number % u16::from(HOSTS)) as u8);
+
+        // Each container connects to the next container and to a service.
+        let mut reports: BTreeMap<NodeId, Report> = BTreeMap::new();
+        for number in 0..count {
+            let id = EndpointId((u64::from(number) + 1).to_be_bytes());
+            let mut one = Endpoint::new(id, host(number), ip(number));
+            one.names = vec![label(format!("job{number}"))];
+            view.endpoints.push(one);
+
+            for (reporter, end, to, port) in [
+                (host(number), End::Client, ip(number + 1), PORT),
+                (host(number + 1), End::Server, ip(number + 1), PORT),
+                (host(number), End::Client, vip(1), 80),
+                (node(SECOND.host()), End::Server, SECOND.ip(), PORT),
+            ] {
+                let pair = Pair {
+                    end,
+                    from: ip(number).into(),
+                    ..pair(to, port)
+                };
+                let report = reports.entry(reporter).or_default();
+                report.rows.push(row(1, pair, open()));
+            }
+        }
+        view.selection = Selection::stored();
+
+        let map = build(&view, &reports, BTreeMap::new());
+        assert_eq!(map.boxes.len(), usize::from(count) + usize::from(APPS));
+        assert_eq!(map.arrows.len(), 2 * usize::from(count));
+        for arrow in &map.arrows {
+            assert_eq!((arrow.open, arrow.allow.len()), (1, 1), "{arrow:?}");
+        }
     }
 }
 
