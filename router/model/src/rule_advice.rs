@@ -7,8 +7,8 @@ use ipnet::IpNet;
 use crate::NodeName;
 use crate::claims;
 use crate::objects::{
-    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL, Role, Rule,
-    Selector, Servers, Service, Span, default_network,
+    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
+    PROJECT_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
@@ -312,7 +312,34 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
         let shared = view.containers_of(name).len();
         (shared, std::cmp::Reverse(name.to_string().len()))
     });
-    shared.unwrap_or_else(|| Selector::Network(container.network.clone()))
+    let shared = shared.unwrap_or_else(|| Selector::Network(container.network.clone()));
+    within_project(view, shared, container.project())
+}
+
+/// Selects the backends of a service.
+pub fn service_selector(view: &View, service: &Service) -> Selector {
+    let mut projects = view.selected(service).into_iter().map(Endpoint::project);
+    let first = projects.next().flatten();
+    let common = first.filter(|_| projects.all(|project| project == first));
+    within_project(
+        view,
+        Selector::Name(service.spec.name.clone().into()),
+        common,
+    )
+}
+
+/// Adds the Compose project as a condition if the selector also matches containers outside of it.
+fn within_project(view: &View, selector: Selector, project: Option<&str>) -> Selector {
+    let Some(project) = project else {
+        return selector;
+    };
+    let selected = view.containers_of(&selector);
+    if selected.iter().all(|one| one.project() == Some(project)) {
+        return selector;
+    }
+    format!("{selector},{PROJECT_LABEL}={project}")
+        .parse()
+        .unwrap_or(selector)
 }
 
 fn pod_selector(pod: &Endpoint) -> Option<Selector> {
@@ -339,7 +366,7 @@ pub fn servers_at(view: &View, to: IpAddr, traffic: Traffic) -> Option<Servers> 
             }
             Traffic::Echo => None,
         };
-        let at = Selector::Name(service.spec.name.clone().into());
+        let at = service_selector(view, service);
         return Some(Servers { at, ports });
     }
 

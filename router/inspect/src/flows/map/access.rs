@@ -7,15 +7,12 @@ use std::net::{IpAddr, SocketAddr};
 use weft_host::address_owner::called;
 use weft_host::members::plain;
 use weft_model::Proto;
-use weft_model::objects::{
-    Endpoint, POD_NAMESPACE_LABEL, PROJECT_LABEL, PolicyMode, Selector, shell_word,
-};
+use weft_model::objects::{Endpoint, POD_NAMESPACE_LABEL, PolicyMode, Selector, shell_word};
 use weft_model::reach::{Closed, Open, Traffic, admitted, reach};
-use weft_model::rule_advice::allowing;
+use weft_model::rule_advice::{allowing, service_selector};
 use weft_model::view::View;
 
 use super::boxes::{BoxId, Boxes};
-use super::data::GroupKind;
 use super::destination::{Destination, entrance};
 use super::report::{End, Row};
 
@@ -164,17 +161,10 @@ impl Connection<'_> {
             let services = boxes.get(self.to).services.iter();
             let mut services = services.filter_map(|name| view.service(name));
             if let Some(service) = services.find(|service| service.selects(server)) {
-                rule.to.at = Selector::Name(service.spec.name.clone().into());
+                rule.to.at = service_selector(view, service);
             }
         }
 
-        let group = boxes.get(self.to).group.as_ref();
-        if let Some(project) = group.filter(|group| group.kind == GroupKind::Project) {
-            limit_to_project(view, &mut rule.to.at, &project.name);
-        }
-        if let Some(project) = self.client?.project() {
-            limit_to_project(view, &mut rule.from, project);
-        }
         Some(plain(rule.command("allow")))
     }
 
@@ -232,16 +222,6 @@ impl Connection<'_> {
             Destination::Outside | Destination::Unused => Some(address(pair.to).to_string()),
             Destination::Endpoint(_) | Destination::Host(_) => None,
         }
-    }
-}
-
-/// Adds the Compose project as a condition if the selector also matches containers outside of it.
-fn limit_to_project(view: &View, selector: &mut Selector, project: &str) {
-    let selected = view.containers_of(selector);
-    if selected.iter().any(|one| one.project() != Some(project))
-        && let Ok(limited) = format!("{selector},{PROJECT_LABEL}={project}").parse::<Selector>()
-    {
-        *selector = limited;
     }
 }
 
