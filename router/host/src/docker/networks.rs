@@ -444,7 +444,9 @@ pub(super) async fn remove_all(engine: &Engine, report: impl Fn(Disconnected)) -
     for network in ours(engine).await? {
         for container in containers_of(engine, &network).await? {
             let path = format!("/networks/{}/disconnect", network.id);
-            let inspected: Value = engine.get(&format!("/containers/{container}/json")).await?;
+            // The name only serves the report.
+            let inspected = engine.get(&format!("/containers/{container}/json")).await;
+            let inspected: Value = inspected.unwrap_or_default();
             let name = inspected["Name"].as_str().unwrap_or(&container);
 
             let request = json!({"Container": container, "Force": true});
