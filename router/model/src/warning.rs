@@ -247,7 +247,8 @@ impl fmt::Display for ClusterWarning {
             ClusterWarning::CloneSuspected { node } => write!(
                 f,
                 "node {node} seems to run twice, from a copied disk or virtual machine. On the \
-                 copy: weft down, then weft reset. On the original: weft restart"
+                 copy: weft down, then weft reset. On the original: weft restart. To end this warning \
+                 afterwards, on this host: weft restart"
             ),
             ClusterWarning::CloneOfThisNode { node } => write!(
                 f,

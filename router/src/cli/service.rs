@@ -332,7 +332,7 @@ fn publish(ports: &mut Vec<ServicePort>, publications: &[ContainerPorts]) -> any
         let ContainerPorts { proto, count, .. } = *publication;
         let mut before = publications[..nth].iter();
         if let Some(port) = before.find_map(|other| collision(other, publication)) {
-            bail!("--publish uses port {port}/{proto} twice");
+            bail!("the service would publish port {port}/{proto} twice");
         }
 
         if !publish_at(ports, *publication) {

@@ -169,11 +169,11 @@ fn service_has_the_ports_and_labels_of_its_flags() {
         ("web --port 80 --port 80:81", "given twice"),
         (
             "web --port 80 --port 81 --publish 1:80 --publish 1:81",
-            "uses port 1/tcp twice",
+            "publish port 1/tcp twice",
         ),
         (
             "web --port 80 --publish 1:80 --publish 192.0.2.1:1:80",
-            "uses port 1/tcp twice",
+            "publish port 1/tcp twice",
         ),
         (
             "web --port 80 --select a=b --select a=c",

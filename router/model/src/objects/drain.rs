@@ -55,7 +55,8 @@ pub struct DrainedRow {
     /// itself and with its host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
-    /// It still gets connections, because a service has no other healthy backend.
+    /// It still gets connections, because a service has no other healthy backend, or a target has
+    /// no other gateway.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_healthy: bool,
     /// Name of its host.
