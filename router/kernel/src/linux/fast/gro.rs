@@ -6,7 +6,6 @@
 //! 1,400 bytes, more than twice as many arrive (`docs/internals/performance.md`). A thread of the
 //! daemon, inside the namespace, decides which interfaces are busy.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
 use std::os::fd::OwnedFd;
@@ -20,7 +19,7 @@ use nix::sys::socket::SockProtocol;
 use weft_model::layout::{HOST_VETH_FAR, VETH_PREFIX};
 
 use crate::error::{Doing, Result};
-use crate::gro::{Change, Gro, Received, read};
+use crate::gro::{Change, Counters, Gro, Polling, read};
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::raw::{ACK, RawSocket, attribute, push, terminated};
 
@@ -45,6 +44,9 @@ const NESTED: u16 = 1 << 15;
 
 /// GRO itself, and GRO for forwarded packets.
 const FEATURES: [&str; 2] = ["rx-gro", "rx-udp-gro-forwarding"];
+
+/// Period of [`Polling::Timer`]. A veth's ring of 256 packets is enough for it.
+const TIMER_NANOS: u32 = 50_000;
 
 /// Thread that switches GRO on and off per interface. Dropping this ends it.
 #[derive(Debug)]
@@ -122,19 +124,23 @@ impl Switches {
         let mut last = Instant::now();
         loop {
             let now = Instant::now();
-            let veths = self.read_counters(&mut text);
-            for change in gro.update(now.duration_since(last), &veths) {
+            let counters = self.read_counters(&mut text);
+            for change in gro.update(now.duration_since(last), &counters) {
                 self.apply(&change);
             }
             last = now;
 
             if stopped.recv_timeout(gro.interval()) != Err(RecvTimeoutError::Timeout) {
+                // A successor before 0.6.0 would leave the timers on.
+                for change in gro.finish() {
+                    self.apply(&change);
+                }
                 return;
             }
         }
     }
 
-    fn read_counters(&mut self, text: &mut String) -> BTreeMap<String, Received> {
+    fn read_counters(&mut self, text: &mut String) -> Counters {
         text.clear();
         match self
             .counters
@@ -144,7 +150,7 @@ impl Switches {
             Ok(_) => read(text, |name| {
                 name.starts_with(VETH_PREFIX) || name == HOST_VETH_FAR
             }),
-            Err(_) => BTreeMap::new(),
+            Err(_) => Counters::default(),
         }
     }
 
@@ -153,9 +159,12 @@ impl Switches {
         let (veth, done) = match change {
             Change::Prepare(veth) => {
                 let ready = set_features(&self.netlink, self.ethtool, veth);
-                (veth, ready.and_then(|()| set_threaded(veth, false)))
+                (
+                    veth,
+                    ready.and_then(|()| set_polling(veth, Polling::Direct)),
+                )
             }
-            Change::Thread(veth, on) => (veth, set_threaded(veth, *on)),
+            Change::Poll(veth, polling) => (veth, set_polling(veth, *polling)),
         };
         if let Err(error) = done {
             tracing::debug!(
@@ -223,9 +232,18 @@ fn generic(command: u8) -> Vec<u8> {
     vec![command, 1, 0, 0]
 }
 
-fn set_threaded(veth: &str, on: bool) -> io::Result<()> {
-    fs::write(
-        format!("/sys/class/net/{veth}/threaded"),
-        if on { "1" } else { "0" },
-    )
+/// The kernel's `Documentation/networking/napi.rst` describes these settings.
+fn set_polling(veth: &str, polling: Polling) -> io::Result<()> {
+    let timer = u32::from(polling == Polling::Timer);
+    for (setting, value) in [
+        ("threaded", u32::from(polling != Polling::Direct)),
+        ("napi_defer_hard_irqs", timer),
+        ("gro_flush_timeout", timer * TIMER_NANOS),
+    ] {
+        fs::write(
+            format!("/sys/class/net/{veth}/{setting}"),
+            value.to_string(),
+        )?;
+    }
+    Ok(())
 }
