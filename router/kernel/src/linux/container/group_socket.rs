@@ -47,7 +47,7 @@ const BURST: usize = 64;
 /// Reads a container's frames of one IP version that are not for the gateway, and writes frames to
 /// the container. Each has a virtio header before it (packet(7), `PACKET_VNET_HDR`).
 #[derive(Debug)]
-pub struct GroupSocket(AsyncFd<OwnedFd>);
+pub struct GroupSocket(Option<AsyncFd<OwnedFd>>);
 
 impl WeftNetns {
     /// Opens the sockets of an attached container, for IPv4 and IPv6. Must be called within a tokio
@@ -104,12 +104,18 @@ fn filter(ether_type: u16) -> Vec<SockFilter> {
 
 impl GroupSocket {
     fn new(socket: Socket) -> io::Result<Self> {
-        sys::awaitable(socket.into(), Interest::READABLE).map(Self)
+        sys::awaitable(socket.into(), Interest::READABLE)
+            .map(Some)
+            .map(Self)
+    }
+
+    fn socket(&self) -> &AsyncFd<OwnedFd> {
+        self.0.as_ref().expect("only drop takes the socket")
     }
 
     /// Waits for frames, and passes each to `handle`. Fails if the interface is down or gone.
     pub async fn receive(&self, mut handle: impl FnMut(&mut [u8])) -> io::Result<()> {
-        let mut ready = self.0.readable().await?;
+        let mut ready = self.socket().readable().await?;
         let mut frame = vec![0; MAX_FRAME];
         for _ in 0..BURST {
             match ready.try_io(|socket| Ok(nix::unistd::read(socket, &mut frame)?)) {
@@ -125,12 +131,23 @@ impl GroupSocket {
 
     /// Sends a frame to the container.
     pub fn send(&self, frame: &[u8]) -> io::Result<()> {
-        nix::unistd::write(self.0.get_ref(), frame)?;
+        nix::unistd::write(self.socket().get_ref(), frame)?;
         Ok(())
     }
 
     /// Returns the number of frames that found the queue full since the last call.
     pub fn take_dropped(&self) -> u32 {
-        sys::take_dropped_frames(self.0.get_ref().as_fd()).unwrap_or_default()
+        sys::take_dropped_frames(self.socket().get_ref().as_fd()).unwrap_or_default()
+    }
+}
+
+impl Drop for GroupSocket {
+    /// Closing a packet socket waits for a grace period of RCU, about 15 ms, which would stop other
+    /// tasks.
+    fn drop(&mut self) {
+        let socket = self.0.take().map(AsyncFd::into_inner);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || drop(socket));
+        }
     }
 }
