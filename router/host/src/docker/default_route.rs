@@ -8,11 +8,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
+use serde_json::json;
 use tracing::debug;
 use weft_model::objects::{COMPOSE_SERVICE_LABEL, Labels, PROJECT_LABEL, Target, service_tag};
 use weft_model::view::View;
 use weft_model::{Label, NetworkName};
 
+use super::engine::encoded;
 use super::inspected::Joined;
 use super::messages::EndpointRequest;
 use super::state::{NetworkRole, Networks, Role};
@@ -63,7 +65,6 @@ struct Listed {
     id: String,
     names: Vec<String>,
     labels: Option<BTreeMap<String, String>>,
-    state: String,
     host_config: HostConfig,
     network_settings: NetworkSettings,
 }
@@ -232,7 +233,11 @@ impl Driver {
         let list = async {
             let engine = self.state.engine.lock().await.clone();
             let engine = engine.context("no engine is running")?;
-            engine.get("/containers/json?all=true").await
+            // With hundreds of running containers, a complete list would slow down each start.
+            let filters = encoded(&json!({"status": ["created", "restarting", "exited"]}));
+            engine
+                .get(&format!("/containers/json?all=true&filters={filters}"))
+                .await
         };
         let listed: Result<Result<Vec<Listed>>, _> = tokio::time::timeout(LIST_TIMEOUT, list).await;
         let listed = listed.unwrap_or_else(|late| Err(late.into()));
@@ -246,13 +251,12 @@ impl Driver {
             network.is_some_and(|network| is_selected(&networks, &network.id))
         };
         listed.retain(|listed| {
-            let is_running = ["running", "paused"].contains(&listed.state.as_str());
             let mut networks = listed
                 .network_settings
                 .networks
                 .iter()
                 .flat_map(BTreeMap::keys);
-            !is_running && networks.any(is_selected)
+            networks.any(is_selected)
         });
         Some(listed)
     }
