@@ -72,8 +72,11 @@ impl fmt::Display for Op {
 /// place, never deleted and added again.
 pub fn diff(wanted: &Kernel, observed: &Kernel) -> Vec<Op> {
     let mut ops = Vec::new();
-    put(wanted, observed, &mut ops);
-    remove(wanted, observed, &mut ops);
+    // Comparing in order is much faster than looking up each object.
+    if wanted != observed {
+        put(wanted, observed, &mut ops);
+        remove(wanted, observed, &mut ops);
+    }
     ops
 }
 

@@ -82,9 +82,11 @@ pub use linux::netlink::sock_diag::{
     EndedFlows, Listener, TcpFlow, tcp_established_here, tcp_flows, tcp_flows_here,
     tcp_is_finishing, tcp_is_open, tcp_listeners, tcp_listeners_here, tcp_served,
 };
+pub use linux::netlink::transactions::ForeignChanges;
 pub use linux::nftables::host_firewall::blocked_ports_in;
 pub use linux::system::netns::{
-    NETNS_DIR, inside, netns_number, netns_of_socket, open_netns, reopen_netns, visible_netns_path,
+    NETNS_DIR, inside, inside_each, netns_number, netns_of_socket, open_netns, reopen_netns,
+    visible_netns_path,
 };
 pub use linux::system::sysctl::{boot_id, ipv6_available};
 pub use linux::system::unused::netns_unused;

@@ -223,7 +223,8 @@ pub fn group_mac(group: IpAddr) -> [u8; 6] {
 
 /// Formats a MAC address as `aa:bb:cc:dd:ee:ff`.
 pub fn mac_text(mac: [u8; 6]) -> String {
-    mac.map(|b| format!("{b:02x}")).join(":")
+    let [a, b, c, d, e, f] = mac;
+    format!("{a:02x}:{b:02x}:{c:02x}:{d:02x}:{e:02x}:{f:02x}")
 }
 
 /// All carrier devices in nft's syntax for `iifname` and `oifname`, with or without those of the

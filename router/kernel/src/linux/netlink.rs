@@ -9,5 +9,6 @@ pub(crate) mod raw;
 pub(crate) mod rtnl;
 pub(crate) mod sock_diag;
 pub(crate) mod traffic_control;
+pub(crate) mod transactions;
 pub(crate) mod uplinks;
 pub(crate) mod xfrm;

@@ -7,12 +7,12 @@
 //! an earlier process left, is replaced by one that does nothing.
 
 mod contents;
+mod memory;
 mod programs;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
@@ -20,15 +20,14 @@ use self::contents::Contents;
 use self::programs::Programs;
 use crate::error::{Doing, KernelError, Result};
 use crate::filter::fastpath::program;
-use crate::filter::fastpath::{Backend, FastMemory, FastPath, TABLE, TARGETS, TRANSLATED};
+use crate::filter::fastpath::{FastPath, TABLE};
 use crate::filter::vxlan::CarrierTraffic;
-use crate::linux::fast::{POLL_INTERVAL, ingress};
+use crate::linux::fast::{ingress, poll_interval};
 use crate::linux::namespace::fast_counters::FastCounters;
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink::{self, TableFamily};
-use crate::linux::netlink::raw::protocol;
 use crate::linux::netlink::rtnl::Rtnl;
-use crate::linux::nftables::command::{feed, removing, replacing};
+use crate::linux::nftables::command::{feed, removing};
 use crate::linux::system::bpf::{Classifier, is_forbidden};
 
 /// State of the fast path in one namespace.
@@ -83,6 +82,8 @@ impl ProgramConfig {
 struct Installed {
     config: ProgramConfig,
     programs: Programs,
+    /// Set while the programs have only the elements that `config` shares with this plan.
+    reduced_for: Option<FastPath>,
     /// Time of the last check of all devices.
     last_check: Instant,
 }
@@ -97,47 +98,6 @@ impl WeftNetns {
     pub fn fast_peers(&self) -> BTreeSet<[u8; 6]> {
         self.fast.reached_peers().clone()
     }
-
-    /// Restores the state that an earlier process saved in the kernel.
-    ///
-    /// # Errors
-    /// The kernel's tables can't be read.
-    pub fn fast_memory(&self) -> Result<FastMemory> {
-        let read = self.run(|| nfnetlink::keys(TableFamily::Netdev, TABLE, TRANSLATED))?;
-        let translated = read.doing(|| "read the fast path's memory".into())?;
-        let read = self.run(|| nfnetlink::keys(TableFamily::Netdev, TABLE, TARGETS))?;
-        let targets = read.doing(|| "read the fast path's memory".into())?;
-
-        let targets = targets.iter().filter_map(|key| key.first_chunk::<4>());
-        Ok(FastMemory {
-            translated: translated.iter().filter_map(|key| backend(key)).collect(),
-            targets: targets.map(|ip| Ipv4Addr::from(*ip)).collect(),
-        })
-    }
-
-    /// Saves the state for the next daemon. Must be called before any connection is exempted from
-    /// tracking, on the fast path or beside it.
-    ///
-    /// # Errors
-    /// The kernel refuses it.
-    pub fn save_fast_memory(&self, memory: &FastMemory) -> Result<()> {
-        if self.fast_memory()? != *memory {
-            self.run(|| feed(&replacing(&format!("netdev {TABLE}"), memory.table())))??;
-        }
-        Ok(())
-    }
-}
-
-/// Each part of a key is padded to a multiple of four bytes.
-fn backend(key: &[u8]) -> Option<Backend> {
-    let ip: [u8; 4] = *key.first_chunk()?;
-    let proto = protocol(key.get(4..)?)?;
-    let port = u16::from_be_bytes(*key.get(8..)?.first_chunk()?);
-    Some(Backend {
-        ip: Ipv4Addr::from(ip),
-        proto,
-        port,
-    })
 }
 
 impl FastTable {
@@ -170,7 +130,13 @@ impl FastTable {
         mut installed: Box<Installed>,
         wanted: &FastPath,
     ) -> Result<()> {
-        if installed.config.plan != *wanted {
+        if installed
+            .reduced_for
+            .as_ref()
+            .unwrap_or(&installed.config.plan)
+            != wanted
+        {
+            installed.reduced_for = Some(wanted.clone());
             let next = ProgramConfig {
                 plan: wanted.clone(),
                 devices: installed.config.devices.clone(),
@@ -285,7 +251,7 @@ impl FastTable {
 
     /// Forgets programs that other software detached from their devices.
     fn check(&mut self, weft_netns: &WeftNetns, installed: &mut Installed) -> Result<()> {
-        if installed.last_check.elapsed() >= POLL_INTERVAL {
+        if installed.last_check.elapsed() >= poll_interval(self.placed.len()) {
             let placed = &mut self.placed;
             weft_netns.with(|ns| {
                 placed.retain(|device, program| ingress::is_attached(&ns.rtnl, *device, *program));
@@ -330,6 +296,7 @@ impl Installed {
         Ok(Box::new(Self {
             programs: Programs::load(&config, counters)?,
             config,
+            reduced_for: None,
             last_check: Instant::now(),
         }))
     }
@@ -339,7 +306,10 @@ impl Installed {
         config: ProgramConfig,
         counters: &FastCounters,
     ) -> io::Result<Box<Self>> {
-        self.programs.update(Contents::of(&config, counters))?;
+        if self.reduced_for.is_some() || self.config != config {
+            self.programs.update(Contents::of(&config, counters))?;
+        }
+        self.reduced_for = None;
         self.config = config;
         Ok(self)
     }

@@ -18,7 +18,7 @@ use crate::filter::published::memory::{Memory, Secret, without};
 use crate::filter::published::{
     PortTarget, Setting, TARGET_LEN, from_containers, from_host, from_peers, target,
 };
-use crate::linux::fast::POLL_INTERVAL;
+use crate::linux::fast::poll_interval;
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::system::bpf::{self, Classifier, ElementSize, Map, MapKind, Turn, is_forbidden};
 
@@ -249,7 +249,7 @@ impl Installed {
         devices: &BTreeMap<String, u32>,
         wanted: &PublishedPorts,
     ) -> io::Result<()> {
-        if self.last_check.elapsed() >= POLL_INTERVAL {
+        if self.last_check.elapsed() >= poll_interval(devices.len()) {
             for program in [
                 &mut self.at_host,
                 &mut self.at_containers,

@@ -26,6 +26,7 @@ use crate::linux::namespace::apply::{Namespace, NetnsKind, Report};
 use crate::linux::namespace::prefer_ipv4::deprecate;
 use crate::linux::namespace::weft_netns::{self, WeftNetns};
 use crate::linux::netlink::rtnl::{KernelRoute, Rtnl};
+use crate::linux::netlink::transactions::OwnTransactions;
 use crate::linux::netlink::uplinks;
 use crate::linux::netlink::{conntrack, nfnetlink};
 use crate::linux::nftables::host_firewall::{self, HostFirewall};
@@ -48,6 +49,7 @@ const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Host {
     namespace: OwnedFd,
+    pub(crate) transactions: OwnTransactions,
     vxlan_filters: Mutex<VxlanFilters>,
     firewall: Mutex<HostFirewall>,
     masqueraded: Mutex<Masqueraded>,
@@ -83,6 +85,7 @@ impl Host {
             .doing(|| format!("open {OWN}"))?;
         Ok(Self {
             namespace,
+            transactions: OwnTransactions::default(),
             vxlan_filters: Mutex::default(),
             firewall: Mutex::default(),
             masqueraded: Mutex::default(),

@@ -21,6 +21,7 @@ use crate::linux::namespace::apply::{
 use crate::linux::namespace::fast_counters::FastCounters;
 use crate::linux::namespace::mirror::Mirror;
 use crate::linux::netlink::nft_subscription::Subscription;
+use crate::linux::netlink::transactions::OwnTransactions;
 use crate::linux::system::netns::{NETNS_DIR, OWN, inside, is_netns_name, is_own};
 use crate::linux::system::sysctl;
 use crate::plan::{NetnsPlan, netns_sysctls};
@@ -41,6 +42,7 @@ pub struct WeftNetns {
     pub(crate) fast: FastCounters,
     /// Notifications about changes of the namespace's nft tables.
     pub(crate) subscription: Subscription,
+    pub(crate) transactions: OwnTransactions,
     mirror: Mutex<Mirror>,
 }
 
@@ -89,6 +91,7 @@ impl WeftNetns {
             namespace,
             fast: FastCounters::default(),
             subscription: Subscription::default(),
+            transactions: OwnTransactions::default(),
             mirror: Mutex::default(),
         })
     }

@@ -1,6 +1,8 @@
 //! Reads nf_tables by netlink instead of running nft, which would list whole maps. Reading chains
 //! and rules takes microseconds.
 
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
 use nix::sys::socket::SockProtocol;
@@ -213,13 +215,29 @@ pub(crate) fn handles(
     table: &str,
     chain: Option<&str>,
 ) -> io::Result<Vec<u64>> {
-    let rules = list_rules(family, table, chain)?;
-    let mut handles: Vec<u64> = rules
-        .iter()
-        .filter_map(|rule| handle_of(rule.body.get(HEADER..)?))
-        .collect();
+    let chains = handles_by_chain(family, table, chain)?;
+    let mut handles: Vec<u64> = chains.into_values().flatten().collect();
     handles.sort_unstable();
     Ok(handles)
+}
+
+/// Like [`handles`], in the order of each chain's rules.
+pub(crate) fn handles_by_chain(
+    family: TableFamily,
+    table: &str,
+    chain: Option<&str>,
+) -> io::Result<BTreeMap<String, Vec<u64>>> {
+    let mut chains: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for message in list_rules(family, table, chain)? {
+        let rule = message.body.get(HEADER..).unwrap_or_default();
+        if let Some(chain) = attribute(rule, NFTA_RULE_CHAIN) {
+            chains
+                .entry(text(chain))
+                .or_default()
+                .extend(handle_of(rule));
+        }
+    }
+    Ok(chains)
 }
 
 /// Counters of a set element.
@@ -239,17 +257,21 @@ pub(crate) fn counted(
     Ok(each_element(&answers).filter_map(read_element).collect())
 }
 
-/// Returns the elements of a set or map without their counters, or none if it does not exist.
-pub(crate) fn elements(family: TableFamily, table: &str, set: &str) -> io::Result<Vec<Vec<u8>>> {
+/// Hashes the elements of a set or map without their counters. The kernel lists them in any order,
+/// so their hashes are added.
+pub(crate) fn elements_hash(family: TableFamily, table: &str, set: &str) -> io::Result<u64> {
     let answers = list_elements(family, table, set)?;
-    Ok(each_element(&answers).map(lasting_attributes).collect())
+    Ok(each_element(&answers)
+        .map(element_hash)
+        .fold(0, u64::wrapping_add))
 }
 
-fn lasting_attributes(element: &[u8]) -> Vec<u8> {
-    attributes(element)
-        .filter(|(kind, _)| NFTA_SET_ELEM_LASTING.contains(kind))
-        .flat_map(|(kind, value)| [&kind.to_ne_bytes(), value].concat())
-        .collect()
+fn element_hash(element: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for lasting in attributes(element).filter(|(kind, _)| NFTA_SET_ELEM_LASTING.contains(kind)) {
+        lasting.hash(&mut hasher);
+    }
+    hasher.finish()
 }
 
 /// Returns the keys of a set, or none if the set does not exist.

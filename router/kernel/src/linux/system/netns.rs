@@ -15,7 +15,7 @@ use nix::sys::stat::{Mode, fstat};
 use nix::sys::statfs::{NSFS_MAGIC, PROC_SUPER_MAGIC, fstatfs, statfs};
 use weft_model::objects::Target;
 
-use crate::error::{KernelError, Refusal, Result};
+use crate::error::{Doing, KernelError, Refusal, Result};
 use crate::linux::system::sys;
 
 /// Directory of named network namespaces, including weft's.
@@ -42,6 +42,26 @@ pub fn inside<T: Send>(
         setns(namespace, CloneFlags::CLONE_NEWNET)?;
         Ok(work())
     })
+}
+
+/// Runs `work` inside each of the namespaces that `list` opens, all on one new thread.
+pub fn inside_each<T: Send, I: Iterator<Item = OwnedFd>>(
+    list: impl FnOnce() -> I + Send,
+    work: impl Fn() -> T + Send,
+) -> Result<Vec<T>> {
+    let results = alone(move || {
+        let home = fs::File::open(OWN)?;
+        let mut results = Vec::new();
+        for namespace in list() {
+            if setns(namespace, CloneFlags::CLONE_NEWNET).is_ok() {
+                results.push(work());
+                // Opening a namespace compares it with the thread's own.
+                setns(&home, CloneFlags::CLONE_NEWNET)?;
+            }
+        }
+        Ok(results)
+    });
+    results.doing(|| "enter the containers' namespaces".into())
 }
 
 /// Runs `work` on a new thread and waits for the result. `work` may change the thread's namespace,

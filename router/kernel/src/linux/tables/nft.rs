@@ -15,6 +15,7 @@ use crate::linux::machine::host::Host;
 use crate::linux::namespace::weft_netns::WeftNetns;
 use crate::linux::netlink::nfnetlink::{self, Counted, TableFamily};
 use crate::linux::netlink::raw::ip_address;
+use crate::linux::netlink::transactions::{ForeignChanges, OwnTransactions};
 use crate::linux::nftables::command::replacing;
 pub use crate::linux::nftables::command::{binary, feed};
 use crate::linux::nftables::split_table;
@@ -31,7 +32,20 @@ pub enum Where<'a> {
     Netns(&'a WeftNetns),
 }
 
-impl Where<'_> {
+impl<'a> Where<'a> {
+    /// Returns a value that stays the same until another program changes any of the rules.
+    pub fn foreign_changes(self) -> Result<ForeignChanges> {
+        self.run(|| self.transactions().foreign())?
+            .doing(|| "read the generation of the nftables rules".into())
+    }
+
+    pub(crate) fn transactions(self) -> &'a OwnTransactions {
+        match self {
+            Where::Host(host) => &host.transactions,
+            Where::Netns(netns) => &netns.transactions,
+        }
+    }
+
     pub(crate) fn run<T: Send>(self, work: impl FnOnce() -> T + Send) -> Result<T> {
         match self {
             Where::Host(host) => host.run(work),

@@ -33,8 +33,8 @@ use weft_model::{AddressPlan, Proto};
 use self::change::Change;
 use crate::error::{Doing, Result};
 use crate::linux::netlink::nfnetlink::{self, Batch, TableFamily, kind, open};
-use crate::linux::netlink::nft_subscription::Subscription;
 use crate::linux::netlink::raw::{CREATE, push, terminated};
+use crate::linux::netlink::transactions::ForeignChanges;
 use crate::linux::nftables::encode::{
     META_L4PROTO, META_NFPROTO, NETWORK_HEADER, NFPROTO_IPV4, NFPROTO_IPV6, NFT_MSG_NEWSET,
     NFT_MSG_NEWTABLE, PRE_ROUTING, REG, TRANSPORT_HEADER, chain, expression, is_equal, is_marked,
@@ -172,8 +172,7 @@ struct Applied {
     slot_counts: BTreeSet<usize>,
     rules: Vec<u64>,
     map_sizes: MapSizes<4>,
-    /// nftables generation of the namespace.
-    generation: u32,
+    foreign: ForeignChanges,
 }
 
 impl ServiceMap {
@@ -216,19 +215,15 @@ impl ServiceTable {
         // the whole table.
         let last = self.last.take();
         let was_applied = last.is_some();
-        let subscription = match place {
-            Where::Netns(netns) => Some(&netns.subscription),
-            Where::Host(_) => None,
-        };
 
         let done = place.run(|| -> io::Result<(Applied, bool)> {
-            let generation = nfnetlink::generation()?;
+            let foreign = place.transactions().foreign()?;
             let last = match last {
-                Some(last) if last.is_intact(generation)? => Some(last),
+                Some(last) if last.is_intact(foreign)? => Some(last),
                 _ => None,
             };
             let was_intact = last.is_some();
-            let applied = apply(last, generation, service_map, subscription)?;
+            let applied = apply(last, foreign, service_map, place)?;
             Ok((applied, was_intact))
         })?;
 
@@ -247,8 +242,8 @@ impl ServiceTable {
 impl Applied {
     /// Whether the table is as last applied. The slots are not checked: with 10,000 services there
     /// are 300,000, and the kernel takes seconds to list them.
-    fn is_intact(&self, generation: u32) -> io::Result<bool> {
-        if generation == self.generation {
+    fn is_intact(&self, foreign: ForeignChanges) -> io::Result<bool> {
+        if foreign == self.foreign {
             return Ok(true);
         }
         // During a change by others, the list may lack elements that exist before and after. So a
@@ -281,14 +276,14 @@ fn handles() -> io::Result<Vec<u64>> {
 /// to be intact.
 fn apply(
     last: Option<Applied>,
-    generation: u32,
+    foreign: ForeignChanges,
     service_map: &Arc<ServiceMap>,
-    subscription: Option<&Subscription>,
+    place: Where<'_>,
 ) -> io::Result<Applied> {
     let last = match last {
         // Fast path for the periodic call with an unchanged plan.
         Some(last) if Arc::ptr_eq(&last.service_map, service_map) => {
-            return Ok(Applied { generation, ..last });
+            return Ok(Applied { foreign, ..last });
         }
         other => other.filter(|last| {
             last.service_map.has_same_rules(service_map)
@@ -308,7 +303,7 @@ fn apply(
     {
         return Ok(Applied {
             service_map: service_map.clone(),
-            generation,
+            foreign,
             ..last
         });
     }
@@ -331,7 +326,7 @@ fn apply(
         }
     }
 
-    send(batch, change, subscription)?;
+    send(batch, change, place)?;
 
     let rules = match last {
         Some(last) if !has_new_chains => last.rules,
@@ -342,16 +337,15 @@ fn apply(
         slot_counts,
         rules,
         map_sizes,
-        generation: nfnetlink::generation()?,
+        foreign,
     })
 }
 
 /// Sends `batch` and then the changed elements, in as few transactions as the socket allows.
-fn send(mut batch: Batch, change: Change, subscription: Option<&Subscription>) -> io::Result<()> {
-    let paused = if change.len() > QUIET_CHANGE {
-        subscription.and_then(Subscription::pause)
-    } else {
-        None
+fn send(mut batch: Batch, change: Change, place: Where<'_>) -> io::Result<()> {
+    let paused = match place {
+        Where::Netns(netns) if change.len() > QUIET_CHANGE => netns.subscription.pause(),
+        _ => None,
     };
 
     let socket = open()?;
@@ -359,6 +353,7 @@ fn send(mut batch: Batch, change: Change, subscription: Option<&Subscription>) -
     for part in change.in_parts(max.saturating_sub(batch.bytes())) {
         part.put(&mut batch);
         socket.transact(&batch.finish())?;
+        place.transactions().count();
         batch = Batch::new(TableFamily::Inet);
     }
 

@@ -1,0 +1,68 @@
+//! Identifies the contents of `inet weft` in the calling thread's namespace, except counters and the
+//! elements that packets add.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use weft_model::layout::NFT_TABLE;
+use weft_model::nftables::Table;
+
+use crate::linux::netlink::nfnetlink::{TableFamily, elements_hash, handles_by_chain};
+use crate::table::is_dynamic;
+
+/// With more changed chains, reading all rules is faster.
+const MAX_CHANGED_CHAINS: usize = 16;
+
+#[derive(Debug, Default)]
+pub(super) struct Fingerprint {
+    /// Handles of the rules, for each chain that has any.
+    chains: BTreeMap<String, Vec<u64>>,
+    /// Hash of each set's elements.
+    sets: BTreeMap<String, u64>,
+}
+
+impl Fingerprint {
+    /// Reads the chains and sets that differ between the tables. `self` must be that of `old`.
+    pub(super) fn update(&mut self, old: &Table, new: &Table) -> io::Result<()> {
+        let chains = new.chains.iter();
+        let changed = chains.filter(|(name, chain)| old.chains.get(*name) != Some(chain));
+        let changed: Vec<&str> = changed.map(|(name, _)| name.as_str()).collect();
+        if changed.len() > MAX_CHANGED_CHAINS {
+            self.chains = handles(None)?;
+        } else {
+            self.chains.retain(|name, _| new.chains.contains_key(name));
+            for name in changed {
+                self.chains.remove(name);
+                self.chains.extend(handles(Some(name))?);
+            }
+        }
+
+        self.sets.retain(|name, _| new.sets.contains_key(name));
+        for (name, set) in &new.sets {
+            if !is_dynamic(set) && old.sets.get(name) != Some(set) {
+                self.sets.insert(name.clone(), hash(name)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// False if another program had flushed one of the chains before it was read.
+    pub(super) fn covers(&self, table: &Table) -> bool {
+        let mut chains = table.chains.iter();
+        chains.all(|(name, chain)| chain.rules.is_empty() || self.chains.contains_key(name))
+    }
+
+    pub(super) fn matches_kernel(&self) -> bool {
+        let mut sets = self.sets.iter();
+        handles(None).is_ok_and(|chains| chains == self.chains)
+            && sets.all(|(name, known)| hash(name).is_ok_and(|found| found == *known))
+    }
+}
+
+fn handles(chain: Option<&str>) -> io::Result<BTreeMap<String, Vec<u64>>> {
+    handles_by_chain(TableFamily::Inet, NFT_TABLE, chain)
+}
+
+fn hash(set: &str) -> io::Result<u64> {
+    elements_hash(TableFamily::Inet, NFT_TABLE, set)
+}
