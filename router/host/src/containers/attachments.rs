@@ -128,6 +128,9 @@ impl Attachments {
 
     /// Returns the matching attachments.
     pub fn find(&self, which: &Which) -> Vec<Attachment> {
+        if let Which::Id(id) = which {
+            return self.get(id).cloned().into_iter().collect();
+        }
         self.known
             .values()
             .filter(|attachment| attachment.matches(which))

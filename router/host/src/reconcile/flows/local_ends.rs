@@ -8,7 +8,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd;
 
 use weft_kernel::{Host, KernelError, TcpEnd, TcpFlow, TcpLink, WeftNetns, tcp_established_here};
 use weft_model::Proto;
@@ -52,7 +51,7 @@ impl Sources<'_> {
         }
 
         let mut ends = Vec::new();
-        for flow in self.container_sockets() {
+        for flow in self.container_sockets()? {
             let link = own_endpoint(view, flow.here).and_then(veth);
             ends.push((link.map(|link| socket_end(&flow, link)), flow.there));
         }
@@ -79,13 +78,9 @@ impl Sources<'_> {
     }
 
     /// A container whose namespace can't be read has ended.
-    fn container_sockets(&self) -> Vec<TcpFlow> {
-        let sockets = self.containers.open_each().filter_map(|netns| {
-            weft_kernel::inside(netns.as_fd(), tcp_established_here)
-                .ok()?
-                .ok()
-        });
-        sockets.flatten().collect()
+    fn container_sockets(&self) -> Result<Vec<TcpFlow>, KernelError> {
+        let each = weft_kernel::inside_each(|| self.containers.open_each(), tcp_established_here)?;
+        Ok(each.into_iter().filter_map(Result::ok).flatten().collect())
     }
 }
 
