@@ -90,13 +90,7 @@ impl Attacher {
                 .set_details(endpoint.id, Arc::new(details)),
         );
 
-        let attached = match self.connect(&request, &endpoint, netns).await {
-            Ok(attached) if request.labels.contains_key(PUBLISH_LABEL) => {
-                self.publisher.serve().await.map(|()| attached)
-            }
-            other => other,
-        };
-
+        let attached = self.connect(&request, &endpoint, netns).await;
         match &attached {
             Ok(_) => info!(endpoint = %endpoint.id, ip = %endpoint.ip, "attached"),
             Err(_) => self.roll_back(endpoint.id).await,
@@ -240,7 +234,7 @@ impl Attacher {
 
         let mut gone = mismatches::vanished(&self.containers.lock(), &veths);
         self.kernel
-            .change(|inputs| gone.retain(|id| known.contains(id) && !inputs.leaving.contains(id)));
+            .read(|inputs| gone.retain(|id| known.contains(id) && !inputs.leaving.contains(id)));
         gone
     }
 
@@ -431,13 +425,14 @@ impl Attacher {
         netns: OwnedFd,
     ) -> Result<Attached, ApiError> {
         // The rules that police an address must exist before the interface that has it.
-        self.kernel.apply().await.map_err(ApiError::internal)?;
+        self.kernel.catch_up().await.map_err(ApiError::internal)?;
 
         let attached = self.describe(&request.ifname, endpoint)?;
         let wanted = attached.clone();
         let view = self.core.current_view()?;
         let namespace = Namespace::of(&netns);
         let inside = netns.try_clone();
+        let change = self.kernel.begin_interface_change();
         blocking(self.weft_netns.clone(), move |weft_netns| {
             weft_netns
                 .attach(&veth_spec(&wanted, &view, &netns))
@@ -460,7 +455,11 @@ impl Attacher {
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
         self.containers.changed();
-        self.kernel.apply().await.map_err(ApiError::internal)?;
+        if request.labels.contains_key(PUBLISH_LABEL) {
+            self.publisher.update().await?;
+        }
+        drop(change);
+        self.kernel.catch_up().await.map_err(ApiError::internal)?;
 
         if let Ok(inside) = inside {
             if request.own_name_servers {
@@ -487,6 +486,7 @@ impl Attacher {
             self.names_inside.end(id).await;
         }
 
+        let change = self.kernel.begin_interface_change();
         let veths = ids.to_vec();
         let removed = blocking(self.weft_netns.clone(), move |weft_netns| {
             // Tries all interfaces before it returns the first error.
@@ -517,9 +517,10 @@ impl Attacher {
             }
         }
 
-        let applied = self.kernel.apply().await;
         self.kernel
             .change(|inputs| inputs.leaving.retain(|id| !ids.contains(id)));
+        drop(change);
+        let applied = self.kernel.catch_up().await;
         removed.map_err(ApiError::internal)?;
         applied.map_err(ApiError::internal)
     }

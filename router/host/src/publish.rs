@@ -58,7 +58,7 @@ impl Publisher {
     /// the rules are in force.
     pub async fn serve(&self) -> Result<(), ApiError> {
         self.update().await?;
-        self.kernel.apply().await.map_err(ApiError::internal)
+        self.kernel.catch_up().await.map_err(ApiError::internal)
     }
 
     /// Like [`Self::serve`], without waiting for the rules.
@@ -70,8 +70,11 @@ impl Publisher {
             let runtime = RuntimePorts::of(&view, &self.containers.lock());
             if let Some(records) = server.update(&view, &runtime).await {
                 records.write(&self.core, &view);
-                self.kernel
-                    .change(|inputs| inputs.publishing.clone_from(server.publishing()));
+                let publishing = server.publishing();
+                if self.kernel.read(|inputs| inputs.publishing != *publishing) {
+                    self.kernel
+                        .change(|inputs| inputs.publishing.clone_from(publishing));
+                }
                 return Ok(());
             }
             PortServer::find_programs(server).await;

@@ -675,14 +675,17 @@ async fn handle_kernel_events(
     mut events: mpsc::UnboundedReceiver<KernelEvent>,
 ) {
     while let Some(first) = events.recv().await {
-        let mut veth_gone = matches!(first, KernelEvent::VethGone(_));
-        while let Ok(more) = events.try_recv() {
-            veth_gone |= matches!(more, KernelEvent::VethGone(_));
-        }
+        let mut burst = vec![first];
+        burst.extend(std::iter::from_fn(|| events.try_recv().ok()));
 
-        if veth_gone {
+        if burst
+            .iter()
+            .any(|event| matches!(event, KernelEvent::VethGone(_)))
+        {
             daemon.attacher().drop_vanished().await;
         }
-        daemon.kernel.trigger();
+        for event in &burst {
+            daemon.kernel.on_event(event);
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use weft_model::view::View;
 
+use super::jobs::BATCH_WINDOW;
 use super::thread::Kernel;
 
 /// Interval of complete checks in a small cluster.
@@ -57,10 +58,11 @@ impl ViewPasses {
         let (wanted, mut requests) = watch::channel(0);
         tokio::spawn(async move {
             while requests.changed().await.is_ok() {
+                tokio::time::sleep(BATCH_WINDOW).await;
                 let members = *requests.borrow_and_update();
                 let begun = Instant::now();
                 // The thread logs failures.
-                let _ = kernel.apply().await;
+                let _ = kernel.catch_up().await;
                 tokio::time::sleep(pause(members, begun.elapsed())).await;
             }
         });

@@ -10,7 +10,6 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
 use ipnet::IpNet;
@@ -20,8 +19,9 @@ use tracing::{debug, warn};
 use weft_core::carriers::DeviceDown;
 use weft_dns::Lookup;
 use weft_kernel::{
-    GroThread, Host, HostPlan, HostState, KernelWarning, NetnsPlan, Part, Refused, Rules,
-    ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host, plan_netns,
+    GroThread, Host, HostPlan, HostState, KernelEvent, KernelWarning, NetnsPlan, Part, Refused,
+    Rules, ServiceTable, UnmatchedFlow, WeftNetns, address_overlaps, filter, nft, plan_host,
+    plan_netns,
 };
 use weft_model::host::{LocalFacts, Publishing, Tracked};
 use weft_model::isolation::Isolation;
@@ -43,6 +43,7 @@ use super::history::{History, SharedLookups};
 use super::host_facts;
 use super::host_record::{HostRecord, Saver, is_deferred};
 use super::isolation::IsolationTables;
+use super::jobs::{Basis, InterfaceChange, Job, Jobs, Queue};
 use super::namespaces::{Namespaces, SharedNamespaces};
 use super::pace::{RESYNC_INTERVAL, resync_interval, resync_pause};
 use super::published_path::PublishedPathState;
@@ -53,9 +54,6 @@ use crate::core_thread::{Clock, Core};
 use crate::system::deadlines::Deadline;
 use crate::system::priority::prefer_this_thread;
 
-/// Changes within this time are applied together.
-const BATCH_WINDOW: Duration = Duration::from_millis(5);
-
 /// The wanted state is not completely in force.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ApplyError {
@@ -64,12 +62,6 @@ pub enum ApplyError {
     Refused(Refused),
     #[error("the daemon is stopping")]
     Stopping,
-}
-
-enum Job {
-    /// Apply the current state, and report when it is in force.
-    Apply(Option<oneshot::Sender<Result<(), ApplyError>>>),
-    Stop,
 }
 
 /// Local facts that are not in the view.
@@ -107,7 +99,7 @@ pub struct LocalInputs {
 /// Handle to the thread.
 #[derive(Clone)]
 pub struct Kernel {
-    jobs: Sender<Job>,
+    jobs: Jobs,
     inputs: Arc<Mutex<LocalInputs>>,
     status: Arc<Mutex<ReconcileStatus>>,
     lookups: SharedLookups,
@@ -163,7 +155,7 @@ impl Kernel {
         ports: BTreeSet<(Proto, u16)>,
         state_dir: &Path,
     ) -> anyhow::Result<(Self, std::thread::JoinHandle<HostState>)> {
-        let (jobs, queue) = channel();
+        let (jobs, queue) = Jobs::new();
         let kernel = Self {
             jobs,
             inputs: Arc::default(),
@@ -208,20 +200,41 @@ impl Kernel {
 
         let thread = std::thread::Builder::new()
             .name("weft-kernel".to_owned())
-            .spawn(move || worker.run(&queue))?;
+            .spawn(move || worker.run(queue))?;
         Ok((kernel, thread))
     }
 
     /// Applies the current state and waits until it is in force.
     pub async fn apply(&self) -> Result<(), ApplyError> {
+        self.jobs.invalidate();
+        self.catch_up().await
+    }
+
+    /// Like [`Self::apply`], for a caller that has changed only the view or the inputs. It needs no
+    /// pass if the last one has seen these changes.
+    pub(crate) async fn catch_up(&self) -> Result<(), ApplyError> {
         let (sender, done) = oneshot::channel();
-        let _ = self.jobs.send(Job::Apply(Some(sender)));
-        done.await.unwrap_or(Err(ApplyError::Stopping))
+        self.jobs.send(Job::Await(sender));
+        let outcome = done.await.map_err(|_| ApplyError::Stopping)?;
+        outcome.map_err(ApplyError::Refused)
     }
 
     /// Requests a pass without waiting.
     pub fn trigger(&self) {
-        let _ = self.jobs.send(Job::Apply(None));
+        self.jobs.invalidate();
+        self.jobs.send(Job::Apply);
+    }
+
+    /// Requests a pass, unless the event only reports weft's own change of rules.
+    pub fn on_event(&self, event: &KernelEvent) {
+        match event {
+            KernelEvent::NetnsRules | KernelEvent::HostRules => self.jobs.send(Job::CheckRules),
+            _ => self.trigger(),
+        }
+    }
+
+    pub(crate) fn begin_interface_change(&self) -> InterfaceChange<'_> {
+        self.jobs.begin_interface_change()
     }
 
     /// Sets the containers whose sockets are searched when an endpoint ends.
@@ -246,7 +259,7 @@ impl Kernel {
 
     /// Ends the thread after the queued jobs.
     pub fn stop(&self) {
-        let _ = self.jobs.send(Job::Stop);
+        self.jobs.send(Job::Stop);
     }
 
     /// Notes a lookup of a name outside of the cluster. If a rule has the name, returns when its
@@ -273,6 +286,11 @@ impl Kernel {
     /// Changes the local facts.
     pub fn change(&self, change: impl FnOnce(&mut LocalInputs)) {
         change(&mut self.inputs.lock());
+        self.jobs.invalidate();
+    }
+
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&LocalInputs) -> T) -> T {
+        read(&self.inputs.lock())
     }
 
     pub fn status(&self) -> ReconcileStatus {
@@ -363,7 +381,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, queue: &Receiver<Job>) -> HostState {
+    fn run(mut self, queue: Queue) -> HostState {
         prefer_this_thread();
         self.serve(queue);
         self.history.close();
@@ -371,25 +389,25 @@ impl Worker {
         self.record.state
     }
 
-    fn serve(&mut self, queue: &Receiver<Job>) {
+    fn serve(&mut self, mut queue: Queue) {
         // The first pass replaces an earlier daemon's rules, so it waits until everything is known.
         let mut next = Instant::now() + RESYNC_INTERVAL;
         let deadline = Deadline::of_loop("kernel");
-        let mut waiting = Vec::new();
+        let mut in_force = None;
         loop {
             let pause = next.saturating_duration_since(Instant::now());
             deadline.renew(pause);
-            match queue.recv_timeout(pause) {
-                Ok(Job::Apply(sender)) => waiting.extend(sender),
-                Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return,
-                Err(RecvTimeoutError::Timeout) => {}
-            }
-            if !collect_jobs(queue, &mut waiting) {
+            if !queue.collect(pause) {
                 return;
             }
 
             deadline.renew(Duration::ZERO);
             let begun = Instant::now();
+            let basis = self.basis();
+            if begun < next && basis.is_some() && basis == in_force {
+                queue.answer(&Ok(()));
+                continue;
+            }
             let outcome = self.reconcile();
 
             let view = self.core.view().filter(|_| outcome.is_ok());
@@ -402,15 +420,23 @@ impl Worker {
             applied.store(self.names_revision, Ordering::Release);
 
             let has_deferred = self.saver.end_pass();
+            in_force = basis.filter(|_| outcome.is_ok() && !has_deferred);
             if has_deferred && outcome.is_ok() {
                 next = begun + RESYNC_INTERVAL;
                 continue;
             }
-            let outcome = outcome.map_err(ApplyError::Refused);
-            for sender in waiting.drain(..) {
-                let _ = sender.send(outcome.clone());
-            }
+            queue.answer(&outcome);
         }
+    }
+
+    fn basis(&self) -> Option<Basis> {
+        let netns = nft::Where::Netns(&self.weft_netns).foreign_changes().ok()?;
+        let host = nft::Where::Host(&self.host).foreign_changes().ok()?;
+        Some(Basis {
+            view: self.core.view()?,
+            revision: self.kernel.jobs.revision(),
+            foreign: [netns, host],
+        })
     }
 
     /// One pass, in this order: plans, packet filters, services, keys and interfaces of the
@@ -714,19 +740,4 @@ fn first_failure(part: Part, failures: &[weft_kernel::KernelError]) -> Result<()
     failures
         .first()
         .map_or(Ok(()), |error| Err(Refused::at(part, error)))
-}
-
-/// Collects jobs that arrive within a moment. Returns false if one of them ends the thread.
-fn collect_jobs(
-    queue: &Receiver<Job>,
-    waiting: &mut Vec<oneshot::Sender<Result<(), ApplyError>>>,
-) -> bool {
-    let until = Instant::now() + BATCH_WINDOW;
-    loop {
-        match queue.recv_timeout(until.saturating_duration_since(Instant::now())) {
-            Ok(Job::Apply(sender)) => waiting.extend(sender),
-            Ok(Job::Stop) | Err(RecvTimeoutError::Disconnected) => return false,
-            Err(RecvTimeoutError::Timeout) => return true,
-        }
-    }
 }
