@@ -40,7 +40,9 @@ impl Daemon {
                 let open = self.services().open_for_member(endpoint).await;
                 Ok(open.map_err(|error| error.0)?)
             }
-            Question::Unmatched { after } => Ok(self.policy().unmatched_for_member(after.as_ref())),
+            Question::Unmatched { after } => {
+                Ok(self.policy().unmatched_for_member(after.as_ref()).await)
+            }
             Question::Routes { after } => {
                 let _slot = SLOTS.acquire().await?;
                 let view = self.core.current_view().map_err(|error| error.0)?;

@@ -4,6 +4,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use weft_core::node::Command;
 use weft_model::admissions::is_limited;
@@ -25,6 +26,9 @@ use crate::error::ApiError;
 use crate::members::{clean, portion};
 use crate::reconcile::thread::Kernel;
 use crate::system::lookup;
+
+/// After this time, suggestions come from the last pass, because the asking host does not wait long.
+const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handles that the commands use.
 pub struct Policy {
@@ -119,7 +123,10 @@ impl Policy {
         let next = |_, last: Option<&UnmatchedRow>| Question::Unmatched {
             after: last.map(|last| last.rule.clone()),
         };
-        let answers = self.core.ask_members(&view, &members, next).await;
+        let (answers, ()) = tokio::join!(
+            self.core.ask_members(&view, &members, next),
+            self.read_counters()
+        );
 
         let recorded = self.kernel.status().recorded;
         let mut rules: BTreeMap<Rule, UnmatchedRow> = (*recorded.rows).clone();
@@ -146,12 +153,21 @@ impl Policy {
     }
 
     /// Returns this host's rows after a rule, as many as fit one answer.
-    pub fn unmatched_for_member(&self, after: Option<&Rule>) -> Vec<u8> {
+    pub async fn unmatched_for_member(&self, after: Option<&Rule>) -> Vec<u8> {
+        if after.is_none() {
+            self.read_counters().await;
+        }
         let rows = self.kernel.status().recorded.rows;
         portion(
             rows.values()
                 .filter(|row| after.is_none_or(|after| row.rule > *after)),
         )
+    }
+
+    /// Records the connections since the kernel thread's last pass.
+    async fn read_counters(&self) {
+        // The thread logs failures.
+        let _ = tokio::time::timeout(COUNTERS_TIMEOUT, self.kernel.apply()).await;
     }
 
     /// Explains whether these containers may connect.

@@ -175,6 +175,10 @@ fn a_watched_network_names_the_rules_that_its_traffic_needs() {
             suggested_rules(&output) == wanted
         })
     });
+    // A suggestion has even the latest connection. Its port is closed.
+    assert!(!reaches(&job, &format!("{far}:81")));
+    let latest = h1.weft(&["policy", "suggest", "default"]).ok();
+    assert!(latest.contains(&format!("allow job {far}:81")), "{latest}");
     // The suggestions are a policy file.
     let suggested = h2.weft(&["policy", "suggest", "default"]).ok();
     let file = h2.dir().join("policy");
