@@ -196,6 +196,20 @@ fn targets_devices_and_outside_servers_have_boxes_and_commands_that_allow_them()
 }
 
 #[test]
+fn an_attempt_at_a_closed_port_is_not_blamed_on_a_later_policy() {
+    let lab = Lab::new("map-later");
+    let [h1, h2] = lab.pair();
+    let (app, db) = (h1.serve("app", &[]), h2.serve("db", &[]));
+    let arrows = || h1.weft(&["flows", "--cluster"]).ok();
+    lab.wait("the attempt is shown", 30, || {
+        !crate::policy::reaches(&app, &format!("{}:81", db.ip())) && arrows().contains("failing")
+    });
+
+    h1.weft(&["policy", "enforce", "default"]).ok();
+    lab.wait("nothing was refused", 20, || arrows().contains("no rule"));
+}
+
+#[test]
 fn an_unknown_name_is_an_error_but_an_idle_container_or_host_is_not() {
     let lab = Lab::new("map-names");
     let [h1, _h2] = lab.pair();

@@ -102,6 +102,14 @@ impl Meter {
         }
     }
 
+    /// Forgets the sockets that never connected. A socket does not show whether a policy was the
+    /// cause, so after a change the new policy would give a wrong reason.
+    pub(super) fn forget_failures(&mut self) {
+        for history in self.pairs.values_mut() {
+            history.figures.failed = 0;
+        }
+    }
+
     fn forget(&mut self, now: Instant, open: usize) {
         let previous = self.readings.iter().rev().nth(1).copied();
         let has_room = self.sockets.len() <= open + MAX_CLOSING;

@@ -40,6 +40,8 @@ struct Measurement {
     meter: Meter,
     unmatched: UnmatchedCounters,
     has_begun: bool,
+    /// The view of the last reading.
+    view: Option<Arc<View>>,
 }
 
 impl Flows {
@@ -126,6 +128,12 @@ impl Measurement {
             refused: refused.collect(),
         };
         self.meter.add(now, &reading);
+        let before = self.view.replace(view.clone());
+        if before
+            .is_some_and(|before| before.rules != view.rules || before.networks != view.networks)
+        {
+            self.meter.forget_failures();
+        }
 
         let (mut summary, rows) = self.meter.rows();
         summary.unreadable = unreadable;
