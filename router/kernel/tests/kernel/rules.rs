@@ -58,6 +58,7 @@ fn removed_and_changed_rules_are_restored() {
             "flush table inet weft".to_owned(),
             format!("delete rule inet weft test_in handle {whose}"),
             "add rule inet weft test_in drop".to_owned(),
+            "chain inet weft test_in '{ policy drop; }'".to_owned(),
         ] {
             let damage = damage.replace(&whose, &handle("@test_hosts counter"));
             sh(&format!("nft {damage}"));
@@ -119,6 +120,30 @@ fn a_change_leaves_other_rules_alone() {
             "{text}"
         );
         assert_ne!(counting(&before), counting(&text));
+    });
+}
+
+#[test]
+fn own_updates_are_not_taken_for_those_of_other_programs() {
+    on_a_host(|lab| {
+        let place = Where::Host(&lab.host);
+        let mut rules = Rules::default();
+        let mut update = |number: u8| {
+            let mut part = hosts(&format!("192.0.2.{number}"));
+            part.chain(format!("test_{number}"), rules!["accept"]);
+            part.chain("test_port", rules!["tcp dport {number} accept"]);
+            rules.reconcile(place, &[&part, &chain()]).unwrap();
+            (rules.was_changed(), place.foreign_changes().unwrap())
+        };
+        let (_, first) = update(1);
+        assert_eq!([2, 3].map(&mut update), [(false, first); 2]);
+
+        // Now the table is compared with a fingerprint that was read in parts.
+        sh("nft add table inet other");
+        let (was_changed, foreign) = update(4);
+        assert!(!was_changed && foreign != first);
+        sh("nft add rule inet weft test_4 drop");
+        assert!(update(5).0);
     });
 }
 

@@ -7,7 +7,7 @@ use std::io;
 use weft_model::layout::NFT_TABLE;
 use weft_model::nftables::Table;
 
-use crate::linux::netlink::nfnetlink::{TableFamily, elements_hash, handles_by_chain};
+use crate::linux::netlink::nfnetlink::{TableFamily, chains, elements_hash, handles_by_chain};
 use crate::table::is_dynamic;
 
 /// With more changed chains, reading all rules is faster.
@@ -52,11 +52,27 @@ impl Fingerprint {
         chains.all(|(name, chain)| chain.rules.is_empty() || self.chains.contains_key(name))
     }
 
-    pub(super) fn matches_kernel(&self) -> bool {
+    pub(super) fn matches_kernel(&self, table: &Table) -> bool {
         let mut sets = self.sets.iter();
         handles(None).is_ok_and(|chains| chains == self.chains)
+            && has_policies_of(table)
             && sets.all(|(name, known)| hash(name).is_ok_and(|found| found == *known))
     }
+}
+
+/// A chain's policy changes without a new handle.
+fn has_policies_of(table: &Table) -> bool {
+    let Ok(mut found) = chains() else {
+        return false;
+    };
+    found.retain(|chain| chain.family == TableFamily::Inet && chain.table == NFT_TABLE);
+    found.iter().all(|chain| {
+        let base = table
+            .chains
+            .get(&chain.name)
+            .and_then(|wanted| wanted.base.as_ref());
+        chain.drops == base.is_some_and(|base| base.ends_with("policy drop;"))
+    })
 }
 
 fn handles(chain: Option<&str>) -> io::Result<BTreeMap<String, Vec<u64>>> {

@@ -109,7 +109,7 @@ impl Applied {
 
         // During a change by others, the list may lack rules that exist before and after. So a
         // second attempt decides.
-        let matches = || self.fingerprint.matches_kernel();
+        let matches = || self.fingerprint.matches_kernel(&self.table);
         place.run(|| matches() || matches()).unwrap_or(false)
     }
 }
