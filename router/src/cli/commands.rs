@@ -315,7 +315,7 @@ fn attached_before(
         && has_labels;
     if !is_same {
         bail!(
-            "it is already in network {network} with other names, labels or another address; to \
+            "it is already in network {network} with other names, labels, ports or address; to \
              change them, first run: weft detach {}; to attach a second interface, add: --ifname \
              {}",
             existing.id,

@@ -229,9 +229,12 @@ fn published(row: &ServiceRow) -> String {
 
 fn drain_state(row: &DrainedRow, undo: bool) -> &'static str {
     match (undo, row.draining) {
+        (true, true) if row.only_healthy => {
+            "is still drained: weft node drain and weft service drain each need their own --undo"
+        }
         (true, true) => {
-            "still gets no new connections: its host and the container itself were drained, and \
-             each must be undone"
+            "still gets no new connections: weft node drain and weft service drain each need \
+             their own --undo"
         }
         (true, false) => "gets new connections again",
         (false, _) if row.only_healthy => {
