@@ -58,16 +58,28 @@ fn a_busy_interface_gets_a_gro_thread() {
             });
             assert!(!has_thread(lab, veth));
         }
+        let has_timer = || is_set(lab, &attached.veth, "gro_flush_timeout");
         let busy = AtomicBool::new(true);
         std::thread::scope(|scope| {
             scope.spawn(|| floods(&a, &busy));
             eventually("a busy leg gets a thread", || {
                 has_thread(lab, &attached.veth)
             });
+            assert!(!has_timer());
+
+            // A veth drops packets that are too long for its peer, and counts them as a full TAP does.
+            lab.in_weft_netns("ip link add wu0 up mtu 9000 type veth peer name sink mtu 1280");
+            lab.in_weft_netns("ip link set sink up");
+            eventually("it gets a timer when the carrier drops packets", || {
+                lab.in_weft_netns("ping -b -c1 -W0.01 -s4000 -I wu0 255.255.255.255 || true");
+                has_timer()
+            });
             busy.store(false, Ordering::Relaxed);
         });
         assert!(!has_thread(lab, "wh0"));
-        eventually("a quiet leg loses it", || !has_thread(lab, &attached.veth));
+        eventually("a quiet leg loses it", || {
+            !has_thread(lab, &attached.veth) && !has_timer()
+        });
         drop(gro_thread);
     });
 }
@@ -89,11 +101,15 @@ fn floods(container: &Container, busy: &AtomicBool) {
     }
 }
 
-/// Reads sysfs, which shows the devices of the namespace in which it was mounted.
 fn has_thread(lab: &Lab, veth: &str) -> bool {
-    let show = format!("mount -t sysfs own /sys && cat /sys/class/net/{veth}/threaded");
+    is_set(lab, veth, "threaded")
+}
+
+/// Reads sysfs, which shows the devices of the namespace in which it was mounted.
+fn is_set(lab: &Lab, veth: &str, setting: &str) -> bool {
+    let show = format!("mount -t sysfs own /sys && cat /sys/class/net/{veth}/{setting}");
     let own = format!("unshare --mount --propagation slave sh -c '{show}'");
-    lab.in_weft_netns(&own).trim() == "1"
+    lab.in_weft_netns(&own).trim() != "0"
 }
 
 #[test]

@@ -97,3 +97,43 @@ fn update(old: &FastMemory, new: &FastMemory) -> io::Result<()> {
     }
     nfnetlink::open()?.transact(&batch.finish())
 }
+
+#[cfg(test)]
+mod tests {
+    use nix::sched::{CloneFlags, unshare};
+    use weft_model::Proto;
+
+    use super::*;
+    use crate::linux::system::netns::alone;
+
+    fn memory(numbers: &[u8]) -> FastMemory {
+        let ips = numbers.iter().map(|n| Ipv4Addr::new(10, 32, 0, *n));
+        let backend = |ip| Backend {
+            ip,
+            proto: Proto::Udp,
+            port: 8080,
+        };
+        FastMemory {
+            translated: ips.clone().map(backend).collect(),
+            targets: ips.collect(),
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn updates_apply_to_the_elements_that_nft_has_written() {
+        alone(|| {
+            unshare(CloneFlags::CLONE_NEWNET)?;
+            let first = memory(&[1, 2]);
+            assert!(update(&read()?, &first).is_err(), "no table");
+            feed(&replacing(&format!("netdev {TABLE}"), first.table())).unwrap();
+
+            for next in [memory(&[2, 3]), memory(&[])] {
+                update(&read()?, &next)?;
+                assert_eq!(read()?, next);
+            }
+            Ok(())
+        })
+        .unwrap();
+    }
+}
