@@ -71,8 +71,6 @@ struct Installed {
     at_host: Program,
     at_containers: Program,
     at_carriers: Program,
-    /// Time of the last check of all devices.
-    last_check: Instant,
 }
 
 #[derive(Debug)]
@@ -80,6 +78,7 @@ struct Program {
     classifier: Classifier,
     /// Devices that had the programs at the last check.
     placed: BTreeSet<u32>,
+    last_check: Instant,
 }
 
 impl PublishedPath {
@@ -168,7 +167,6 @@ impl Installed {
             host_veth,
             plan,
             ipv6,
-            last_check: Instant::now(),
         })
     }
 
@@ -249,15 +247,15 @@ impl Installed {
         devices: &BTreeMap<String, u32>,
         wanted: &PublishedPorts,
     ) -> io::Result<()> {
-        if self.last_check.elapsed() >= poll_interval(devices.len()) {
-            for program in [
-                &mut self.at_host,
-                &mut self.at_containers,
-                &mut self.at_carriers,
-            ] {
+        for program in [
+            &mut self.at_host,
+            &mut self.at_containers,
+            &mut self.at_carriers,
+        ] {
+            if program.last_check.elapsed() >= poll_interval(program.placed.len()) {
                 program.placed.clear();
+                program.last_check = Instant::now();
             }
-            self.last_check = Instant::now();
         }
 
         for (name, device) in devices {
@@ -284,6 +282,7 @@ impl Program {
         Ok(Self {
             classifier: Classifier::load(PROGRAMS, instructions)?,
             placed: BTreeSet::new(),
+            last_check: Instant::now(),
         })
     }
 
