@@ -452,11 +452,13 @@ impl Attacher {
             state: State::inside(namespace),
             own_name_servers: request.own_name_servers,
         };
+        let is_new = self.containers.lock().get(&endpoint.id).is_none();
         let batch = self.containers.lock().insert(attachment);
         self.store(batch);
         self.containers.changed();
-        if request.labels.contains_key(PUBLISH_LABEL) {
-            self.publisher.update().await?;
+        // The ports of a new container share the pass with its interface.
+        if is_new && request.labels.contains_key(PUBLISH_LABEL) {
+            self.publisher.settle().await?;
         }
         drop(change);
         self.kernel.catch_up().await.map_err(ApiError::internal)?;

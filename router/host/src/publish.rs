@@ -17,8 +17,10 @@ pub(crate) mod transparent;
 mod warnings;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
 use tracing::info;
 use weft_core::node::Command;
 use weft_model::ErrorKind;
@@ -35,6 +37,9 @@ pub use runtime_ports::RuntimePorts;
 pub use server::{PortOptions, PortServer};
 pub use sockets::{is_here, port_holder};
 pub use warnings::warnings;
+
+/// How long a command waits for the records of its ports. They open also while the disk is frozen.
+const RECORDS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Handles that are needed to publish ports.
 #[derive(Clone)]
@@ -57,25 +62,35 @@ impl Publisher {
     /// Updates the listeners of published ports and this host's records of them, and waits until
     /// the rules are in force.
     pub async fn serve(&self) -> Result<(), ApiError> {
-        self.update().await?;
+        self.settle().await?;
         self.kernel.catch_up().await.map_err(ApiError::internal)
     }
 
     /// Like [`Self::serve`], without waiting for the rules.
+    pub(crate) async fn settle(&self) -> Result<(), ApiError> {
+        let _ = tokio::time::timeout(RECORDS_TIMEOUT, self.begin_update().await?).await;
+        Ok(())
+    }
+
+    /// Like [`Self::serve`], without waiting for the rules or the records.
     pub async fn update(&self) -> Result<(), ApiError> {
+        self.begin_update().await.map(drop)
+    }
+
+    /// Returns the task that stores the records.
+    async fn begin_update(&self) -> Result<JoinHandle<()>, ApiError> {
         loop {
             // Under the lock, an older view can't overwrite the results of a newer one.
             let mut server = self.server.lock().await;
             let view = self.core.current_view()?;
             let runtime = RuntimePorts::of(&view, &self.containers.lock());
             if let Some(records) = server.update(&view, &runtime).await {
-                records.write(&self.core, &view);
                 let publishing = server.publishing();
                 if self.kernel.read(|inputs| inputs.publishing != *publishing) {
                     self.kernel
                         .change(|inputs| inputs.publishing.clone_from(publishing));
                 }
-                return Ok(());
+                return Ok(records.write(&self.core, &view));
             }
             PortServer::find_programs(server).await;
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use tokio::task::JoinHandle;
 use tracing::debug;
 use weft_core::node::Command;
 use weft_model::objects::{
@@ -66,9 +67,9 @@ impl Records {
         }
     }
 
-    /// Writes the differences to the view's records. Does not wait for the disk; the next update
-    /// repeats a write that has failed.
-    pub(super) fn write(self, core: &Core, view: &View) {
+    /// Writes the differences to the view's records. The task ends when they are stored. The next
+    /// update repeats a write that has failed.
+    pub(super) fn write(self, core: &Core, view: &View) -> JoinHandle<()> {
         let reserved = view
             .reservations_of(view.me)
             .cloned()
@@ -89,15 +90,18 @@ impl Records {
         }
         commands.extend(present.into_values().map(Command::Retract));
 
-        for command in commands {
-            let answer = core.ask(command);
-            tokio::spawn(async move {
+        let answers: Vec<_> = commands
+            .into_iter()
+            .map(|command| core.ask(command))
+            .collect();
+        core.tell(Message::Conflicts(self.conflicts));
+        tokio::spawn(async move {
+            for answer in answers {
                 if let Err(error) = answer.await {
                     debug!(%error, "can't change the record of a port yet");
                 }
-            });
-        }
-        core.tell(Message::Conflicts(self.conflicts));
+            }
+        })
     }
 }
 
