@@ -102,10 +102,7 @@ impl Daemon {
             return Vec::new();
         }
 
-        let mut has_kube_proxy = false;
-        self.kernel
-            .change(|inputs| has_kube_proxy = inputs.kube_proxy);
-        if has_kube_proxy {
+        if self.kernel.read(|inputs| inputs.kube_proxy) {
             vec![StackWarning::NetworkPolicyOff]
         } else {
             vec![StackWarning::KubeProxyOff, StackWarning::NetworkPolicyOff]

@@ -293,12 +293,10 @@ fn spawn_change_watchers(
         host_changed.clone(),
     ));
 
-    let (event_sender, events) = mpsc::unbounded_channel();
-    let veth_gone = Arc::new(Notify::new());
-    tasks.spawn(daemon.attacher().refuse_ended(veth_gone.clone()));
-    let watch = watch_kernel(daemon, has_vxlan, host_changed, veth_gone, event_sender);
-    tasks.spawn(handle_kernel_events(daemon.clone(), events));
-    watch
+    let veth_gone: [Arc<Notify>; 2] = Default::default();
+    tasks.spawn(daemon.attacher().refuse_ended(veth_gone[0].clone()));
+    tasks.spawn(drop_vanished(daemon.clone(), veth_gone[1].clone()));
+    watch_kernel(daemon, has_vxlan, host_changed, veth_gone)
 }
 
 async fn main_loop(
@@ -635,19 +633,19 @@ fn watch_kernel(
     daemon: &Daemon,
     has_vxlan: bool,
     host_changed: Arc<Notify>,
-    veth_gone: Arc<Notify>,
-    sender: mpsc::UnboundedSender<KernelEvent>,
+    veth_gone: [Arc<Notify>; 2],
 ) -> Option<Watch> {
     let weft_netns = daemon.weft_netns.clone();
     let host = daemon.host.clone();
     let core = daemon.core.clone();
     let carrier = daemon.packets.carrier();
+    let kernel = daemon.kernel.clone();
 
     let watch = weft_kernel::watch(&daemon.host, &daemon.weft_netns, move |event| {
         match event {
             KernelEvent::EspPort(peer, from) => return core.tell(Message::EspPort(peer, from)),
             KernelEvent::HostAddresses => return host_changed.notify_one(),
-            KernelEvent::VethGone(_) => veth_gone.notify_one(),
+            KernelEvent::VethGone(_) => veth_gone.iter().for_each(|task| task.notify_one()),
             KernelEvent::Host => {
                 if let Some(carrier) = &carrier {
                     carrier.update_routes();
@@ -656,8 +654,7 @@ fn watch_kernel(
             KernelEvent::HostRules if has_vxlan => vxlan::close_unguarded(&weft_netns, &host),
             _ => {}
         }
-        // Fails only while the daemon stops.
-        let _ = sender.send(event);
+        kernel.on_event(&event);
     });
 
     match watch {
@@ -670,22 +667,11 @@ fn watch_kernel(
     }
 }
 
-async fn handle_kernel_events(
-    daemon: Arc<Daemon>,
-    mut events: mpsc::UnboundedReceiver<KernelEvent>,
-) {
-    while let Some(first) = events.recv().await {
-        let mut burst = vec![first];
-        burst.extend(std::iter::from_fn(|| events.try_recv().ok()));
-
-        if burst
-            .iter()
-            .any(|event| matches!(event, KernelEvent::VethGone(_)))
-        {
-            daemon.attacher().drop_vanished().await;
-        }
-        for event in &burst {
-            daemon.kernel.on_event(event);
-        }
+/// Detaches the containers whose interfaces are gone.
+async fn drop_vanished(daemon: Arc<Daemon>, veth_gone: Arc<Notify>) {
+    loop {
+        veth_gone.notified().await;
+        daemon.attacher().drop_vanished().await;
+        daemon.kernel.trigger();
     }
 }

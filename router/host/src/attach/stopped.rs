@@ -100,9 +100,7 @@ impl Attacher {
             self.core.peers().await;
         }
 
-        let mut is_stopped = false;
-        self.kernel
-            .change(|inputs| is_stopped = inputs.leaving.contains(&id));
+        let is_stopped = self.kernel.read(|inputs| inputs.leaving.contains(&id));
         if !is_stopped {
             return;
         }

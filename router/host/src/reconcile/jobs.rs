@@ -121,9 +121,9 @@ impl Queue {
                 Err(RecvTimeoutError::Timeout) => return true,
             }
 
-            let window = if is_urgent || !self.waiting.is_empty() {
+            let window = if !self.waiting.is_empty() {
                 Duration::ZERO
-            } else if self.interface_changes.load(SeqCst) > 0 {
+            } else if !is_urgent && self.interface_changes.load(SeqCst) > 0 {
                 INTERFACE_WINDOW
             } else {
                 BATCH_WINDOW

@@ -289,7 +289,7 @@ impl Kernel {
         self.jobs.invalidate();
     }
 
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&LocalInputs) -> T) -> T {
+    pub fn read<T>(&self, read: impl FnOnce(&LocalInputs) -> T) -> T {
         read(&self.inputs.lock())
     }
 

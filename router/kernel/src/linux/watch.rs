@@ -27,8 +27,7 @@ const IFLA_IFNAME: u16 = 3;
 /// Length of `struct ifinfomsg`.
 const LINK_HEADER: usize = 16;
 
-/// A change in the kernel. weft's own changes are reported, too: the reconciliation that follows
-/// finds nothing to do.
+/// A change in the kernel. weft's own changes are reported, too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KernelEvent {
     /// A container's interface is gone, because the container ended or someone deleted it. Contains
