@@ -11,7 +11,7 @@ use crate::report;
 
 const CYCLES: usize = 5_000;
 /// Number of cycles between two rows of the table.
-const STEP: usize = 500;
+const STEP: usize = 1_000;
 /// Number of cycles that run at once.
 const WORKERS: usize = 10;
 const ABOUT: &str = "\

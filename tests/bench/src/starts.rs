@@ -5,8 +5,10 @@ mod runtimes;
 use std::fmt::Write as _;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
+use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use weft_lab::{Host, Lab};
 
 use self::runtimes::{Cni, Docker, Runtime};
@@ -41,7 +43,8 @@ pub(crate) fn by_cni(options: &Options) -> String {
 }
 
 pub(crate) fn by_docker(options: &Options) -> String {
-    let about = "`docker run` and `docker rm --force`, in weft's network and on Docker's bridge.";
+    let about =
+        "`docker run` and `docker rm --force`, in weft's network and on a user-defined bridge.";
     measure::<Docker>(about, options)
 }
 
@@ -145,7 +148,12 @@ fn wait_for_answer(client: &Host, to: SocketAddr) {
 
 /// Returns a row with the cost of the idle daemon.
 fn rest(host: &Host, containers: u16) -> String {
-    let pid = host.daemon_pid();
+    // A host with Docker has its own process ids, and the kernel translates that of a socket's peer.
+    let socket = UnixStream::connect(host.socket()).expect("the daemon runs");
+    let peer = getsockopt(&socket, PeerCredentials).expect("it is connected");
+    let pid = peer.pid().cast_unsigned();
+    drop(socket);
+
     std::thread::sleep(SETTLE);
     let before = cpu(pid);
     std::thread::sleep(MEASURED);

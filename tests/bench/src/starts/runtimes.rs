@@ -40,7 +40,9 @@ impl Runtime for Docker {
     }
 
     fn with_bridge(host: &Host) -> Self {
-        let (engine, network) = (Engine::docker(host, &[]), "bridge");
+        // As in weft's network, and unlike on the default bridge, Docker sets up its name server.
+        let (engine, network) = (Engine::docker(host, &[]), "apps");
+        engine.run(&["network", "create", network]).ok();
         Self { engine, network }
     }
 
