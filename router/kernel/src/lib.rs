@@ -88,6 +88,7 @@ pub use linux::system::netns::{
     NETNS_DIR, inside, inside_each, netns_number, netns_of_socket, open_netns, reopen_netns,
     visible_netns_path,
 };
+pub use linux::system::sys::limit_heaps;
 pub use linux::system::sysctl::{boot_id, ipv6_available};
 pub use linux::system::unused::netns_unused;
 pub use linux::system::worker::NetnsWorker;

@@ -37,6 +37,7 @@ const OOM_SCORE_ADJUST: &str = "-900";
 pub fn run(config: UpConfig, ready: Ready) -> Result<()> {
     keep_memory_private()?;
     raise_descriptors();
+    weft_kernel::limit_heaps();
 
     let missing = weft_kernel::preflight();
     if !missing.is_empty() {

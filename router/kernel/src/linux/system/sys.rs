@@ -42,6 +42,17 @@ pub(crate) fn map_page(file: BorrowedFd<'_>) -> io::Result<&'static Page> {
     Ok(unsafe { &*page.cast::<Page>() })
 }
 
+/// Makes all threads share two of glibc's heaps (mallopt(3)). By default there are eight for each
+/// processor, and the short-lived threads that enter namespaces leave unused memory in all of them.
+/// Call it before any thread is started.
+pub fn limit_heaps() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes two integers, and only affects later allocations.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 2);
+    }
+}
+
 /// Reseeds the kernel's random number generator. `device` must be /dev/urandom.
 pub(crate) fn reseed_random(device: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: the descriptor is open during the call, and this request takes no argument.
