@@ -5,7 +5,7 @@ mod change;
 mod published;
 mod reach;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 use weft_model::layout::{GATEWAY_MAC, UDP_CARRIER, UDP_CARRIER_MAC, VXLAN_CARRIER, container_mac};
@@ -13,6 +13,7 @@ use weft_model::{AddressPlan, ClusterId, Proto};
 
 use super::*;
 use crate::filter::fastpath::program::{Known, Place, VethValue};
+use crate::filter::fastpath::{Backend, FastMemory};
 use crate::filter::fastpath::{Owner, Route, Segment};
 use crate::linux::container::stale_tcp::checksum;
 use crate::linux::system::bpf::{Map, MapKind};
