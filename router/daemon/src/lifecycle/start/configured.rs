@@ -260,9 +260,8 @@ impl Configured {
         log_warnings(&facts.lost_files);
         daemon.own_names.set(network.own_names.causes());
         let found = daemon.kernel.status().warnings.into_iter();
-        let warnings = network
-            .vxlan_warning
-            .into_iter()
+        let of_vxlan = network.vxlan_warning.into_iter();
+        let warnings = of_vxlan
             .chain(facts.lost_files)
             .chain(network.own_names.causes())
             .chain(found.map(DaemonWarning::Kernel))
