@@ -76,7 +76,7 @@ pub(crate) fn run(part: &Part) -> anyhow::Result<()> {
     match part {
         Part::Serve { name, node } => serve(name, node, 80),
         Part::App { port, calls } => {
-            for call in calls.iter().cloned() {
+            for call in calls.clone() {
                 std::thread::spawn(move || repeat(&call));
             }
             serve("app", "any", *port)
