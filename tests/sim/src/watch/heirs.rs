@@ -98,6 +98,12 @@ fn is_premature(known: Known<'_>, vote: &Vote) -> bool {
     let Known {
         catalog, roster, ..
     } = known;
+    // Voters withdraw their promises once all is taken over. A restored host can then write a vote
+    // again that it cast while the set was in force.
+    if known.ring.parts(&vote.subject).is_empty() {
+        return false;
+    }
+
     // Voters that are removed themselves may take their promises with them.
     let in_force = set_that_holds(&vote.subject, catalog, &BTreeSet::new());
     roster.revoked().len() == 1 && in_force.is_some_and(|set| set.version < version)

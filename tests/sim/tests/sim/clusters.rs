@@ -232,6 +232,11 @@ fn a_host_that_has_just_started_gives_no_locked_address_away() {
 }
 
 #[test]
+fn a_restored_host_may_repeat_its_vote_after_the_takeover() {
+    all([(215_232_291_928_548, 7)]);
+}
+
+#[test]
 fn members_agree_after_removing_a_forked_chain() {
     with(&FORKING, FORKED.into_iter().step_by(4));
     with(&FORKED_AGAIN.0, [FORKED_AGAIN.1]);
