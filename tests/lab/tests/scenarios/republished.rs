@@ -82,5 +82,5 @@ fn draining_on_another_host_waits_for_connections() {
     // If its host is drained as well, the service stays drained until both are undone.
     h2.weft(&["node", "drain"]).ok();
     let undone = h1.weft(&["service", "drain", "web", "--backend", "web", "--undo"]);
-    assert!(undone.ok().contains("still gets no new connections"));
+    assert!(undone.ok().contains("is still drained"));
 }
