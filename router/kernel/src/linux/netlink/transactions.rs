@@ -11,7 +11,7 @@ use crate::linux::netlink::nfnetlink;
 #[derive(Debug, Default)]
 pub(crate) struct OwnTransactions(AtomicU32);
 
-/// Changes with each transaction that [`OwnTransactions`] has not counted.
+/// Changes with each transaction that weft has not counted as its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForeignChanges(u32);
 
