@@ -81,6 +81,14 @@ fn agree(view: &View, decision: &Reach, end: End) -> bool {
             End::Outside,
         ) => true,
         (Err(_), End::Refused) => true,
+        // The host also opens the published port to containers. The daemon's listener has it there,
+        // and finds no backend either.
+        (Err(Closed::NoBackend { service }), End::Host(at)) => {
+            let host = view.endpoints.iter().find(|e| e.is_host() && e.node == at);
+            let open = &host.unwrap().host_settings().open_ports;
+            let mut published = view.service(service.as_str()).unwrap().spec.published();
+            published.any(|(place, _)| open.iter().any(|o| place.span().has(o.proto, o.port)))
+        }
         // The load balancer selected a backend that the client may not reach.
         (
             Ok(
