@@ -1,13 +1,13 @@
 //! Lookups while names change all the time.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, RecordType};
-use weft_dns::{Config, Limits, ResolvConf, Sockets, Upstreams, serve};
+use weft_dns::{Config, Limits, ResolvConf, Upstreams, serve};
 use weft_model::objects::Endpoint;
 use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
@@ -77,7 +77,7 @@ fn ask(socket: &UdpSocket, names: impl Iterator<Item = u16>) -> Vec<Ipv4Addr> {
 async fn no_question_is_lost_while_ten_thousand_names_change() {
     let newest = Arc::new(Mutex::new(Arc::new(view())));
     let source = newest.clone();
-    let sockets = Sockets::bind(&[IpAddr::from(Ipv4Addr::LOCALHOST)], 0).unwrap();
+    let sockets = crate::loopback::sockets();
     let server: SocketAddr = sockets.udp[0].local_addr().unwrap();
     let handle = serve(Config {
         socket_source: Arc::new(weft_dns::unbound_socket),

@@ -9,10 +9,10 @@ use std::time::Duration;
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 use weft_dns::container::{Endpoints, OtherServers, Server, Shared, serve};
-use weft_dns::{ResolvConf, Sockets, Upstreams};
+use weft_dns::{ResolvConf, Upstreams};
 use weft_model::objects::{Endpoint, EndpointKind};
 use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId, Proto};
@@ -80,9 +80,8 @@ fn repeated(query: &[u8]) -> Vec<u8> {
 }
 
 async fn repeater() -> Repeater {
-    let socket = UdpSocket::bind((LOOPBACK, 0)).await.unwrap();
+    let (socket, listener) = crate::loopback::async_sockets();
     let at = socket.local_addr().unwrap();
-    let listener = TcpListener::bind(at).await.unwrap();
     let received = Arc::new(Mutex::new(0));
     let count = received.clone();
     tokio::spawn(async move {
@@ -124,7 +123,7 @@ async fn say(stream: &mut TcpStream, message: &[u8]) {
 }
 
 fn start(server: SocketAddr) -> (SocketAddr, Endpoints, Server) {
-    let sockets = Sockets::bind(&[LOOPBACK], 0).unwrap();
+    let sockets = crate::loopback::sockets();
     let at = sockets.udp[0].local_addr().unwrap();
     let view = Arc::new(view());
     let shared = Shared::new(

@@ -5,5 +5,6 @@
 
 mod changes;
 mod container;
+mod loopback;
 mod outage;
 mod server;

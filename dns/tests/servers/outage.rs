@@ -1,6 +1,6 @@
 //! External names while the host's resolvers don't answer.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::Duration;
@@ -10,7 +10,7 @@ use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
-use weft_dns::{Config, Limits, ResolvConf, Sockets, Upstreams, serve};
+use weft_dns::{Config, Limits, ResolvConf, Upstreams, serve};
 use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, NodeId};
 
@@ -62,7 +62,7 @@ async fn ask(server: SocketAddr, name: &str) -> Message {
 #[tokio::test]
 async fn an_address_that_was_known_outlives_resolvers_that_fail() {
     let (upstream, code) = resolver().await;
-    let sockets = Sockets::bind(&[IpAddr::from([127, 0, 0, 1])], 0).unwrap();
+    let sockets = crate::loopback::sockets();
     let server = sockets.udp[0].local_addr().unwrap();
     let cluster = ClusterId([0xab; 16]);
     let plan = AddressPlan::new(AddressPlan::DEFAULT_RANGE, &cluster).unwrap();

@@ -1,6 +1,6 @@
 //! The server on loopback with real messages, and a small resolver to forward to.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::rdata::{A, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 use weft_dns::{Config, Handle, Limits, ResolvConf, Sockets, Upstreams, serve};
 use weft_model::objects::{Endpoint, EndpointKind, Liveness, Member, ServiceSpec};
@@ -73,7 +73,7 @@ fn start(upstreams: Vec<SocketAddr>, limits: Limits) -> Rig {
 }
 
 fn start_with(conf: ResolvConf, limits: Limits) -> Rig {
-    let sockets = Sockets::bind(&[IpAddr::from([127, 0, 0, 1])], 0).unwrap();
+    let sockets = crate::loopback::sockets();
     let addr = sockets.udp[0].local_addr().unwrap();
     let view = Arc::new(view());
     let handle = serve(Config {
@@ -157,9 +157,8 @@ fn data(message: &Message) -> Vec<String> {
 
 /// Resolver that answers depending on the first label of the name.
 async fn upstream() -> SocketAddr {
-    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (socket, listener) = crate::loopback::async_sockets();
     let addr = socket.local_addr().unwrap();
-    let listener = TcpListener::bind(addr).await.unwrap();
     tokio::spawn(async move {
         let mut buffer = vec![0; 4096];
         loop {
