@@ -221,7 +221,7 @@ fn updated_ports(
 }
 
 /// Returns the published ports in the form of `--publish`.
-fn publications(ports: &[ServicePort]) -> Vec<ContainerPorts> {
+pub(super) fn publications(ports: &[ServicePort]) -> Vec<ContainerPorts> {
     let all = ports.iter().flat_map(|port| {
         port.publish.iter().map(|at| ContainerPorts {
             proto: port.proto,

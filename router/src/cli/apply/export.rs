@@ -8,11 +8,11 @@ use weft_host::config::document;
 use weft_host::services::objects::{NetworkUse, Objects};
 use weft_model::Proto;
 use weft_model::objects::{
-    BoundName, ContainerPorts, PolicyMode, Prefer, ServicePort, ServiceSpec, Span, WhenUnready,
-    default_network,
+    BoundName, PolicyMode, Prefer, ServicePort, ServiceSpec, Span, WhenUnready, default_network,
 };
 
 use crate::cli::policy::file::PolicyFile;
+use crate::cli::service::publications;
 
 /// Keys with their values in TOML.
 pub(super) type Fields = Vec<(&'static str, String)>;
@@ -101,7 +101,7 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
 
     let mut fields = vec![("port", list(ports.iter().map(port_text)))];
     if spec.published().next().is_some() {
-        fields.push(("publish", list(ports.iter().flat_map(publications))));
+        fields.push(("publish", list(publications(ports))));
         fields.push(("publish-from", list(publish_from.iter().flatten())));
     }
     fields.push((
@@ -150,16 +150,6 @@ fn port_text(port: &ServicePort) -> String {
         );
     }
     text + if port.proto == Proto::Udp { "/udp" } else { "" }
-}
-
-fn publications(port: &ServicePort) -> impl Iterator<Item = ContainerPorts> {
-    port.publish.iter().map(|at| ContainerPorts {
-        proto: port.proto,
-        addr: at.addr,
-        port: at.port,
-        target: port.port,
-        count: port.count,
-    })
 }
 
 fn table(name: &str, fields: &Fields) -> String {
