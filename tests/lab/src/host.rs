@@ -58,6 +58,8 @@ pub enum Release {
     Fourth,
     /// 0.5.0, built by `tests/released`.
     Fifth,
+    /// 0.6.0, built by `tests/released`.
+    Sixth,
     /// The version of this source tree.
     #[default]
     Current,
@@ -72,6 +74,7 @@ impl Release {
             Self::Third => released("0.3.0", name),
             Self::Fourth => released("0.4.0", name),
             Self::Fifth => released("0.5.0", name),
+            Self::Sixth => released("0.6.0", name),
             Self::Current => binary(name),
         }
     }

@@ -320,6 +320,16 @@ fn a_host_of_0_5_0_joins_one_of_today() {
 }
 
 #[test]
+fn a_host_of_today_joins_one_of_0_6_0() {
+    are_one_cluster("new-joins-6", [Release::Sixth, Release::Current]);
+}
+
+#[test]
+fn a_host_of_0_6_0_joins_one_of_today() {
+    are_one_cluster("6-joins-new", [Release::Current, Release::Sixth]);
+}
+
+#[test]
 fn new_forms_of_rules_wait_for_all_hosts_and_survive_a_downgrade() {
     let lab = Lab::new("released-forms");
     let hosts = lab.two();
@@ -561,6 +571,11 @@ fn a_cluster_of_0_4_0_is_upgraded_host_by_host_and_one_host_goes_back() {
 #[test]
 fn a_cluster_of_0_5_0_is_upgraded_host_by_host_and_one_host_goes_back() {
     is_upgraded("released-5", Release::Fifth);
+}
+
+#[test]
+fn a_cluster_of_0_6_0_is_upgraded_host_by_host_and_one_host_goes_back() {
+    is_upgraded("released-6", Release::Sixth);
 }
 
 fn is_upgraded(name: &str, from: Release) {
