@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn last_flags_keep_their_format() {
-        let golden = include_str!("../../../tests/vectors/last-flags.json");
+        let golden = include_str!("../../../tests/vectors/0.6.0/last-flags.json");
         let dir = tempfile::tempdir().unwrap();
         let file: FlagsFile = serde_json::from_str(golden).unwrap();
         file.write(dir.path()).unwrap();

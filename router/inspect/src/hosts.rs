@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn question_and_answer_keep_their_format() {
-        let golden = include_str!("../../../tests/vectors/host-status.json").trim();
+        let golden = include_str!("../../../tests/vectors/0.6.0/host-status.json").trim();
         let read: (Question, StatusPart) = serde_json::from_str(golden).unwrap();
         assert_eq!(serde_json::to_string(&read).unwrap(), golden);
     }

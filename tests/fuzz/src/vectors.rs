@@ -19,6 +19,7 @@ use weft_model::diagnostics::placement::PairTraffic;
 use weft_model::diagnostics::{DetailsPart, Observations, Question, Readers};
 use weft_model::events::Event;
 use weft_model::objects::{DetachRequest, DeviceReport, UnmatchedRow};
+use weft_model::ports::rows::HostRow;
 use weft_model::routing::Routes;
 use weft_model::wire;
 use weft_model::wire::{DataHeader, FrameKind, Message, RelayHead};
@@ -349,6 +350,8 @@ pub enum Json {
     Readers(Readers),
     /// Answer to [`Question::Devices`].
     Devices(Vec<DeviceReport>),
+    /// Answer to [`Question::Ports`].
+    Ports(Vec<HostRow>),
     /// Note of a plugin: this container was removed while no daemon ran.
     Left(DetachRequest),
 }

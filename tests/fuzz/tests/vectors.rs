@@ -140,10 +140,9 @@ fn values_of_0_4_0_keep_their_meaning() {
     }
 }
 
-/// Returns the entries of `unreleased.txt` whose names begin with this word.
-fn unreleased(format: &str) -> Vec<Entry> {
-    let vectors = Version(Path::new(env!("CARGO_MANIFEST_DIR")).join("../vectors"));
-    let mut entries = vectors.file("unreleased.txt");
+/// Returns the entries of the formats that 0.6.0 added whose names begin with this word.
+fn values_of_0_6_0(format: &str) -> Vec<Entry> {
+    let mut entries = read(include_str!("../../vectors/0.6.0/values.txt"));
     entries.retain(|entry| entry.name.starts_with(format));
     entries
 }
@@ -245,7 +244,7 @@ fn keys_and_values_of_0_6_0_keep_their_meaning() {
         let name = format!("record {} {}", kind.0, HEXLOWER.encode(&key));
         Entry::new(name.trim_end(), format_args!("{note}"), &value)
     });
-    assert_eq!(unreleased("record"), entries, "\n{}", write(&entries));
+    assert_eq!(values_of_0_6_0("record"), entries, "\n{}", write(&entries));
 }
 
 fn homes() -> ProjectHomes {
@@ -291,7 +290,7 @@ fn project_file() -> ProjectFile {
 
 #[test]
 fn notes_in_the_roster_are_written_as_they_were_read() {
-    let notes = unreleased("roster");
+    let notes = values_of_0_6_0("roster");
     assert_eq!(notes.len(), 3);
     for note in notes {
         assert_eq!(again(&note.name, &note.bytes()), Some(note.bytes()));

@@ -251,7 +251,7 @@ mod tests {
     use super::*;
     use crate::docker::summarize::port_bindings;
 
-    const ROW: &str = include_str!("../../../../tests/vectors/port-scope.json");
+    const ROW: &str = include_str!("../../../../tests/vectors/0.6.0/port-scope.json");
 
     fn narrow() -> Scope {
         serde_json::from_str(ROW).unwrap()

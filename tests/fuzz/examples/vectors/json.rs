@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use serde::Serialize;
 use weft_fuzz::scene::{identity, label};
 use weft_fuzz::vectors::Json;
+use weft_model::control::{Subject, SubjectKind};
 use weft_model::diagnostics::bench::{FarEnd, Served};
 use weft_model::diagnostics::mesh::Reached;
 use weft_model::diagnostics::placement::PairTraffic;
@@ -14,7 +15,8 @@ use weft_model::diagnostics::{
     DetailsPart, Observations, PathCheck, PathRole, Question, Readers, Step,
 };
 use weft_model::events::Event;
-use weft_model::objects::{DetachRequest, DeviceRow, Presence, UnmatchedRow, Which};
+use weft_model::objects::{DetachRequest, DeviceRow, Presence, Span, UnmatchedRow, Which};
+use weft_model::ports::rows::{Closure, HostRow, Opening, PortState, Publication};
 use weft_model::reach::Traffic;
 use weft_model::routing::Routes;
 use weft_model::{EndpointId, Proto};
@@ -94,6 +96,11 @@ fn questions() -> Vec<Question> {
         Question::Devices {
             after: Some(ENDPOINT),
         },
+        Question::Status { skip: 1 },
+        Question::Ports {
+            after: ports().pop().map(Box::new),
+        },
+        Question::Map { after: Some(7) },
         Question::Bench(FarEnd {
             from: WEB,
             key: "0123456789abcdef".repeat(2),
@@ -103,10 +110,37 @@ fn questions() -> Vec<Question> {
     paths.into_iter().chain(others).collect()
 }
 
+fn ports() -> Vec<HostRow> {
+    let address = IpAddr::from([192, 0, 2, 1]);
+    let open = PortState::Open(Opening {
+        public: true,
+        only_at: vec![address],
+    });
+    let closed = PortState::Closed(Closure {
+        code: "program".to_owned(),
+        reason: "nginx (pid 812)".to_owned(),
+        at: Some(address),
+    });
+    let row = |state| HostRow {
+        publication: Publication {
+            ports: Span::new(Proto::Tcp, 80, 2),
+            address: Some(address),
+            leads_to: "web".to_owned(),
+            service: Some(label("web")),
+            project: Some("shop".to_owned()),
+        },
+        state,
+    };
+    vec![row(open), row(closed)]
+}
+
 fn answers() -> Vec<Json> {
     let step = |ok: bool| Step {
         step: "listener".to_owned(),
-        subject: None,
+        subject: (!ok).then(|| Subject {
+            kind: SubjectKind::Container,
+            name: "web-1".to_owned(),
+        }),
         place: "web-1 on host-1".to_owned(),
         ok,
         text: "nothing listens at port 8080".to_owned(),
@@ -169,6 +203,7 @@ fn answers() -> Vec<Json> {
         Json::Unmatched(unmatched.into()),
         Json::Unmatched(vec![refused]),
         Json::Devices(devices.into()),
+        Json::Ports(ports()),
         Json::Bench(Served { port: 40_001 }),
         Json::Routes(vec![Routes {
             endpoints: vec![ENDPOINT],

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::num::NonZeroU16;
 
+use data_encoding::HEXLOWER;
 use weft_core::catalog::{Catalog, Written};
 use weft_core::crypto::Random;
 use weft_core::record::Record;
 use weft_core::roster::{Rights, Roster};
 use weft_fuzz::scene::{NOON, address, identity, label};
-use weft_fuzz::vectors::Entry;
+use weft_fuzz::vectors::{Entry, read};
 use weft_model::digest::sha256;
 use weft_model::objects::{
     Abilities, Application, Choice, Endpoint, EndpointKind, Grant, HealthCheck, Kind, ManualName,
@@ -153,6 +154,22 @@ fn reservations() -> [(&'static str, Object); 4] {
     ]
 }
 
+/// The records that 0.6.0 added. The tests of the vectors state their fields.
+fn added_by_0_6_0() -> impl Iterator<Item = (&'static str, Object)> {
+    let values = include_str!("../../../vectors/0.6.0/values.txt");
+    let titles = values.lines().filter_map(|line| line.strip_prefix("# "));
+    titles.zip(read(values)).filter_map(|(title, entry)| {
+        let name = entry.name.strip_prefix("record ")?;
+        let (kind, key) = name.split_once(' ').unwrap_or((name, ""));
+        let kind = Kind(kind.parse().expect("a number"));
+        let key = HEXLOWER.decode(key.as_bytes()).expect("a key");
+        let decoded = Object::decode(kind, &identity(1).id(), &key, &entry.bytes());
+
+        // A cluster has only one record with its secret.
+        (kind != Kind::SECRET).then_some((title, decoded.expect("a value").0))
+    })
+}
+
 fn objects() -> Vec<(&'static str, Object)> {
     let (one, two) = (identity(1).id(), identity(2).id());
     let mut objects = vec![
@@ -274,6 +291,7 @@ fn objects() -> Vec<(&'static str, Object)> {
         ("part of a project", Object::ProjectPart(project())),
     ];
     objects.extend(reservations());
+    objects.extend(added_by_0_6_0());
     objects.extend(rules().map(|(name, rule)| (name, Object::Rule(rule))));
     objects
 }

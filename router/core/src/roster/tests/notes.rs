@@ -8,7 +8,7 @@ use crate::roster::note::Note;
 fn notes_keep_their_bytes_and_their_meaning() {
     let file = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../../tests/vectors/unreleased.txt"
+        "/../../tests/vectors/0.6.0/values.txt"
     );
     let golden = std::fs::read_to_string(file).unwrap().replace("\n    ", "");
     let mut roster = cluster(3);

@@ -429,7 +429,7 @@ mod tests {
 
     #[test]
     fn stored_row_keeps_its_format() {
-        let row = include_str!("../../../../../tests/vectors/homes.json").trim();
+        let row = include_str!("../../../../../tests/vectors/0.6.0/homes.json").trim();
         let project: Project = serde_json::from_str(row).unwrap();
         assert_eq!(serde_json::to_string(&project).unwrap(), row);
     }

@@ -783,7 +783,7 @@ fn replicas_share_a_box_in_their_project_or_namespace() {
 
 #[test]
 fn question_and_answer_keep_their_format() {
-    let golden = include_str!("../../../../../tests/vectors/map.json").trim();
+    let golden = include_str!("../../../../../tests/vectors/0.6.0/map.json").trim();
     let read: (Question, Vec<Item>) = serde_json::from_str(golden).unwrap();
     assert_eq!(serde_json::to_string(&read).unwrap(), golden);
 }
