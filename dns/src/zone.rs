@@ -36,6 +36,7 @@ mod access;
 mod index;
 mod project;
 mod resolution;
+mod unstarted;
 
 use std::collections::BTreeSet;
 use std::fmt::Display;

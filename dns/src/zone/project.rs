@@ -17,6 +17,8 @@ pub struct Project {
     pub name: String,
     /// Names that the project has had since the container started.
     pub names: BTreeSet<String>,
+    /// Names in its file, besides the services that `weft compose` has announced.
+    pub in_file: BTreeSet<String>,
     /// The container's aliases for other services.
     pub links: BTreeMap<String, String>,
     /// Addresses of the project's running containers on this host. The view gets their names a

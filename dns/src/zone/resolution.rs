@@ -9,6 +9,7 @@ use weft_model::{EndpointId, ServiceName};
 
 use super::index::prefer;
 use super::project::is_called;
+use super::unstarted::without_other_projects;
 use super::{ClientKind, Zone, hyphenated};
 
 #[derive(Clone, Debug)]
@@ -65,6 +66,19 @@ impl Zone {
         if let Some(own) = self.of_project(client_kind, labels) {
             return Some(own);
         }
+
+        let found = self.outside_project(client_kind, labels)?;
+        if !self.leaves_project(client_kind, labels, &found.target) {
+            return Some(found);
+        }
+        let rest = without_other_projects(client_kind, found.target)
+            .map(|rest| rest.by(found.reason))
+            .or_else(|| Some(self.bound(labels)?.by(Reason::Manual)));
+        Some(rest.unwrap_or(Target::Absent.by(Reason::Project)))
+    }
+
+    /// Resolves a name that no container of the client's project has.
+    fn outside_project(&self, client_kind: &ClientKind, labels: &[&str]) -> Option<Resolution<'_>> {
         if let Some(target) = self.outside_name(client_kind, labels) {
             return Some(target.by(Reason::OutsideTarget));
         }

@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use weft_model::objects::{
-    FULL_NAMES_LABEL, PROJECT_LABEL, ProjectPart, ProjectService, ServiceSpec, ServiceState,
-    default_network,
+    FULL_NAMES_LABEL, ManualName, PROJECT_LABEL, ProjectPart, ProjectService, ServiceSpec,
+    ServiceState, default_network,
 };
 use weft_model::view::View;
 use weft_model::{AddressPlan, ClusterId, EndpointId, Label, NodeId};
@@ -131,4 +131,45 @@ fn name_of_a_spare_copy_is_absent_for_all_clients() {
     for (project, name) in [("blog", "db"), ("proxy", "db"), ("proxy", "db.weft")] {
         assert_eq!(ask(&view, &Project::named(project), name), Answer::Absent);
     }
+}
+
+fn shop_with_unstarted_db() -> Project {
+    Project {
+        in_file: ["db".to_owned()].into(),
+        ..Project::named("shop")
+    }
+}
+
+#[test]
+fn name_in_the_file_never_resolves_to_another_project() {
+    let (mut view, shop) = (cluster(), shop_with_unstarted_db());
+    let service = ServiceSpec::new(Label::parse("db").unwrap(), Vec::new());
+    for services in [vec![], vec![Arc::new(service.at(VIP.into()))]] {
+        view.services = services;
+        for name in ["db", "nearest.db", "db.weft", "all.db", "tasks.db"] {
+            assert_eq!(ask(&view, &shop, name), Answer::Absent, "{name}");
+        }
+        assert!(matches!(
+            ask(&view, &shop, "db.weft.internal"),
+            Answer::Found(_)
+        ));
+    }
+}
+
+#[test]
+fn name_in_the_file_resolves_to_servers_without_a_project() {
+    let (mut view, shop) = (cluster(), shop_with_unstarted_db());
+    view.names.push(ManualName {
+        name: "db".parse().unwrap(),
+        ip: [192, 0, 2, 1].into(),
+    });
+    assert_eq!(ask(&view, &shop, "db"), at([192, 0, 2, 1]));
+
+    run(&mut view, "", "db", 5).labels = [].into();
+    assert_eq!(ask(&view, &shop, "db"), at([10, 32, 0, 5]));
+
+    view.endpoints.clear();
+    let service = ServiceSpec::new(Label::parse("db").unwrap(), Vec::new());
+    view.services.push(Arc::new(service.at(VIP.into())));
+    assert_eq!(ask(&view, &shop, "db"), at(VIP));
 }

@@ -144,9 +144,12 @@ impl ProjectNames {
                 }
             }
 
+            // Plain Compose reveals no more of its file.
+            let dependencies = member.dependencies().map(|(name, _)| query_name(name));
             let project = Arc::new(Project {
                 name: project.to_owned(),
                 names,
+                in_file: dependencies.collect(),
                 links,
                 local: local.clone(),
             });
