@@ -1,6 +1,8 @@
 //! `weft upgrade --on`: upgrades hosts one after the other, and restores the old program if a host
 //! has problems afterwards.
 
+mod baseline;
+
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -9,7 +11,8 @@ use anyhow::{Context, bail};
 use clap::Args;
 use weft_host::config::quoted;
 
-use super::host::{DoctorWarnings, Host, Status};
+use self::baseline::Baseline;
+use super::host::{Host, Status};
 use super::program::Program;
 use super::ssh::Ssh;
 use super::up::Row;
@@ -19,15 +22,14 @@ use crate::show::JsonFlag;
 
 /// How long the new daemon may take to see as many nodes as the old one.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Finding of `weft doctor` that is expected between installation and restart.
-const RESTART_PENDING: &str = "restart-pending";
 const PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Upgrades one host after the other: copies the program, replaces the running daemon without
 breaking connections, and continues once that host sees as many nodes as before and `weft doctor`
-reports nothing new. Otherwise, the old program is restored, and the other hosts are not changed.
+finds no new failure of weft. Otherwise, the old program is restored, and the other hosts are not
+changed. Other new warnings are only printed.
 
 Examples:
   weft upgrade --on root@h1,root@h2            to the version of this program
@@ -43,6 +45,9 @@ pub(crate) struct UpgradeArgs {
     /// Restore the program before the last upgrade
     #[arg(long)]
     back: bool,
+    /// Continue despite the finding of `weft doctor` with this code (may be repeated)
+    #[arg(long, value_name = "CODE", value_parser = baseline::FAILURES)]
+    accept: Vec<String>,
     #[command(flatten)]
     json: JsonFlag,
 }
@@ -61,7 +66,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
 
     let mut rows = Vec::new();
     for host in &mut hosts {
-        let done = replace(host, program.as_ref());
+        let done = replace(host, program.as_ref(), &args.accept);
         let (status, done) =
             done.with_context(|| format!("{}: the remaining hosts were not changed", host.name))?;
         rows.push(Row {
@@ -86,6 +91,7 @@ pub(crate) fn previous_program(installed: &str) -> String {
 fn replace(
     host: &mut Host<'_>,
     program: Option<&Program>,
+    accepted: &[String],
 ) -> anyhow::Result<(Status, &'static str)> {
     let installed = match host.weft.clone() {
         Some(path) if host.prefix().is_some() => path,
@@ -99,7 +105,10 @@ fn replace(
 
     let before = host.status()?;
     let before = before.context("weft is not running there; start it with: weft up")?;
-    let known = host.findings();
+    let known = Baseline {
+        findings: host.findings(),
+        accepted,
+    };
 
     let Some(program) = program else {
         host.as_root(&format!("test -e {previous}"), &[])
@@ -115,7 +124,9 @@ fn replace(
     copy(host, &installed, &previous)?;
     host.install(program)?;
 
-    let changed = check_findings(host, &known).and_then(|()| change_over(host, &before, &known));
+    let changed = known
+        .compare(host.findings())
+        .and_then(|_| change_over(host, &before, &known));
     if let Err(error) = changed {
         report(
             &host.name,
@@ -135,22 +146,14 @@ fn replace(
 }
 
 /// Restarts weft with the installed program, and checks the host.
-fn change_over(host: &Host<'_>, before: &Status, known: &DoctorWarnings) -> anyhow::Result<Status> {
+fn change_over(host: &Host<'_>, before: &Status, known: &Baseline<'_>) -> anyhow::Result<Status> {
     report(&host.name, "restarting");
     host.weft("restart", &[])?;
     let status = wait_for_nodes(host, before)?;
-    check_findings(host, known)?;
-    Ok(status)
-}
-
-/// Fails if `weft doctor` reports a problem that is not among the `known` ones.
-fn check_findings(host: &Host<'_>, known: &DoctorWarnings) -> anyhow::Result<()> {
-    for (code, text) in host.findings() {
-        if code != RESTART_PENDING && !known.contains_key(&code) {
-            bail!("{text}");
-        }
+    for text in known.compare(host.findings())? {
+        report(&host.name, &format!("warning: {text}"));
     }
-    Ok(())
+    Ok(status)
 }
 
 /// Copies a program atomically.

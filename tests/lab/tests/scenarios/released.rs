@@ -11,6 +11,7 @@ mod pods;
 mod ports;
 mod status;
 mod theft;
+mod upgrade;
 
 use std::collections::BTreeSet;
 

@@ -232,3 +232,34 @@ fn server_with_a_read_only_usr_is_installed_upgraded_and_cleaned() {
         ""
     );
 }
+
+#[test]
+fn only_a_new_failure_of_weft_undoes_an_upgrade() {
+    let lab = Lab::new("upgrade-findings");
+    let (laptop, server) = laptop_and_server(&lab);
+    laptop.0.sh("weft up --on h1 --esp never").ok();
+    let upgrade = |flags: &str| laptop.0.sh(&format!("weft upgrade --on h1 --json {flags}"));
+    let next = format!("--program {}", laptop.next_release());
+    let installed = || server.sh("stat -c %s /usr/local/bin/weft").ok();
+    let original = installed();
+
+    // Only the next daemon notices this old condition.
+    for (flags, result) in [(next.as_str(), "upgraded"), ("--back", "went back")] {
+        server.write("/etc/weft/weft.toml", "advertise = ['gone.invalid']\n");
+        let output = upgrade(flags);
+        assert!(output.stderr.contains("gone.invalid"), "{output}");
+        assert_eq!(done(&output.json()), [result]);
+        server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+    }
+
+    let break_next_daemon = || server.write("/etc/weft/weft.toml", "metrics = '192.0.2.77:9100'\n");
+    break_next_daemon();
+    let error = upgrade(&next).fails_with(1);
+    assert!(error.contains("--accept metrics-refused"), "{error}");
+    assert_eq!(installed(), original);
+
+    server.sh("rm /etc/weft/weft.toml; weft restart").ok();
+    break_next_daemon();
+    upgrade(&format!("{next} --accept metrics-refused")).ok();
+    assert_ne!(installed(), original);
+}

@@ -1,0 +1,43 @@
+//! `weft upgrade` between releases that have different warnings.
+
+use weft_lab::{Lab, Release, Server};
+
+use crate::labels::words;
+use crate::servers::Laptop;
+
+#[test]
+fn warning_that_0_5_0_lacks_does_not_undo_the_upgrade() {
+    let lab = Lab::new("older-warning");
+    let subnet = lab.subnet("a");
+    let laptop = Laptop::boot(&lab.host("laptop", &subnet));
+    let server = Server::with_docker(&lab.host("h1", &subnet));
+    laptop.may_enter(&server, "root");
+    server.write("/etc/docker/daemon.json", r#"{"ip": "127.0.0.1"}"#);
+    server.sh("systemctl restart docker").ok();
+    server.has_image("web", "web", 80);
+
+    let on = server.host().v4();
+    let older = Release::Fifth.binary("weft");
+    laptop
+        .0
+        .sh(&format!("{older} up --on {on} --esp never"))
+        .ok();
+    lab.wait("Docker has the network", 30, || {
+        server.sh("docker network inspect weft").is_ok()
+    });
+    server
+        .sh("docker run -d --name web --network weft -p 8080:80 web")
+        .ok();
+
+    laptop.weft(&words(&format!("upgrade --on {on}"))).ok();
+    lab.wait("the new daemon warns", 30, || {
+        server
+            .status()
+            .to_string()
+            .contains("default-address-ignored")
+    });
+    laptop
+        .weft(&words(&format!("upgrade --on {on} --back")))
+        .ok();
+    assert_eq!(server.status()["version"], "0.5.0");
+}
