@@ -66,6 +66,7 @@ pub(crate) fn examine(config: Option<&Path>, requested: Options) -> Diagnosis {
                     .map(DoctorWarning::to_warning),
             );
             notes.extend(answers.firewall);
+            notes.extend(answers.shared_names);
         }
         (Some(Err(ClientError::Starting { step, .. })), _) => {
             findings.push(DoctorWarning::Starting { step }.to_warning());
@@ -101,6 +102,8 @@ struct Answers {
     ports: PortList,
     /// Published ports that the host's firewall restricts.
     firewall: Vec<Warning>,
+    /// Names in rules and services that cover several Compose projects.
+    shared_names: Vec<Warning>,
 }
 
 fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
@@ -111,6 +114,7 @@ fn ask(config: &UpConfig) -> Result<Answers, ClientError> {
         measured: list_if_known(&client, "/v1/peers/measured")?,
         ports: list_if_known(&client, "/v1/ports/local")?,
         firewall: list_if_known(&client, "/v1/firewall")?,
+        shared_names: list_if_known(&client, "/v1/shared-names")?,
     })
 }
 

@@ -4,6 +4,7 @@ mod class;
 mod held_ports;
 pub mod policy;
 pub mod project;
+pub mod shared_names;
 pub mod stack;
 
 use std::collections::BTreeMap;

@@ -26,9 +26,10 @@ use weft_host::reconcile::thread::Kernel;
 use weft_kernel::{Host, TcpFlow, WeftNetns, tcp_flows, tcp_flows_here};
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
+use weft_model::objects::QualifiedName;
 use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::view::View;
-use weft_model::{Proto, ServiceName};
+use weft_model::{Label, Proto, ServiceName};
 
 use ended::Ended;
 use map::watch::Watch;
@@ -304,6 +305,7 @@ fn service_name(all: &Addresses, ip: IpAddr) -> Option<ServiceName> {
 }
 
 fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
+    let qualified_names = qualified_names(&owner);
     let (name, node) = match owner {
         Owner::Endpoint(endpoint) | Owner::Lan(endpoint) => {
             let node = node_name(view, &endpoint.node);
@@ -313,7 +315,30 @@ fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
         Owner::NameServer => ("dns".to_owned(), None),
         Owner::Host(_) | Owner::Unknown => (ip.to_string(), None),
     };
-    Party { name, ip, node }
+    Party {
+        name,
+        ip,
+        node,
+        qualified_names,
+    }
+}
+
+fn qualified_names(owner: &Owner) -> Vec<String> {
+    match owner {
+        Owner::Endpoint(endpoint) => {
+            let names = endpoint.names.iter().map(Label::as_str);
+            let names = names.chain(endpoint.full_names());
+            names
+                .filter_map(|name| Some(format!("{}/{name}", endpoint.project()?)))
+                .collect()
+        }
+        // The client's host does not know the backend.
+        Owner::Service(service) => {
+            let name = QualifiedName::in_labels(&service.spec.selector);
+            name.iter().map(ToString::to_string).collect()
+        }
+        Owner::Lan(_) | Owner::NameServer | Owner::Host(_) | Owner::Unknown => Vec::new(),
+    }
 }
 
 #[cfg(test)]

@@ -172,6 +172,9 @@ impl Tracer {
         {
             verdict::note_stand_in(&mut why, ip);
         }
+        if let Some(shared) = parties::shared_sender(&view, &request.from) {
+            why.text += &format!("; {}", shared.advice());
+        }
         Ok(why)
     }
 

@@ -11,7 +11,8 @@ use crate::reach::{
     Closed, Open, Reach, Traffic, closed_by, is_never_routed, reach_with, to_container,
 };
 use crate::routing::Routing;
-use crate::rule_advice::{Objection, allowing, objection, selector_of};
+use crate::rule_advice::{Objection, allowing, in_common_project, objection, selector_of};
+use crate::shared_names::SharedName;
 use crate::view::View;
 
 /// Limit of the combinations of client, destination and port that are checked.
@@ -137,12 +138,13 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
         return Err(objection.into());
     }
 
-    let mut notes = Vec::new();
+    let shared = [&question.from, &question.to.at].map(|end| SharedName::of_selector(view, end));
+    let shared: Vec<String> = shared.iter().flatten().map(SharedName::advice).collect();
+    let mut notes = shared.clone();
     let servers = view.containers_of(&question.to.at);
     let addresses = addresses(view, facts, question, &mut notes);
     let traffic = distinct_traffic(view, question.to.ports);
-    let is_by_name =
-        matches!(&question.to.at, Selector::Name(name) if view.service(name.as_str()).is_none());
+    let is_by_name = server_name(question).is_some_and(|name| view.service(name).is_none());
     let checks = clients.iter().flat_map(|&from| {
         let mut servers = servers.clone();
         if is_by_name {
@@ -179,7 +181,9 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
         match decisions.min_by_key(|(decision, _)| decision.is_err()) {
             Some((Ok(text), _)) => reason = reason.or(Some(text)),
             Some((Err((from, closed)), attempt)) => {
-                return Ok(refused(view, question, from, &attempt, &closed));
+                let mut refusal = refused(view, question, from, &attempt, &closed);
+                refusal.notes.extend(shared);
+                return Ok(refusal);
             }
             None => {}
         }
@@ -191,6 +195,15 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
         repair: None,
         notes,
     })
+}
+
+/// Returns the name that clients look up: `db` for `db` and for `shop/db`.
+fn server_name(question: &Rule) -> Option<&str> {
+    match question.to.at.conditions()[..] {
+        [Selector::Name(name)] => Some(name.as_str()),
+        [Selector::Name(name), other] if other.project().is_some() => Some(name.as_str()),
+        _ => None,
+    }
 }
 
 /// Returns the reason why the attempt is allowed, or the endpoint that is refused.
@@ -225,12 +238,11 @@ fn through_service<'a>(
     question: &Rule,
     attempt: &Attempt<'a>,
 ) -> Option<(&'a Endpoint, Reach)> {
-    let (Selector::Name(name), Traffic::Port(proto, port)) = (&question.to.at, attempt.traffic)
-    else {
+    let Traffic::Port(proto, port) = attempt.traffic else {
         return None;
     };
 
-    let service = view.service(name.as_str())?;
+    let service = view.service(server_name(question)?)?;
     let to = view.endpoint_at(view.overlay_ip(attempt.to)?)?;
     let from = facts
         .routing
@@ -270,6 +282,8 @@ fn refused(
     if !view.selects(&rule.from, from) {
         rule.from = selector_of(view, from);
     }
+    rule.from = in_common_project(view, rule.from);
+    rule.to.at = in_common_project(view, rule.to.at);
     let is_overlay_address =
         matches!(rule.to.at, Selector::Outside(_)) && view.overlay_ip(attempt.to).is_some();
     let repair = if !needs_rule {

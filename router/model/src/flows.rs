@@ -43,6 +43,9 @@ pub struct Party {
     /// Host of the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Label>,
+    /// Its names in a Compose project, such as `shop/web`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub qualified_names: Vec<String>,
 }
 
 impl FlowRow {

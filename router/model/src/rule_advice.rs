@@ -7,11 +7,12 @@ use ipnet::IpNet;
 use crate::NodeName;
 use crate::claims;
 use crate::objects::{
-    BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
+    Abilities, BoundName, Domain, Endpoint, Guest, MAX_LABEL_PART, OpenPort, POD_NAMESPACE_LABEL,
     PROJECT_LABEL, Role, Rule, Selector, Servers, Service, Span, default_network,
 };
 use crate::outside::named_addresses;
 use crate::reach::{Traffic, behind_host, is_never_routed};
+use crate::shared_names::SharedName;
 use crate::view::View;
 
 /// A condition of a rule that can never match.
@@ -156,6 +157,8 @@ pub fn notes(view: &View, rule: &Rule) -> Vec<String> {
             .into_iter()
             .filter_map(|end| note_if_pod_name(view, end)),
     );
+    let shared = [from, at].map(|end| SharedName::of_selector(view, end));
+    notes.extend(shared.iter().flatten().map(SharedName::advice));
     notes.extend(note_if_empty(view, from));
     notes.extend(match (at, at.domain()) {
         (Selector::Host(name), _) if is_from_lan => Some(format!(
@@ -318,23 +321,34 @@ pub fn selector_of(view: &View, container: &Endpoint) -> Selector {
 
 /// Selects the backends of a service.
 pub fn service_selector(view: &View, service: &Service) -> Selector {
-    let mut projects = view.selected(service).into_iter().map(Endpoint::project);
-    let first = projects.next().flatten();
-    let common = first.filter(|_| projects.all(|project| project == first));
-    within_project(
-        view,
-        Selector::Name(service.spec.name.clone().into()),
-        common,
-    )
+    let name = Selector::Name(service.spec.name.clone().into());
+    within_project(view, name, common_project(&view.selected(service)))
 }
 
-/// Adds the Compose project as a condition if the selector also matches containers outside of it.
+/// Turns `web` into `shop/web` if all containers of that name belong to this project.
+pub(crate) fn in_common_project(view: &View, selector: Selector) -> Selector {
+    let project = match selector {
+        Selector::Name(_) => common_project(&view.containers_of(&selector)),
+        _ => None,
+    };
+    within_project(view, selector, project)
+}
+
+fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str> {
+    let first = containers.first()?.project();
+    first.filter(|_| containers.iter().all(|one| one.project() == first))
+}
+
+/// Adds the Compose project as a condition, because another project may get the same name later.
 fn within_project(view: &View, selector: Selector, project: Option<&str>) -> Selector {
     let Some(project) = project else {
         return selector;
     };
-    let selected = view.containers_of(&selector);
-    if selected.iter().all(|one| one.project() == Some(project)) {
+    // Beside a host with 0.3.0, rules with several conditions are refused.
+    let is_own = |one: &&Endpoint| one.project() == Some(project);
+    if !view.all_understand(Abilities::EXTENDED_POLICY)
+        && view.containers_of(&selector).iter().all(is_own)
+    {
         return selector;
     }
     format!("{selector},{PROJECT_LABEL}={project}")

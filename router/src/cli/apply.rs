@@ -107,6 +107,9 @@ pub(super) fn apply(args: &ApplyArgs, client: &Client) -> Result<()> {
         dry_run: args.dry_run,
     };
     show::data(args.json.json, &report, report_text);
+    if !args.dry_run && !report.changes.is_empty() {
+        super::service::note_shared_names(client, |_| true);
+    }
     Ok(())
 }
 

@@ -453,6 +453,7 @@ fn print_notes(service: &ServiceSpec, client: &Client) {
         }
     }
 
+    service::note_shared_names(client, |name| name == service.name.as_str());
     for note in doctor::notes_on(service) {
         eprintln!("weft: note: {note}");
     }

@@ -178,6 +178,10 @@ pub(super) fn parse_pair(text: &str) -> Result<(String, String), LabelError> {
 
 /// An outside target without `--name` has its DNS name with hyphens.
 fn parse_endpoint(text: &str) -> Result<Label, NameError> {
+    // `shop/web` is not the container `shop-web`.
+    if text.trim_start_matches('/').contains('/') {
+        return text.parse();
+    }
     text.parse().or_else(|_| Label::near(text))
 }
 

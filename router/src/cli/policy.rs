@@ -89,6 +89,7 @@ Rules apply between all networks. A network needs them if it is internal (weft n
 
 Examples:
   weft policy allow web db:5432
+  weft policy allow shop/web shop/db:5432       only in the Compose project shop
   weft policy allow tier=web tier=cache:6379
   weft policy allow prometheus network=default:9100
   weft policy allow web,network=blue tier=db,env=prod:5432

@@ -6,10 +6,11 @@ use anyhow::{Context, bail};
 use weft_host::config::quoted;
 use weft_host::external::missing_version;
 use weft_model::NodeId;
+use weft_model::control::Warning;
 use weft_model::objects::{
     ALLOW_FROM_LABEL, Check, Choice, ContainerPorts, Endpoint, EndpointRow, HealthCheck,
-    LIMIT_MULTICAST_LABEL, Limits, NodeRow, PUBLISH_LABEL, Published, ServicePort, ServiceRow,
-    ServiceSpec, Span, WhenUnready, publish_at, write_container_ports,
+    LIMIT_MULTICAST_LABEL, Labels, Limits, NodeRow, PUBLISH_LABEL, Published, QualifiedName,
+    ServicePort, ServiceRow, ServiceSpec, Span, WhenUnready, publish_at, write_container_ports,
 };
 
 use super::{ChoiceArgs, EndpointArgs, HealthArgs, ServiceArgs, ServiceUpdateArgs, label_file};
@@ -97,7 +98,7 @@ pub(crate) fn created(args: &ServiceArgs) -> anyhow::Result<ServiceSpec> {
     let health = health(None, &args.health)?;
 
     Ok(ServiceSpec {
-        selector: selector(&args.select)?,
+        selector: backend_selector(&args.select)?,
         description: args.description.clone(),
         when_unready: when_unready(&args.health, health.is_some())?,
         health,
@@ -153,7 +154,7 @@ pub(crate) fn updated(
     }
 
     if args.no_select || !args.select.is_empty() {
-        next.selector = selector(&args.select)?;
+        next.selector = backend_selector(&args.select)?;
     }
 
     next.health = if args.no_health {
@@ -369,6 +370,16 @@ pub(crate) fn labels(endpoint: &EndpointArgs) -> anyhow::Result<BTreeMap<String,
     Ok(labels)
 }
 
+fn backend_selector(values: &[Labels]) -> anyhow::Result<Labels> {
+    let mut names = values.iter().filter_map(QualifiedName::in_labels);
+    if let Some(first) = names.next()
+        && let Some(other) = names.find(|other| *other != first)
+    {
+        bail!("backends must match each --select; for {first} and {other}, use a common label");
+    }
+    selector(&values.iter().cloned().flatten().collect::<Vec<_>>())
+}
+
 /// Collects `K=V` pairs. The same key with two values is an error.
 pub(crate) fn selector(pairs: &[(String, String)]) -> anyhow::Result<BTreeMap<String, String>> {
     let mut map = BTreeMap::new();
@@ -380,6 +391,21 @@ pub(crate) fn selector(pairs: &[(String, String)]) -> anyhow::Result<BTreeMap<St
         }
     }
     Ok(map)
+}
+
+/// Points out the selected services that cover several Compose projects by their name.
+pub(super) fn note_shared_names(client: &Client, is_selected: impl Fn(&str) -> bool) {
+    // The change is made already, and older daemons lack the route.
+    let notes: Vec<Warning> = client.get("/v1/shared-names").unwrap_or_default();
+    for note in notes {
+        if note
+            .fields
+            .get("service")
+            .is_some_and(|name| is_selected(name))
+        {
+            eprintln!("weft: note: {}", note.text);
+        }
+    }
 }
 
 /// Warns of backends that lack an IP version in which the service is published.

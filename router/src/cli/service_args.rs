@@ -6,7 +6,8 @@ use clap::{Args, Subcommand};
 use ipnet::IpNet;
 use weft_host::config::typed::{self, TimeError};
 use weft_model::objects::{
-    Check, ContainerPorts, MAX_WEIGHT, Prefer, Published, ServicePort, WhenUnready, parse_ports,
+    Check, ContainerPorts, Labels, MAX_WEIGHT, Prefer, Published, QualifiedName, ServicePort,
+    WhenUnready, parse_ports,
 };
 use weft_model::{Label, NameError, ServiceName};
 
@@ -42,7 +43,7 @@ pub(crate) enum ServiceCommand {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Backends are all live endpoints named like the service, or those with the labels given by --select.
+Backends are all live endpoints named like the service, or those that --select names.
 
 Examples:
   weft service create web --port 80                          the name web and one address for all \
@@ -51,6 +52,7 @@ Examples:
   weft service create web --port 80 --publish 8080:80        and port 8080 on every host
   weft service create resolver --port 53/udp --port 53 --publish 192.0.2.1:53:53/udp
   weft service create sip --port 10000-20000/udp --publish 10000-20000:10000-20000/udp
+  weft service create shop --port 80 --select shop/web       only web of the Compose project shop
   weft service create api --port 443 --select tier=front --select ring=2
   weft service create web --port 80 --health http:/ready     only backends that answer there get \
                                                              connections
@@ -63,6 +65,7 @@ Examples:
                                                                          the PROXY protocol")]
 pub(crate) struct ServiceArgs {
     /// Name of the service
+    #[arg(value_parser = parse_new_name)]
     pub(crate) name: ServiceName,
     /// Port or port range (8000-8010), optionally with the backends' own port and the protocol (may
     /// be repeated) [default: the ports of --publish]
@@ -85,9 +88,9 @@ pub(crate) struct ServiceArgs {
         requires = "publish"
     )]
     pub(crate) publish_from: Vec<IpNet>,
-    /// Use the endpoints with this label as backends (may be repeated)
-    #[arg(long = "select", value_name = "K=V", value_parser = parse_pair)]
-    pub(crate) select: Vec<(String, String)>,
+    /// Use the endpoints with this label, or this name in a Compose project (may be repeated)
+    #[arg(long = "select", value_name = "K=V|PROJECT/NAME", value_parser = parse_select)]
+    pub(crate) select: Vec<Labels>,
     #[command(flatten)]
     pub(crate) health: HealthArgs,
     #[command(flatten)]
@@ -191,8 +194,8 @@ pub(crate) struct ServiceUpdateArgs {
     #[arg(long, conflicts_with = "publish_from")]
     pub(crate) no_publish_from: bool,
     /// Replaces all labels that select backends
-    #[arg(long = "select", value_name = "K=V", value_parser = parse_pair)]
-    pub(crate) select: Vec<(String, String)>,
+    #[arg(long = "select", value_name = "K=V|PROJECT/NAME", value_parser = parse_select)]
+    pub(crate) select: Vec<Labels>,
     /// Select backends by name again
     #[arg(long, conflicts_with = "select")]
     pub(crate) no_select: bool,
@@ -286,4 +289,23 @@ fn parse_check(text: &str) -> Result<Check, String> {
         Ok(check) => Ok(check),
         Err(error) => Err(error.to_string()),
     }
+}
+
+fn parse_new_name(text: &str) -> anyhow::Result<ServiceName> {
+    if let Ok(name) = text.parse::<QualifiedName>() {
+        anyhow::bail!("a service needs a DNS name; choose one, and add: --select {name}");
+    }
+    Ok(text.parse()?)
+}
+
+/// Returns the labels that a value of `--select` stands for.
+fn parse_select(text: &str) -> anyhow::Result<Labels> {
+    if text.contains('=') {
+        return Ok([parse_pair(text)?].into());
+    }
+    anyhow::ensure!(
+        text.contains('/'),
+        "write a label as KEY=VALUE, or a name as PROJECT/NAME"
+    );
+    Ok(text.parse::<QualifiedName>()?.labels())
 }

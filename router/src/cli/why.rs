@@ -20,6 +20,7 @@ changes nothing.
 Examples:
   weft why client web:80         from container client to port 80 of web
   weft why client db:53/udp
+  weft why shop/web db:5432      from web of the Compose project shop
   weft why client db             with an echo request (ping), or to the first port of service db
   weft why h1 10.32.1.7:5432     from a program on host h1
   weft why web debian.org:443    from a container to the internet

@@ -58,11 +58,11 @@ const COMMANDS: [&str; 10] = [
     "service create api --port 8080",
     "service create db --port 5432",
     "service create cache --port 6379",
-    "policy allow frontend api:8080",
-    "policy allow stats api:8080",
-    "policy allow api db:5432",
-    "policy allow api cache:6379",
-    "policy allow api payments:80",
+    "policy allow store/frontend store/api:8080",
+    "policy allow reports/stats store/api:8080",
+    "policy allow store/api store/db:5432",
+    "policy allow store/api store/cache:6379",
+    "policy allow store/api payments:80",
     "policy enforce store",
 ];
 

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use weft_model::objects::{
-    BackendRow, Choice, Condition, Drained, DrainedRow, HealthCheck, Prefer, ServiceRow, Span,
-    WhenUnready,
+    BackendRow, Choice, Condition, Drained, DrainedRow, HealthCheck, Prefer, QualifiedName,
+    ServiceRow, Span, WhenUnready,
 };
 
-use super::{duration, facts, list, pairs, table};
+use super::{duration, facts, list, table};
 
 /// Characters of a service's description in the table of all.
 const DESCRIPTION_WIDTH: usize = 40;
@@ -152,8 +152,13 @@ fn beginning(text: &str) -> String {
 pub(crate) fn service(row: &ServiceRow) -> String {
     let selector = if row.spec.selector.is_empty() {
         format!("endpoints named {}", row.spec.name)
+    } else if QualifiedName::in_labels(&row.spec.selector).is_some() {
+        format!(
+            "endpoints named {}",
+            row.spec.selector_words().join(", with ")
+        )
     } else {
-        format!("endpoints with {}", pairs(row.spec.selector.iter()))
+        format!("endpoints with {}", list(&row.spec.selector_words()))
     };
     let mut text = facts(&[
         ("service", row.spec.name.to_string()),

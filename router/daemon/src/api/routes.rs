@@ -26,7 +26,7 @@ use weft_host::error::ApiError;
 use weft_host::lost;
 use weft_host::services::objects::{Change, Objects};
 use weft_host::system::clients::Clients;
-use weft_host::warning::to_warning;
+use weft_host::warning::{shared_names, to_warning};
 use weft_inspect::bench;
 use weft_inspect::flows::lines::TopRequest;
 use weft_inspect::flows::tap;
@@ -147,6 +147,7 @@ fn router(daemon: Arc<Daemon>) -> Router {
             "/v1/services/{name}",
             put(update_service).delete(remove_service),
         )
+        .route("/v1/shared-names", get(shared_names))
         .route("/v1/names", get(names).post(add_name))
         .route("/v1/names/{name}", axum::routing::delete(remove_name))
         .route("/v1/nodes/find", post(find_nodes))
@@ -220,6 +221,12 @@ async fn firewall(daemon: Shared) -> Answer {
 
 async fn endpoints(daemon: Shared) -> Answer {
     json(daemon.endpoints().await?)
+}
+
+async fn shared_names(daemon: Shared) -> Answer {
+    let view = daemon.core.current_view()?;
+    let notes = shared_names::of_view(&view);
+    json(notes.iter().map(to_warning).collect::<Vec<_>>())
 }
 
 async fn nodes(daemon: Shared) -> Answer {

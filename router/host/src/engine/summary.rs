@@ -5,12 +5,10 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use weft_model::Proto;
 use weft_model::objects::{
-    COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, PROJECT_LABEL, REPLICATED_LABEL,
-    ServiceState, query_name,
+    COMPOSE_SERVICE_LABEL, Condition, ContainerPorts, Details, ONE_OFF_LABEL, PROJECT_LABEL,
+    REPLICATED_LABEL, ServiceState, query_name,
 };
 
-/// Label of the containers of `docker compose run`.
-const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label with a service's dependencies, such as `db:service_healthy:false,cache:service_started:true`.
 pub(crate) const DEPENDS_ON_LABEL: &str = "com.docker.compose.depends_on";
 /// Label with a hash of the service's settings.

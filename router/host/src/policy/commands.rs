@@ -235,7 +235,9 @@ fn includes(rule: &Rule, suggested: &Rule) -> bool {
     let names = rule.to.at.domain().zip(suggested.to.at.domain());
     let has_name = names.is_some_and(|(pattern, name)| pattern.matches(name.as_str()));
 
-    has_ports && rule.from == suggested.from && (has_name || rule.to.at == suggested.to.at)
+    has_ports
+        && rule.from.includes(&suggested.from)
+        && (has_name || rule.to.at.includes(&suggested.to.at))
 }
 
 /// Returns the addresses that this host's name server has for a name outside of the cluster.

@@ -155,9 +155,9 @@ impl UnmatchedTraffic {
         self.recorded.rows.keys().any(|old| {
             let is_site =
                 matches!(rule.to.at, Selector::Outside(_)) && old.to.at.domain().is_some();
-            old.from == rule.from
+            old.from.includes(&rule.from)
                 && old.to.ports == rule.to.ports
-                && (is_site || old.to.at == rule.to.at)
+                && (is_site || old.to.at.includes(&rule.to.at))
         })
     }
 
@@ -305,7 +305,11 @@ fn is_kept_out(view: &View, client: &Endpoint, server: &Endpoint, proto: Proto, 
 }
 
 fn row(rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
-    let is_network = |end: &Selector| matches!(end, Selector::Network(_));
+    let is_network = |end: &Selector| {
+        end.conditions()
+            .iter()
+            .any(|one| matches!(one, Selector::Network(_)))
+    };
     UnmatchedRow {
         unnamed: is_network(&rule.from) || is_network(&rule.to.at),
         networks: ends.iter().map(|end| end.network.clone()).collect(),

@@ -17,7 +17,7 @@ use weft_model::objects::{
     Abilities, DrainRequest, Drained, DrainedRow, Endpoint, Liveness, Service, Span, ToDrain, Which,
 };
 use weft_model::view::View;
-use weft_model::{EndpointId, ErrorKind, Label, NodeId, Proto, refers_to_node};
+use weft_model::{EndpointId, ErrorKind, NodeId, Proto, refers_to_node};
 
 use super::Services;
 use super::proxies::LateProxies;
@@ -436,8 +436,9 @@ fn chosen(
 }
 
 fn is_called(endpoint: &Endpoint, requested: &str) -> bool {
-    let by_name = Label::near(requested).is_ok_and(|name| endpoint.names.contains(&name));
-    by_name || endpoint.ip.to_string() == requested || endpoint.id.to_string() == requested
+    endpoint.is_called(requested)
+        || endpoint.ip.to_string() == requested
+        || endpoint.id.to_string() == requested
 }
 
 /// Finds one endpoint by name, address or id.

@@ -50,6 +50,7 @@ const ERRORS: &[&str] = &[
 const NOTES: &[&str] = &[
     "bridge-rule-skipped",
     "input-rule-skipped",
+    "name-spans-projects",
     "no-fast-path",
     "node-drained",
     "published-past-firewall",

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 use weft_model::admissions::{declared_clients, is_limited};
-use weft_model::objects::{Abilities, Endpoint, Kind};
+use weft_model::objects::{Abilities, Endpoint, Kind, QualifiedName};
 use weft_model::rule_advice::objection;
 use weft_model::view::View;
 use weft_model::{Label, NetworkName, NodeName, ServiceName};
@@ -26,6 +26,13 @@ pub enum PolicyWarning {
     RulesIgnored { on: Vec<NodeName> },
     /// These hosts publish a service's ports for all clients.
     PublishFromIgnored {
+        service: ServiceName,
+        on: Vec<NodeName>,
+    },
+    /// These hosts can't read a container's declaration, because it has a name such as `shop/web`.
+    DeclarationIgnored { container: Label, on: Vec<NodeName> },
+    /// These hosts miss backends of a service that selects a name such as `shop/web`.
+    SelectIgnored {
         service: ServiceName,
         on: Vec<NodeName>,
     },
@@ -79,6 +86,8 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
         }
     }
 
+    all.extend(ignored_qualified_names(view));
+
     let useless = view.rules.iter().filter_map(|rule| {
         Some(PolicyWarning::RuleUseless {
             why: objection(view, rule)?.to_string(),
@@ -94,6 +103,36 @@ pub(crate) fn of_view(view: &View) -> Vec<PolicyWarning> {
         .filter(|e| e.node == view.me && is_limited(view, e));
     all.extend(own.filter_map(|e| limited(view, e)).take(MAX_LISTED));
     all
+}
+
+/// Finds the uses of names such as `shop/web` that have no form for 0.6.0.
+fn ignored_qualified_names(view: &View) -> Vec<PolicyWarning> {
+    let on = hosts_lacking(view, Abilities::QUALIFIED_NAMES);
+    if on.is_empty() {
+        return Vec::new();
+    }
+
+    let declaring = view.endpoints.iter().filter(|e| {
+        let mut clients = declared_clients(e).iter();
+        clients.any(|(client, _)| QualifiedName::in_selector(client).is_some())
+    });
+    let declarations = declaring.map(|e| PolicyWarning::DeclarationIgnored {
+        container: e.called(),
+        on: on.clone(),
+    });
+
+    let by_alias = view.services.iter().filter(|service| {
+        let name = QualifiedName::in_labels(&service.spec.selector);
+        name.is_some_and(|name| !view.selected(service).iter().all(|e| name.is_service_of(e)))
+    });
+    let services = by_alias.map(|service| PolicyWarning::SelectIgnored {
+        service: service.spec.name.clone(),
+        on: on.clone(),
+    });
+    declarations
+        .take(MAX_LISTED)
+        .chain(services.take(MAX_LISTED))
+        .collect()
 }
 
 fn hosts_lacking(view: &View, ability: Abilities) -> Vec<NodeName> {
@@ -149,6 +188,18 @@ impl fmt::Display for PolicyWarning {
                 "weft on {} ignores --publish-from of service {service}, so all clients reach its \
                  backends there; upgrade weft \
                  there",
+                list(on)
+            ),
+            Self::DeclarationIgnored { container, on } => write!(
+                f,
+                "weft on {} ignores weft.allow-from of {container}, because it names a project; \
+                 upgrade weft there, or add a rule instead",
+                list(on)
+            ),
+            Self::SelectIgnored { service, on } => write!(
+                f,
+                "weft on {} misses backends of service {service}; upgrade weft there, or give \
+                 --select the exact name of a service in the Compose file",
                 list(on)
             ),
             Self::RuleUseless { rule, why, remove } => {

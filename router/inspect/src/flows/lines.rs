@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use weft_model::Proto;
 use weft_model::flows::FlowRow;
+use weft_model::objects::QualifiedName;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -60,7 +61,7 @@ pub struct Choice {
     /// Sort by
     #[arg(long, value_enum, default_value_t)]
     pub sort: Sort,
-    /// Only flows of the container, service, host or address of this name
+    /// Only flows of the container, service, host or address of this name, or of PROJECT/NAME
     #[arg(value_name = "NAME")]
     pub of: Option<String>,
 }
@@ -68,6 +69,16 @@ pub struct Choice {
 impl Choice {
     fn includes(&self, row: &FlowRow) -> bool {
         let Some(of) = &self.of else { return true };
+
+        if let Ok(wanted) = of.parse::<QualifiedName>() {
+            let names = row
+                .from
+                .qualified_names
+                .iter()
+                .chain(&row.to.qualified_names);
+            let mut names = names.filter_map(|name| name.split_once('/'));
+            return names.any(|(project, name)| wanted.is(project, name));
+        }
 
         let names = [&row.from, &row.to].into_iter().flat_map(|party| {
             let node = party.node.as_ref().map(ToString::to_string);
@@ -243,6 +254,7 @@ mod tests {
             name: name.to_owned(),
             ip: [10, 32, 0, last].into(),
             node: None,
+            qualified_names: Vec::new(),
         };
         FlowRow {
             proto: Proto::Tcp,

@@ -7,7 +7,7 @@ use weft_model::layout::{container_mac, peer_mac, vxlan_mac};
 use weft_model::objects::Endpoint;
 use weft_model::tap::{Tap, TapRequest};
 use weft_model::view::View;
-use weft_model::{ErrorKind, Label, refers_to_node};
+use weft_model::{ErrorKind, refers_to_node};
 
 use crate::events::{EventKind, EventLog};
 
@@ -37,12 +37,11 @@ struct Found {
 }
 
 fn found(view: &View, given: &str) -> Result<Found, ApiError> {
-    let name = Label::near(given).ok();
     let containers: Vec<&Endpoint> = view
         .endpoints
         .iter()
         .filter(|e| {
-            let is_named = name.as_ref().is_some_and(|name| e.names.contains(name));
+            let is_named = e.is_called(given);
             e.is_workload() && (is_named || e.ip.to_string() == given || e.id.to_string() == given)
         })
         .collect();
@@ -88,6 +87,7 @@ fn found(view: &View, given: &str) -> Result<Found, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use weft_model::Label;
     use weft_model::objects::Member;
     use weft_model::{AddressPlan, ClusterId, EndpointId, NodeId};
 

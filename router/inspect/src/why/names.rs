@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use weft_dns::zone::{ClientKind, Project, Resolution, Zone};
+use weft_dns::zone::{ClientKind, Project, Resolution, Target, Zone};
 use weft_model::explain::Facts;
+use weft_model::objects::Endpoint;
 use weft_model::view::View;
 
 use super::parties::Sender;
@@ -50,6 +51,13 @@ impl SenderNames {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
         let labels: Vec<&str> = name.split('.').collect();
         self.zone.resolve(&self.client, &labels)
+    }
+
+    /// Whether the sender's own file has this name, while `to` belongs to another project.
+    pub(super) fn leaves_project(&self, name: &str, to: &Endpoint) -> bool {
+        let labels: Vec<&str> = name.split('.').collect();
+        self.zone
+            .leaves_project(&self.client, &labels, &Target::Endpoints(vec![to]))
     }
 
     pub(super) fn project(&self) -> Option<&str> {

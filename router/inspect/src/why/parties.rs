@@ -8,9 +8,12 @@ use weft_dns::zone::{Project, Reason, Resolution, Target};
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
 use weft_host::members::plain;
 use weft_model::explain::{Attempt, Facts};
-use weft_model::objects::{Domain, Endpoint, Liveness, Member, Role, Service};
+use weft_model::objects::{
+    Domain, Endpoint, Liveness, Member, QualifiedName, Role, Selector, Service,
+};
 use weft_model::ports::predicted;
 use weft_model::reach::Traffic;
+use weft_model::shared_names::SharedName;
 use weft_model::view::{Away, View};
 use weft_model::{Label, refers_to_node};
 
@@ -67,7 +70,7 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
     }
 
     let name = short(input);
-    let found = pod_called(view, input).or_else(|| called(view, name).next());
+    let found = pod_called(view, input).or_else(|| called(view, name).min_by_key(|e| e.is_spare));
     let found = found.or_else(|| by_id(view, input));
     let found = found.or_else(|| host_endpoint(view, host_called(view, name)?));
     // The name of a service stands for any of its backends.
@@ -75,6 +78,11 @@ pub(super) fn sender<'a>(view: &'a View, input: &str) -> Result<Sender<'a>, Faul
     found
         .map(Sender::Endpoint)
         .ok_or_else(|| unknown(view, input))
+}
+
+/// Returns the projects among which [`sender`] had to choose.
+pub(super) fn shared_sender(view: &View, input: &str) -> Option<SharedName> {
+    SharedName::among(short(input), called(view, short(input)))
 }
 
 /// Finds the receiver, first by the name that the `sender` would resolve. Of several addresses, it
@@ -95,9 +103,24 @@ pub(super) fn receiver(
         return Ok(to_endpoint(view, pod, None));
     }
 
+    if input.parse::<QualifiedName>().is_ok() {
+        return called(view, input)
+            .min_by_key(|to| (to.is_spare, !may_reach(view, facts, sender, to, traffic)))
+            .map(|to| to_endpoint(view, to, None))
+            .ok_or_else(|| unknown(view, input));
+    }
+
     let names = SenderNames::new(view, facts, sender, project);
     let Some(Resolution { reason, target }) = names.resolve(input) else {
-        return unresolved(view, sender, input, traffic).ok_or_else(|| unknown(view, input));
+        // The user may mean a container or a host that the sender can't resolve.
+        let is_foreign = |to: &Endpoint| names.leaves_project(input, to);
+        return match called(view, short(input)).min_by_key(|to| is_foreign(to)) {
+            Some(to) if is_foreign(to) => absent(view, names.project().unwrap_or_default(), input),
+            Some(to) => Ok(to_endpoint(view, to, None)),
+            None => {
+                to_host_called(view, sender, input, traffic).ok_or_else(|| unknown(view, input))
+            }
+        };
     };
 
     let name = Some(input.to_owned());
@@ -127,19 +150,6 @@ pub(super) fn receiver(
         receiver.description += ", of the sender's Compose project";
     }
     Ok(receiver)
-}
-
-/// Finds what the user may mean by a name that the sender can't resolve.
-fn unresolved(
-    view: &View,
-    sender: &Sender<'_>,
-    input: &str,
-    traffic: Option<Traffic>,
-) -> Option<Receiver> {
-    match called(view, short(input)).next() {
-        Some(endpoint) => Some(to_endpoint(view, endpoint, None)),
-        None => to_host_called(view, sender, input, traffic),
-    }
 }
 
 /// Explains a name of the sender's project that resolves to nothing.
@@ -323,10 +333,17 @@ fn short(input: &str) -> &str {
 
 fn called<'a>(view: &'a View, name: &str) -> impl Iterator<Item = &'a Endpoint> {
     let full = Domain::of_query(name);
-    let name = Label::near(name).ok();
+    // As in a rule, `shop/front` also means the project's backends of the service `front`.
+    let qualified = name
+        .parse::<Selector>()
+        .ok()
+        .filter(|_| name.parse::<QualifiedName>().is_ok());
     let containers = view.endpoints.iter();
     containers.filter(move |e| {
-        name.as_ref().is_some_and(|name| e.names.contains(name))
+        e.is_called(name)
+            || qualified
+                .as_ref()
+                .is_some_and(|selector| view.selects(selector, e))
             || (full.is_some() && e.outside_name() == full.as_ref())
     })
 }
@@ -343,6 +360,10 @@ fn by_id<'a>(view: &'a View, input: &str) -> Option<&'a Endpoint> {
 }
 
 fn service_called<'a>(view: &'a View, name: &str) -> Option<&'a Service> {
+    // `shop/web` is not the service `shop-web`.
+    if name.contains('/') {
+        return None;
+    }
     let service = view.service(Label::near(name).ok()?.as_str())?;
     Some(service)
 }
@@ -357,7 +378,7 @@ fn refers_to_away(input: &str, away: &Away) -> bool {
     let Away { endpoint, host, .. } = away;
     let is_named = Label::near(short(input)).is_ok_and(|name| {
         let is_host = endpoint.is_host() && Label::near(host).is_ok_and(|host| host == name);
-        is_host || endpoint.names.contains(&name)
+        is_host || endpoint.is_called(short(input))
     });
     let pod = input.split_once('/');
     let is_pod = pod.is_some_and(|(namespace, name)| endpoint.is_pod_called(namespace, name));
@@ -407,7 +428,13 @@ fn nearest(view: &View, name: &str) -> Option<String> {
     let services = view.services.iter().map(|s| s.spec.name.as_str());
     let bound = view.names.iter().map(|bound| bound.name.as_str());
     let hosts = view.members.iter().map(|m| m.name.as_str());
+    let in_projects = view.endpoints.iter().flat_map(|e| {
+        let names = e.names.iter();
+        names.filter_map(|name| QualifiedName::new(e.project()?, name.as_str()))
+    });
+    let in_projects: Vec<String> = in_projects.map(|name| name.to_string()).collect();
     let all = services.chain(containers).chain(bound).chain(hosts);
+    let all = all.chain(in_projects.iter().map(String::as_str));
 
     let name = name.to_ascii_lowercase();
     let near = all.map(|known| (strsim::damerau_levenshtein(known, &name), known));

@@ -7,7 +7,8 @@ use weft_host::address_owner::{host_endpoint, node_name};
 use weft_model::diagnostics::{PathCheck, PathRole, Step};
 use weft_model::explain::{Attempt, Facts, bypass};
 use weft_model::objects::{
-    Endpoint, Liveness, Member, Role, Service, ServicePort, ServiceSpec, Span, write_host_ports,
+    Endpoint, Liveness, Member, QualifiedName, Role, Service, ServicePort, ServiceSpec, Span,
+    write_host_ports,
 };
 use weft_model::reach::{Closed, Open, Traffic, reach};
 use weft_model::view::View;
@@ -524,7 +525,10 @@ fn nobody_behind(view: &View, service: &Service) -> Step {
     } else {
         labels
     };
-    let repair = format!("weft run {options}-- COMMAND");
+    let repair = match QualifiedName::in_labels(&service.spec.selector) {
+        Some(name) => format!("start {name}, in the project's directory: weft compose up -d"),
+        None => format!("weft run {options}-- COMMAND"),
+    };
     let fault = Fault::NoBackend {
         service: name,
         repair,

@@ -280,7 +280,7 @@ fn clients(table: &mut Table, view: &View, admissions: &Admissions) {
 
 /// Name of the set without the IP version.
 fn client_set(selector: &Selector) -> String {
-    format!("base_from_{}_", hash(&selector.to_string()))
+    format!("base_from_{}_", hash(&selector.stored()))
 }
 
 /// Adds the containers that admit clients, grouped by their rules.

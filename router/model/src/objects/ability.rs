@@ -52,6 +52,9 @@ impl Abilities {
     pub const HOMES: Abilities = Abilities(32768);
     /// Reports the traffic of its containers for the map.
     pub const MAP: Abilities = Abilities(65536);
+    /// Reads `shop/web` in the label `weft.allow-from`, and finds the backends of a service with
+    /// such a selector by any of their names.
+    pub const QUALIFIED_NAMES: Abilities = Abilities(1 << 20);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(
         Self::LONGER_VALUES.0
@@ -70,7 +73,8 @@ impl Abilities {
             | Self::PORT_TABLE.0
             | Self::STATUS.0
             | Self::HOMES.0
-            | Self::MAP.0,
+            | Self::MAP.0
+            | Self::QUALIFIED_NAMES.0,
     );
 
     /// Abilities that this node announces. A simulated older version knows no sweeps or seals.

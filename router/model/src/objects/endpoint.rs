@@ -15,7 +15,9 @@ pub(super) use self::codec::REPORT_LABELS;
 pub use self::labels::EndpointLabels;
 pub use self::role::{OutsideServer, Role};
 use super::network::default_network;
-use super::{Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, Rate};
+use super::{
+    Condition, ContainerPorts, Groups, Health, LimitError, Limits, OpenPorts, QualifiedName, Rate,
+};
 use crate::underlay::HostName;
 use crate::{EndpointId, EndpointName, Label, NetworkName, NodeId, PodId};
 
@@ -383,6 +385,16 @@ impl Endpoint {
     pub fn has_name(&self, name: &str) -> bool {
         let mut names = self.names.iter().map(Label::as_str);
         names.any(|own| own == name) || self.full_names().any(|own| own == name)
+    }
+
+    /// Whether a user means this endpoint by a name, such as `web` or `shop/web`.
+    pub fn is_called(&self, typed: &str) -> bool {
+        if typed.contains('/')
+            && let Ok(name) = typed.parse::<QualifiedName>()
+        {
+            return name.matches(self);
+        }
+        Label::near(typed).is_ok_and(|name| self.names.contains(&name))
     }
 
     pub(super) fn stored(&self) -> impl Serialize {

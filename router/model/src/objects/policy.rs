@@ -168,7 +168,9 @@ impl Rule {
 
     /// Key of its record. 0.3.0 reads an underscore as a hyphen, and must compute the same key.
     pub fn key(&self) -> Vec<u8> {
-        let text = self.released_form().as_ref().unwrap_or(self).to_string();
+        let released = self.released_form();
+        let Self { from, to } = released.as_ref().unwrap_or(self);
+        let text = format!("{} {}", from.stored(), to.stored());
         // Two names can be longer than a key.
         sha256(text.as_bytes())[..16].to_vec()
     }

@@ -10,6 +10,8 @@ use crate::{Label, NetworkName, wire};
 
 /// Label with the container's service in its Compose project.
 pub const COMPOSE_SERVICE_LABEL: &str = "com.docker.compose.service";
+/// Label that is `True` for the containers of `docker compose run`, and `False` for the others.
+pub const ONE_OFF_LABEL: &str = "com.docker.compose.oneoff";
 /// Label of a service with a volume that is meant to run on several hosts.
 pub const REPLICATED_LABEL: &str = "weft.replicated";
 

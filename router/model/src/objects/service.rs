@@ -43,6 +43,7 @@ pub use span::Span;
 pub use stored::Birth;
 pub use stored::{ServiceExtras, ServiceRecord};
 
+use super::QualifiedName;
 use super::endpoint::{Endpoint, PROJECT_LABEL, Role};
 use super::health::Condition;
 use crate::{EndpointId, Label, Proto, ServiceName};
@@ -91,6 +92,15 @@ impl ServiceSpec {
         let mut ports = self.ports.iter();
         let found = ports.find(|p| p.span().has(proto, port));
         found.map_or(port, |p| p.target + (port - p.port))
+    }
+
+    /// Returns its selector as the values of `--select`.
+    pub fn selector_words(&self) -> Vec<String> {
+        let name = QualifiedName::in_labels(&self.selector);
+        let labels = self.selector.iter();
+        let labels = labels.filter(|(key, _)| name.is_none() || !QualifiedName::has_label(key));
+        let labels = labels.map(|(key, value)| format!("{key}={value}"));
+        name.iter().map(ToString::to_string).chain(labels).collect()
     }
 
     /// A service with default settings: its backends are the endpoints with its name.
@@ -221,8 +231,12 @@ impl Service {
             return false;
         }
 
+        // A record gets Compose's labels only a moment after a service has selected them.
+        let has_name =
+            QualifiedName::in_labels(selector).is_some_and(|name| name.matches(endpoint));
         selector.iter().all(|(key, value)| {
             endpoint.labels.get(key) == Some(value)
+                || (has_name && QualifiedName::has_label(key))
                 || (key == PUBLISH_LABEL && container_ports::publishes_all(endpoint, value))
         })
     }

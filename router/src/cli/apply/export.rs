@@ -89,7 +89,7 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         name: _,
         method: _,
         ports,
-        selector,
+        selector: _,
         description,
         health,
         choice,
@@ -104,10 +104,7 @@ pub(super) fn service_fields(spec: &ServiceSpec) -> Fields {
         fields.push(("publish", list(publications(ports))));
         fields.push(("publish-from", list(publish_from.iter().flatten())));
     }
-    fields.push((
-        "select",
-        list(selector.iter().map(|(key, value)| format!("{key}={value}"))),
-    ));
+    fields.push(("select", list(spec.selector_words())));
 
     if let Some(health) = health {
         fields.push(("health", string(&health.check)));

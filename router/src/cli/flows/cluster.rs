@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_inspect::flows::lines::{Choice, Sort};
 use weft_inspect::flows::map::data::{Arrow, ArrowState, BoxKind, Map, MapBox};
 use weft_model::Proto;
-use weft_model::objects::NodeRow;
+use weft_model::objects::{NodeRow, QualifiedName};
 
 use crate::cli::JsonFlag;
 use crate::client::Client;
@@ -47,9 +47,18 @@ pub(super) fn flows(choice: &Choice, json: JsonFlag, client: &Client) -> anyhow:
 
 /// Keeps the arrows of an application, project, container, service or host, and their boxes.
 fn keep_only(map: &mut Map, name: &str) {
+    let qualified = name.parse::<QualifiedName>().ok();
     let is_meant = |one: &&MapBox| {
         let mut containers = one.containers.iter();
+        let in_group = qualified.as_ref().zip(one.group.as_ref());
+        let is_in_project =
+            |own: &str| in_group.is_some_and(|(name, group)| name.is(&group.name, own));
         one.name == name
+            || is_in_project(&one.name)
+            || one
+                .containers
+                .iter()
+                .any(|replica| is_in_project(&replica.name))
             || one.full_name() == name
             || one.group.as_ref().is_some_and(|group| group.name == name)
             || one.services.contains(name)

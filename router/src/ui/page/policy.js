@@ -10,19 +10,27 @@ const MODES = {
   enforce: ['good', 'enforce', 'Connections without a rule are refused.'],
 };
 
+// The API spells out a name such as shop/web.
+const QUALIFIED = /^([a-z0-9.-]+),com\.docker\.compose\.project=([a-z0-9][a-z0-9_-]*)(?=$|,|:\d)/;
+
+function shown(rule) {
+  const [from, to] = [rule.from, rule.to].map((end) => end.replace(QUALIFIED, '$2/$1'));
+  return { ...rule, from, to, words: [from, to, ...(rule.networks ?? [])] };
+}
+
 export function policyView(page) {
   const { data } = page.part;
   if (!data) return pending('Policy', page.part);
 
   const { rules, networks, declarations = [] } = data.policy;
-  const suggestions = data.suggestions.map(({ row, command: allow }) => ({ ...row, allow, words: [row.from, row.to, ...row.networks] }));
+  const suggestions = data.suggestions.map(({ row, command: allow }) => ({ ...shown(row), allow }));
   return [
     list(page, 'Connections without a rule', suggestions.sort((a, b) => b.last - a.last), suggestionTable, {
       max: 10,
       above: missing('Connections', data.silent),
       empty: 'None recorded. weft records them in networks that are internal, watched or enforced.',
     }),
-    list(page, 'Rules', rules.map((rule) => ({ ...rule, words: [rule.from, rule.to] })), ruleTable, {
+    list(page, 'Rules', rules.map(shown), ruleTable, {
       empty: ['No rules. To find the rules that a network needs: ', command('weft policy watch default')],
     }),
     declarations.length > 0 && list(page, 'Clients that containers admit',

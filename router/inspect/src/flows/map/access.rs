@@ -7,7 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use weft_host::address_owner::called;
 use weft_host::members::plain;
 use weft_model::Proto;
-use weft_model::objects::{Endpoint, POD_NAMESPACE_LABEL, PolicyMode, Selector, shell_word};
+use weft_model::objects::{
+    Endpoint, POD_NAMESPACE_LABEL, PolicyMode, QualifiedName, Selector, shell_word,
+};
 use weft_model::reach::{Closed, Open, Traffic, admitted, reach};
 use weft_model::rule_advice::{allowing, service_selector};
 use weft_model::view::View;
@@ -236,5 +238,11 @@ fn unique_name(view: &View, boxes: &Boxes<'_>, endpoint: &Endpoint) -> Option<St
     let hosts = view.members.iter().filter(|m| m.name.as_str() == name);
     let others = hosts.count() + usize::from(view.service(&name).is_some());
     let containers = boxes.namesakes(&name.parse().ok()?);
-    (containers + others == 1).then_some(name)
+    if containers + others == 1 {
+        return Some(name);
+    }
+
+    let qualified = QualifiedName::new(endpoint.project()?, &name)?;
+    let namesakes = view.containers_of(&qualified.to_string().parse().ok()?);
+    (namesakes == [endpoint]).then(|| qualified.to_string())
 }

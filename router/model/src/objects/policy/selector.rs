@@ -12,7 +12,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::domain::{Domain, DomainError};
-use crate::objects::{BoundName, Span, parse_ports};
+use crate::objects::{
+    BoundName, PROJECT_LABEL, QualifiedName, QualifiedNameError, Span, parse_ports,
+};
 use crate::{NetworkName, NodeName, Proto};
 
 /// Key in a [`Selector`] that stands for the container's network instead of a label.
@@ -31,7 +33,7 @@ pub enum Selector {
     Network(NetworkName),
     /// Addresses outside of the cluster, such as `203.0.113.0/24`. Only a destination.
     Outside(IpNet),
-    /// Containers that meet all of these conditions, such as `web,network=blue`.
+    /// Containers that meet all of these conditions, such as `web,network=blue` or `shop/web`.
     All(BTreeSet<Selector>),
     /// A name that [`Self::Name`] can't hold: a wildcard, or one with an underscore. Only a
     /// destination.
@@ -67,6 +69,8 @@ pub enum RuleError {
     Name(#[from] crate::NameError),
     #[error(transparent)]
     Domain(#[from] DomainError),
+    #[error(transparent)]
+    QualifiedName(#[from] QualifiedNameError),
     #[error("{0}: a client is a container, selected by its name or a label")]
     Client(Selector),
     #[error("{0:?}: a label is KEY=VALUE, both without spaces or commas")]
@@ -118,6 +122,27 @@ impl Selector {
             Self::All(all) => all.iter().collect(),
             one => vec![one],
         }
+    }
+
+    /// Returns the Compose project to which a condition restricts it.
+    pub fn project(&self) -> Option<&str> {
+        match self {
+            Self::Label(key, project) if key == PROJECT_LABEL => Some(project),
+            Self::All(all) => all.iter().find_map(Self::project),
+            _ => None,
+        }
+    }
+
+    /// Whether `narrower` has all of its conditions.
+    pub fn includes(&self, narrower: &Self) -> bool {
+        let others = narrower.conditions();
+        self.conditions().iter().all(|own| others.contains(own))
+    }
+
+    /// Returns its text in records and in JSON, which spells out a [`QualifiedName`].
+    pub fn stored(&self) -> String {
+        let texts: Vec<String> = self.conditions().into_iter().map(Self::to_string).collect();
+        texts.join(",")
     }
 
     fn into_client(self) -> Result<Self, RuleError> {
@@ -181,6 +206,7 @@ fn destination(text: &str) -> Result<Selector, RuleError> {
         INTERNET => Ok(Selector::Internet),
         _ if text.starts_with('@') || text == "*" => Err(RuleError::Keyword(text.to_owned())),
         _ if has_prefix_length => Err(RuleError::Prefix(text.to_owned())),
+        _ if text.contains('/') => Ok(Selector::All(text.parse::<QualifiedName>()?.conditions())),
         _ => name(text),
     }
 }
@@ -215,11 +241,12 @@ fn is_word(text: &str) -> bool {
 fn conditions(text: &str) -> Result<Selector, RuleError> {
     let mut all = BTreeSet::new();
     for part in text.split(',') {
-        let condition: Selector = part.parse()?;
-        if all.iter().any(|other| condition.excludes(other)) {
-            return Err(RuleError::Contradiction(text.to_owned()));
+        for condition in part.parse::<Selector>()?.conditions() {
+            if all.iter().any(|other| condition.excludes(other)) {
+                return Err(RuleError::Contradiction(text.to_owned()));
+            }
+            all.insert(condition.clone());
         }
-        all.insert(condition);
     }
     Ok(Selector::All(all))
 }
@@ -246,8 +273,12 @@ impl fmt::Display for Selector {
             Self::Outside(net) if net.prefix_len() == net.max_prefix_len() => net.addr().fmt(f),
             Self::Outside(net) => net.fmt(f),
             Self::All(all) => {
-                let all: Vec<String> = all.iter().map(Self::to_string).collect();
-                f.write_str(&all.join(","))
+                let Some(name) = QualifiedName::in_selector(self) else {
+                    return f.write_str(&self.stored());
+                };
+                name.fmt(f)?;
+                all.difference(&name.conditions())
+                    .try_for_each(|condition| write!(f, ",{condition}"))
             }
             Self::Domain(name) => name.fmt(f),
             Self::Internet => f.write_str(INTERNET),
@@ -309,19 +340,28 @@ impl FromStr for ServersByPort {
     }
 }
 
+impl Servers {
+    /// Returns its text in records and in JSON.
+    pub(super) fn stored(&self) -> String {
+        self.append_ports(self.at.stored())
+    }
+
+    fn append_ports(&self, at: String) -> String {
+        let ports = match &self.ports {
+            Some(span) if span.proto == Proto::Tcp => span.numbers(),
+            Some(span) => span.to_string(),
+            None => return at,
+        };
+        match self.at {
+            Selector::Outside(IpNet::V6(_)) => format!("[{at}]:{ports}"),
+            _ => format!("{at}:{ports}"),
+        }
+    }
+}
+
 impl fmt::Display for Servers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.at, &self.ports) {
-            (at, None) => return at.fmt(f),
-            (Selector::Outside(IpNet::V6(_)), Some(_)) => write!(f, "[{}]", self.at)?,
-            (at, Some(_)) => at.fmt(f)?,
-        }
-
-        match &self.ports {
-            Some(span) if span.proto == Proto::Tcp => write!(f, ":{}", span.numbers()),
-            Some(span) => write!(f, ":{span}"),
-            None => Ok(()),
-        }
+        f.write_str(&self.append_ports(self.at.to_string()))
     }
 }
 
@@ -346,7 +386,7 @@ impl TryFrom<String> for Selector {
 
 impl From<Selector> for String {
     fn from(selector: Selector) -> Self {
-        selector.to_string()
+        selector.stored()
     }
 }
 
@@ -360,6 +400,6 @@ impl TryFrom<String> for Servers {
 
 impl From<Servers> for String {
     fn from(target: Servers) -> Self {
-        target.to_string()
+        target.stored()
     }
 }

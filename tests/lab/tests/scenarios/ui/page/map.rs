@@ -50,11 +50,11 @@ fn the_map_shows_a_connection_and_a_refused_one_between_two_other_hosts() {
     let why = command(&browser, "weft why");
     h1.paste(&why).fails_with(1);
     h1.paste(&command(&browser, "weft policy allow")).ok();
-    shows(&lab, &browser, &["Allowed: port 80", "Rule\njob db:80"]);
+    shows(&lab, &browser, &["Allowed: port 80", "Rule\nshop/job db,"]);
     lab.wait("the rule works", 20, || h1.paste(&why).is_ok());
 
     browser.follow("Policy");
-    shows(&lab, &browser, &["job", "db:80", "enforce"]);
+    shows(&lab, &browser, &["shop/job", "db:80", "enforce"]);
     browser.follow("Map");
     h3.isolate();
     shows(&lab, &browser, &["Connections of h3 may be missing"]);
