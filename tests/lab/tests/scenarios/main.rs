@@ -77,6 +77,7 @@ mod ports;
 mod process;
 mod protocol;
 mod proxy_protocol;
+mod qualified_names;
 mod queues;
 mod readdressed;
 mod records;

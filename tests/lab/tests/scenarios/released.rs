@@ -9,6 +9,7 @@ mod network_policy;
 mod outages;
 mod pods;
 mod ports;
+mod qualified_names;
 mod status;
 mod theft;
 mod upgrade;

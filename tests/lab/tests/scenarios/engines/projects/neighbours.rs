@@ -95,6 +95,52 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
 }
 
 #[test]
+fn client_that_starts_before_its_db_gets_no_other_project_s() {
+    let engines = two_hosts("project-unstarted");
+    let (lab, h1, h2) = (&engines.scene.lab, &engines.scene.h1, &engines.scene.h2);
+    Project::new(h1, "blog", &file("blog", 5432, ""))
+        .run("weft compose up -d db")
+        .ok();
+    let shop = Project::new(h2, "shop", &file("shop", 5433, ""));
+    shop.run("weft compose up -d web").ok();
+    let is_explained = || {
+        h2.weft(&words("why shop/web db:80 --json"))
+            .stdout
+            .contains("project-name-absent")
+    };
+    lab.wait("why advises no rule for the other db", 20, is_explained);
+
+    // This file has no db, so the rule is meant for another project's.
+    h1.weft(&words("policy allow web db:80")).ok();
+    let stats = Project::new(
+        h2,
+        "stats",
+        "services: { web: { image: server, command: web } }",
+    );
+    stats.run("weft compose up -d").ok();
+    lab.wait("the rule keeps its meaning", 20, || {
+        stats.finds("web", "db") == "blog-db" && shop.finds("web", "db.weft.internal") == "blog-db"
+    });
+    assert_eq!(shop.finds("web", "db"), "");
+
+    // Plain Compose names the dependency in a label.
+    let dependent = file("plain", 5434, SHARED).replace("plain-web", "plain-web, depends_on: [db]");
+    let plain = Project::new(h2, "plain", &dependent);
+    plain
+        .run("docker compose create; docker rm plain-db-1; docker start plain-web-1")
+        .ok();
+    lab.wait("the rule applies", 20, || {
+        plain.finds("web", "db.weft.internal") == "blog-db"
+    });
+    assert_eq!(plain.finds("web", "db"), "");
+
+    shop.run("weft compose up -d db").ok();
+    lab.wait("shop has its own", 20, || {
+        shop.finds("web", "db") == "shop-db"
+    });
+}
+
+#[test]
 fn stack_on_a_bridge_keeps_its_port() {
     let engines = two_hosts("project-bridged");
     let scene = &engines.scene;

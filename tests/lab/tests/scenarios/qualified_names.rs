@@ -1,0 +1,136 @@
+//! `shop/web` in commands, and bare names that several projects have.
+
+use weft_lab::{Container, Host, Lab, hold};
+
+use crate::labels::words;
+use crate::map::{map, project, requests};
+
+fn serve(host: &Host, of: &str, name: &str) -> Container {
+    host.serve_with(
+        &format!("{of}-{name}-1"),
+        &["--name", name, "--label", &project(of)],
+    )
+}
+
+fn reaches(from: &Container, to: &Container) -> bool {
+    from.ask("tcp", &format!("{}:80", to.ip())).is_ok()
+}
+
+#[test]
+fn advice_names_the_project_so_that_a_later_namesake_stays_out() {
+    let lab = Lab::new("qualified-rules");
+    let [h1, h2] = lab.pair();
+    let weft = |line: &str| h1.weft(&words(line));
+    let (web, db) = (serve(&h1, "shop", "web"), serve(&h2, "shop", "db"));
+    weft("policy enforce default").ok();
+
+    let allow = "weft policy allow shop/web shop/db:80";
+    let client = requests(&web, &h1, "db");
+    for line in [
+        "policy suggest default",
+        "why shop/web shop/db:80",
+        "policy explain web db:80",
+    ] {
+        lab.wait(line, 30, || weft(line).stdout.contains(allow));
+    }
+    lab.wait("the map has the rule", 30, || {
+        map(&h1)["arrows"][0]["allow"][0] == allow
+    });
+    drop(client);
+
+    weft("policy allow web db:80").ok();
+    assert!(!weft("policy suggest default").ok().contains(allow));
+    weft("policy rm web db:80").ok();
+    h1.paste(allow).ok();
+
+    let (other_web, other_db) = (serve(&h1, "blog", "web"), serve(&h1, "blog", "db"));
+    lab.wait("the rule works", 20, || reaches(&web, &db));
+    assert!(!reaches(&other_web, &db) && !reaches(&web, &other_db));
+    weft("why shop/web shop/db:80").ok();
+    weft("why blog/web shop/db:80").fails_with(1);
+    assert!(weft("why shop/wbe db:80").stdout.contains("shop/web"));
+
+    let _open = hold(&h1, [&web, &db], 1, 20);
+    for command in ["flows", "top --count 1 --every 100ms"] {
+        assert!(
+            weft(&format!("{command} shop/db"))
+                .ok()
+                .contains("shop-web-1")
+        );
+        assert!(
+            !weft(&format!("{command} blog/web"))
+                .ok()
+                .contains("shop-web-1")
+        );
+    }
+
+    let cache = h2.serve_with("cache", &["--allow-from", "blog/web:80"]);
+    lab.wait("the declaration works", 20, || reaches(&other_web, &cache));
+    assert!(!reaches(&web, &cache));
+    assert_eq!(weft("stop blog/web").ok(), "stopped blog-web-1");
+}
+
+#[test]
+fn bare_name_covers_all_projects_with_a_note() {
+    let lab = Lab::new("qualified-notes");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let weft = |line: &str| host.weft(&words(line));
+    let [shop, blog] = ["shop", "blog"].map(|of| serve(&host, of, "web"));
+    let db = serve(&host, "shop", "db");
+    let notes = || {
+        let notes = weft("doctor --json").json()["notes"].to_string();
+        notes.matches("name-spans-projects").count()
+    };
+
+    let note = "web means containers of the projects blog, shop";
+    weft("policy enforce default").ok();
+    for line in [
+        "policy allow web db:80",
+        "policy explain web db:80",
+        "why web db:80",
+        "service create web --publish 8080:80",
+        "doctor",
+    ] {
+        let output = weft(line);
+        assert!(
+            output.is_ok() && output.to_string().contains(note),
+            "{output}"
+        );
+    }
+    assert_eq!(notes(), 2);
+    assert!(reaches(&shop, &db) && reaches(&blog, &db));
+    let backends = || weft("service inspect web --json").json()["backends"].clone();
+    assert_eq!(backends().as_array().unwrap().len(), 2);
+
+    weft("service update web --select shop/web").ok();
+    weft("policy allow shop/web shop/db:80").ok();
+    weft("policy rm web db:80").ok();
+    assert_eq!(notes(), 0);
+
+    weft("service create front --port 80 --select shop/web").ok();
+    weft("why shop/front shop/db:80").ok();
+
+    let file = weft("export").ok();
+    assert!(
+        file.contains("shop/db:80") && !file.contains("com.docker"),
+        "{file}"
+    );
+    weft("service rm web").ok();
+    weft("policy rm shop/web shop/db:80").ok();
+    host.weft_with(&["apply", "-"], file.as_bytes()).ok();
+    assert_eq!(weft("export").ok(), file);
+    assert_eq!(backends(), serde_json::json!([shop.ip()]));
+
+    for (line, why) in [
+        ("service create shop/web --port 80", "--select shop/web"),
+        ("service update web --select shop/", "such as shop/web"),
+        (
+            "service update web --select shop/web --select blog/web",
+            "a common label",
+        ),
+    ] {
+        let output = weft(line);
+        assert!(!output.is_ok() && output.stderr.contains(why), "{output}");
+    }
+}
