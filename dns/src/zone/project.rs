@@ -17,7 +17,7 @@ pub struct Project {
     pub name: String,
     /// Names that the project has had since the container started.
     pub names: BTreeSet<String>,
-    /// Names in its file, besides the services that `weft compose` has announced.
+    /// Names of the enabled services in its file, even if they have no container.
     pub in_file: BTreeSet<String>,
     /// The container's aliases for other services.
     pub links: BTreeMap<String, String>,

@@ -28,7 +28,7 @@ impl Zone {
             return false;
         }
 
-        let is_in_file = |labels: &[&str]| self.is_in_file(project, &query_name(&labels.join(".")));
+        let is_in_file = |labels: &[&str]| project.in_file.contains(&query_name(&labels.join(".")));
         let is_joined =
             |labels: &[&str]| networks.iter().any(|own| is_called(own, &labels.join(".")));
         match labels {
@@ -39,18 +39,6 @@ impl Zone {
                 (1..labels.len()).any(|dot| is_in_file(&labels[..dot]) && is_joined(&labels[dot..]))
             }
         }
-    }
-
-    fn is_in_file(&self, project: &Project, name: &str) -> bool {
-        let files = self.view.files.iter();
-        let files = files.filter(|(_, file)| file.project == project.name);
-
-        // Another host's file may be older than the one that has started the client.
-        let has_own = files.clone().any(|(node, _)| *node == self.view.me);
-        let mut services = files
-            .filter(|(node, _)| !has_own || *node == self.view.me)
-            .flat_map(|(_, file)| &file.services);
-        project.in_file.contains(name) || services.any(|service| query_name(&service.name) == name)
     }
 
     fn serves_other(&self, project: &Project, service: &Service) -> bool {

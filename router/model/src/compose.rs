@@ -32,6 +32,9 @@ pub struct HeldProject {
     pub local_ports: BTreeMap<String, BTreeSet<Span>>,
     /// Directories of the host in which containers have stored data, by service.
     pub data: BTreeMap<String, BTreeSet<String>>,
+    /// Names and aliases of the services that the last command's files and profiles enable.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub names: BTreeSet<String>,
     /// The project is back on bridges, except for networks that other containers use too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_released: bool,

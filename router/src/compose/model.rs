@@ -62,6 +62,9 @@ pub(super) struct Pool {
 #[serde(default)]
 pub(super) struct Service {
     pub(super) profiles: Vec<String>,
+    /// Neither a flag nor the environment enables any of its profiles.
+    #[serde(skip)]
+    pub(super) is_disabled: bool,
     pub(super) depends_on: BTreeMap<String, Dependency>,
     pub(super) networks: BTreeMap<String, Option<Attachment>>,
     pub(super) ports: Vec<Port>,
@@ -224,7 +227,7 @@ impl Model {
     }
 
     /// Removes optional dependencies on services of disabled profiles, as Compose does. A service
-    /// that the command names enables its profiles.
+    /// that the command names enables its profiles. Also sets [`Service::is_disabled`].
     pub(super) fn drop_disabled_dependencies(&mut self, enabled: &[String], named: &[String]) {
         let named = named.iter().filter_map(|name| self.services.get(name));
         let profiles: BTreeSet<&String> = named.flat_map(|service| &service.profiles).collect();
@@ -233,7 +236,8 @@ impl Model {
         });
         let active: BTreeSet<String> = active.map(|(name, _)| name.clone()).collect();
 
-        for service in self.services.values_mut() {
+        for (name, service) in &mut self.services {
+            service.is_disabled = !enabled.contains(name);
             service
                 .depends_on
                 .retain(|name, dependency| dependency.required || active.contains(name));

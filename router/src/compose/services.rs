@@ -29,6 +29,7 @@ pub(super) fn examine(
 ) -> (HeldProject, Findings) {
     let mut project = HeldProject {
         name: model.name.clone(),
+        names: enabled_names(model, services),
         ..HeldProject::default()
     };
     let mut findings = Findings::default();
@@ -86,6 +87,27 @@ pub(super) fn examine(
         project.local_ports.insert(name.clone(), local.collect());
     }
     (project, findings)
+}
+
+/// Returns the names of the services that are meant to run. Another project may replace the others.
+fn enabled_names(model: &Model, requested: &[&String]) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    for (name, service) in &model.services {
+        let source = &service.source;
+        let has_no_replicas = source["scale"] == 0 || source["deploy"]["replicas"] == 0;
+        if has_no_replicas || (service.is_disabled && !requested.contains(&name)) {
+            continue;
+        }
+
+        let networks = service.networks.keys();
+        let aliases = networks.filter_map(|key| source["networks"][key]["aliases"].as_array());
+        let others = aliases
+            .flatten()
+            .chain([&source["container_name"], &source["hostname"]]);
+        names.extend(others.filter_map(Value::as_str).map(str::to_owned));
+        names.insert(name.clone());
+    }
+    names
 }
 
 /// Returns the services by their aliases.

@@ -38,8 +38,8 @@ pub(crate) struct ProjectNames {
     restored: BTreeMap<String, Remembered>,
     /// The aliases of `links` by project and service.
     links: BTreeMap<(String, String), BTreeMap<String, String>>,
-    /// Names of the held projects.
-    held: BTreeSet<String>,
+    /// The held projects, each with the names in its file.
+    held: BTreeMap<String, BTreeSet<String>>,
     /// The names that held projects have for the cluster's networks.
     pub(crate) networks: BTreeMap<NetworkName, String>,
 }
@@ -63,7 +63,7 @@ impl ProjectNames {
                 let is_own = project.links.contains_key(&alias)
                     || project.names.contains(&alias)
                     || alias == query_name(target);
-                is_own && self.held.contains(&project.name)
+                is_own && self.held.contains_key(&project.name)
             })
     }
 
@@ -88,7 +88,8 @@ impl ProjectNames {
         self.networks.clear();
         self.held.clear();
         for project in held {
-            self.held.insert(project.name.clone());
+            let names = project.names.iter().map(|name| query_name(name));
+            self.held.insert(project.name.clone(), names.collect());
             let networks = project.networks.iter();
             self.networks
                 .extend(networks.map(|held| (held.cluster_name(), held.name.clone())));
@@ -144,12 +145,13 @@ impl ProjectNames {
                 }
             }
 
+            let mut in_file = self.held.get(project).cloned().unwrap_or_default();
             // Plain Compose reveals no more of its file.
-            let dependencies = member.dependencies().map(|(name, _)| query_name(name));
+            in_file.extend(member.dependencies().map(|(name, _)| query_name(name)));
             let project = Arc::new(Project {
                 name: project.to_owned(),
                 names,
-                in_file: dependencies.collect(),
+                in_file,
                 links,
                 local: local.clone(),
             });

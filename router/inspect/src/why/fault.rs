@@ -337,9 +337,15 @@ impl Remedy for Fault {
                 };
                 Some(meant.unwrap_or(command))
             }
-            Fault::ProjectNameAbsent { .. } => {
-                Some("in the project's directory: weft compose ps".to_owned())
-            }
+            Fault::ProjectNameAbsent { name, .. } => Some(format!(
+                "for another project's container, connect to {}.weft.internal; otherwise, in the \
+                 project's directory: weft compose ps",
+                if name.contains('.') {
+                    "NAME"
+                } else {
+                    name.as_str()
+                }
+            )),
             Fault::StaleRecord { name, address } => Some(format!(
                 "if no container will get {address} again: weft dns rm {name} {address}"
             )),

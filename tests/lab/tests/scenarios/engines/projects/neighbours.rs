@@ -60,7 +60,10 @@ fn names_and_ports_of_a_stopped_project_lead_nowhere() {
         });
         assert_eq!([stage.finds("web", "db"), port()], ["", ""], "{command}");
         let stopped = why(&h2, "db:80");
-        assert!(stopped.stdout.contains("project-name-absent"), "{stopped}");
+        assert!(
+            stopped.stdout.contains("connect to db.weft.internal"),
+            "{stopped}"
+        );
     }
     h2.weft(&["restart"]).ok();
     assert_eq!([stage.finds("web", "db"), port()], ["", ""]);
@@ -122,6 +125,31 @@ fn client_that_starts_before_its_db_gets_no_other_project_s() {
         stats.finds("web", "db") == "blog-db" && shop.finds("web", "db.weft.internal") == "blog-db"
     });
     assert_eq!(shop.finds("web", "db"), "");
+
+    for (service, expected) in [
+        ("db: { profiles: [dev]", "blog-db"),
+        ("sql: { hostname: db", ""),
+        ("db: { deploy: { replicas: 0 }", "blog-db"),
+        ("sql: { container_name: db", ""),
+        ("sql: { networks: { default: { aliases: [db] } }", ""),
+    ] {
+        let web = "web: { image: server, command: web }";
+        let file = format!("services: {{ {web}, {service}, image: server }} }}");
+        stats
+            .run(&format!(
+                "echo '{file}' > other.yaml; weft compose -f other.yaml up -d web"
+            ))
+            .ok();
+        lab.wait(service, 20, || stats.finds("web", "db") == expected);
+    }
+
+    let job = Project::new(h2, "job", &file("job", 5435, ""));
+    job.run("weft compose run -d --use-aliases --name job-web-1 web")
+        .ok();
+    lab.wait("the rule applies to the job", 20, || {
+        job.finds("web", "db.weft.internal") == "blog-db"
+    });
+    assert_eq!(job.finds("web", "db"), "");
 
     // Plain Compose names the dependency in a label.
     let dependent = file("plain", 5434, SHARED).replace("plain-web", "plain-web, depends_on: [db]");
