@@ -88,7 +88,7 @@ pub(crate) struct ServiceArgs {
         requires = "publish"
     )]
     pub(crate) publish_from: Vec<IpNet>,
-    /// Use the endpoints with this label, or this name in a Compose project (may be repeated)
+    /// Use the endpoints with this label, or this service of a Compose file (may be repeated)
     #[arg(long = "select", value_name = "K=V|PROJECT/NAME", value_parser = parse_select)]
     pub(crate) select: Vec<Labels>,
     #[command(flatten)]

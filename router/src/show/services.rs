@@ -154,7 +154,7 @@ pub(crate) fn service(row: &ServiceRow) -> String {
         format!("endpoints named {}", row.spec.name)
     } else if QualifiedName::in_labels(&row.spec.selector).is_some() {
         format!(
-            "endpoints named {}",
+            "containers of the Compose service {}",
             row.spec.selector_words().join(", with ")
         )
     } else {

@@ -31,11 +31,6 @@ pub enum PolicyWarning {
     },
     /// These hosts can't read a container's declaration, because it has a name such as `shop/web`.
     DeclarationIgnored { container: Label, on: Vec<NodeName> },
-    /// These hosts miss backends of a service that selects a name such as `shop/web`.
-    SelectIgnored {
-        service: ServiceName,
-        on: Vec<NodeName>,
-    },
     /// A stored rule can never match.
     RuleUseless {
         rule: String,
@@ -120,19 +115,7 @@ fn ignored_qualified_names(view: &View) -> Vec<PolicyWarning> {
         container: e.called(),
         on: on.clone(),
     });
-
-    let by_alias = view.services.iter().filter(|service| {
-        let name = QualifiedName::in_labels(&service.spec.selector);
-        name.is_some_and(|name| !view.selected(service).iter().all(|e| name.is_service_of(e)))
-    });
-    let services = by_alias.map(|service| PolicyWarning::SelectIgnored {
-        service: service.spec.name.clone(),
-        on: on.clone(),
-    });
-    declarations
-        .take(MAX_LISTED)
-        .chain(services.take(MAX_LISTED))
-        .collect()
+    declarations.take(MAX_LISTED).collect()
 }
 
 fn hosts_lacking(view: &View, ability: Abilities) -> Vec<NodeName> {
@@ -194,12 +177,6 @@ impl fmt::Display for PolicyWarning {
                 f,
                 "weft on {} ignores weft.allow-from of {container}, because it names a project; \
                  upgrade weft there, or add a rule instead",
-                list(on)
-            ),
-            Self::SelectIgnored { service, on } => write!(
-                f,
-                "weft on {} misses backends of service {service}; upgrade weft there, or give \
-                 --select the exact name of a service in the Compose file",
                 list(on)
             ),
             Self::RuleUseless { rule, why, remove } => {

@@ -52,8 +52,7 @@ impl Abilities {
     pub const HOMES: Abilities = Abilities(32768);
     /// Reports the traffic of its containers for the map.
     pub const MAP: Abilities = Abilities(65536);
-    /// Reads `shop/web` in the label `weft.allow-from`, and finds the backends of a service with
-    /// such a selector by any of their names.
+    /// Reads `shop/web` in the label `weft.allow-from`.
     pub const QUALIFIED_NAMES: Abilities = Abilities(1 << 20);
     /// All abilities of this version.
     pub const OURS: Abilities = Abilities(

@@ -44,12 +44,9 @@ impl QualifiedName {
 
     /// Whether the name is exactly that of the container's service in the Compose file.
     pub fn is_service_of(&self, endpoint: &Endpoint) -> bool {
-        let labels = &endpoint.labels;
-        labels.get(SERVICE_TAG_LABEL) == Some(&service_tag(&self.project, &self.name))
-            || self
-                .labels()
-                .iter()
-                .all(|(key, value)| labels.get(key) == Some(value))
+        endpoint.project() == Some(&self.project)
+            && endpoint.labels.get(SERVICE_TAG_LABEL)
+                == Some(&service_tag(&self.project, &self.name))
     }
 
     /// Returns the stored form for a rule.

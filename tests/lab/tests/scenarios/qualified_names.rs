@@ -5,10 +5,17 @@ use weft_lab::{Container, Host, Lab, hold};
 use crate::labels::words;
 use crate::map::{map, project, requests};
 
+const SERVICE: &str = "com.docker.compose.service";
+const ONE_OFF: &str = "com.docker.compose.oneoff";
+
 fn serve(host: &Host, of: &str, name: &str) -> Container {
+    let labels = format!(
+        "--label {} --label {SERVICE}={name} --label {ONE_OFF}=False",
+        project(of)
+    );
     host.serve_with(
         &format!("{of}-{name}-1"),
-        &["--name", name, "--label", &project(of)],
+        &words(&format!("--name {name} {labels}")),
     )
 }
 
@@ -109,13 +116,16 @@ fn bare_name_covers_all_projects_with_a_note() {
     assert_eq!(notes(), 0);
 
     weft("service create front --port 80 --select shop/web").ok();
-    weft("why shop/front shop/db:80").ok();
+    lab.wait("front has its backend", 20, || {
+        weft("why shop/front shop/db:80").is_ok()
+    });
 
     let file = weft("export").ok();
     assert!(
         file.contains("shop/db:80") && !file.contains("com.docker"),
         "{file}"
     );
+    let _alias = host.serve_with("alias", &["--name", "web", "--label", &project("shop")]);
     weft("service rm web").ok();
     weft("policy rm shop/web shop/db:80").ok();
     host.weft_with(&["apply", "-"], file.as_bytes()).ok();

@@ -51,11 +51,8 @@ fn names_of_projects_are_enforced_by_0_6_0_and_survive_going_back() {
         }
     };
     is_enforced();
-    assert!(!weft("status").contains("misses backends"));
 
-    // These two have no form for 0.6.0.
-    weft("service create alias --port 80 --select shop/shop-web-1");
-    warns(&lab, new, "misses backends of service alias");
+    // A declaration has no form for 0.6.0.
     let _cache = new.serve_with("cache", &["--allow-from", "shop/web"]);
     warns(&lab, new, "ignores weft.allow-from of cache");
 
@@ -72,6 +69,11 @@ fn names_of_projects_are_enforced_by_0_6_0_and_survive_going_back() {
     // Both versions give the rule the same key.
     weft("policy rm web,com.docker.compose.project=shop my-db,com.docker.compose.project=shop:80");
     lab.wait("the rule is gone", 20, || {
-        shop.finds("web", "my_db").is_empty()
+        shop.finds("web", "my_db").is_empty() && shop.finds("gateway", "web") == "shop-web"
     });
+    let rules = old.weft(&words("policy export")).ok();
+    assert!(
+        rules.contains("gateway") && !rules.contains("my-db"),
+        "{rules}"
+    );
 }
