@@ -6,8 +6,8 @@ use crate::admissions::declared_clients;
 use crate::objects::{
     ALLOW_FROM_LABEL, CHECK_LABEL, Check, CheckError, Details, Endpoint, FULL_NAMES_LABEL,
     LOCAL_PORTS_LABEL, Labels, MAX_WEIGHT, POD_LABEL, PORTS_LABEL, PUBLISH_LABEL, PortError,
-    REPLICATED_LABEL, RuleError, SERVICE_LABEL, Selector, WEFT_PREFIX, WEIGHT_LABEL, common_labels,
-    is_declared, read_allow_from, read_declared_ports,
+    QualifiedName, REPLICATED_LABEL, RuleError, SERVICE_LABEL, Selector, WEFT_PREFIX, WEIGHT_LABEL,
+    common_labels, is_declared, read_allow_from, read_declared_ports,
 };
 use crate::view::View;
 use crate::{Label, NameError, ServiceName};
@@ -61,17 +61,29 @@ enum NoEffect {
     Unknown,
 }
 
-/// The labels that services, rules and `weft.allow-from` select: the values of each key.
+/// The labels that services, rules and `weft.allow-from` select.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Selected(BTreeMap<String, BTreeSet<String>>);
+pub struct Selected {
+    /// The values of each key.
+    values: BTreeMap<String, BTreeSet<String>>,
+    /// Stored forms of names such as `shop/web`. Their labels count only together, because most
+    /// containers of other projects have some of them.
+    names: BTreeSet<Labels>,
+}
 
 impl Selected {
     pub fn of(view: &View) -> Self {
         let mut selected = Self::default();
         for service in &view.services {
+            let name = QualifiedName::in_labels(&service.spec.selector);
             for (key, value) in &service.spec.selector {
-                selected.add(key, value);
+                if name.is_none() || !QualifiedName::has_label(key) {
+                    selected.add(key, value);
+                }
             }
+            selected
+                .names
+                .extend(name.as_ref().map(QualifiedName::labels));
         }
 
         for rule in &view.rules {
@@ -104,7 +116,7 @@ impl Selected {
 
     fn add(&mut self, key: &str, value: &str) {
         if !self.has(key, value) {
-            self.0
+            self.values
                 .entry(key.to_owned())
                 .or_default()
                 .insert(value.to_owned());
@@ -112,14 +124,24 @@ impl Selected {
     }
 
     fn has(&self, key: &str, value: &str) -> bool {
-        self.0.get(key).is_some_and(|values| values.contains(value))
+        self.values
+            .get(key)
+            .is_some_and(|values| values.contains(value))
     }
 
     /// Returns the keys of the labels whose key and value are selected. Another value of the same
     /// key may be a secret.
     pub fn keys(&self, labels: &Labels) -> BTreeSet<String> {
         let selected = labels.iter().filter(|(key, value)| self.has(key, value));
-        selected.map(|(key, _)| key.clone()).collect()
+        let is_own = |name: &&Labels| {
+            name.iter()
+                .all(|(key, value)| labels.get(key) == Some(value))
+        };
+        let of_names = self.names.iter().filter(is_own).flatten();
+        selected
+            .chain(of_names)
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 }
 

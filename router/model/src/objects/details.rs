@@ -160,9 +160,12 @@ impl Details {
         };
 
         let common = common_labels().filter_map(|key| self.labels.get_key_value(key));
-        let selected = self
+        let mut selected: Vec<_> = self
             .user_labels()
-            .filter(|(key, _)| selected.contains(*key));
+            .filter(|(key, _)| selected.contains(*key))
+            .collect();
+        // For a service that selects `shop/web`, only older hosts need this label.
+        selected.sort_by_key(|(key, _)| *key == super::ONE_OFF_LABEL);
         for (key, value) in common.chain(selected) {
             record.add_within(max, key, value);
         }

@@ -144,3 +144,19 @@ fn bare_name_covers_all_projects_with_a_note() {
         assert!(!output.is_ok() && output.stderr.contains(why), "{output}");
     }
 }
+
+#[test]
+fn selected_name_adds_labels_only_to_its_own_containers() {
+    let lab = Lab::new("qualified-labels");
+    let [h1, h2] = lab.pair();
+    h1.weft(&words("service create front --port 80 --select shop/web"))
+        .ok();
+    let _all =
+        [("blog", "web"), ("shop", "db"), ("shop", "web")].map(|(of, name)| serve(&h1, of, name));
+
+    let records = || h2.weft(&words("ps --json")).ok();
+    lab.wait("h2 has the records", 20, || {
+        records().contains("shop-web-1")
+    });
+    assert_eq!(records().matches(ONE_OFF).count(), 1, "{}", records());
+}
