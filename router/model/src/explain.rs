@@ -5,13 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use crate::admissions::declared_clients;
-use crate::objects::{DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span};
+use crate::objects::{
+    DETAILS_LABEL, Domain, Endpoint, Explanation, Rule, Selector, Servers, Span, query_name,
+};
 use crate::outside::{Outside, has_rule_for_name, may_look_up_all, named_addresses};
 use crate::reach::{
     Closed, Open, Reach, Traffic, closed_by, is_never_routed, reach_with, to_container,
 };
 use crate::routing::Routing;
-use crate::rule_advice::{Objection, allowing, in_common_project, objection, selector_of};
+use crate::rule_advice::{
+    Objection, allowing, in_common_project, objection, selector_of, within_project,
+};
 use crate::shared_names::SharedName;
 use crate::view::View;
 
@@ -147,6 +151,11 @@ pub fn explain(view: &View, facts: &Facts, question: &Rule) -> Result<Explanatio
     let is_by_name = server_name(question).is_some_and(|name| view.service(name).is_none());
     let checks = clients.iter().flat_map(|&from| {
         let mut servers = servers.clone();
+        let project = own_project(view, from, &question.to.at);
+        let is_own = |to: &&Endpoint| project.is_some() && to.project() == project;
+        if servers.iter().any(is_own) {
+            servers.retain(is_own);
+        }
         if is_by_name {
             prefer_own_networks(view, facts, from, &mut servers);
         }
@@ -204,6 +213,30 @@ fn server_name(question: &Rule) -> Option<&str> {
         [Selector::Name(name), other] if other.project().is_some() => Some(name.as_str()),
         _ => None,
     }
+}
+
+/// Returns the client's Compose project if the destination is one of that project's bare names.
+fn own_project<'a>(view: &View, client: &'a Endpoint, to: &Selector) -> Option<&'a str> {
+    let (Selector::Name(name), Some(project)) = (to, client.project()) else {
+        return None;
+    };
+    let name = name.as_str();
+
+    let files = view
+        .files
+        .iter()
+        .filter(|(_, file)| file.project == project);
+    let mut defined = files.flat_map(|(_, file)| &file.services);
+    let parts = view
+        .projects
+        .iter()
+        .filter(|(_, part)| part.project == project);
+    let mut created = parts.flat_map(|(_, part)| &part.services);
+    let mut running = view.containers_of(to).into_iter();
+    let is_own = running.any(|e| e.project() == Some(project) && e.has_name(name))
+        || created.any(|service| query_name(&service.name) == name)
+        || defined.any(|service| query_name(&service.name) == name);
+    is_own.then_some(project)
 }
 
 /// Returns the reason why the attempt is allowed, or the endpoint that is refused.
@@ -282,6 +315,22 @@ fn refused(
     if !view.selects(&rule.from, from) {
         rule.from = selector_of(view, from);
     }
+    let server = view
+        .overlay_ip(attempt.to)
+        .and_then(|ip| view.endpoint_at(ip));
+    let mut note = None;
+    if let Some(found) = server.and_then(Endpoint::project)
+        && let Some(own) = own_project(view, from, &question.to.at)
+    {
+        let name = &question.to.at;
+        note = (found != own).then(|| {
+            format!("{own}/{name} does not run; for another project's, write: PROJECT/{name}")
+        });
+        rule.to.at = within_project(view, rule.to.at, Some(own));
+        if matches!(rule.from, Selector::Name(_)) {
+            rule.from = within_project(view, rule.from, Some(own));
+        }
+    }
     rule.from = in_common_project(view, rule.from);
     rule.to.at = in_common_project(view, rule.to.at);
     let is_overlay_address =
@@ -302,15 +351,16 @@ fn refused(
         ANY_PUBLIC => question.to.at.to_string(),
         to => to.to_string(),
     };
+    let first = format!(
+        "the first refusal is from {} ({}) to {to}{port}",
+        from.called(),
+        from.ip
+    );
     Explanation {
         allowed: false,
         text: closed.describe(view),
         repair,
-        notes: vec![format!(
-            "the first refusal is from {} ({}) to {to}{port}",
-            from.called(),
-            from.ip
-        )],
+        notes: [first].into_iter().chain(note).collect(),
     }
 }
 

@@ -334,13 +334,13 @@ pub(crate) fn in_common_project(view: &View, selector: Selector) -> Selector {
     within_project(view, selector, project)
 }
 
-fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str> {
+pub(crate) fn common_project<'a>(containers: &[&'a Endpoint]) -> Option<&'a str> {
     let first = containers.first()?.project();
     first.filter(|_| containers.iter().all(|one| one.project() == first))
 }
 
 /// Adds the Compose project as a condition, because another project may get the same name later.
-fn within_project(view: &View, selector: Selector, project: Option<&str>) -> Selector {
+pub(crate) fn within_project(view: &View, selector: Selector, project: Option<&str>) -> Selector {
     let Some(project) = project else {
         return selector;
     };

@@ -54,6 +54,9 @@ fn advice_names_the_project_so_that_a_later_namesake_stays_out() {
     lab.wait("the rule works", 20, || reaches(&web, &db));
     assert!(!reaches(&other_web, &db) && !reaches(&web, &other_db));
     weft("why shop/web shop/db:80").ok();
+    weft("policy explain shop/web db:80").ok();
+    let refusal = weft("policy explain web db:80").stdout;
+    assert!(refusal.contains("allow blog/web blog/db:80"), "{refusal}");
     weft("why blog/web shop/db:80").fails_with(1);
     assert!(weft("why shop/wbe db:80").stdout.contains("shop/web"));
 

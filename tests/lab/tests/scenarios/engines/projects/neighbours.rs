@@ -112,6 +112,10 @@ fn client_that_starts_before_its_db_gets_no_other_project_s() {
             .contains("project-name-absent")
     };
     lab.wait("why advises no rule for the other db", 20, is_explained);
+    lab.wait("explain advises none either", 20, || {
+        let output = h2.weft(&words("policy explain shop/web db:80"));
+        output.stdout.contains("allow shop/web shop/db:80")
+    });
 
     // This file has no db, so the rule is meant for another project's.
     h1.weft(&words("policy allow web db:80")).ok();
