@@ -41,6 +41,7 @@ pub mod rule_advice;
 mod secret;
 pub mod shared_names;
 pub mod sorted_diff;
+pub mod suggestions;
 pub mod tap;
 mod time;
 mod token_bucket;

@@ -15,6 +15,7 @@ use weft_model::objects::{
     PolicyChanges, PolicyMode, PolicyView, Rule, RuleRow, Selector, Suggestions, UnmatchedRow,
 };
 use weft_model::rule_advice::{is_in_cluster, notes, objection};
+use weft_model::suggestions::{qualify, superseded_by};
 use weft_model::view::View;
 use weft_model::{ErrorKind, NodeId};
 
@@ -129,8 +130,10 @@ impl Policy {
         );
 
         let recorded = self.kernel.status().recorded;
-        let mut rules: BTreeMap<Rule, UnmatchedRow> = (*recorded.rows).clone();
-        for row in answers.by.into_values().flatten() {
+        let mut rules: BTreeMap<Rule, UnmatchedRow> = BTreeMap::new();
+        let own = recorded.rows.values().cloned();
+        for mut row in own.chain(answers.by.into_values().flatten()) {
+            qualify(&view, &mut row);
             match rules.entry(row.rule.clone()) {
                 Entry::Vacant(entry) => {
                     entry.insert(row);
@@ -138,13 +141,24 @@ impl Policy {
                 Entry::Occupied(mut entry) => {
                     let known = entry.get_mut();
                     known.connections += row.connections;
+                    known.networks.extend(row.networks);
                     known.refused &= row.refused;
                     known.last = known.last.max(row.last);
                 }
             }
         }
 
-        rules.retain(|rule, _| !view.rules.iter().any(|known| includes(known, rule)));
+        let superseded = |rule: &Rule| superseded_by(&view, rule);
+        let by_rows: BTreeSet<Rule> = rules.keys().flat_map(superseded).collect();
+        let by_rules: Vec<Rule> = view.rules.iter().flat_map(superseded).collect();
+        rules.retain(|rule, _| {
+            let has_same_ends = |bare: &&Rule| bare.from == rule.from && bare.to.at == rule.to.at;
+            let mut known = view
+                .rules
+                .iter()
+                .chain(by_rules.iter().filter(has_same_ends));
+            !by_rows.contains(rule) && !known.any(|known| includes(known, rule))
+        });
         Ok(Suggestions {
             rules: rules.into_values().collect(),
             silent: answers.silent,

@@ -163,3 +163,39 @@ fn selected_name_adds_labels_only_to_its_own_containers() {
     });
     assert_eq!(records().matches(ONE_OFF).count(), 1, "{}", records());
 }
+
+#[test]
+fn recorded_bare_names_are_suggested_with_their_project() {
+    let lab = Lab::new("qualified-history");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&[]);
+    let weft = |line: &str| host.weft(&words(line)).ok();
+    let suggests = |rule: &str| weft("policy suggest default").contains(rule);
+    weft("policy watch default");
+
+    // Containers without a project leave the same row as 0.6.0.
+    let [web, db] = ["web", "db"].map(|name| host.serve_with(name, &[]));
+    lab.wait("the row exists", 20, || {
+        reaches(&web, &db) && suggests("allow web db:80")
+    });
+    let _shop = ["web", "db"].map(|name| serve(&host, "shop", name));
+    weft("policy allow shop/web shop/db:80");
+    assert!(suggests("allow web db:80"));
+
+    weft("policy rm shop/web shop/db:80");
+    for plain in [&web, &db] {
+        weft(&format!("stop {}", plain.ip()));
+    }
+    lab.wait("the row names the project", 20, || {
+        suggests("allow shop/web shop/db:80")
+    });
+
+    let [web, db] = ["web", "db"].map(|name| serve(&host, "blog", name));
+    weft("policy allow shop/web shop/db:80");
+    assert!(!suggests("allow web db:80"));
+    lab.wait("blog gets its own rule", 20, || {
+        reaches(&web, &db) && suggests("allow blog/web blog/db:80")
+    });
+    weft("policy rm shop/web shop/db:80");
+    assert!(!suggests("allow web db:80"));
+}
