@@ -36,6 +36,19 @@ pub fn superseded_by(view: &View, rule: &Rule) -> Vec<Rule> {
     rules
 }
 
+/// Returns the rule as 0.6.0 would record it now, if that differs.
+pub fn shortened(view: &View, rule: &Rule) -> Option<Rule> {
+    let mut short = rule.clone();
+    for end in [&mut short.from, &mut short.to.at] {
+        let is_unique =
+            |bare: &&Selector| common_project(&view.containers_of(bare)) == end.project();
+        if let Some(bare) = without_project(end).filter(is_unique).cloned() {
+            *end = bare;
+        }
+    }
+    (short != *rule).then_some(short)
+}
+
 /// Whether it selects a container without a project, or a service of several projects.
 fn needs_bare_name(view: &View, bare: &Selector) -> bool {
     let name = bare.to_string();

@@ -454,9 +454,11 @@ fn of_policy(registry: &mut Registry, rows: &UnmatchedRows) {
     let name = "unruled_connections";
     let counted = counters(registry, name, "Connections that no policy rule allows");
     for row in rows.values() {
+        let rule = row.counted_as.as_ref().unwrap_or(&row.rule).clone();
+        // The stored form, which never changes.
         let labels = vec![
-            ("from", row.rule.from.to_string()),
-            ("to", row.rule.to.to_string()),
+            ("from", String::from(rule.from)),
+            ("to", String::from(rule.to)),
         ];
         counted.get_or_create(&labels).inc_by(row.connections);
     }

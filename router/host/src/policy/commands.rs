@@ -134,6 +134,7 @@ impl Policy {
         let own = recorded.rows.values().cloned();
         for mut row in own.chain(answers.by.into_values().flatten()) {
             qualify(&view, &mut row);
+            row.counted_as = None;
             match rules.entry(row.rule.clone()) {
                 Entry::Vacant(entry) => {
                     entry.insert(row);

@@ -10,6 +10,7 @@ use weft_model::objects::{Endpoint, Rule, Selector, Servers, Span, UnmatchedRow}
 use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::reach::Traffic;
 use weft_model::rule_advice::{allowing, selector_of};
+use weft_model::suggestions::shortened;
 use weft_model::view::View;
 use weft_model::{NetworkName, Proto};
 
@@ -172,7 +173,7 @@ impl UnmatchedTraffic {
                     ports: None,
                 },
             };
-            Some((row(rule, &[client]), queries))
+            Some((row(view, rule, &[client]), queries))
         });
         self.add(rows.collect(), now);
     }
@@ -273,7 +274,7 @@ fn rows(all: &Addresses<'_>, lookups: &Lookups, flow: UnmatchedFlow) -> Vec<Unma
         .into_iter()
         .map(|rule| UnmatchedRow {
             refused,
-            ..row(rule, &ends)
+            ..row(view, rule, &ends)
         })
         .collect()
 }
@@ -304,13 +305,14 @@ fn is_kept_out(view: &View, client: &Endpoint, server: &Endpoint, proto: Proto, 
         .any(|ports| Span::new(ports.proto, ports.target, ports.count).has(proto, port))
 }
 
-fn row(rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
+fn row(view: &View, rule: Rule, ends: &[&Endpoint]) -> UnmatchedRow {
     let is_network = |end: &Selector| {
         end.conditions()
             .iter()
             .any(|one| matches!(one, Selector::Network(_)))
     };
     UnmatchedRow {
+        counted_as: shortened(view, &rule),
         unnamed: is_network(&rule.from) || is_network(&rule.to.at),
         networks: ends.iter().map(|end| end.network.clone()).collect(),
         rule,

@@ -120,6 +120,10 @@ pub struct UnmatchedRow {
     /// A rule that would allow them.
     #[serde(flatten)]
     pub rule: Rule,
+    /// Labels of its metric, if they differ from the rule. They omit a project that was the only
+    /// one with the name when the row began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub counted_as: Option<Rule>,
     /// Networks of both ends.
     pub networks: BTreeSet<NetworkName>,
     pub connections: u64,

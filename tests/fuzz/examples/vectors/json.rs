@@ -170,6 +170,7 @@ fn answers() -> Vec<Json> {
         networks: [label("blue"), label("default")].into(),
         connections: 3,
         last: 1_800_000_000,
+        counted_as: None,
         unnamed: false,
         refused: false,
     });
