@@ -26,7 +26,7 @@ use weft_host::reconcile::thread::Kernel;
 use weft_kernel::{Host, TcpFlow, WeftNetns, tcp_flows, tcp_flows_here};
 use weft_model::flows::{FlowRow, Party};
 use weft_model::host::Tracked;
-use weft_model::objects::QualifiedName;
+use weft_model::objects::Endpoint;
 use weft_model::owner::{Addresses, Owner, Via};
 use weft_model::view::View;
 use weft_model::{Label, Proto, ServiceName};
@@ -305,7 +305,7 @@ fn service_name(all: &Addresses, ip: IpAddr) -> Option<ServiceName> {
 }
 
 fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
-    let qualified_names = qualified_names(&owner);
+    let qualified_names = qualified_names(view, &owner);
     let (name, node) = match owner {
         Owner::Endpoint(endpoint) | Owner::Lan(endpoint) => {
             let node = node_name(view, &endpoint.node);
@@ -323,19 +323,28 @@ fn party(view: &View, ip: IpAddr, owner: Owner) -> Party {
     }
 }
 
-fn qualified_names(owner: &Owner) -> Vec<String> {
+fn names_in_project<'a>(endpoint: &'a Endpoint, service: Option<&'a str>) -> Vec<String> {
+    let names = endpoint.names.iter().map(Label::as_str);
+    let names = names.chain(endpoint.full_names()).chain(service);
+    names
+        .filter_map(|name| Some(format!("{}/{name}", endpoint.project()?)))
+        .collect()
+}
+
+fn qualified_names(view: &View, owner: &Owner) -> Vec<String> {
     match owner {
-        Owner::Endpoint(endpoint) => {
-            let names = endpoint.names.iter().map(Label::as_str);
-            let names = names.chain(endpoint.full_names());
-            names
-                .filter_map(|name| Some(format!("{}/{name}", endpoint.project()?)))
-                .collect()
-        }
-        // The client's host does not know the backend.
+        Owner::Endpoint(endpoint) => names_in_project(endpoint, None),
+        // The client's host does not know the backend, so only names that all backends have count.
         Owner::Service(service) => {
-            let name = QualifiedName::in_labels(&service.spec.selector);
-            name.iter().map(ToString::to_string).collect()
+            let backends = view.selected(service).into_iter();
+            let mut all = backends.map(|e| names_in_project(e, Some(service.spec.name.as_str())));
+            let mut common = all.next().unwrap_or_default();
+            for names in all {
+                common.retain(|name| names.contains(name));
+            }
+            common.sort();
+            common.dedup();
+            common
         }
         Owner::Lan(_) | Owner::NameServer | Owner::Host(_) | Owner::Unknown => Vec::new(),
     }

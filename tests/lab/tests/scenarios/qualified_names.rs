@@ -199,3 +199,21 @@ fn recorded_bare_names_are_suggested_with_their_project() {
     weft("policy rm shop/web shop/db:80");
     assert!(!suggests("allow web db:80"));
 }
+
+#[test]
+fn flows_of_a_name_include_those_through_a_service() {
+    let lab = Lab::new("qualified-flows");
+    let [h1, h2] = lab.pair();
+    let weft = |line: &str| h1.weft(&words(line));
+    let (web, _db) = (serve(&h1, "blog", "web"), serve(&h2, "shop", "db"));
+    weft("service create db --port 80").ok();
+    let service = weft("service inspect db --json").json();
+    let to = format!("{}:80", service["vip"].as_str().unwrap());
+    lab.wait("the service answers", 20, || web.ask("tcp", &to).is_ok());
+
+    let _open = web.spawn_tool(&h1, "hold", &["hold", &to]);
+    for line in ["flows shop/db", "top --count 1 --every 100ms shop/db"] {
+        lab.wait(line, 20, || weft(line).ok().contains("blog-web-1"));
+    }
+    assert!(!weft("flows blog/db").ok().contains("blog-web-1"));
+}
