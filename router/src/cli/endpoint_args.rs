@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use weft_model::objects::{ContainerPorts, Rate, is_plain_label, read_allow_from};
-use weft_model::{Label, NameError, NetworkName};
+use weft_model::{Label, NetworkName};
 
 use super::{JsonFlag, drain};
 
@@ -177,12 +177,13 @@ pub(super) fn parse_pair(text: &str) -> Result<(String, String), LabelError> {
 }
 
 /// An outside target without `--name` has its DNS name with hyphens.
-fn parse_endpoint(text: &str) -> Result<Label, NameError> {
+fn parse_endpoint(text: &str) -> anyhow::Result<Label> {
     // `shop/web` is not the container `shop-web`.
-    if text.trim_start_matches('/').contains('/') {
-        return text.parse();
-    }
-    text.parse().or_else(|_| Label::near(text))
+    anyhow::ensure!(
+        !text.trim_start_matches('/').contains('/'),
+        "name one container instead of PROJECT/NAME; see: weft ps"
+    );
+    Ok(text.parse::<Label>().or_else(|_| Label::near(text))?)
 }
 
 fn parse_client(text: &str) -> Result<String, String> {

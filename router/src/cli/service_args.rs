@@ -260,6 +260,9 @@ fn parse_weight(text: &str) -> Result<(Label, u16), String> {
     let (name, weight) = text
         .split_once('=')
         .ok_or("write it as NAME=N, such as canary=1")?;
+    if name.contains('/') {
+        return Err("name a container without its project, such as shop-web-1=2".to_owned());
+    }
     let name: Label = name.parse().map_err(|error: NameError| error.to_string())?;
     match weight.parse() {
         Ok(weight @ 0..=MAX_WEIGHT) => Ok((name, weight)),

@@ -136,6 +136,11 @@ fn bare_name_covers_all_projects_with_a_note() {
     assert_eq!(backends(), serde_json::json!([shop.ip()]));
 
     for (line, why) in [
+        ("detach shop/web", "name one container"),
+        (
+            "service update web --weight shop/web=2",
+            "without its project",
+        ),
         ("service create shop/web --port 80", "--select shop/web"),
         ("service update web --select shop/", "such as shop/web"),
         (
