@@ -63,6 +63,8 @@ pub(super) struct Status {
     pub(super) host_ip: Option<std::net::Ipv4Addr>,
     pub(super) nodes_alive: usize,
     pub(super) pid: u32,
+    #[serde(default)]
+    pub(super) version: String,
 }
 
 impl<'a> Host<'a> {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use weft_host::config::settings::{self, Key, Setting};
 use weft_host::config::{Options, Token, quoted};
 
-use super::host::{Host, Status};
+use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;
 use super::ssh::Ssh;
 use super::{connect, report};
@@ -40,6 +40,9 @@ pub(crate) struct Row {
     pub(crate) done: String,
     /// The host is a member, and weft runs.
     pub(crate) up: bool,
+    /// Texts of the findings that are new after an upgrade, by code.
+    #[serde(skip_serializing_if = "DoctorWarnings::is_empty")]
+    pub(crate) warnings: DoctorWarnings,
 }
 
 pub(crate) fn up(request: &UpRequest) -> anyhow::Result<ExitCode> {
@@ -235,6 +238,7 @@ fn row(host: &Host<'_>, status: &Status, done: &str) -> Row {
         address: status.host_ip,
         done: done.to_owned(),
         up: true,
+        warnings: DoctorWarnings::new(),
     }
 }
 
@@ -245,5 +249,6 @@ fn failed(host: &str, why: String) -> Row {
         address: None,
         done: why,
         up: false,
+        warnings: DoctorWarnings::new(),
     }
 }

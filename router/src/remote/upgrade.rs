@@ -12,7 +12,7 @@ use clap::Args;
 use weft_host::config::quoted;
 
 use self::baseline::Baseline;
-use super::host::{Host, Status};
+use super::host::{DoctorWarnings, Host, Status};
 use super::program::Program;
 use super::ssh::Ssh;
 use super::up::Row;
@@ -67,7 +67,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     let mut rows = Vec::new();
     for host in &mut hosts {
         let done = replace(host, program.as_ref(), &args.accept);
-        let (status, done) =
+        let (status, warnings, done) =
             done.with_context(|| format!("{}: the remaining hosts were not changed", host.name))?;
         rows.push(Row {
             host: host.name.clone(),
@@ -75,6 +75,7 @@ pub(crate) fn upgrade(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
             address: status.host_ip,
             done: done.to_owned(),
             up: true,
+            warnings,
         });
     }
 
@@ -92,7 +93,7 @@ fn replace(
     host: &mut Host<'_>,
     program: Option<&Program>,
     accepted: &[String],
-) -> anyhow::Result<(Status, &'static str)> {
+) -> anyhow::Result<(Status, DoctorWarnings, &'static str)> {
     let installed = match host.weft.clone() {
         Some(path) if host.prefix().is_some() => path,
         Some(path) => bail!("{path} belongs to a package: upgrade the package"),
@@ -107,6 +108,7 @@ fn replace(
     let before = before.context("weft is not running there; start it with: weft up")?;
     let known = Baseline {
         findings: host.findings(),
+        version: &before.version,
         accepted,
     };
 
@@ -114,10 +116,11 @@ fn replace(
         host.as_root(&format!("test -e {previous}"), &[])
             .context("there is no previous program")?;
         copy(host, &previous, &installed)?;
-        return Ok((change_over(host, &before, &known)?, "went back"));
+        let (status, warnings) = change_over(host, &before, &known)?;
+        return Ok((status, warnings, "went back"));
     };
     if runs(host, &before, &program.digest()) {
-        return Ok((before, "had it already"));
+        return Ok((before, DoctorWarnings::new(), "had it already"));
     }
 
     report(&host.name, "copying the program");
@@ -125,7 +128,7 @@ fn replace(
     host.install(program)?;
 
     let changed = known
-        .compare(host.findings())
+        .compare(&before.version, host.findings())
         .and_then(|_| change_over(host, &before, &known));
     if let Err(error) = changed {
         report(
@@ -142,18 +145,24 @@ fn replace(
         }
         return Err(error);
     }
-    Ok((changed?, "upgraded"))
+    let (status, warnings) = changed?;
+    Ok((status, warnings, "upgraded"))
 }
 
 /// Restarts weft with the installed program, and checks the host.
-fn change_over(host: &Host<'_>, before: &Status, known: &Baseline<'_>) -> anyhow::Result<Status> {
+fn change_over(
+    host: &Host<'_>,
+    before: &Status,
+    known: &Baseline<'_>,
+) -> anyhow::Result<(Status, DoctorWarnings)> {
     report(&host.name, "restarting");
     host.weft("restart", &[])?;
     let status = wait_for_nodes(host, before)?;
-    for text in known.compare(host.findings())? {
+    let warnings = known.compare(&status.version, host.findings())?;
+    for text in warnings.values() {
         report(&host.name, &format!("warning: {text}"));
     }
-    Ok(status)
+    Ok((status, warnings))
 }
 
 /// Copies a program atomically.

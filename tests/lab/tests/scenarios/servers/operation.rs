@@ -248,7 +248,9 @@ fn only_a_new_failure_of_weft_undoes_an_upgrade() {
         server.write("/etc/weft/weft.toml", "advertise = ['gone.invalid']\n");
         let output = upgrade(flags);
         assert!(output.stderr.contains("gone.invalid"), "{output}");
-        assert_eq!(done(&output.json()), [result]);
+        let rows = output.json();
+        assert!(rows[0]["warnings"].to_string().contains("gone.invalid"));
+        assert_eq!(done(&rows), [result]);
         server.sh("rm /etc/weft/weft.toml; weft restart").ok();
     }
 
