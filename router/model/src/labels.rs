@@ -171,7 +171,9 @@ impl Labelled<'_> {
             self.check_weft_label(key, value)?;
         }
 
-        let is_needed = selected.has(key, value) || is_common(key);
+        let is_needed = selected.has(key, value)
+            || is_common(key)
+            || (QualifiedName::has_label(key) && selected.keys(&self.details.labels).contains(key));
         if is_needed && !self.endpoint.labels.contains_key(key) {
             return Err(NoEffect::NoRoom);
         }

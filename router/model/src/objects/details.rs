@@ -164,7 +164,7 @@ impl Details {
             .user_labels()
             .filter(|(key, _)| selected.contains(*key))
             .collect();
-        // For a service that selects `shop/web`, only older hosts need this label.
+        // `--select shop/web` implies this label, so it yields to those that a user has named.
         selected.sort_by_key(|(key, _)| *key == super::ONE_OFF_LABEL);
         for (key, value) in common.chain(selected) {
             record.add_within(max, key, value);

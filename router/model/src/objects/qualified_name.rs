@@ -8,8 +8,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use super::{
-    COMPOSE_SERVICE_LABEL, Endpoint, Labels, ONE_OFF_LABEL, PROJECT_LABEL, SERVICE_TAG_LABEL,
-    Selector, is_plain_label, query_name, service_tag,
+    COMPOSE_SERVICE_LABEL, Endpoint, Labels, ONE_OFF_LABEL, PROJECT_LABEL, Selector,
+    is_plain_label, query_name,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,13 +40,6 @@ impl QualifiedName {
 
     pub fn matches(&self, endpoint: &Endpoint) -> bool {
         endpoint.project() == Some(&self.project) && endpoint.has_name(&query_name(&self.name))
-    }
-
-    /// Whether the name is exactly that of the container's service in the Compose file.
-    pub fn is_service_of(&self, endpoint: &Endpoint) -> bool {
-        endpoint.project() == Some(&self.project)
-            && endpoint.labels.get(SERVICE_TAG_LABEL)
-                == Some(&service_tag(&self.project, &self.name))
     }
 
     /// Returns the stored form for a rule.

@@ -231,12 +231,8 @@ impl Service {
             return false;
         }
 
-        // A record gets Compose's labels only a moment after a service has selected them.
-        let has_tag =
-            QualifiedName::in_labels(selector).is_some_and(|name| name.is_service_of(endpoint));
         selector.iter().all(|(key, value)| {
             endpoint.labels.get(key) == Some(value)
-                || (has_tag && QualifiedName::has_label(key))
                 || (key == PUBLISH_LABEL && container_ports::publishes_all(endpoint, value))
         })
     }

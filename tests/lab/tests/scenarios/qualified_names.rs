@@ -133,7 +133,9 @@ fn bare_name_covers_all_projects_with_a_note() {
     weft("policy rm shop/web shop/db:80").ok();
     host.weft_with(&["apply", "-"], file.as_bytes()).ok();
     assert_eq!(weft("export").ok(), file);
-    assert_eq!(backends(), serde_json::json!([shop.ip()]));
+    lab.wait("the alias is no backend", 20, || {
+        backends() == serde_json::json!([shop.ip()])
+    });
 
     for (line, why) in [
         ("detach shop/web", "name one container"),
