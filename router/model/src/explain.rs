@@ -216,7 +216,7 @@ fn server_name(question: &Rule) -> Option<&str> {
 }
 
 /// Returns the client's Compose project if the destination is one of that project's bare names.
-fn own_project<'a>(view: &View, client: &'a Endpoint, to: &Selector) -> Option<&'a str> {
+pub fn own_project<'a>(view: &View, client: &'a Endpoint, to: &Selector) -> Option<&'a str> {
     let (Selector::Name(name), Some(project)) = (to, client.project()) else {
         return None;
     };

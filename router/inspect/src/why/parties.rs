@@ -7,7 +7,7 @@ use std::sync::Arc;
 use weft_dns::zone::{Project, Reason, Resolution, Target};
 use weft_host::address_owner::{endpoint_at, host_endpoint, node_name, service_at};
 use weft_host::members::plain;
-use weft_model::explain::{Attempt, Facts};
+use weft_model::explain::{Attempt, Facts, own_project};
 use weft_model::objects::{
     Domain, Endpoint, Liveness, Member, QualifiedName, Role, Selector, Service,
 };
@@ -113,7 +113,9 @@ pub(super) fn receiver(
     let names = SenderNames::new(view, facts, sender, project);
     let Some(Resolution { reason, target }) = names.resolve(input) else {
         // The user may mean a container or a host that the sender can't resolve.
-        let is_foreign = |to: &Endpoint| names.leaves_project(input, to);
+        let is_foreign = |to: &Endpoint| {
+            names.leaves_project(input, to) || leaves_remote_project(view, sender, input, to)
+        };
         return match called(view, short(input)).min_by_key(|to| is_foreign(to)) {
             Some(to) if is_foreign(to) => absent(view, names.project().unwrap_or_default(), input),
             Some(to) => Ok(to_endpoint(view, to, None)),
@@ -150,6 +152,15 @@ pub(super) fn receiver(
         receiver.description += ", of the sender's Compose project";
     }
     Ok(receiver)
+}
+
+/// Like [`SenderNames::leaves_project`], by the file that another host has announced.
+fn leaves_remote_project(view: &View, sender: &Sender<'_>, input: &str, to: &Endpoint) -> bool {
+    let (Sender::Endpoint(from), Ok(name)) = (sender, input.parse::<Selector>()) else {
+        return false;
+    };
+    let projects = own_project(view, from, &name).zip(to.project());
+    from.node != view.me && projects.is_some_and(|(own, other)| own != other)
 }
 
 /// Explains a name of the sender's project that resolves to nothing.

@@ -107,9 +107,10 @@ fn client_that_starts_before_its_db_gets_no_other_project_s() {
     let shop = Project::new(h2, "shop", &file("shop", 5433, ""));
     shop.run("weft compose up -d web").ok();
     let is_explained = || {
-        h2.weft(&words("why shop/web db:80 --json"))
-            .stdout
-            .contains("project-name-absent")
+        [h1, h2].iter().all(|host| {
+            let output = host.weft(&words("why shop/web db:80 --json"));
+            output.stdout.contains("connect to db.weft.internal")
+        })
     };
     lab.wait("why advises no rule for the other db", 20, is_explained);
     lab.wait("explain advises none either", 20, || {
