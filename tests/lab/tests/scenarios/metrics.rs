@@ -23,7 +23,7 @@ fn figure(text: &str, name: &str) -> Option<f64> {
     values.next()?.trim().parse().ok()
 }
 
-fn figures(host: &Host) -> String {
+pub(crate) fn figures(host: &Host) -> String {
     let accept = "Accept: application/openmetrics-text";
     let url = "http://127.0.0.1:9783/metrics";
     host.run(&["curl", "-sS", "--max-time", "10", "-H", accept, url])

@@ -4,6 +4,7 @@ use weft_lab::{Container, Host, Lab, hold};
 
 use crate::labels::words;
 use crate::map::{map, project, requests};
+use crate::metrics::figures;
 
 const SERVICE: &str = "com.docker.compose.service";
 const ONE_OFF: &str = "com.docker.compose.oneoff";
@@ -223,4 +224,27 @@ fn flows_of_a_name_include_those_through_a_service() {
         lab.wait(line, 20, || weft(line).ok().contains("blog-web-1"));
     }
     assert!(!weft("flows blog/db").ok().contains("blog-web-1"));
+}
+
+#[test]
+fn metric_has_the_labels_of_0_6_0() {
+    let lab = Lab::new("qualified-metrics");
+    let host = lab.host("h1", &lab.subnet("a"));
+    host.up(&["--metrics", "127.0.0.1:9783"]);
+    host.weft(&words("policy watch default")).ok();
+    let db = serve(&host, "shop", "db");
+
+    let mut clients = Vec::new();
+    for (of, from) in [
+        ("shop", "web"),
+        ("blog", "web,com.docker.compose.project=blog"),
+    ] {
+        let web = serve(&host, of, "web");
+        let series = format!("weft_unruled_connections_total{{from=\"{from}\",to=\"db:80\"}}");
+        lab.wait(&series, 30, || {
+            reaches(&web, &db) && figures(&host).contains(&series)
+        });
+        clients.push(web);
+    }
+    assert!(figures(&host).contains("{from=\"web\","));
 }
