@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use super::HostFacts;
 use crate::objects::{
-    Application, Endpoint, ForwardedPorts, PROJECT_LABEL, Published, Service, Span,
+    Application, Endpoint, ForwardedPorts, PROJECT_LABEL, PortReservation, Published, Service, Span,
 };
 use crate::view::View;
 use crate::{Label, NodeId};
@@ -170,6 +170,13 @@ impl<'a> Claimant<'a> {
             others.any(|e| e.id == own.id || e.is_replica_of(own))
         };
         !self.containers().iter().any(is_replica)
+    }
+
+    /// Whether a container on a host that is down publishes the reserved ports at their address.
+    pub(super) fn has_absent_rival(&self, reservation: &PortReservation) -> bool {
+        let absent = self.view.away.iter();
+        let mut ports = absent.flat_map(|away| away.endpoint.published_ports());
+        ports.any(|p| p.addr == reservation.addr && p.span().meets(&reservation.ports).is_some())
     }
 
     pub(super) fn application(&self) -> Application {

@@ -63,9 +63,11 @@ impl<'c, 'a> Contest<'c, 'a> {
             return None;
         }
 
-        // A floating address stays with its application, also while another one restarts here.
-        let can_take_over =
-            claim.place.addr.is_some() || reservation.addr.is_none_or(|ip| ip.is_loopback());
+        // A floating address stays with its application while the address is elsewhere, or while
+        // the application's host is down. Another application may restart here in that time.
+        let can_take_over = claim.place.addr.is_some()
+            || reservation.addr.is_none_or(|ip| ip.is_loopback())
+            || (self.host.has_address(reservation.addr) && !claim.by.has_absent_rival(reservation));
         let is_next_holder = reservation.addr.is_none()
             && self
                 .next_wildcard

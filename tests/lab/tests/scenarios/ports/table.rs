@@ -106,6 +106,49 @@ fn floating_address_leads_to_its_service_from_the_first_packet() {
 }
 
 #[test]
+fn local_start_at_all_addresses_ends_a_reservation_at_one() {
+    let lab = Lab::new("port-widened");
+    let [h1, h2] = lab.pair();
+    let at = format!("{}:16001", h1.v4());
+    let range = words("-p 16000-16299:16000-16299");
+    let one = h1.serve_with("one", &["-p", &format!("{at}:80")]);
+    let far = h2.serve_with("far", &range);
+    let servers = also_at(&far, &h2, &[16001, 16002]);
+    leads_to(&lab, &h2, &format!("{}:16002", h1.v4()), "far");
+
+    one.stop();
+    warns(&lab, &h1, "reserved for container one");
+    assert_eq!(server(&h2, "tcp", &at), "");
+    drop(servers);
+    far.stop();
+
+    let near = h1.serve_with("near", &range);
+    let _servers = also_at(&near, &h1, &[16001]);
+    leads_to(&lab, &h2, &at, "near");
+}
+
+#[test]
+fn local_start_leaves_an_address_to_an_application_whose_host_is_down() {
+    let lab = Lab::new("port-awaited");
+    let [h1, h2] = lab.pair();
+    let at = format!("{}:8080", h1.v4());
+    let _shop = h2.serve_with("shop", &["-p", &format!("{at}:80")]);
+    leads_to(&lab, &h2, &at, "shop");
+    let blog = h1.serve_with("blog", &words("-p 8080:80"));
+
+    h2.kill9();
+    lab.wait("h1 has lost shop", 90, || {
+        h1.status()
+            .to_string()
+            .contains("reserved for container shop")
+    });
+    blog.stop();
+    let _blog = h1.serve_with("blog", &words("-p 8080:80"));
+    leads_to(&lab, &h1, "127.0.0.1:8080", "blog");
+    assert_eq!(server(&h2, "tcp", &at), "");
+}
+
+#[test]
 fn range_loses_only_its_contested_port() {
     for (name, flags, last) in [
         ("port-cut", &[][..], 11_799),
