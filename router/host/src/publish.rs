@@ -14,6 +14,7 @@ mod runtime_ports;
 mod server;
 mod sockets;
 pub(crate) mod transparent;
+mod vacancy;
 mod warnings;
 
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
-use tracing::info;
+use tracing::{info, warn};
 use weft_core::node::Command;
 use weft_model::ErrorKind;
 use weft_model::host::Publishing;
@@ -106,6 +107,17 @@ impl Publisher {
             self.kernel.trigger();
         }
         Ok(())
+    }
+
+    /// Gives a program its port when its first client connects, before the next regular check.
+    pub async fn yield_taken_ports(self) {
+        let port_taken = self.server.lock().await.port_taken();
+        loop {
+            port_taken.notified().await;
+            if let Err(error) = self.check_host().await {
+                warn!(error = %error.0, "can't update published ports");
+            }
+        }
     }
 
     /// Ends this host's reservations of these ports, and returns them.

@@ -292,6 +292,7 @@ fn spawn_change_watchers(
         own_names,
         host_changed.clone(),
     ));
+    tasks.spawn(daemon.publisher().yield_taken_ports());
 
     let veth_gone: [Arc<Notify>; 2] = Default::default();
     tasks.spawn(daemon.attacher().refuse_ended(veth_gone[0].clone()));

@@ -11,14 +11,17 @@ use tracing::debug;
 
 use super::relays::{PortLimit, Relays, carry, reset};
 use super::transparent::{self, Clients, Targets};
+use super::vacancy::Vacancy;
 
 /// Timeout for connecting to the virtual IP.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval for checking whether an unknown program still has the port.
+const PROGRAM_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
 pub(super) enum Destination {
     /// The target of the address to which the client connected.
-    ByAddress(watch::Receiver<Targets>, Clients),
+    ByAddress(watch::Receiver<Targets>, Clients, Vacancy),
     /// The port to which the client connected before the redirection, at this virtual IP.
     SamePort(IpAddr),
 }
@@ -27,7 +30,16 @@ impl Destination {
     async fn connect(&self, client: &TcpStream) -> io::Result<TcpStream> {
         match self {
             Self::SamePort(ip) => TcpStream::connect((*ip, original_port(client)?)).await,
-            Self::ByAddress(targets, clients) => {
+            Self::ByAddress(targets, clients, vacancy) => {
+                // If the program is podman with a new replica, the client only has to wait.
+                while vacancy.report_program() {
+                    tokio::time::sleep(PROGRAM_INTERVAL).await;
+                    let is_closed = targets.has_changed().is_err();
+                    if is_closed {
+                        return Err(io::ErrorKind::ConnectionRefused.into());
+                    }
+                }
+
                 let to = client.local_addr()?.ip().to_canonical();
                 let target = targets.borrow().at(Some(to));
                 let target = target.ok_or(io::ErrorKind::ConnectionRefused)?;

@@ -11,10 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Shutdown};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 
 use socket2::{SockRef, Socket};
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use weft_model::objects::{MAX_RELAYED, Published, Span};
 use weft_model::ports::{Claim, PortTable};
@@ -26,6 +27,7 @@ use super::relays::Relays;
 use super::runtime_ports::RuntimePorts;
 use super::sockets::port_of;
 use super::transparent::{Clients, Target, Targets, relay_datagrams};
+use super::vacancy::Vacancy;
 
 /// The host on which placeholders listen.
 pub(super) struct Site<'a> {
@@ -38,6 +40,7 @@ pub(super) struct Site<'a> {
     pub(super) clients: Clients,
     pub(super) programs: &'a Programs,
     pub(super) relays: &'a Relays,
+    pub(super) port_taken: &'a Arc<Notify>,
 }
 
 impl Site<'_> {
@@ -191,7 +194,14 @@ impl Placeholders {
     ) -> Sockets<io::Error> {
         let bound = self.bound.entry(port).or_default();
         for (addr, placeholder) in std::mem::take(bound) {
-            let is_in_the_way = placeholder.moved_to.is_none() && site.runtime.needs(port);
+            let is_in_the_way = if placeholder.moved_to.is_some() {
+                let vacancy = &placeholder.vacancy;
+                vacancy.set_unbound(!site.runtime.holds(port.at(addr)));
+                // Binding the port again then fails, as if the program had come first.
+                site.programs.has_server(port) && vacancy.has_socket()
+            } else {
+                site.runtime.needs(port)
+            };
             if wanted.contains_key(&addr) && !is_in_the_way {
                 bound.insert(addr, placeholder);
             } else {
@@ -244,6 +254,12 @@ impl Placeholders {
             .collect()
     }
 
+    /// Returns the ports that a program may have taken since their placeholders have moved.
+    pub(super) fn suspected(&self) -> Vec<Published> {
+        let taken = self.all().filter(|(_, bound)| bound.vacancy.has_socket());
+        taken.map(|(port, _)| port).collect()
+    }
+
     /// Whether a placeholder occupies the port. This is no conflict, because weft can release it.
     pub(super) fn occupy(&self, port: Published) -> bool {
         let mut sockets = self.bound.get(&port.span()).into_iter().flatten();
@@ -264,6 +280,7 @@ struct Placeholder {
     inode: u64,
     /// The socket's port, if a runtime has the published one.
     moved_to: Option<u16>,
+    vacancy: Vacancy,
 }
 
 impl Placeholder {
@@ -273,6 +290,10 @@ impl Placeholder {
         targets: Targets,
         site: &Site<'_>,
     ) -> io::Result<Self> {
+        let moved_to = port_of(&socket).filter(|bound| *bound != port.port);
+        let vacancy = Vacancy::new(port, site.port_taken.clone());
+        vacancy.set_unbound(moved_to.is_some() && !site.runtime.holds(port));
+
         let served = socket.try_clone()?;
         let targets = watch::Sender::new(targets);
         let mut task = JoinSet::new();
@@ -283,13 +304,15 @@ impl Placeholder {
                     served,
                     targets.subscribe(),
                     site.clients,
+                    vacancy.clone(),
                     limit,
                 ));
             }
             Proto::Tcp => {
                 served.listen(128)?;
                 let served = TcpListener::from_std(served.into())?;
-                let destination = Destination::ByAddress(targets.subscribe(), site.clients);
+                let destination =
+                    Destination::ByAddress(targets.subscribe(), site.clients, vacancy.clone());
                 let limit = site.relays.limit_for_port(called(port), port);
                 task.spawn(relay_all(served, destination, site.relays.clone(), limit));
             }
@@ -299,7 +322,8 @@ impl Placeholder {
             targets,
             task,
             inode: nix::sys::stat::fstat(&socket)?.st_ino,
-            moved_to: port_of(&socket).filter(|bound| *bound != port.port),
+            moved_to,
+            vacancy,
             socket,
         })
     }

@@ -2,13 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use weft_model::Proto;
 use weft_model::objects::{ClosedPorts, Obstacle, Program, Published, Span};
 
+use super::runtime_ports::PODMAN_PROGRAMS;
 use super::sockets::refused_by_kernel;
 use crate::system::port_owner::{listening, owners};
+
+/// How long podman can hold a port for a container that is starting or has ended.
+const PODMAN_GRACE: Duration = Duration::from_secs(3);
 
 /// The result of the last search, and the ports for the next one.
 #[derive(Clone, Default)]
@@ -26,18 +31,21 @@ struct Socket {
     /// An unconnected UDP socket of a client looks like a server's. If it is still there in the
     /// next search, it is a server.
     is_server: bool,
+    first_seen: Instant,
 }
 
 impl Programs {
     /// Returns the ports that are closed, because a placeholder failed to bind them, or because a
-    /// program listens on one of the `unbound` ports. Returns `None` until a search has covered them.
+    /// program listens on one of the `unbound` ports. Returns `None` until a search has covered them,
+    /// and the `suspected` ports.
     pub(super) fn closing(
         &mut self,
         failures: &[(Published, io::Error)],
         unbound: &BTreeSet<Published>,
+        suspected: &[Published],
     ) -> Option<Vec<ClosedPorts>> {
         let places = failures.iter().map(|(place, _)| place).chain(unbound);
-        self.wanted = places.map(Published::span).collect();
+        self.wanted = places.chain(suspected).map(Published::span).collect();
         self.searched.retain(|span| self.wanted.contains(span));
         if self.searched != self.wanted {
             return None;
@@ -64,6 +72,20 @@ impl Programs {
     /// Whether the last search has found a program on this single port.
     pub(super) fn has(&self, port: Span) -> bool {
         self.sockets.contains_key(&(port.proto, port.first))
+    }
+
+    /// Whether the last search has found a server on this single port that is not weft's container.
+    pub(super) fn has_server(&self, port: Span) -> bool {
+        let mut sockets = self
+            .sockets
+            .get(&(port.proto, port.first))
+            .into_iter()
+            .flatten();
+        sockets.any(|socket| {
+            let program = socket.program.as_ref();
+            let may_be_podman = program.is_none_or(|p| PODMAN_PROGRAMS.contains(&&*p.name));
+            socket.is_server && (!may_be_podman || socket.first_seen.elapsed() >= PODMAN_GRACE)
+        })
     }
 
     fn at(&self, proto: Proto, port: u16) -> Obstacle {
@@ -97,7 +119,7 @@ impl Programs {
 
         // Only a new socket is worth reading the descriptors of all processes.
         let known = self.sockets.into_values().flatten();
-        let mut known: BTreeMap<_, _> = known.map(|s| (s.inode, s.program)).collect();
+        let mut known: BTreeMap<_, _> = known.map(|s| (s.inode.clone(), s)).collect();
         let inodes = found.iter().map(|(_, socket)| socket.inode.clone());
         let mut new = owners(inodes.filter(|inode| !known.contains_key(inode)).collect());
 
@@ -112,7 +134,8 @@ impl Programs {
                     is_server: earlier.is_some()
                         || proto == Proto::Tcp
                         || !clients.contains(&socket.port),
-                    program: earlier.unwrap_or_else(|| new.remove(&socket.inode)),
+                    first_seen: earlier.as_ref().map_or_else(Instant::now, |s| s.first_seen),
+                    program: earlier.map_or_else(|| new.remove(&socket.inode), |s| s.program),
                     inode: socket.inode,
                 });
         }
@@ -143,9 +166,9 @@ mod tests {
         let failures = [(port, io::ErrorKind::AddrInUse.into())];
 
         let mut programs = Programs::default();
-        assert_eq!(programs.closing(&failures, &BTreeSet::new()), None);
+        assert_eq!(programs.closing(&failures, &BTreeSet::new(), &[]), None);
         programs = programs.search(BTreeSet::new()).await;
-        let closed = programs.closing(&failures, &BTreeSet::new()).unwrap();
+        let closed = programs.closing(&failures, &BTreeSet::new(), &[]).unwrap();
         let own = format!("(pid {})", std::process::id());
         assert!(closed[0].to_string().ends_with(&own), "{closed:?}");
 

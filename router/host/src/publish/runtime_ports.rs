@@ -18,6 +18,9 @@ use crate::containers::attachments::Attachments;
 /// The program that monitors a container of podman and holds its ports.
 pub(super) const PODMAN_MONITOR: &str = "conmon";
 
+/// The programs that hold a port shortly before weft is notified of a container, and after its end.
+pub(super) const PODMAN_PROGRAMS: [&str; 2] = ["podman", PODMAN_MONITOR];
+
 /// Name of a daemon of 0.5.0 or older that `weft up` has started through `/proc/self/exe`.
 const RELEASED_DAEMON: &str = "exe";
 
@@ -76,6 +79,16 @@ impl RuntimePorts {
         self.single.contains_key(&(port.proto, port.first)) || self.has_range(port)
     }
 
+    /// Whether a runtime has bound this single port for a container of the cluster.
+    pub(super) fn holds(&self, port: Published) -> bool {
+        let mut bound = self
+            .single
+            .get(&(port.proto, port.port))
+            .into_iter()
+            .flatten();
+        self.has_range(port.span()) || bound.any(|addr| port.shares_address(*addr))
+    }
+
     pub(super) fn has_range(&self, ports: Span) -> bool {
         self.ranges
             .iter()
@@ -102,13 +115,16 @@ impl RuntimePorts {
     }
 }
 
-/// Returns the names of podman's monitor and of weft's daemons. They hold a port only for a
+/// Returns the names of podman's programs and of weft's daemons. They hold a port only for a
 /// container of the cluster.
 pub(super) fn runtime_names() -> BTreeSet<String> {
     let own_name = std::fs::read_to_string("/proc/self/comm").unwrap_or_default();
-    [PODMAN_MONITOR, own_name.trim_end(), RELEASED_DAEMON]
+    let daemons = [own_name.trim_end(), RELEASED_DAEMON];
+    PODMAN_PROGRAMS
+        .into_iter()
+        .chain(daemons)
         .map(str::to_owned)
-        .into()
+        .collect()
 }
 
 fn any_exists(paths: &[&str]) -> bool {

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, Notify};
 use weft_model::Proto;
 use weft_model::host::Publishing;
 use weft_model::objects::{Application, ClosedAt, ClosedPorts, Obstacle, Published, Span};
@@ -44,6 +45,7 @@ pub struct PortServer {
     ranges: Ranges,
     programs: Programs,
     relays: Relays,
+    port_taken: Arc<Notify>,
 }
 
 impl PortServer {
@@ -65,6 +67,7 @@ impl PortServer {
             ranges: Ranges::default(),
             programs: Programs::default(),
             relays,
+            port_taken: Arc::default(),
         }
     }
 
@@ -92,6 +95,11 @@ impl PortServer {
 
     pub fn relays(&self) -> Relays {
         self.relays.clone()
+    }
+
+    /// Returns the notification that a program has bound a port whose placeholder has moved.
+    pub(super) fn port_taken(&self) -> Arc<Notify> {
+        self.port_taken.clone()
     }
 
     pub fn publishing(&self) -> &Publishing {
@@ -126,12 +134,14 @@ impl PortServer {
             },
             programs: &self.programs,
             relays: &self.relays,
+            port_taken: &self.port_taken,
         };
         let mut table = assign(&claims, &next.facts(view));
         let failures = self.placeholders.update(&table, &site).await;
         let unbound = unbound(&table, &site);
 
-        let occupied = self.programs.closing(&failures, &unbound)?;
+        let suspected = self.placeholders.suspected();
+        let occupied = self.programs.closing(&failures, &unbound, &suspected)?;
         if !occupied.is_empty() {
             next.closed.extend(occupied);
             let facts = HostFacts {

@@ -24,6 +24,7 @@ use tracing::debug;
 use weft_model::AddressPlan;
 
 use super::relays::PortLimit;
+use super::vacancy::Vacancy;
 use crate::system::host_addresses::socket_address;
 
 /// Idle time after which a UDP client is forgotten.
@@ -138,10 +139,11 @@ pub(super) async fn relay_datagrams(
     socket: Socket,
     targets: watch::Receiver<Targets>,
     clients: Clients,
+    vacancy: Vacancy,
     limit: PortLimit,
 ) {
     let mut tasks = JoinSet::new();
-    if let Err(error) = carry(socket, targets, clients, limit, &mut tasks).await {
+    if let Err(error) = carry(socket, targets, clients, vacancy, limit, &mut tasks).await {
         debug!(%error, "stopped relaying a published UDP port");
     }
     tasks.shutdown().await;
@@ -151,6 +153,7 @@ async fn carry(
     socket: Socket,
     mut changes: watch::Receiver<Targets>,
     clients: Clients,
+    vacancy: Vacancy,
     limit: PortLimit,
     tasks: &mut JoinSet<()>,
 ) -> io::Result<()> {
@@ -202,6 +205,9 @@ async fn carry(
         let Some(slot) = limit.try_acquire() else {
             continue;
         };
+        if vacancy.report_program() {
+            continue;
+        }
         known.retain(|_, client| !client.is_closed());
         let (sender, queued) = mpsc::channel(MAX_QUEUED);
         let _ = sender.try_send(datagram);

@@ -369,3 +369,41 @@ fn containers_in_two_networks_answer_host_processes() {
     });
     assert!(is_reported, "{output}");
 }
+
+/// Installs weft's driver for podman. From then on, weft does not bind the ports of containers.
+pub(super) fn leave_ports_to_podman(host: &Host) {
+    let driver = Host::binary("weft-netavark");
+    host.run(&["install", "-D", &driver, "/usr/local/libexec/netavark/weft"])
+        .ok();
+}
+
+#[test]
+fn a_bridge_container_has_the_port_that_weft_has_left_to_podman() {
+    let lab = weft_lab::Lab::new("docker-vacant");
+    let [h1, h2] = lab.two();
+    let docker = Engine::docker(&h1, &[]);
+    leave_ports_to_podman(&h1);
+    lab.cluster(&[h1.clone(), h2.clone()]);
+    let at_one = format!("{}:6380", h1.v4());
+    let ports = format!("-p 6379:80 -p 6379:80/udp -p {at_one}:80");
+    let _far = h2.serve_with("far", &words(&ports));
+    leads_to(&lab, &h1, "127.0.0.1:6379", "far");
+
+    let ports = "-p 127.0.0.1:6379:80 -p 127.0.0.1:6379:80/udp -p 127.0.0.1:6380:80";
+    docker.serve("near", &words(ports));
+    for proto in ["tcp", "udp"] {
+        lab.wait("the container has its port", 20, || {
+            let name = server(&h1, proto, "127.0.0.1:6379");
+            assert_ne!(name, "far", "{proto}");
+            name == "near"
+        });
+    }
+    assert_eq!(own_answer(&h1, "127.0.0.1:6380"), "near");
+    assert_eq!(own_answer(&h1, &at_one), "far");
+
+    docker.run(&words("rm -f near")).ok();
+    warns(&lab, &h1, "reserved for program");
+    assert_eq!(own_answer(&h1, "127.0.0.1:6379"), "");
+    h1.weft(&words("port release 6379")).ok();
+    leads_to(&lab, &h1, "127.0.0.1:6379", "far");
+}
