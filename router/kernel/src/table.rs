@@ -11,9 +11,26 @@ use weft_model::nftables::{Set, SetKind, Table, anonymous};
 /// transactions.
 const MAX_PER_COMMAND: usize = 200;
 
+/// Most elements that are sent again to avoid `delete element`.
+const MAX_REFILLED: usize = 4096;
+
 /// Returns the commands that turn `old` into `new`, or `None` if the table must be replaced as a
 /// whole.
 pub(crate) fn commands(old: &Table, new: &Table) -> Option<String> {
+    commands_with(old, new, put_elements)
+}
+
+/// Like [`commands`], for a namespace with other programs' tables. Before `add element` and `delete
+/// element`, nft 1.0 reads all sets of all tables, which takes a second for 100,000 prefixes.
+pub(crate) fn commands_beside_others(old: &Table, new: &Table) -> Option<String> {
+    commands_with(old, new, declare_elements)
+}
+
+fn commands_with(
+    old: &Table,
+    new: &Table,
+    fill: fn(&str, Option<&Set>, &Set, &mut String),
+) -> Option<String> {
     let is_possible = common(&old.chains, &new.chains).all(|(old, new)| old.base == new.base)
         && common(&old.sets, &new.sets).all(|(old, new)| {
             // Not every kernel handles ranges correctly that are removed and added in one
@@ -29,7 +46,12 @@ pub(crate) fn commands(old: &Table, new: &Table) -> Option<String> {
     // Objects are created before their references and deleted after them.
     declare_new(old, new, &mut out);
     fill_chains(old, new, &mut out);
-    put_elements(old, new, &mut out);
+    for (name, set) in &new.sets {
+        let before = old.sets.get(name);
+        if before != Some(set) {
+            fill(name, before, set, &mut out);
+        }
+    }
     delete_strays(old, new, &mut out);
     shrink_new(old, new, &mut out);
     Some(out)
@@ -87,18 +109,35 @@ fn fill_chains(old: &Table, new: &Table, out: &mut String) {
     }
 }
 
-fn put_elements(old: &Table, new: &Table, out: &mut String) {
-    for (name, set) in &new.sets {
-        let before = old.sets.get(name);
-        if before == Some(set) {
-            continue;
-        }
+fn put_elements(name: &str, old: Option<&Set>, set: &Set, out: &mut String) {
+    let before = old.map(sorted).unwrap_or_default();
+    let now = sorted(set);
+    // Deletions come first, because an element of a map may have a new value.
+    change(out, "delete", name, before.difference(&now));
+    change(out, "add", name, now.difference(&before));
+}
 
-        let before = before.map(sorted).unwrap_or_default();
-        let now = sorted(set);
-        // Deletions come first, because an element of a map may have a new value.
-        change(out, "delete", name, before.difference(&now));
-        change(out, "add", name, now.difference(&before));
+/// Adds elements by declaring their set again. Removes elements by emptying the set first.
+fn declare_elements(name: &str, old: Option<&Set>, set: &Set, out: &mut String) {
+    let kind = set.keyword();
+    let mut before = old.map(sorted).unwrap_or_default();
+    let now = sorted(set);
+    if !before.is_subset(&now) {
+        // Elements of other kinds have a state, such as a counter.
+        if !matches!(set.kind, SetKind::Plain | SetKind::Map) || now.len() > MAX_REFILLED {
+            return put_elements(name, old, set, out);
+        }
+        let _ = writeln!(out, "flush {kind} inet {NFT_TABLE} {name}");
+        before.clear();
+    }
+
+    if now != before {
+        let head = set.declaration();
+        let added = anonymous(now.difference(&before));
+        let _ = writeln!(
+            out,
+            "add {kind} inet {NFT_TABLE} {name} {{ {head} elements = {added}; }}"
+        );
     }
 }
 

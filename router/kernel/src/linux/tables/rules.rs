@@ -124,7 +124,11 @@ fn is_union(table: &Table, parts: &[&Table]) -> bool {
 /// Applies only the differences. Returns false if that is not possible, or if the kernel refuses it
 /// because a set has changed.
 fn change(place: Where<'_>, old: &Table, wanted: &Table) -> Result<bool> {
-    let Some(commands) = table::commands(old, wanted) else {
+    let commands = match place {
+        Where::Host(_) => table::commands_beside_others(old, wanted),
+        Where::Netns(_) => table::commands(old, wanted),
+    };
+    let Some(commands) = commands else {
         return Ok(false);
     };
     if commands.is_empty() {
